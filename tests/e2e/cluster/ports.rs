@@ -29,7 +29,8 @@ const NOBODY: [&str; 2] = ["7", "28"];
 
 /// What may be listened on beyond a node itself.
 const OF_CONTROLLERS: [u16; 4] = [22, 2379, 2380, 6443];
-const OF_WORKERS: [u16; 2] = [22, 10250];
+/// 7946: MetalLB's speakers, which encrypt their messages with a common key.
+const OF_WORKERS: [u16; 3] = [22, 7946, 10250];
 /// What elsewhere is served in plain text, or to everybody.
 const ELSEWHERE: [u16; 7] = [2381, 8080, 10248, 10249, 10255, 10256, 10257];
 
