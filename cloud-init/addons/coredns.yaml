@@ -90,6 +90,7 @@ spec:
           readinessProbe:
             httpGet: {path: /ready, port: 8181}
             periodSeconds: 2
+            timeoutSeconds: 5
           livenessProbe:
             httpGet: {path: /health, port: 8080}
             initialDelaySeconds: 60

@@ -277,6 +277,7 @@ spec:
           readinessProbe:
             httpGet: {path: /readyz, port: 17472}
             periodSeconds: 2
+            timeoutSeconds: 5
           resources:
             requests: {cpu: 5m, memory: 24Mi}
             limits: {memory: 128Mi}
@@ -325,6 +326,7 @@ spec:
           readinessProbe:
             httpGet: {host: 127.0.0.1, path: /readyz, port: 17472}
             periodSeconds: 2
+            timeoutSeconds: 5
           resources:
             requests: {cpu: 5m, memory: 24Mi}
             limits: {memory: 128Mi}

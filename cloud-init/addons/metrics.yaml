@@ -107,6 +107,7 @@ spec:
           readinessProbe:
             httpGet: {path: /livez, port: https, scheme: HTTPS}
             periodSeconds: 2
+            timeoutSeconds: 5
           livenessProbe:
             httpGet: {path: /livez, port: https, scheme: HTTPS}
             initialDelaySeconds: 60

@@ -58,6 +58,7 @@ spec:
           readinessProbe:
             tcpSocket: {host: 127.0.0.1, port: 9080}
             periodSeconds: 2
+            timeoutSeconds: 5
           resources:
             requests: {cpu: 5m, memory: 24Mi}
             limits: {memory: 128Mi}

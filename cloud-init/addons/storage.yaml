@@ -13,6 +13,27 @@ provisioner: rancher.io/local-path
 volumeBindingMode: WaitForFirstConsumer
 reclaimPolicy: Delete
 ---
+# The provisioner accepts any size. A claim that can never fit would fail much later, with a full disk.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: claim-fits-disk
+spec:
+  matchConstraints:
+    resourceRules:
+      - {apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [persistentvolumeclaims]}
+  matchConditions:
+    - {name: local, expression: "object.spec.?storageClassName.orValue('') == 'standard'"}
+  validations:
+    - expression: "!quantity(dyn(object.spec.resources).requests.storage).isGreaterThan(quantity('{{ root_disk_gib }}Gi'))"
+      message: "the claim is larger than a worker's disk ({{ root_disk_gib }} GiB); request less, or run: ktcw-vm up --root-disk GIB"
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: claim-fits-disk
+spec: {policyName: claim-fits-disk, validationActions: [Deny]}
+---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -139,6 +160,7 @@ spec:
           readinessProbe:
             httpGet: {path: /ready, port: health}
             periodSeconds: 2
+            timeoutSeconds: 5
           livenessProbe:
             httpGet: {path: /health, port: health}
             initialDelaySeconds: 60

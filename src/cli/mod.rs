@@ -2,6 +2,7 @@
 //! Only this module prints or reads arguments. The work itself is in `ktcw_ops`.
 
 mod args;
+mod backup;
 mod certs;
 mod columns;
 mod completions;

@@ -3,7 +3,7 @@
 mod list;
 
 use super::args::{Format, Global, SnapshotFork, SnapshotSave, SnapshotWhat};
-use super::{exit, render};
+use super::{backup, exit, render};
 use ktcw_model::event::Verdict;
 use ktcw_ops::power::clocks::micros;
 use ktcw_ops::snapshot::etcd::{self, EtcdSnapshot};
@@ -43,6 +43,8 @@ pub async fn run(global: &Global, what: &SnapshotWhat) -> Result<u8, OpError> {
             fork::fork(&env, &args.name, &args.new).await?;
             start_fork(global, &env, args)
         }
+        SnapshotWhat::Export(args) => backup::export(global, args).await,
+        SnapshotWhat::Import(args) => backup::import(global, args).await,
         SnapshotWhat::Delete { name } => {
             render::print_line(&delete(&env, name).await?);
             Ok(exit::OK)

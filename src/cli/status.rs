@@ -50,6 +50,9 @@ fn text(status: &Status) -> String {
     for node in &status.interrupted_stops {
         out.push_str(&format!("{node}: {INTERRUPTED_STOP}; ktcw-vm start -c {} --node {node}\n", status.cluster));
     }
+    for warning in &status.warnings {
+        out.push_str(&format!("warning: {warning}\n"));
+    }
     if let Some(Detour { message, hint, .. }) = &status.detour {
         out.push_str(&format!("{message}\n  → {hint}\n"));
     }
@@ -99,6 +102,7 @@ mod tests {
             addons: [("metrics".to_owned(), Some(false)), ("storage".to_owned(), Some(true))].into(),
             detour: None,
             interrupted_stops: vec![NodeName::worker(0)],
+            warnings: Vec::new(),
         };
         let shown = text(&status);
         assert!(

@@ -17,7 +17,7 @@ use std::time::Instant;
 pub async fn run(global: &Global, up: &Up) -> Result<u8, OpError> {
     let Wanted { spec, existing, files } = spec_of(global, &up.spec)?;
     let env = global.env_of(spec.name.clone())?;
-    let (verify, golden, kernel_given) = (!up.no_verify, !up.no_golden, up.spec.kernel.is_some());
+    let (verify, golden, kernel_given) = (!up.no_verify, !up.no_golden, up.spec.host.kernel.is_some());
     let (command, preflight_only) = (Command::Up, up.preflight);
     let request = UpRequest { spec: &spec, command, verify, golden, kernel_given, preflight_only, files: &files };
     if up.preflight {

@@ -70,7 +70,7 @@ fn odd() -> Style {
 
 fn heading(state: &State) -> Paragraph<'static> {
     let running = state.nodes.iter().filter(|node| node.runs()).count();
-    Paragraph::new(Line::from(vec![
+    let title = Line::from(vec![
         Span::styled(state.cluster.clone(), Style::new().add_modifier(Modifier::BOLD)),
         Span::raw(format!("  https://{}:6443  ", state.vip)),
         Span::styled(
@@ -78,7 +78,11 @@ fn heading(state: &State) -> Paragraph<'static> {
             if running == state.nodes.len() { good() } else { bad() },
         ),
         Span::raw(format!("  {}", state.at.strftime("%H:%M:%S UTC"))),
-    ]))
+    ]);
+    let is_low = |node: &&Node| node.memory.is_some_and(|memory| memory.is_low());
+    let low: Vec<&str> = state.nodes.iter().filter(is_low).map(|node| node.name.as_str()).collect();
+    let warning = if low.is_empty() { String::new() } else { format!("low on memory: {}", low.join(", ")) };
+    Paragraph::new(vec![title, Line::styled(warning, odd())])
 }
 
 /// The nodes for a table of `room` rows, and a summary of the others if not all fit. If they fit, their order does not change.

@@ -19,6 +19,7 @@ fn node(index: usize) -> Node {
         machine: "running".to_owned(),
         units: Reading::Value(units.into_iter().collect()),
         holds_vip: index == 0,
+        memory: None,
         etcd: Reading::Value(Etcd {
             leads,
             learner: false,

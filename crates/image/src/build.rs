@@ -219,7 +219,9 @@ impl Run<'_> {
                 .env("GOAMD64", "v1")
                 .env("GOWORK", "off")
                 .env("GOTOOLCHAIN", toolchain::gotoolchain(&self.inputs.go_version))
-                .env("GOFLAGS", "");
+                // Saves CPU time: the compiler collects garbage less often, and skips debug information that the linker would drop.
+                .env("GOGC", "400")
+                .env("GOFLAGS", "-gcflags=all=-dwarf=false");
             self.run(tool, step, module.name)?;
         }
         cache::remove(&work)

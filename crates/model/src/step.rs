@@ -44,6 +44,7 @@ words! {
         Restore = "restore",
         DownToGolden = "down to golden",
         Fork = "fork",
+        Import = "import",
         RenewCertificates = "renew certificates",
         ChangeSettings = "change settings",
         RemoveCluster = "remove",

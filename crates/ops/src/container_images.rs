@@ -38,7 +38,7 @@ const IMPORT_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 const ARCHIVE_LABEL: &str = "ktcw-archive";
 
 /// Free space to leave on the host's disk, in bytes.
-const RESERVE: u64 = 1 << 30;
+pub(crate) const RESERVE: u64 = 1 << 30;
 
 /// Programs that can write an image to their standard output, with the arguments before its name.
 const TOOLS: [(&str, &[&str]); 4] = [
@@ -241,7 +241,8 @@ fn import_command(images: &[ArchivedImage], file: &str) -> String {
             " && ctr -n k8s.io images label {name} io.cri-containerd.pinned=pinned {ARCHIVE_LABEL}={file} >/dev/null"
         ));
     }
-    line
+    // containerd flushes its metadata, but not the layers. After a power failure it would run an image with empty files.
+    line + " && sync"
 }
 
 /// The archives with images that a worker does not have. All of them if the worker does not answer.

@@ -6,6 +6,7 @@
 #![cfg_attr(test, expect(clippy::disallowed_methods, reason = "tests start processes, sleep and read the clock"))]
 
 pub mod apply;
+pub mod backup;
 pub mod certs;
 pub mod container_images;
 pub mod context;
@@ -21,6 +22,7 @@ pub mod list;
 pub mod logs;
 pub mod network;
 pub mod node;
+pub mod node_memory;
 pub mod open;
 pub mod outcome;
 pub mod pause;

@@ -13,7 +13,7 @@ use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
 use ktcw_model::step::ClusterStep;
 use ktcw_state::ClusterDir;
-use ktcw_state::journal::{Entry, History};
+use ktcw_state::journal::History;
 
 /// Commands whose answer depends on the cluster's state. Commands that only read always run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,6 +30,8 @@ pub enum Command {
     RestoreSnapshot,
     DeleteSnapshot,
     Fork,
+    Export,
+    Import,
     LoadImage,
     SaveEtcd,
     RestoreEtcd,
@@ -43,7 +45,7 @@ pub enum Command {
 }
 
 impl Command {
-    pub const ALL: [Command; 22] = [
+    pub const ALL: [Command; 24] = [
         Command::Up,
         Command::Start,
         Command::Stop,
@@ -56,6 +58,8 @@ impl Command {
         Command::RestoreSnapshot,
         Command::DeleteSnapshot,
         Command::Fork,
+        Command::Export,
+        Command::Import,
         Command::LoadImage,
         Command::SaveEtcd,
         Command::RestoreEtcd,
@@ -83,6 +87,8 @@ impl Command {
             Command::RestoreSnapshot => "snapshot restore",
             Command::DeleteSnapshot => "snapshot delete",
             Command::Fork => "snapshot fork",
+            Command::Export => "snapshot export",
+            Command::Import => "snapshot import",
             Command::LoadImage => "image load",
             Command::SaveEtcd => "snapshot save --etcd-only",
             Command::RestoreEtcd => "snapshot restore (etcd only)",
@@ -104,6 +110,8 @@ pub enum Condition {
     GoldenOnly,
     /// A fork whose disks are incomplete.
     InterruptedFork,
+    /// The cluster does not have all data of its backup yet.
+    InterruptedImport,
     /// Machines may be at different snapshot states.
     InterruptedRestore(String),
     /// The same, for a restore that `lab reset` started.
@@ -133,10 +141,11 @@ fn refuses(condition: &Condition, command: Command) -> bool {
     match condition {
         Condition::GoldenOnly => !matches!(command, C::Up | C::RestoreSnapshot | C::DownKeepGolden | C::Down),
         Condition::InterruptedFork => command != C::Down,
+        Condition::InterruptedImport => !matches!(command, C::Import | C::Down),
         Condition::InterruptedRestore(_) => !matches!(command, C::RestoreSnapshot | C::DownKeepGolden | C::Down),
         Condition::InterruptedLabReset(_) => !matches!(command, C::StartLab | C::ResetLab | C::DownKeepGolden | C::Down),
         Condition::InterruptedEtcdRestore(_) => {
-            !matches!(command, C::RestoreEtcd | C::RestoreSnapshot | C::ResetLab | C::DownKeepGolden | C::Down)
+            !matches!(command, C::Import | C::RestoreEtcd | C::RestoreSnapshot | C::ResetLab | C::DownKeepGolden | C::Down)
         }
         // `up`, `start`, `stop`, `node` and `drill` repair it first.
         Condition::ActiveFault { .. } => matches!(
@@ -146,6 +155,7 @@ fn refuses(condition: &Condition, command: Command) -> bool {
                 | C::SaveSnapshot
                 | C::RestoreSnapshot
                 | C::SaveEtcd
+                | C::Export
                 | C::RestoreEtcd
                 | C::StartLab
                 | C::ResetLab
@@ -158,12 +168,19 @@ fn refuses(condition: &Condition, command: Command) -> bool {
         Condition::Paused | Condition::Off => {
             matches!(
                 command,
-                C::RenewCerts | C::SaveSnapshot | C::LoadImage | C::RestoreEtcd | C::RunDrill | C::RepairDrill | C::StartLab
+                C::RenewCerts
+                    | C::SaveSnapshot
+                    | C::Export
+                    | C::LoadImage
+                    | C::RestoreEtcd
+                    | C::RunDrill
+                    | C::RepairDrill
+                    | C::StartLab
             )
         }
         // A drill may have switched off single machines; `drill repair` starts them.
         Condition::PartlyRunning(_) => {
-            matches!(command, C::RenewCerts | C::SaveSnapshot | C::LoadImage | C::RestoreEtcd | C::StartLab)
+            matches!(command, C::RenewCerts | C::SaveSnapshot | C::Export | C::LoadImage | C::RestoreEtcd | C::StartLab)
         }
         Condition::StoppedNodes { .. } => matches!(command, C::RunDrill | C::RepairDrill),
     }
@@ -182,6 +199,9 @@ impl ClusterState {
         }
         if preconditions::is_interrupted_fork(history) {
             all.push(Condition::InterruptedFork);
+        }
+        if history.is_unfinished(&ClusterStep::Import.into()) {
+            all.push(Condition::InterruptedImport);
         }
         all.extend(open_restore(history).map(|open| interrupted(open, book)));
         if let Some(fault) = inject::log::open(history).map_err(OpError::failed)?.into_iter().next() {
@@ -255,6 +275,7 @@ impl Condition {
             Condition::InterruptedFork => {
                 format!("the fork that creates cluster {cluster} was interrupted: its disks are incomplete")
             }
+            Condition::InterruptedImport => format!("the import of cluster {cluster} has not finished"),
             Condition::InterruptedRestore(snapshot) | Condition::InterruptedLabReset(snapshot) => restore(snapshot, false),
             Condition::InterruptedEtcdRestore(snapshot) => restore(snapshot, true),
             Condition::ActiveFault { drill, run } => format!("the fault of drill {drill} (run {run}) is still active"),
@@ -276,6 +297,7 @@ impl Condition {
                 format!("ktcw-vm up -c {cluster} restores it; ktcw-vm down -c {cluster} deletes the snapshot too")
             }
             Condition::InterruptedFork => format!("ktcw-vm down -c {cluster}, then fork again"),
+            Condition::InterruptedImport => format!("ktcw-vm snapshot import FILE -c {cluster} finishes it"),
             Condition::InterruptedRestore(snapshot) | Condition::InterruptedEtcdRestore(snapshot) => {
                 format!("ktcw-vm snapshot restore {snapshot} -c {cluster} finishes it")
             }
@@ -323,11 +345,12 @@ pub fn markdown() -> String {
 }
 
 /// One condition of each kind, with its name in the documentation.
-fn samples() -> [(&'static str, Condition); 11] {
+fn samples() -> [(&'static str, Condition); 12] {
     let one = || "one".to_owned();
     [
         ("only the golden snapshot is left", Condition::GoldenOnly),
         ("interrupted fork", Condition::InterruptedFork),
+        ("interrupted import", Condition::InterruptedImport),
         ("interrupted restore", Condition::InterruptedRestore(one())),
         ("interrupted lab reset", Condition::InterruptedLabReset(one())),
         ("interrupted etcd restore", Condition::InterruptedEtcdRestore(one())),
@@ -335,15 +358,14 @@ fn samples() -> [(&'static str, Condition); 11] {
         ("open lab", Condition::OpenLab(Refused::Open(one()))),
         ("paused", Condition::Paused),
         ("off", Condition::Off),
-        ("some VMs off or paused", Condition::PartlyRunning(ClusterPower::Mixed("2 running, 1 off".to_owned()))),
-        ("single nodes stopped", Condition::StoppedNodes { nodes: vec![one()], all_paused: false }),
+        ("VMs down unexpectedly", Condition::PartlyRunning(ClusterPower::Mixed("2 running, 1 off".to_owned()))),
+        ("nodes that you stopped", Condition::StoppedNodes { nodes: vec![one()], all_paused: false }),
     ]
 }
 
 /// Whether copying the disks of a fork was interrupted: some may be empty.
 pub fn is_interrupted_fork(history: &History) -> bool {
-    let not_done = history.pending().into_iter().chain(history.failed());
-    not_done.into_iter().any(|record| matches!(&record.entry, Entry::Step { step, .. } if *step == ClusterStep::Fork))
+    history.is_unfinished(&ClusterStep::Fork.into())
 }
 
 #[cfg(test)]

@@ -7,7 +7,8 @@ use crate::preflight;
 use crate::snapshot::{Room, at_most};
 use ktcw_clients::libvirt::client::is_local;
 use ktcw_clients::libvirt::{DomainSeen, DomainState, HostFacts, HostSeen, Owner, PoolSeen};
-use ktcw_model::plan::{Accel, DiskKind, DomainPlan, NodePlan, Plan};
+use ktcw_model::plan::{Accel, DiskKind, NodePlan, Plan};
+use ktcw_model::spec::Role;
 use std::fmt;
 
 /// A reason why the cluster cannot run on this host, and what to do about it.
@@ -26,14 +27,19 @@ impl fmt::Display for Refusal {
 
 /// Memory of a QEMU process in addition to the guest's memory.
 const QEMU_OVERHEAD_MIB: u64 = 96;
+/// Memory that a controller uses until large workloads are installed.
+const CONTROLLER_AT_REST_MIB: u32 = 1280;
 /// Expected growth of a root overlay on the first day: journals, container layers.
 const ROOT_GROWTH_MIB: u64 = 1024;
 /// Kept free on the host, because a full disk pauses every VM.
 const DISK_RESERVE_MIB: u64 = 1024;
 
 /// Memory that a VM needs on the host, in MiB: guest memory, QEMU's own, and under TCG the translated code.
-pub fn resident_mib(domain: &DomainPlan) -> u64 {
-    u64::from(domain.memory_mib) + QEMU_OVERHEAD_MIB + domain.translations_mib.map_or(0, u64::from)
+/// Up to half of a controller's memory is a reserve for peaks. It does not count, because guests return unused memory to the host.
+pub fn resident_mib(node: &NodePlan) -> u64 {
+    let (domain, size) = (&node.domain, node.domain.memory_mib);
+    let guest = if node.role == Role::Controller { CONTROLLER_AT_REST_MIB.clamp(size / 2, size) } else { size };
+    u64::from(guest) + QEMU_OVERHEAD_MIB + domain.translations_mib.map_or(0, u64::from)
 }
 
 /// All reasons against the cluster. VMs that already run and volumes that exist need no further resources.
@@ -104,7 +110,7 @@ fn memory(plan: &Plan, facts: &HostFacts, seen: &HostSeen, mark: Option<&Owner>,
     let runs = |name: &str| seen.domains.iter().any(|d| d.name == name && has_memory(d.state) && ours(d));
     let wanted = |node: &NodePlan| only.is_none_or(|only| only.name == node.name);
     let new: Vec<_> = plan.nodes.iter().filter(|node| wanted(node) && !runs(&node.domain.name)).collect();
-    let need: u64 = new.iter().map(|node| resident_mib(&node.domain)).sum();
+    let need: u64 = new.iter().map(|node| resident_mib(node)).sum();
     (need > facts.free_memory_mib).then(|| Refusal {
         about: "memory",
         message: format!(

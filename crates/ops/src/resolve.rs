@@ -278,7 +278,7 @@ fn accel_note(choice: AccelChoice, verdict: &Verdict) -> Option<String> {
 
 /// The subnet for the VMs: the requested one, or one that does not overlap this host's routes, libvirt's networks or the spec's
 /// ranges.
-fn subnet(spec: &ClusterSpec, networks: &[NetworkSeen]) -> Result<Ipv4Net, SubnetError> {
+pub(crate) fn subnet(spec: &ClusterSpec, networks: &[NetworkSeen]) -> Result<Ipv4Net, SubnetError> {
     choose_subnet(spec.network.subnet, &host_routes(), networks, &spec.name, &reserved(spec))
 }
 
@@ -417,7 +417,8 @@ fn unknown_image() -> ImageRef {
     }
 }
 
-fn planned_versions() -> Versions {
+/// The versions in the image that this program builds.
+pub(crate) fn planned_versions() -> Versions {
     let pinned = ktcw_image::Inputs::embedded("", ktcw_image::Suite::default()).versions();
     Versions {
         kubernetes: pinned.kubernetes,

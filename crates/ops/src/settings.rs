@@ -25,8 +25,8 @@ type Contents = BTreeMap<String, Secret>;
 #[derive(Debug, Clone, Default)]
 pub struct SettingsFiles {
     pub contents: Contents,
-    /// URLs of registry mirrors.
-    pub mirrors: Vec<String>,
+    /// URLs of registries and mirrors that must be reachable.
+    pub registries: Vec<String>,
 }
 
 /// Maximum size of one file in bytes. All files of a node are part of its cloud-init data.
@@ -73,24 +73,34 @@ pub fn read_files(raw: &RawSpec, spec: &mut ClusterSpec) -> Result<SettingsFiles
     files.sort_by(|a, b| a.path.cmp(&b.path));
     spec.settings.files = files;
     // Behind a proxy, this computer cannot tell whether workers reach a mirror.
-    let direct = raw.registries.iter().filter(|_| raw.pull_proxy.is_none()).flat_map(BTreeMap::values);
-    Ok(SettingsFiles { contents, mirrors: direct.flat_map(|registry| registry.mirrors.clone()).collect() })
+    let empty = digest::sha256(io::empty()).unwrap_or_default();
+    let has_proxy = spec.settings.files.iter().any(|file| file.path == PULL_PROXY && file.sha256 != empty);
+    let direct = raw.registries.iter().filter(|_| !has_proxy).flatten();
+    Ok(SettingsFiles { contents, registries: direct.flat_map(|(name, registry)| first_urls(name, registry)).collect() })
 }
 
-/// Tries to connect to each mirror, because workers would otherwise wait for it at every pull.
-pub fn check_mirrors(mirrors: &[String]) -> Result<(), OpError> {
-    for url in mirrors {
+/// Where workers look first for the images of a registry.
+fn first_urls(name: &str, registry: &RawRegistry) -> Vec<String> {
+    if registry.mirrors.is_empty() && name != "*" { vec![format!("https://{name}")] } else { registry.mirrors.clone() }
+}
+
+/// Tries to connect to each registry or mirror, because workers would otherwise wait for it at every pull.
+pub fn check_registries(urls: &[String]) -> Result<(), OpError> {
+    for url in urls {
         let host = mirror_host(url).unwrap_or_default();
         let port = if url.starts_with("https") { ":443" } else { ":80" };
         let address = if host.contains(':') { host.to_owned() } else { format!("{host}{port}") };
-        let connected = address.to_socket_addrs().and_then(|mut found| {
-            let address = found.next().ok_or_else(|| io::Error::other("no address found"))?;
-            TcpStream::connect_timeout(&address, Duration::from_secs(5))
+        let connected = address.to_socket_addrs().and_then(|found| {
+            let mut result = Err(io::Error::other("no address found"));
+            for address in found {
+                result = result.or_else(|_| TcpStream::connect_timeout(&address, Duration::from_secs(5)));
+            }
+            result
         });
         if let Err(error) = connected {
-            return Err(OpError::usage(format!("registries: cannot connect to the mirror {url}: {error}"))
+            return Err(OpError::usage(format!("registries: cannot connect to {url}: {error}"))
                 .left("No changes were made.")
-                .hint("start the mirror, or remove it from the config file"));
+                .hint("start the registry, or remove it from the config file"));
         }
     }
     Ok(())
@@ -193,7 +203,7 @@ impl Reader {
     }
 
     fn pull_proxy(&mut self, proxy: &RawPullProxy) {
-        let plain = |text: &str| text.chars().all(|c| matches!(c, '!'..='~') && !"\"'\\%$`".contains(c));
+        let plain = |text: &str| text.chars().all(|c| matches!(c, '!'..='~') && !"\"'\\$`".contains(c));
         if proxy.url.is_empty() && proxy.exclude.is_empty() {
             return;
         }
@@ -202,9 +212,10 @@ impl Reader {
             .split_once("://")
             .is_some_and(|(scheme, rest)| ["http", "https", "socks5"].contains(&scheme) && !rest.is_empty() && plain(rest));
         if !url {
+            // Without the value, which may contain a password.
             self.reject(
                 "pull-proxy",
-                format!("{:?} is not the URL of a proxy; accepted: for example http://proxy.example:3128", proxy.url),
+                "url is not the URL of a proxy; accepted: for example http://proxy.example:3128".to_owned(),
             );
         }
         for host in proxy.exclude.iter().filter(|host| host.is_empty() || !plain(host) || host.contains(',')) {
@@ -217,7 +228,8 @@ impl Reader {
         let text = format!(
             "[Service]\nEnvironment=\"HTTP_PROXY={url}\"\nEnvironment=\"HTTPS_PROXY={url}\"\nEnvironment=\"NO_PROXY={exclude}\"\n"
         );
-        self.put("pull-proxy", PULL_PROXY.to_owned(), text);
+        // systemd expands %, which an encoded password contains.
+        self.put("pull-proxy", PULL_PROXY.to_owned(), text.replace('%', "%%"));
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::env::Env;
 use crate::error::OpError;
 use crate::network;
+use crate::node_memory::{self, Memory};
 use crate::power;
 use crate::power::state::{ClusterPower, Power};
 use crate::session::Session;
@@ -42,6 +43,8 @@ pub struct Status {
     pub detour: Option<Detour>,
     /// Nodes whose `stop` was interrupted.
     pub interrupted_stops: Vec<NodeName>,
+    /// One line for each node that is low on memory.
+    pub warnings: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -54,6 +57,7 @@ pub struct NodeStatus {
     /// Unit → systemd's state.
     pub units: BTreeMap<String, String>,
     pub etcd: Option<EtcdStatus>,
+    pub memory: Option<Memory>,
     /// Workers only; `None`: no answer from the API.
     pub kubernetes_ready: Option<bool>,
 }
@@ -73,6 +77,7 @@ impl NodeStatus {
             ssh: false,
             units: BTreeMap::new(),
             etcd: None,
+            memory: None,
             kubernetes_ready: None,
         }
     }
@@ -146,10 +151,14 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
         }
     }));
     let (mut nodes, leases, readiness, addons) = tokio::join!(nodes, leases, readiness, addons);
-    let mut holders = Vec::new();
+    let (mut holders, mut warnings) = (Vec::new(), Vec::new());
     for ((node, (status, holds_vip)), ready) in plan.nodes.iter().zip(&mut nodes).zip(readiness) {
         status.machine = power.get(&node.name);
         status.kubernetes_ready = ready;
+        if let Some(memory) = status.memory.filter(|memory| memory.is_low()) {
+            let resize = node_memory::resize_command(plan, node);
+            warnings.push(format!("{} is low on memory ({memory}); to add more: {resize}", node.name));
+        }
         if node.control_plane {
             holders.push((status.name.as_str(), *holds_vip));
         }
@@ -167,6 +176,7 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
         addons: addons.into_iter().collect(),
         detour,
         interrupted_stops: power::interrupted_stops(&history),
+        warnings,
     })
 }
 
@@ -202,6 +212,7 @@ async fn ask(node: &NodePlan, vip: Ipv4Addr, guests: &dyn Guest, timeout: Durati
     if node.role == Role::Controller {
         script.push_str(&format!("ETCDCTL_ENDPOINTS=https://{}:2379 etcdctl endpoint status -w json\n", node.ip));
     }
+    script.push_str(node_memory::QUERY);
     let output = guests.run(&node.name, Cmd::script(script, timeout)).await.ok();
     let text = output.map(|output| output.stdout_text()).unwrap_or_default();
     let mut lines = text.lines();
@@ -210,7 +221,7 @@ async fn ask(node: &NodePlan, vip: Ipv4Addr, guests: &dyn Guest, timeout: Durati
     let addresses = lines.next().filter(|line| line.starts_with("eth0"));
     let holds_vip = addresses.map(|line| has_vip(line, vip));
     let etcd = lines.next().and_then(etcd_status);
-    let status = NodeStatus { ssh: !text.is_empty(), units, etcd, ..NodeStatus::of(node) };
+    let status = NodeStatus { ssh: !text.is_empty(), units, etcd, memory: Memory::parse(&text), ..NodeStatus::of(node) };
     (status, holds_vip)
 }
 

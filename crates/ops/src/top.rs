@@ -3,6 +3,7 @@
 use crate::env::Env;
 use crate::error::OpError;
 use crate::lab::LabRecords;
+use crate::node_memory::{self, Memory};
 use crate::power::state::{Power, word};
 use crate::session::Session;
 use futures::future::join_all;
@@ -99,6 +100,7 @@ impl Poller {
             machine: String::new(),
             units: Reading::NotPolled,
             holds_vip: false,
+            memory: None,
             etcd: Reading::NotPolled,
             api: Reading::NotPolled,
             ready: Reading::NotPolled,
@@ -201,7 +203,7 @@ impl Poller {
                 return;
             }
             let script = format!("systemctl is-active {} | paste -sd' '\nip -4 -br addr show dev eth0\n", node.units.join(" "));
-            let output = self.guests.run(&node.name, Cmd::script(script, self.timeout)).await;
+            let output = self.guests.run(&node.name, Cmd::script(script + node_memory::QUERY, self.timeout)).await;
             let text = output.map(|output| output.stdout_text()).unwrap_or_default();
             let mut lines = text.lines();
             let states: Vec<String> = lines.next().unwrap_or_default().split_whitespace().map(str::to_owned).collect();
@@ -211,6 +213,7 @@ impl Poller {
                 seen.units =
                     if message { Reading::Value(node.units.iter().cloned().zip(states).collect()) } else { Reading::NoAnswer };
                 seen.holds_vip = vip;
+                seen.memory = Memory::parse(&text);
             });
         };
         tokio::join!(etcd, api, ready, ssh);

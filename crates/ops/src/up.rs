@@ -120,6 +120,11 @@ pub async fn create_or_update(
                     mark,
                     free_disk_mib,
                 };
+                // Before the old cluster is deleted.
+                check_registries(request).await?;
+                if let Some(image) = found_image {
+                    settings::check_args(spec, image)?;
+                }
                 recreate.confirm(env, &why, events).await?;
                 if let (Some(dir), Some(lock)) = (existing, lock) {
                     let mut contents = Keyring::user_files(&dir.pki())?;
@@ -163,10 +168,7 @@ pub async fn create_or_update(
         refusals.extend(tokio::task::spawn_blocking(check).await.map_err(OpError::failed)?);
     }
     refuse(&refusals)?;
-    if !spec.network.isolated {
-        let mirrors = request.files.mirrors.clone();
-        tokio::task::spawn_blocking(move || settings::check_mirrors(&mirrors)).await.map_err(OpError::failed)??;
-    }
+    check_registries(request).await?;
     if request.preflight_only {
         return Ok(Outcome { plan: Arc::new(draft), changed: 0, report: None, golden: None, as_recorded: true, replaced: None });
     }
@@ -207,6 +209,14 @@ pub async fn create_or_update(
 
     let decided = Decided { existing: existing.zip(lock), was_planned: old.is_some(), bootstrap_etcd, plan, host, files };
     carry_out(env, request, decided, events).await
+}
+
+async fn check_registries(request: &UpRequest<'_>) -> Result<(), OpError> {
+    if request.spec.network.isolated {
+        return Ok(());
+    }
+    let urls = request.files.registries.clone();
+    tokio::task::spawn_blocking(move || settings::check_registries(&urls)).await.map_err(OpError::failed)?
 }
 
 /// A plan that passed all checks on this host.

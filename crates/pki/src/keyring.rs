@@ -208,6 +208,15 @@ impl Keyring {
         }
     }
 
+    /// The files that a backup needs. `ensure` creates all others from them, also for other addresses.
+    pub fn irreplaceable_files(&self) -> Vec<PathBuf> {
+        let paths = Paths(&self.dir);
+        let authorities = Ca::ALL.into_iter().flat_map(|ca| [paths.ca_cert(ca), paths.ca_key(ca)]);
+        let settings =
+            self.items.keys().filter(|item| matches!(item, PkiItem::UserFile { .. })).filter_map(|item| self.path(item));
+        authorities.chain([paths.service_account(), paths.encryption()]).chain(settings).collect()
+    }
+
     /// Checks all planned certificates and keys on the host. Returns all problems, including warnings.
     pub fn check(&self, certs: &[CertPlan], now: Timestamp) -> Vec<Finding> {
         let missing = |cert: &str| Finding { cert: cert.to_owned(), problem: Problem::Missing };

@@ -137,6 +137,12 @@ pub struct History {
 }
 
 impl History {
+    /// Whether the last attempt at a step was interrupted or failed.
+    pub fn is_unfinished(&self, wanted: &StepId) -> bool {
+        let mut unfinished = self.pending().into_iter().chain(self.failed());
+        unfinished.any(|record| matches!(&record.entry, Entry::Step { step, .. } if step == wanted))
+    }
+
     /// Steps that started and did not end, oldest first. A later run can end the steps of an earlier one.
     pub fn pending(&self) -> Vec<&Record> {
         self.steps_in(Phase::Begin)

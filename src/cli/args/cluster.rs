@@ -69,9 +69,6 @@ pub struct SpecArgs {
     /// Number of workers, 0 to 50 [default: 2]
     #[arg(long, value_name = "N", value_parser = setting("workers"), allow_negative_numbers = true)]
     pub workers: Option<u64>,
-    /// Node network, a /24 [default: an unused one]
-    #[arg(long, value_name = "CIDR")]
-    pub subnet: Option<String>,
     /// Isolate the nodes from other networks
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub isolated: Option<bool>,
@@ -81,7 +78,7 @@ pub struct SpecArgs {
     /// Service network [default: 10.96.0.0/16]
     #[arg(long, value_name = "CIDR")]
     pub service_cidr: Option<String>,
-    /// Memory of each control plane node [default: 1280]
+    /// Memory of each control plane node [default: 2048]
     #[arg(long, value_name = "MIB", value_parser = setting("controller-mem"), allow_negative_numbers = true)]
     pub controller_mem: Option<u64>,
     /// Memory of each worker [default: 1024]
@@ -96,6 +93,22 @@ pub struct SpecArgs {
     /// Size of each root disk [default: 10]
     #[arg(long, value_name = "GIB", value_parser = setting("root-disk"), allow_negative_numbers = true)]
     pub root_disk: Option<u64>,
+    /// Optional add-ons: storage, metrics, network-policies, load-balancer, or none [default: all]
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
+    pub addons: Option<Vec<String>>,
+    /// Additional name or address of the API server (can be repeated)
+    #[arg(long, value_name = "NAME")]
+    pub api_name: Option<Vec<String>>,
+    #[command(flatten)]
+    pub host: HostArgs,
+}
+
+// The settings that depend on the host. Not a doc comment, which clap would use as the help of a command.
+#[derive(Debug, Clone, Default, Args)]
+pub struct HostArgs {
+    /// Node network, a /24 [default: an unused one]
+    #[arg(long, value_name = "CIDR")]
+    pub subnet: Option<String>,
     /// Accelerator; auto uses KVM if a test VM boots with it [default: auto]
     #[arg(long, value_enum)]
     pub accel: Option<AccelChoice>,
@@ -105,15 +118,22 @@ pub struct SpecArgs {
     /// Initial ramdisk for --kernel [default: none]
     #[arg(long, value_name = "PATH")]
     pub initrd: Option<PathBuf>,
-    /// Optional add-ons: storage, metrics, network-policies, load-balancer, or none [default: all]
-    #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
-    pub addons: Option<Vec<String>>,
-    /// Additional name or address of the API server (can be repeated)
-    #[arg(long, value_name = "NAME")]
-    pub api_name: Option<Vec<String>>,
     /// Extra kernel command-line arguments
     #[arg(long, value_name = "ARGS", allow_hyphen_values = true)]
     pub kernel_args: Option<String>,
+}
+
+impl HostArgs {
+    pub fn raw(&self) -> RawSpec {
+        RawSpec {
+            subnet: self.subnet.clone(),
+            accel: self.accel,
+            kernel: self.kernel.as_deref().map(absolute),
+            initrd: self.initrd.as_deref().map(absolute),
+            kernel_args: self.kernel_args.clone(),
+            ..RawSpec::default()
+        }
+    }
 }
 
 /// The absolute path: it is stored with the cluster, and later commands may run in another directory.
@@ -128,7 +148,6 @@ impl SpecArgs {
             etcd: self.etcd,
             control_planes: self.control_planes,
             workers: self.workers,
-            subnet: self.subnet.clone(),
             isolated: self.isolated,
             pod_cidr: self.pod_cidr.clone(),
             service_cidr: self.service_cidr.clone(),
@@ -137,13 +156,9 @@ impl SpecArgs {
             cpus: self.cpus,
             etcd_disk: self.etcd_disk,
             root_disk: self.root_disk,
-            accel: self.accel,
-            kernel: self.kernel.as_deref().map(absolute),
-            initrd: self.initrd.as_deref().map(absolute),
-            kernel_args: self.kernel_args.clone(),
             addons: self.addons.clone(),
             api_name: self.api_name.clone(),
-            ..RawSpec::default()
+            ..self.host.raw()
         }
     }
 }

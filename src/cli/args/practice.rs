@@ -1,5 +1,6 @@
 //! Options of the commands for a running cluster: snapshots, drills, labs, the tour and the live view.
 
+use super::cluster::HostArgs;
 use super::output::Output;
 use super::values::{count, number, tour_step};
 use clap::{Args, Subcommand};
@@ -32,6 +33,10 @@ pub enum SnapshotWhat {
     },
     /// Create a second, separate cluster from the disks of a snapshot
     Fork(SnapshotFork),
+    /// Write an encrypted backup of the running cluster to a file
+    Export(BackupFile),
+    /// Create a cluster from a backup
+    Import(SnapshotImport),
     /// Delete a snapshot
     #[command(alias = "rm")]
     Delete {
@@ -39,6 +44,23 @@ pub enum SnapshotWhat {
         #[arg(value_parser = Name::parse)]
         name: Name,
     },
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct BackupFile {
+    /// Backup file
+    pub file: PathBuf,
+    /// Read the passphrase from the first line of this file [default: ask for it]
+    #[arg(long, value_name = "FILE")]
+    pub passphrase_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct SnapshotImport {
+    #[command(flatten)]
+    pub backup: BackupFile,
+    #[command(flatten)]
+    pub host: HostArgs,
 }
 
 #[derive(Debug, Clone, Args)]

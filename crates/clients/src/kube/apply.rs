@@ -2,6 +2,25 @@
 
 use super::ApiError;
 use serde_json::Value;
+use uuid::Uuid;
+
+/// Annotation with a digest of the document from which an object was applied.
+const SOURCE: &str = "ktcw-vm/source";
+
+/// Whether an object was applied from this version of its document. Ignores what users have changed since.
+pub(super) fn is_applied(document: &Value, object: &Value) -> bool {
+    object["metadata"]["annotations"][SOURCE] == digest(document)
+}
+
+/// The document as it is sent to the API, so that [`is_applied`] recognizes it.
+pub(super) fn annotated(mut document: Value) -> Value {
+    document["metadata"]["annotations"][SOURCE] = digest(&document).into();
+    document
+}
+
+fn digest(document: &Value) -> String {
+    Uuid::new_v5(&Uuid::nil(), document.to_string().as_bytes()).to_string()
+}
 
 /// The documents of a YAML manifest as JSON.
 pub(super) fn documents(manifest: &str) -> Result<Vec<Value>, ApiError> {
@@ -31,6 +50,8 @@ pub fn resource_path(object: &Value) -> Result<String, ApiError> {
         "Role" => ("roles", true),
         "RoleBinding" => ("rolebindings", true),
         "StorageClass" => ("storageclasses", false),
+        "ValidatingAdmissionPolicy" => ("validatingadmissionpolicies", false),
+        "ValidatingAdmissionPolicyBinding" => ("validatingadmissionpolicybindings", false),
         "APIService" => ("apiservices", false),
         "CustomResourceDefinition" => ("customresourcedefinitions", false),
         "IPAddressPool" => ("ipaddresspools", true),
@@ -62,6 +83,13 @@ mod tests {
         assert_eq!(path(service), "/api/v1/namespaces/kube-system/services/kube-dns");
         assert!(resource_path(&json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "x"}})).is_err());
         assert!(resource_path(&json!({"kind": "Service"})).is_err());
+    }
+
+    #[test]
+    fn an_object_is_outdated_when_its_document_changes() {
+        let document = |size| json!({"metadata": {"name": "a"}, "size": size});
+        let object = annotated(document(10));
+        assert!(is_applied(&document(10), &object) && !is_applied(&document(20), &object));
     }
 
     #[test]

@@ -141,21 +141,22 @@ impl Api {
     /// Succeeds if all add-ons are ready.
     pub async fn workloads_ready(&self, address: Ipv4Addr, plan: &Plan, deadline: Duration) -> Result<(), ApiError> {
         let workers = u32::from(plan.spec.workers);
-        try_join_all(plan.addons.iter().map(|addon| self.addon_ready(address, addon, workers, deadline))).await.map(drop)
+        // One after the other: this is polled while the cluster is busy starting, and the status should not jump between add-ons.
+        for addon in &plan.addons {
+            self.addon_ready(address, addon, workers, deadline).await?;
+        }
+        Ok(())
     }
 
-    /// Whether all objects in the plan's add-on manifests exist.
+    /// Whether all objects in the plan's add-on manifests exist in their planned version.
     pub async fn addons_present(&self, address: Ipv4Addr, plan: &Plan, deadline: Duration) -> bool {
-        for addon in &plan.addons {
-            let Ok(documents) = apply::documents(&addon.manifest) else { return false };
-            for document in documents {
-                let Ok(path) = resource_path(&document) else { return false };
-                if self.get(address, &path, deadline).await.is_err() {
-                    return false;
-                }
-            }
-        }
-        true
+        let manifests: Result<Vec<_>, _> = plan.addons.iter().map(|addon| apply::documents(&addon.manifest)).collect();
+        let Ok(manifests) = manifests else { return false };
+        let checks = manifests.concat().into_iter().map(|document| async move {
+            let object = self.get_json(address, &resource_path(&document)?, deadline).await?;
+            Ok::<_, ApiError>(apply::is_applied(&document, &object))
+        });
+        try_join_all(checks).await.is_ok_and(|applied| !applied.contains(&false))
     }
 
     /// Deletes the object at `path`. Succeeds if it does not exist.
@@ -174,7 +175,7 @@ impl Api {
                 .client
                 .patch(format!("https://{address}:6443{path}?fieldManager=ktcw-vm&force=true"))
                 .header("content-type", "application/apply-patch+yaml")
-                .body(document.to_string());
+                .body(apply::annotated(document).to_string());
             self.request(request, address, deadline).await?;
         }
         Ok(())
@@ -210,7 +211,11 @@ fn error_chain(error: &dyn std::error::Error) -> String {
 
 /// The error message in a response, on one line: the message of a `Status` object, the failed checks of `/readyz`, or the body.
 fn error_message(body: &str) -> String {
-    let message = serde_json::from_str::<Value>(body).ok().and_then(|v| v.get("message")?.as_str().map(str::to_owned));
+    let status: Value = serde_json::from_str(body).unwrap_or_default();
+    // When an eviction is refused, only the cause names the budget.
+    let cause = &status["details"]["causes"][0];
+    let source = if cause["reason"] == "DisruptionBudget" { cause } else { &status };
+    let message = source["message"].as_str().map(str::to_owned);
     let failed: Vec<&str> = body
         .lines()
         .filter_map(|line| line.strip_prefix("[-]"))
@@ -251,6 +256,9 @@ mod tests {
     fn error_messages_are_one_line() {
         let status = r#"{"kind":"Status","message":"nodes \"worker-0\" not found","code":404}"#;
         assert_eq!(error_message(status), "nodes \"worker-0\" not found");
+        let eviction =
+            r#"{"message":"Cannot evict","details":{"causes":[{"reason":"DisruptionBudget","message":"budget web"}]}}"#;
+        assert_eq!(error_message(eviction), "budget web");
         let readyz = "[+]ping ok\n[-]etcd-readiness failed: reason withheld\n[-]informer-sync failed: reason withheld\nreadyz check failed";
         assert_eq!(error_message(readyz), "failed checks: etcd-readiness, informer-sync");
         assert_eq!(error_message("502 Bad\n Gateway\n"), "502 Bad Gateway");

@@ -9,7 +9,7 @@ use std::time::Duration;
 /// renames it when it is complete. Idempotent.
 ///
 /// # Errors
-/// Those of `Guest::run`; `Failed` if the directory does not exist or the disk is full.
+/// Those of `Guest::run`; `Failed` if the directory cannot be created or the disk is full.
 pub async fn put(
     guest: &dyn Guest,
     node: &NodeName,
@@ -80,7 +80,13 @@ mod tests {
         let (ok, stderr) = shell(&script(path.to_str().expect("utf-8"), 10, 0o600), b"only 9 by");
         assert!(!ok && stderr.contains("could not write 10 bytes"), "{stderr}");
         assert_eq!((std::fs::read_to_string(&path).expect("there").as_str(), names(dir.path()).len()), ("old", 1));
-        let (ok, _) = shell(&script("/nowhere/at/all", 1, 0o600), b"x");
-        assert!(!ok);
+    }
+
+    #[test]
+    fn missing_directories_are_created_unless_a_file_is_in_the_way() {
+        let dir = tempfile::tempdir().expect("dir");
+        let write = |name: &str| shell(&script(&format!("{}/{name}", dir.path().display()), 1, 0o600), b"x").0;
+        assert!(write("new/directory/file"));
+        assert!(!write("new/directory/file/below"));
     }
 }

@@ -1,5 +1,7 @@
 //! Observes Kubernetes during drills: API servers, leases, nodes, pods and the holder of the VIP.
 
+use crate::inject::load_balancer;
+use crate::model::drill::LOAD_BALANCER;
 use crate::model::kube::{ApiEndpoint, Kube, KubeSample, KubeView, Lease, PodSeen};
 use crate::model::target::WorkerView;
 use futures::FutureExt;
@@ -27,6 +29,7 @@ fn probe_name(endpoint: &ApiEndpoint) -> String {
     }
 }
 
+#[derive(Clone)]
 pub struct ApiProbes {
     pub plan: Arc<Plan>,
     /// Reuses connections.
@@ -36,9 +39,18 @@ pub struct ApiProbes {
     pub guest: Arc<dyn Guest>,
     /// Clock of the host.
     pub clock: fn() -> Timestamp,
+    /// Address of the service that `with_load_balancer` created.
+    pub load_balancer: Option<Ipv4Addr>,
 }
 
 impl ApiProbes {
+    /// Creates a service of type LoadBalancer and watches its address too. `forget` deletes the service. Does nothing without the add-on.
+    pub async fn with_load_balancer(&self) -> Result<ApiProbes, String> {
+        let installed = self.plan.addons.iter().any(|addon| addon.name == "load-balancer");
+        let load_balancer = if installed { Some(load_balancer::create(&self.plan, &self.fresh).await?) } else { None };
+        Ok(ApiProbes { load_balancer, ..self.clone() })
+    }
+
     /// Timeout of a probe.
     fn timeout(&self) -> Duration {
         Duration::from_millis(u64::from(self.plan.timers.etcd_election_ms)) * 2
@@ -66,7 +78,13 @@ impl ApiProbes {
 
     async fn leases(&self, timeout: Duration) -> Result<BTreeMap<String, Lease>, String> {
         let value = self.get("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases", timeout).await?;
-        Ok(leases(&value))
+        let mut leases = leases(&value);
+        if let Some(address) = self.load_balancer
+            && let Some(holder) = load_balancer::holder(&self.plan, address).await
+        {
+            leases.insert(LOAD_BALANCER.to_owned(), Lease { holder: holder.to_string(), ..Lease::default() });
+        }
+        Ok(leases)
     }
 
     async fn vip_holder(&self) -> Option<NodeName> {
@@ -149,8 +167,9 @@ impl Kube for ApiProbes {
     /// Tries each API server.
     fn forget(&self) -> BoxFuture<'_, Result<(), String>> {
         async move {
-            for endpoint in self.endpoints() {
-                let path = format!("{PROBES}{}", probe_name(&endpoint));
+            let mut paths = vec![load_balancer::PATH.to_owned()];
+            paths.extend(self.endpoints().iter().map(|endpoint| format!("{PROBES}{}", probe_name(endpoint))));
+            for path in paths {
                 let mut last = Ok(());
                 for node in self.plan.control_planes() {
                     last = self.fresh.delete(node.ip, &path, self.timeout() * 2).await.map_err(|error| error.to_string());

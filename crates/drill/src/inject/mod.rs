@@ -3,6 +3,7 @@
 mod data;
 mod guest;
 pub mod kube;
+mod load_balancer;
 pub mod log;
 mod machine;
 mod probe;

@@ -6,7 +6,7 @@ use crate::judge::limit::Limit;
 use crate::judge::quorum::without_quorum;
 use crate::judge::windows::{longest_gap, percentile};
 use crate::model::clock::{At, Gap, human, micros};
-use crate::model::drill::PodFate;
+use crate::model::drill::{PodFate, Target};
 use crate::model::kube::{ApiEndpoint, ApiProbe};
 use crate::model::record::{Marks, Record};
 use ktcw_model::event::Verdict;
@@ -132,7 +132,10 @@ fn api_server_remained(record: &Record) -> bool {
 /// Time from the fault to the first sample in which another node holds the lease. If the same node holds it again after a
 /// restart, with a new identity, that is not a takeover.
 fn takeover(record: &Record, limit: &Limit) -> Check {
-    let title = "time until another node takes over the lease";
+    let title = match record.drill.target {
+        Target::LoadBalancerHolder => "time until another worker answers at the service's address",
+        _ => "time until another node takes over the lease",
+    };
     let unknown = |why: String| Check::new("takeover", title, Verdict::Unknown, why);
     let Some(lease) = record.drill.target.lease() else {
         return unknown("the drill does not target the holder of a lease".to_owned());

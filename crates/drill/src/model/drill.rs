@@ -232,6 +232,8 @@ pub enum Target {
     Worker,
     /// The worker with the most pods.
     BusiestWorker,
+    /// The worker that holds the IP address of a service of type LoadBalancer. The drill creates this service.
+    LoadBalancerHolder,
     /// All machines of the cluster.
     Everything,
 }
@@ -251,8 +253,13 @@ impl Target {
             Target::VipHolder => "vip-holder",
             Target::Worker => "worker",
             Target::BusiestWorker => "busiest-worker",
+            Target::LoadBalancerHolder => "load-balancer-holder",
             Target::Everything => "everything",
         }
+    }
+
+    pub fn is_worker(self) -> bool {
+        matches!(self, Target::Worker | Target::BusiestWorker | Target::LoadBalancerHolder)
     }
 
     /// The lease that the target holds, if it is chosen by a lease.
@@ -260,6 +267,7 @@ impl Target {
         match self {
             Target::ControllerManagerHolder => Some("kube-controller-manager"),
             Target::SchedulerHolder => Some("kube-scheduler"),
+            Target::LoadBalancerHolder => Some(LOAD_BALANCER),
             _ => None,
         }
     }
@@ -320,7 +328,7 @@ pub struct Expect {
     pub alarm: Option<String>,
     /// Longest time without a response from the API through the virtual address, on new connections.
     pub api_gap: Option<Bound>,
-    /// Longest time until another node takes over the lease.
+    /// Longest time until another node takes over the lease, or the load balancer's address.
     pub takeover: Option<Bound>,
     /// Earliest and latest time after the fault at which Kubernetes reports the node as not Ready.
     pub not_ready: Option<(Bound, Bound)>,
@@ -369,6 +377,9 @@ pub enum PodFate {
     /// They die and are restarted, without being replaced.
     Restart,
 }
+
+/// The load balancer's address has one holder at a time, so it is recorded and judged as a lease with this name.
+pub const LOAD_BALANCER: &str = "load-balancer";
 
 /// Maximum length of a name, because it becomes part of file names and etcd keys.
 pub const MAX_NAME_LEN: usize = 63;

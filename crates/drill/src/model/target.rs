@@ -1,6 +1,6 @@
 //! Chooses the targets of a drill from the observed cluster. The same observation and random seed give the same targets.
 
-use crate::model::drill::{Drill, Process, Target};
+use crate::model::drill::{Drill, LOAD_BALANCER, Process, Target};
 use crate::model::restore_limits::{NoRoom, restorable};
 use ktcw_clients::etcd::Id;
 use ktcw_model::spec::{NodeName, failure_tolerance};
@@ -160,6 +160,11 @@ pub fn choose(drill: &Drill, view: &ClusterView, seed: u64) -> Result<Chosen, No
             (vec![holder("kube-controller-manager", "the active controller manager")?], "holds the lease".to_owned())
         }
         Target::SchedulerHolder => (vec![holder("kube-scheduler", "the active scheduler")?], "holds the lease".to_owned()),
+        Target::LoadBalancerHolder => {
+            let node = view.lease_holders.get(LOAD_BALANCER).cloned();
+            let node = node.ok_or_else(|| missing("the add-on load-balancer", "it is not installed or does not answer"))?;
+            (vec![node], "holds the address of the service".to_owned())
+        }
         Target::VipHolder => {
             let seen = "no controller holds it, or its holder is unknown";
             let node = view.vip_holder.clone().ok_or_else(|| missing("the holder of the virtual address", seen))?;

@@ -25,7 +25,9 @@ pub enum About {
 pub fn about(target: Target) -> About {
     match target {
         Target::Leader | Target::Follower | Target::LeaderAndFollower | Target::TwoFollowers => About::Leadership,
-        Target::ControllerManagerHolder | Target::SchedulerHolder => target.lease().map_or(About::Nothing, About::Lease),
+        Target::ControllerManagerHolder | Target::SchedulerHolder | Target::LoadBalancerHolder => {
+            target.lease().map_or(About::Nothing, About::Lease)
+        }
         Target::VipHolder => About::VirtualAddress,
         Target::Minority
         | Target::Majority

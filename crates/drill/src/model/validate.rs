@@ -120,7 +120,7 @@ fn fault_problems(fault: &Fault) -> Vec<String> {
 
 /// Faults that end before they can be confirmed by a status sample.
 fn hold_problems(drill: &Drill) -> Option<String> {
-    let on_worker = matches!(drill.target, Target::Worker | Target::BusiestWorker);
+    let on_worker = drill.target.is_worker();
     let timing = Timing::native();
     let target = [if on_worker { NodeName::worker(0) } else { NodeName::controller(0) }];
     let claims = script(&drill.fault, &target, &target, &timing, "").claims;
@@ -150,7 +150,7 @@ pub fn ensure_fill_fits(name: &str, fault: &Fault, bytes: i64, quota_mib: u32) -
 fn target_problems(drill: &Drill) -> Vec<String> {
     use Target::*;
     let mut problems = Vec::new();
-    let on_worker = matches!(drill.target, Worker | BusiestWorker);
+    let on_worker = drill.target.is_worker();
     let mut only = |fault: &str, accepted: &[Target]| {
         if !accepted.contains(&drill.target) {
             let accepted: Vec<&str> = accepted.iter().map(|target| target.as_str()).collect();
@@ -222,15 +222,16 @@ fn gate_problems(drill: &Drill) -> Vec<String> {
     }
     if expect.takeover.is_some() && drill.target.lease().is_none() {
         problems.push(
-            "expect.takeover: the target does not hold a lease; accepted with target controller-manager-holder, scheduler-holder"
+            "expect.takeover: the target does not hold a lease; accepted with target controller-manager-holder, scheduler-holder, \
+             load-balancer-holder"
                 .to_owned(),
         );
     }
-    if expect.not_ready.is_some() && !matches!(drill.target, Target::Worker | Target::BusiestWorker) {
+    if expect.not_ready.is_some() && !drill.target.is_worker() {
         problems
             .push("expect.not_ready: only workers are Kubernetes nodes; accepted with target worker, busiest-worker".to_owned());
     }
-    if expect.pods.is_some() && !matches!(drill.target, Target::Worker | Target::BusiestWorker | Target::Everything) {
+    if expect.pods.is_some() && !drill.target.is_worker() && drill.target != Target::Everything {
         problems.push("expect.pods: only workers run pods; accepted with target worker, busiest-worker, everything".to_owned());
     }
     problems

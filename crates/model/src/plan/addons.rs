@@ -26,7 +26,7 @@ macro_rules! manifest {
     };
 }
 
-/// In the order in which they are installed.
+/// They are installed at the same time, so one must not need the objects of another.
 pub const ADDONS: &[Addon] = &[
     Addon {
         name: "dns",
@@ -123,7 +123,7 @@ pub(super) fn addons(spec: &ClusterSpec, addresses: &AddressPlan, versions: &Ver
     let wanted = |addon: &&Addon| !addon.optional || spec.settings.addons.iter().any(|name| name == addon.name);
     let plan = |addon: &Addon| AddonPlan {
         name: addon.name.to_owned(),
-        manifest: fill(addon.manifest, addresses, versions),
+        manifest: fill(addon.manifest, spec, addresses, versions),
         workloads: addon
             .workloads
             .iter()
@@ -137,11 +137,12 @@ pub(super) fn addons(spec: &ClusterSpec, addresses: &AddressPlan, versions: &Ver
 }
 
 /// Replaces the variables of a manifest. `{{ image NAME }}` is the container image of an add-on's program.
-fn fill(manifest: &str, addresses: &AddressPlan, versions: &Versions) -> String {
+fn fill(manifest: &str, spec: &ClusterSpec, addresses: &AddressPlan, versions: &Versions) -> String {
     let (first, last) = addresses.load_balancer();
     let mut text = manifest
         .replace("{{ dns_service }}", &addresses.dns_service().to_string())
         .replace("{{ load_balancer_addresses }}", &format!("{first}-{last}"))
+        .replace("{{ root_disk_gib }}", &spec.machines.root_disk_gib.to_string())
         .replace("{{ image coredns }}", &format!("localhost/ktcw/coredns:{}", versions.coredns))
         .replace("{{ image pause }}", &format!("localhost/ktcw/pause:{}", versions.pause));
     for (program, version) in &versions.addons {

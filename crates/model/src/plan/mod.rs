@@ -122,7 +122,7 @@ pub struct Plan {
     /// Every leaf certificate, in the order of the table in `crates/pki/certificates.toml`.
     pub certs: Vec<CertPlan>,
     pub kubeconfigs: Vec<KubeconfigPlan>,
-    /// Installed once the API server is ready, in this order.
+    /// Installed once the API server is ready.
     pub addons: Vec<AddonPlan>,
 }
 

@@ -152,6 +152,18 @@ impl ClusterSpec {
         Ok(spec)
     }
 
+    /// Cancels the removal of a worker. `None` if no worker is being removed.
+    pub fn with_leaving_worker_kept(&self) -> Option<ClusterSpec> {
+        let mut spec = self.clone();
+        let node = spec.membership.leaving.take().map(|leaving| leaving.node).filter(|node| node.role() == Role::Worker)?;
+        let workers = [self.nodes_of(Role::Worker), vec![node]].concat();
+        let last = workers.iter().map(NodeName::index).max()?;
+        spec.workers += 1;
+        spec.membership.gaps.retain(|gap| gap.role() != Role::Worker);
+        spec.membership.gaps.extend((0..last).map(NodeName::worker).filter(|name| !workers.contains(name)));
+        Some(spec)
+    }
+
     /// Treats every controller as an initial etcd member. For bootstrapping etcd again after all its data is lost.
     pub fn as_initial_cluster(&self) -> ClusterSpec {
         let mut spec = self.clone();
@@ -268,6 +280,17 @@ mod tests {
 
     fn names(spec: &ClusterSpec, role: Role) -> Vec<u8> {
         spec.nodes_of(role).iter().map(NodeName::index).collect()
+    }
+
+    #[test]
+    fn a_cancelled_removal_restores_the_node_list() {
+        let four = crate::plan::samples::plan("lab", 1, 4, crate::plan::Accel::Tcg).spec;
+        let with_gap = four.without(&NodeName::worker(2), false).expect("it exists").settled();
+        assert_eq!(with_gap.with_leaving_worker_kept(), None);
+        for node in with_gap.nodes_of(Role::Worker) {
+            let leaving = with_gap.without(&node, false).expect("it exists");
+            assert_eq!(leaving.with_leaving_worker_kept().as_ref(), Some(&with_gap), "{node}");
+        }
     }
 
     #[test]

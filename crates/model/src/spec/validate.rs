@@ -45,7 +45,7 @@ const fn bound(field: &'static str, default: u64, low: u64, high: u64, unit: &'s
 
 // Also used for the JSON schema of the config file.
 const WORKERS: Bound = bound("workers", 2, 0, MAX_WORKERS as u64, "");
-pub(super) const MEMORY_OF_A_CONTROLLER: Bound = bound("controller-mem", 1280, 768, 65536, " MiB");
+pub(super) const MEMORY_OF_A_CONTROLLER: Bound = bound("controller-mem", 2048, 768, 65536, " MiB");
 pub(super) const MEMORY_OF_A_WORKER: Bound = bound("worker-mem", 1024, 512, 65536, " MiB");
 pub(super) const CPUS: Bound = bound("cpus", 1, 1, 16, "");
 pub(super) const ETCD_DISK: Bound = bound("etcd-disk", 2, 1, 64, " GiB");

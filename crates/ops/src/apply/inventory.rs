@@ -147,7 +147,7 @@ pub async fn observe(plan: &Plan, world: &World) -> Result<Inventory, HostError>
     if inventory.vip_ready && plan.spec.workers > 0 {
         let vip = plan.network.vip;
         inventory.workloads_ready = world.api.workloads_ready(vip, plan, timeout).await.is_ok();
-        inventory.addons_applied = inventory.workloads_ready || world.api.addons_present(vip, plan, timeout).await;
+        inventory.addons_applied = world.api.addons_present(vip, plan, timeout).await;
         for node in plan.workers() {
             let ready = world.api.node_ready(vip, &node.name, timeout).await.is_ok();
             inventory.nodes.entry(node.name.clone()).or_default().ready = ready;

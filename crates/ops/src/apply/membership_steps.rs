@@ -137,13 +137,11 @@ pub(super) fn leaving_steps(plan: &Plan, seen: &Inventory, rolled: &[StepId], li
     };
     if node.role == Role::Worker && observed.registered && observed.domain.is_some() {
         // A VM that is off cannot confirm that its pods have ended.
-        let action =
-            Action::Drain { awaited: observed.domain == Some(DomainState::Running), force: leaving.force, pods: Pods::All };
-        add(
-            NodeStep::Drain,
-            action,
-            vec![ClusterStep::VirtualAddress.into(), ClusterStep::Leaders.into(), ClusterStep::Workloads.into()],
-        );
+        let awaited = observed.domain == Some(DomainState::Running);
+        let mut after = vec![ClusterStep::VirtualAddress.into(), ClusterStep::Leaders.into()];
+        // Add-ons that ran on a failed worker become ready only after it is gone.
+        after.extend((awaited && !leaving.force).then_some(StepId::from(ClusterStep::Workloads)));
+        add(NodeStep::Drain, Action::Drain { awaited, force: leaving.force, pods: Pods::All }, after);
     }
     if node.role == Role::Controller {
         add(NodeStep::Leave, Action::RemoveMember, [etcd_steps_of_members(plan), rolled.to_vec()].concat());

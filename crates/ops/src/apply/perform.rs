@@ -329,12 +329,8 @@ async fn addons(plan: &Plan, world: &World, step: &Step, events: &Events) -> Res
     let deadline = plan.timers.apiserver_deadline();
     // A new API server rejects objects until it has created its default namespaces and roles, so retry.
     wait(step, events, "accepted by the API: addons", deadline, || async {
-        for addon in &plan.addons {
-            if let Err(error) = world.api.apply(vip, &addon.manifest, timeout(plan) * 2).await {
-                return Seen::NotYet(error.to_string());
-            }
-        }
-        Seen::Ready(())
+        let applying = plan.addons.iter().map(|addon| world.api.apply(vip, &addon.manifest, timeout(plan) * 2));
+        seen(futures::future::join_all(applying).await.into_iter().collect())
     })
     .await
 }

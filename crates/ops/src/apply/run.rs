@@ -143,7 +143,8 @@ pub async fn run(
 
 /// Commands whose steps can be checked by observing the cluster. Not `restore`: observation cannot show whether all VMs are at
 /// the same snapshot state. `down` is included because `up` after an interrupted `down` recreates what is missing.
-const OBSERVABLE: [Command; 9] = [
+const OBSERVABLE: [Command; 10] = [
+    Command::Import,
     Command::Up,
     Command::Down,
     Command::Start,
@@ -171,7 +172,7 @@ pub fn mark_finished_steps(journal: &Journal, history: &History, steps: &[Step])
             && !matches!(
                 step,
                 StepId::Node(NodeStep::Add | NodeStep::Resize, _)
-                    | StepId::Cluster(ClusterStep::RenewCertificates | ClusterStep::ChangeSettings)
+                    | StepId::Cluster(ClusterStep::RenewCertificates | ClusterStep::ChangeSettings | ClusterStep::Import)
             )
         {
             journal.done(step, node.as_ref())?;

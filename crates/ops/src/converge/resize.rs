@@ -1,6 +1,6 @@
 //! Gives the VMs of a running cluster other memory, CPUs or disks: one node at a time, so that etcd keeps its quorum and pods can move.
 
-use super::Run;
+use super::run::Run;
 use crate::apply::{self, Action, Step, World};
 use crate::error::OpError;
 use crate::power::{self, Machines};
@@ -63,7 +63,7 @@ fn has_size(node: &NodePlan, plan: &Plan, seen: &HostSeen) -> bool {
 
 /// The reason if this host has too little memory for the larger VMs.
 pub fn memory_refusal(old: &Plan, new: &Plan, facts: &HostFacts) -> Option<Refusal> {
-    let more = |(before, after): (&NodePlan, &NodePlan)| resident_mib(&after.domain).saturating_sub(resident_mib(&before.domain));
+    let more = |(before, after): (&NodePlan, &NodePlan)| resident_mib(after).saturating_sub(resident_mib(before));
     let need: u64 = resized(old, new).map(more).sum();
     (need > facts.free_memory_mib).then(|| Refusal {
         about: "memory",
@@ -122,7 +122,7 @@ impl Run {
             };
             if let Err(error) = self.run_steps(plan, vec![drain], world, events).await {
                 allow_pods(plan, name, world).await?;
-                let hint = format!("change their PodDisruptionBudget or add replicas, then: ktcw-vm up -c {}", plan.cluster);
+                let hint = format!("to continue once its pods can move: ktcw-vm up -c {}", plan.cluster);
                 let left = format!("{name} keeps its size, and runs new pods again.");
                 return Err(OpError { left: Some(left), hint: Some(hint), ..error });
             }
@@ -146,7 +146,7 @@ impl Run {
 }
 
 /// Ends the drain of a worker.
-async fn allow_pods(plan: &Plan, worker: &NodeName, world: &World) -> Result<(), OpError> {
+pub(super) async fn allow_pods(plan: &Plan, worker: &NodeName, world: &World) -> Result<(), OpError> {
     Ok(world.api.cordon(plan.network.vip, worker, false, plan.timers.probe_deadline()).await?)
 }
 

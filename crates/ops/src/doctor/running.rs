@@ -4,6 +4,7 @@
 use crate::doctor::running::facts::{Facts, Line, NodeFacts};
 use crate::env::Env;
 use crate::error::OpError;
+use crate::node_memory::{self, Memory};
 use crate::session::Session;
 use crate::snapshot::Record;
 use crate::{apply, lab, network};
@@ -101,7 +102,8 @@ fn question(node: &NodePlan) -> String {
         ),
     };
     format!(
-        "df -P -B1 / /var/lib/etcd 2>/dev/null | sed -n '2,$s/^/df /p' | sort -u\n{etcd}echo \"generation-id $({HAS_GENERATION_ID})\"\necho end\n"
+        "df -P -B1 / /var/lib/etcd 2>/dev/null | sed -n '2,$s/^/df /p' | sort -u\n{etcd}{}echo \"generation-id $({HAS_GENERATION_ID})\"\necho end\n",
+        node_memory::QUERY
     )
 }
 
@@ -112,6 +114,7 @@ fn read(text: &str, node: &NodePlan) -> NodeFacts {
         facts.silent = Some("the node's answer is truncated".to_owned());
         return facts;
     }
+    facts.memory = Memory::parse(text);
     let mut alarms = None;
     let mut size = None;
     for line in text.lines() {

@@ -70,7 +70,7 @@ impl DrillContext {
             switched_on: std::sync::Mutex::default(),
             domain_locks: std::sync::Mutex::default(),
         };
-        let kube = Arc::new(ApiProbes { plan: plan.clone(), kept, fresh, guest, clock });
+        let kube = Arc::new(ApiProbes { plan: plan.clone(), kept, fresh, guest, clock, load_balancer: None });
         Ok(DrillContext { env: session.env, dir: session.dir, plan, machines, site, log, kube })
     }
 
@@ -98,8 +98,8 @@ impl DrillContext {
         Ok(done)
     }
 
-    /// Deletes the ConfigMaps of write probes. After a fault, waits for the API. If it does not answer, only reports that they may remain.
-    async fn forget_probes(&self, after_a_fault: bool) {
+    /// Deletes the objects that probes created. After a fault, waits for the API. If it does not answer, only reports that they may remain.
+    pub(super) async fn forget_probes(&self, after_a_fault: bool) {
         let mut gone = self.kube.forget().await;
         if gone.is_err() && after_a_fault {
             let again = || async {

@@ -8,7 +8,7 @@ use crate::error::{Kind, OpError};
 use crate::preconditions::{self, Command};
 use crate::session::Session;
 use jiff::Timestamp;
-use ktcw_drill::model::drill::Drill;
+use ktcw_drill::model::drill::{Drill, Target};
 use ktcw_drill::report::{MAX_REPORT_BYTES, Ran, Report, Shortened, hint, shortened};
 use ktcw_drill::run::options::{Options, RunError};
 use ktcw_state::ClusterDir;
@@ -95,6 +95,10 @@ async fn every(
                 }
             }
             let ended = once(env, context, drill, seed, cancel).await;
+            // The service exists even if the run was refused.
+            if drill.target == Target::LoadBalancerHolder {
+                context.forget_probes(false).await;
+            }
             // Report the result before returning an error of the cleanup.
             let forgotten = context.forget_snapshot_unless_needed();
             seed = seed.wrapping_add(1);
@@ -132,6 +136,13 @@ async fn once(
     seed: u64,
     cancel: &CancellationToken,
 ) -> Result<Report, RunError> {
+    let kube = match drill.target {
+        Target::LoadBalancerHolder => {
+            let created = cancel.run_until_cancelled(context.kube.with_load_balancer()).await.ok_or(RunError::NotStarted)?;
+            Arc::new(created.map_err(RunError::Unhealthy)?)
+        }
+        _ => context.kube.clone(),
+    };
     let started = Timestamp::now();
     let options = Options {
         run: format!("{}-{}", drill.name, started.strftime("%Y%m%d-%H%M%S")),
@@ -139,7 +150,7 @@ async fn once(
         started,
         directory: context.dir.path().to_owned(),
         cancel: cancel.clone(),
-        kube: Some(context.kube.clone()),
+        kube: Some(kube),
         progress: {
             let env = env.clone();
             Arc::new(move |text| env.status(&format!("  · {text}")))

@@ -309,6 +309,9 @@ pub fn problems(lab: &Lab) -> Vec<String> {
 
 /// Checks that the smallest allowed cluster has the nodes that get the faults.
 fn hit_problems(lab: &Lab) -> Vec<String> {
+    if lab.hit == Target::LoadBalancerHolder {
+        return vec!["hit: only drills can target load-balancer-holder; use worker".to_owned()];
+    }
     let (members, workers) = least(lab.hit);
     let needs = [("members", lab.needs.members, members, 7), ("workers", lab.needs.workers, workers, 50)];
     let short = needs.into_iter().filter(|(_, has, least, _)| has < least);
@@ -321,7 +324,7 @@ fn least(hit: Target) -> (u8, u8) {
     match hit {
         Target::Follower | Target::LeaderAndFollower => (2, 0),
         Target::TwoFollowers | Target::Minority => (3, 0),
-        Target::Worker | Target::BusiestWorker => (1, 1),
+        Target::Worker | Target::BusiestWorker | Target::LoadBalancerHolder => (1, 1),
         Target::Leader
         | Target::Majority
         | Target::AllMembers
@@ -348,7 +351,7 @@ fn nobody(lab: &Lab, on: On) -> Option<String> {
 /// Maximum number of controllers that get the faults.
 fn controllers_hit(hit: Target, members: u8) -> u8 {
     match hit {
-        Target::Worker | Target::BusiestWorker => 0,
+        Target::Worker | Target::BusiestWorker | Target::LoadBalancerHolder => 0,
         Target::Leader | Target::Follower | Target::ControllerManagerHolder | Target::SchedulerHolder | Target::VipHolder => 1,
         Target::LeaderAndFollower | Target::TwoFollowers => 2,
         Target::Minority => members.saturating_sub(1) / 2,
@@ -377,7 +380,7 @@ fn step_problems(lab: &Lab, step: &Step) -> Vec<String> {
 
 /// Error if the targets do not have the certificate.
 fn certificate_problem(lab: &Lab, row: &str) -> Option<String> {
-    let known = certs_stored_on(matches!(lab.hit, Target::Worker | Target::BusiestWorker));
+    let known = certs_stored_on(lab.hit.is_worker());
     let there = known.iter().any(|known| known == row);
     let whom = lab.hit.as_str();
     (!there)

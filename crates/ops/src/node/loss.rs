@@ -63,7 +63,7 @@ fn data_list(data: &NodeData) -> String {
 #[derive(Clone)]
 pub struct RemoveRequest {
     pub node: NodeName,
-    /// Remove the node even if that deletes the only copy of data or breaks quorum.
+    /// Remove the node even if that deletes the only copy of data or violates a PodDisruptionBudget.
     pub force: bool,
     pub verify: bool,
 }

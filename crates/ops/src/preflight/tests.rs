@@ -129,7 +129,7 @@ fn too_little_space_for_a_golden_snapshot_is_a_warning_and_no_refusal() {
     let (host, plan) = (FakeHost::new(), sample(3, 2));
     let seen = host.observe().expect("observed");
     let disks = 700 + 5 * 1024 + 3 * 2048 + 5 + 1024;
-    let (memory, growth) = (3 * 1280 + 2 * 1024, 5 * 192);
+    let (memory, growth) = (3 * 2048 + 2 * 1024, 5 * 192);
     let warning = |free| golden(&plan, &seen, None, 700, Some(free));
     assert_eq!(warning(disks + memory + growth), None);
     let text = warning(disks + memory + growth - 1).expect("too little");

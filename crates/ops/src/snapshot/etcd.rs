@@ -117,6 +117,15 @@ pub async fn save(env: &Env, name: &Name, note: Option<&String>) -> Result<EtcdS
         return Err(OpError::usage(format!("snapshot {name} already exists"))
             .hint(format!("choose another name, or ktcw-vm snapshot delete {name} -c {cluster}")));
     }
+    let path = dir.etcd_snapshot_file(&lock, name.as_str())?;
+    let revision = download(&context, &path).await?;
+    let record = recorded(dir, &lock, &path, name, note, revision).await;
+    record.map_err(|error| delete_after_failure(dir, &lock, name, error))
+}
+
+/// Writes etcd's database to a file in the cluster's directory. Returns a revision that it contains.
+pub(crate) async fn download(context: &DrillContext, path: &Path) -> Result<i64, OpError> {
+    let (dir, plan, cluster) = (&context.dir, &context.plan, &context.plan.cluster);
     let (there, silent) = members(plan, &context.machines.keyring, &*context.machines.guest).await;
     if let Some((node, why)) = silent.first() {
         return Err(OpError::new(Kind::CheckFailed, format!("{node}: etcd does not answer: {why}"))
@@ -130,10 +139,8 @@ pub async fn save(env: &Env, name: &Name, note: Option<&String>) -> Result<EtcdS
             .hint(format!("free disk space there, or ktcw-vm snapshot delete NAME -c {cluster}"))
     })?;
     let revision = there.values().map(|member| member.revision).min().unwrap_or(0);
-    let path = dir.etcd_snapshot_file(&lock, name.as_str())?;
     admin::save_snapshot(&context.site, &path.display().to_string()).await.map_err(not_saved)?;
-    let record = recorded(dir, &lock, &path, name, note, revision).await;
-    record.map_err(|error| delete_after_failure(dir, &lock, name, error))
+    Ok(revision)
 }
 
 /// Refuses the name of the golden snapshot: `restore` and `delete` would find only etcd's snapshot of that name.
@@ -167,20 +174,25 @@ async fn recorded(
     note: Option<&String>,
     revision: i64,
 ) -> Result<EtcdSnapshot, OpError> {
+    let record = describe(path, name, note, revision).await?;
+    dir.save_etcd_snapshot(lock, name.as_str(), &record).map_err(|error| OpError::from(error).left("No snapshot was saved."))?;
+    Ok(record)
+}
+
+/// The record for a file that etcd sent. Fails if the file is damaged.
+pub(crate) async fn describe(path: &Path, name: &Name, note: Option<&String>, revision: i64) -> Result<EtcdSnapshot, OpError> {
     let bytes = tokio::fs::read(path).await.map_err(|error| not_saved(format!("{}: {error}", path.display())))?;
     if !is_whole(&bytes) {
         return Err(not_saved("the snapshot that etcd sent is damaged: its checksum differs".to_owned()));
     }
-    let record = EtcdSnapshot {
+    Ok(EtcdSnapshot {
         name: name.clone(),
         note: note.cloned(),
         taken: Timestamp::now(),
         revision,
         bytes: bytes.len() as u64,
         sha256: hex(&bytes),
-    };
-    dir.save_etcd_snapshot(lock, name.as_str(), &record).map_err(|error| OpError::from(error).left("No snapshot was saved."))?;
-    Ok(record)
+    })
 }
 
 /// Deletes the file of a failed save, because it holds every secret of the cluster. If that fails too, the error says so.
@@ -193,10 +205,20 @@ fn delete_after_failure(dir: &ClusterDir, lock: &Lock, name: &Name, error: OpErr
 
 /// Gives every etcd member the data of a snapshot. Returns the checks, if asked for.
 pub async fn restore(env: &Env, snapshot: &EtcdSnapshot, verify: bool) -> Result<Option<Report>, OpError> {
+    restore_for(Command::RestoreEtcd, env, snapshot, verify).await
+}
+
+/// Like `restore`, in the cluster states that allow `command`.
+pub(crate) async fn restore_for(
+    command: Command,
+    env: &Env,
+    snapshot: &EtcdSnapshot,
+    verify: bool,
+) -> Result<Option<Report>, OpError> {
     let name = &snapshot.name;
     let (session, lock) = Session::open(env)?.lock(&format!("snapshot restore {name}"), |_| Ok(()))?;
     let cluster = session.plan.cluster.clone();
-    let begun = has_interrupted_restore(&session.dir)?;
+    let begun = has_interrupted_restore(command, &session.dir)?;
     tidy(env, &session.dir, &lock)?;
     let path = session.dir.etcd_snapshot_file(&lock, name.as_str())?;
     let bytes = tokio::fs::read(&path).await.map_err(|error| OpError::failed(format!("{}: {error}", path.display())))?;
@@ -305,14 +327,14 @@ fn names<'a>(nodes: impl Iterator<Item = &'a NodePlan>) -> Vec<NodeName> {
 }
 
 /// Whether an interrupted restore of etcd must be finished. Fails if a restore is not allowed now.
-fn has_interrupted_restore(dir: &ClusterDir) -> Result<bool, OpError> {
+fn has_interrupted_restore(command: Command, dir: &ClusterDir) -> Result<bool, OpError> {
     let history = dir.history()?;
     if !open_restore(&history).is_some_and(|open| open.etcd_only) {
-        return preconditions::check(Command::RestoreEtcd, dir).map(|()| false);
+        return preconditions::check(command, dir).map(|()| false);
     }
     // An open lab does not block it.
     let state = ClusterState::recorded(&history, &LabRecords::default())?;
-    preconditions::allowed(Command::RestoreEtcd, &state, dir.name().as_str()).map(|()| true)
+    preconditions::allowed(command, &state, dir.name().as_str()).map(|()| true)
 }
 
 /// Starts machines that are off or paused. After an interrupted restore no other command may do that.
@@ -364,23 +386,23 @@ mod tests {
         };
         let place = tempfile::tempdir().expect("a directory");
         let (dir, lock) = crate::lab::open::tests::with_open_lab(place.path());
-        let message = has_interrupted_restore(&dir).expect_err("its faults keep members away").text();
+        let message = has_interrupted_restore(Command::RestoreEtcd, &dir).expect_err("its faults keep members away").text();
         assert!(message.contains("is open") && message.contains("lab reset -c ktcw"), "{message}");
         begin(&dir, &lock, ClusterStep::Restore, true);
-        assert!(has_interrupted_restore(&dir).expect("it must be finished"));
+        assert!(has_interrupted_restore(Command::RestoreEtcd, &dir).expect("it must be finished"));
         crate::lab::open::close_with_its_cluster(&dir, &lock).expect("closed");
-        assert!(has_interrupted_restore(&dir).expect("it is finished"));
+        assert!(has_interrupted_restore(Command::RestoreEtcd, &dir).expect("it is finished"));
         begin(&dir, &lock, ClusterStep::Restore, false);
-        let message = has_interrupted_restore(&dir).expect_err("VMs of two moments").text();
+        let message = has_interrupted_restore(Command::RestoreEtcd, &dir).expect_err("VMs of two moments").text();
         assert!(
             message.contains("VMs may be at different snapshot states") && message.contains("snapshot restore one -c ktcw"),
             "{message}"
         );
         let (journal, _) = dir.journal(&lock, ktcw_state::random_id(), "test").expect("opens");
         journal.done(ClusterStep::Restore, None).expect("written");
-        assert!(!has_interrupted_restore(&dir).expect("nothing stands in the way"));
+        assert!(!has_interrupted_restore(Command::RestoreEtcd, &dir).expect("nothing stands in the way"));
         begin(&dir, &lock, ClusterStep::DownToGolden, false);
-        assert!(has_interrupted_restore(&dir).is_err());
+        assert!(has_interrupted_restore(Command::RestoreEtcd, &dir).is_err());
     }
 
     #[test]

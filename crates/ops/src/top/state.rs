@@ -1,5 +1,6 @@
 //! The state of a cluster that `ktcw-vm top` shows, and descriptions of its changes.
 
+use crate::node_memory::Memory;
 use jiff::Timestamp;
 use serde::Serialize;
 use std::collections::{BTreeMap, VecDeque};
@@ -65,6 +66,7 @@ pub struct Node {
     /// Unit → systemd's state.
     pub units: Reading<BTreeMap<String, String>>,
     pub holds_vip: bool,
+    pub memory: Option<Memory>,
     pub etcd: Reading<Etcd>,
     /// API server: response time of a ready one in milliseconds, or its error.
     pub api: Reading<Result<u64, String>>,
@@ -93,6 +95,7 @@ impl Node {
     pub fn stands_still(&mut self) {
         self.units = Reading::NotPolled;
         self.holds_vip = false;
+        self.memory = None;
         self.etcd = Reading::NotPolled;
         self.api = Reading::NotPolled;
         self.ready = Reading::NotPolled;

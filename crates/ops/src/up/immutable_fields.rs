@@ -16,8 +16,9 @@ pub fn check(old: &Plan, stored: &ClusterSpec, new: &Plan) -> Result<(), OpError
     let members = |plan: &Plan| plan.controllers().map(|node| node.name.clone()).collect::<Vec<_>>();
     // Files on many nodes list the etcd members. They are updated on running nodes when a member joins or leaves.
     let members_changed = members(old) != members(new) || old.spec.membership.joined != new.spec.membership.joined;
-    // The same for the settings that can change.
-    let files_change = members_changed || old.spec.settings != new.spec.settings;
+    // The same for the settings that can change. But the files of another version of ktcw-vm may not work with the cluster's image.
+    let same_version = ktcw_model::plan::plan(&old.spec, &old.resolved).nodes == old.nodes;
+    let files_change = same_version && (members_changed || old.spec.settings != new.spec.settings);
     let mut removed = Vec::new();
     for node in &old.nodes {
         match new.node(&node.name) {

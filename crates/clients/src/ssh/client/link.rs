@@ -4,7 +4,7 @@ use crate::ssh::GuestError;
 use ktcw_model::spec::NodeName;
 use russh::client::{self, AuthResult, DisconnectReason};
 use russh::keys::{Algorithm, EcdsaCurve, HashAlg, PrivateKey, PrivateKeyWithHashAlg, PublicKey, PublicKeyOrCertificate};
-use russh::{Channel, Preferred, compression};
+use russh::{Channel, Preferred, cipher, compression};
 use std::borrow::Cow;
 use std::io::ErrorKind;
 use std::net::{Shutdown, SocketAddr};
@@ -210,6 +210,8 @@ impl Endpoint {
                 key: Cow::Owned(host_key_algorithms(self.host_key.algorithm())),
                 // With emulated CPUs, compression is slower than the network.
                 compression: Cow::Borrowed(&[compression::NONE]),
+                // CPUs have instructions for AES, which makes large uploads faster than with the default, ChaCha20.
+                cipher: Cow::Borrowed(&[cipher::AES_256_GCM, cipher::CHACHA20_POLY1305]),
                 ..Preferred::DEFAULT
             },
             ..client::Config::default()

@@ -147,12 +147,10 @@ fn pods_that_cannot_be_evicted_block_the_removal_of_their_node() {
     let held = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| go(&computer, "remove worker")));
     assert!(held.is_err());
     assert!(traces(&computer, &NodeName::worker(0)).len() > 5);
-    let leaving = computer.dir().spec().membership.leaving.clone().expect("the removal is unfinished");
-    let force = |kept: &ClusterSpec, _: &History| {
-        let mut again = kept.clone();
-        again.membership.leaving = Some(ktcw_model::spec::Leaving { force: true, ..leaving });
-        again
-    };
+    assert_eq!(size(&computer), (1, 1), "the removal was cancelled");
+    assert!(!computer.lab().registered()[&NodeName::worker(0)].cordoned);
+    computer.comes_up("after the cancelled removal");
+    let force = |kept: &ClusterSpec, _: &History| kept.without(&NodeName::worker(0), true).expect("it can go");
     let went = computer.walk(Command::RemoveNode, force).expect("went");
     assert!(went >= 3, "{went}");
     assert_eq!((size(&computer), traces(&computer, &NodeName::worker(0))), ((1, 0), Vec::new()));

@@ -1,6 +1,7 @@
 //! What `doctor --running` collects, and the findings it returns.
 
 use crate::lab::LabRecords;
+use crate::node_memory::Memory;
 use crate::preflight::firewall::Obstacle;
 use crate::snapshot::Record;
 use ktcw_clients::libvirt::route::Detour;
@@ -38,6 +39,7 @@ pub struct NodeFacts {
     pub silent: Option<String>,
     /// Seconds that its clock is ahead, and the uncertainty in seconds.
     pub clock: Option<(f64, f64)>,
+    pub memory: Option<Memory>,
     /// (mount point, total bytes, used bytes)
     pub disks: Vec<(String, u64, u64)>,
     /// Controllers only: (size of the database in bytes, alarms of all members).

@@ -3,10 +3,10 @@
 use crate::doctor::running::facts::{Facts, Line, NodeFacts, Severity};
 use crate::error::OpError;
 use crate::lab::Refused;
-use crate::preconditions;
 use crate::preconditions::{ClusterState, Command, Condition};
 use crate::preflight::firewall::Obstacle;
 use crate::snapshot::{self, State};
+use crate::{node_memory, preconditions};
 use ktcw_drill::inject;
 use ktcw_model::plan::{Content, Plan};
 use ktcw_model::spec::{NodeName, failure_tolerance};
@@ -91,6 +91,16 @@ pub fn judge(plan: &Plan, facts: &Facts) -> Result<Vec<Line>, OpError> {
                 lines.push(line("clock", name, grade(off > 0.5, off > 1.0), text, typed("up")));
             }
         }
+        lines.push(match seen.memory {
+            Some(memory) => {
+                let text = format!("{memory}, {} MiB of compressed swap", memory.swap_mib);
+                line("memory", name, grade(memory.is_low(), memory.is_exhausted()), text, node_memory::resize_command(plan, node))
+            }
+            None => {
+                let next = inside(&format!("ssh {} -- free", node.name));
+                line("memory", name, Severity::Fail, "could not read /proc/meminfo".to_owned(), next)
+            }
+        });
         if seen.disks.is_empty() {
             lines.push(line(
                 "disk",
@@ -301,6 +311,7 @@ fn finished_by(step: &StepId) -> &'static str {
         StepId::Cluster(ClusterStep::Pause | ClusterStep::Resume | ClusterStep::ResumeAfterSnapshot | ClusterStep::Clocks) => {
             "resume"
         }
+        StepId::Cluster(ClusterStep::Import) => "snapshot import FILE",
         StepId::Cluster(ClusterStep::RemoveCluster) => "down",
         StepId::Node(NodeStep::Stop, _) => "start",
         StepId::Named(NamedStep::Lab, _) => "lab reset",

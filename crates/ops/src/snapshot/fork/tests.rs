@@ -34,7 +34,7 @@ fn a_fork_is_refused_without_enough_memory_or_disk_space() {
     use ktcw_clients::libvirt::PoolSeen;
     let old = lab();
     let fork = forked(&old, &second());
-    let memory: u64 = fork.nodes.iter().map(|node| preflight::resident_mib(&node.domain)).sum();
+    let memory: u64 = fork.nodes.iter().map(preflight::resident_mib).sum();
     let volume =
         ktcw_clients::libvirt::VolumeSeen { name: "v".into(), capacity: 20 << 30, allocation: 3 << 30, path: String::new() };
     let judged_with = |memory_mib: u64, room_mib: u64, in_snapshots: u64| {

@@ -32,6 +32,7 @@ fn healthy(plan: &Plan) -> Facts {
     let node = |role: Role| NodeFacts {
         silent: None,
         clock: Some((0.02, 0.01)),
+        memory: Some(node_memory::Memory { total_mib: 1000, available_mib: 500, swap_mib: 500 }),
         disks: vec![("/".to_owned(), 10 << 30, 1 << 30)],
         etcd: (role == Role::Controller).then_some(Ok((4 << 20, String::new()))),
         generation_id: true,
