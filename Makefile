@@ -13,7 +13,7 @@ ARGS ?=
 MIRROR ?=
 
 ktcw := bin/ktcw-vm
-scripts := $(wildcard setup/*.sh images/*/*.sh) .ci/run bin/ktcw-vm
+scripts := $(wildcard setup/*.sh images/*/*.sh tests/shop/*.sh crates/ops/src/*/*.sh) .ci/run bin/ktcw-vm
 # Tests set KTCW_PROGRAM to a program that is already built.
 program := $(or $(KTCW_PROGRAM),$(or $(CARGO_TARGET_DIR),target)/release/ktcw-vm)
 
@@ -84,6 +84,11 @@ e2e-full: ## run all end-to-end tests (hours)
 	@setup/install.sh build run test e2e $(if $(CI),ci)
 	@setup/e2e.sh full
 	@setup/rebuild.sh
+
+.PHONY: conformance
+conformance: setup images ## run the Kubernetes conformance suite (results in target/conformance)
+	@setup/install.sh e2e
+	@setup/conformance.sh $(ARGS)
 
 # KTCW_SOAK_SECONDS and KTCW_SOAK_SEED change its length and order.
 .PHONY: soak

@@ -2,7 +2,7 @@
 # Usage: setup/bench-build.sh [release] [tests]
 # Measures how much CPU time a build takes, next to the same build of an older commit (KTCW_BASELINE), in one run:
 #
-#   release   a clean release build of the program
+#   release   a clean release build of the program, and another after a change in the crate that all others use
 #   tests     the unit tests of the command line and of the drills, built and run again after a one-line change in each
 #
 # CPU time is user plus system time of all compilers and tests. Unlike elapsed time, it hardly depends on what else the machine does.
@@ -61,6 +61,9 @@ for part; do
       old=$(cpu_seconds old "${build[@]}")
       new=$(cpu_seconds new "${build[@]}")
       report "clean release build" "$old" "$new"
+      change_line old/src/lib.rs && old=$(cpu_seconds old "${build[@]}")
+      change_line new/crates/model/src/lib.rs && new=$(cpu_seconds new "${build[@]}")
+      report "release build after a change in the model" "$old" "$new"
       rm -rf -- "${work:?}"/{old,new}-target
       ;;
     tests)

@@ -11,6 +11,7 @@
 #   KTCW_E2E_MODE       `kvm`, `kvm-test-kernel` (the image's kernel does not boot with KVM, the test kernel does) or `tcg`
 #   KTCW_E2E_KERNEL     the unpacked test kernel, in mode kvm-test-kernel only
 #   KTCW_E2E_ARTEFACTS  a directory that is kept if a test fails; results to keep in any case go to `bench` next to it
+#   KTCW_CONFORMANCE, KTCW_SHOP   the directories of setup/test-images.sh, in the suites `e2e` and `full`
 #   XDG_STATE_HOME      an empty directory
 #
 # Variables for the caller: KTCW_E2E_MODE (default: detected), KTCW_TEST_KERNEL (default: ../shared/kernel/vmlinux.zst, if it exists) and
@@ -34,7 +35,7 @@ esac
 deadline=${KTCW_E2E_DEADLINE:-$deadline}
 program=$target/$profile/ktcw-vm
 # The same as in tests/e2e/rig.rs, which explains them.
-test_kernel_args="nokaslr dummy.numdummies=0 highres=off"
+test_kernel_args="nokaslr dummy.numdummies=0 highres=off nogbpages"
 packed_kernel=${KTCW_TEST_KERNEL:-$root/../shared/kernel/vmlinux.zst}
 [ -z "${KTCW_TEST_KERNEL:-}" ] || [ -e "$packed_kernel" ] || die 2 "KTCW_TEST_KERNEL: no such file: $packed_kernel"
 case ${KTCW_E2E_MODE:-} in
@@ -48,6 +49,12 @@ if [ "${KTCW_E2E_BUILT:-}" != 1 ]; then
   cargo build "${cargo_flags[@]}" --bin ktcw-vm
   cargo test "${cargo_flags[@]}" --test e2e --test libvirt_real --no-run
   "$root/setup/images.sh" "$program"
+  case $suite in e2e | full)
+    KTCW_CONFORMANCE=$("$root/setup/test-images.sh" conformance)
+    KTCW_SHOP=$("$root/setup/test-images.sh" shop)
+    export KTCW_CONFORMANCE KTCW_SHOP
+    ;;
+  esac
   if [ "$EUID" -ne 0 ]; then
     KTCW_E2E_BUILT=1 as_root "$root/setup/e2e.sh" "$suite" "$@"
     exit

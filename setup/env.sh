@@ -28,6 +28,19 @@ die() {
 # version_at_least HAVE WANT
 version_at_least() { [ "$(printf '%s\n%s\n' "$2" "$1" | sort -V | head -n 1)" = "$2" ]; }
 
+# The same settings as `ktcw-vm image build` (crates/image/src/build.rs), to share its compiler cache.
+use_image_go_settings() {
+  export CGO_ENABLED=0 GOOS=linux GOARCH=amd64 GOAMD64=v1 GOWORK=off GOGC=400 GOFLAGS=-gcflags=all=-dwarf=false
+}
+
+# built_program NAME: the path of the newest etcd, hyperkube or pause that `ktcw-vm image build` has compiled.
+built_program() {
+  local newest
+  newest=$(find "$cache/stages" -mindepth 2 -maxdepth 2 -path "*/$1-*/$1" -printf '%T@ %p\n' 2>/dev/null | sort -n | tail -n 1) || true
+  [ -n "$newest" ] || die 1 "no $1 in $cache; run: make images"
+  echo "${newest#* }"
+}
+
 # Whether a browser is installed or apt can install one. Ubuntu only has a snap, which cannot read the tests' files.
 browser_available() {
   if [ -n "${CI:-}" ] || ! command -v apt-cache >/dev/null || command -v chromium chromium-browser google-chrome >/dev/null; then return 0; fi

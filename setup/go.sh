@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Usage: setup/go.sh vet|fmt
-# Checks the Go programs in images/. `vet` uses the same settings as `ktcw-vm image build`, to share its compiler cache.
+# Checks the Go programs in images/ and tests/conformance/.
 set -euo pipefail
 # shellcheck source=setup/env.sh
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
 case ${1:-} in
   vet)
-    export CGO_ENABLED=0 GOOS=linux GOARCH=amd64 GOAMD64=v1 GOWORK=off GOFLAGS=
+    use_image_go_settings
     for module in "$root"/images/*/go.mod; do
       cd "$(dirname "$module")"
       go mod verify >/dev/null || die 1 "$module: a module in the cache was changed after its download"
@@ -16,9 +16,10 @@ case ${1:-} in
       go vet -trimpath -mod=readonly ./... || die 1 "go vet: ${module%/go.mod}"
       say "go vet ${PWD#"$root"/}: ok"
     done
+    go -C "$root/tests/conformance" test -trimpath .
     ;;
   fmt)
-    unformatted=$(gofmt -l "$root/images")
+    unformatted=$(gofmt -l "$root/images" "$root/tests/conformance")
     [ -z "$unformatted" ] || die 1 "run gofmt -w on: $unformatted"
     ;;
   *) die 2 "usage: setup/go.sh vet|fmt" ;;

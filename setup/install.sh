@@ -42,8 +42,9 @@ test  python:yaml                           python3-yaml
 test  cmd:shellcheck                        shellcheck
 test  cmd:openssl                           openssl
 test  cmd:ssh-keygen                        openssh-client
-e2e   cmd:docker-registry                  docker-registry
-e2e   cmd:skopeo                           skopeo
+e2e   cmd:jq                                jq
+e2e   cmd:docker-registry                   docker-registry
+e2e   cmd:skopeo                            skopeo
 browser cmd:chromium,chromium-browser,google-chrome chromium
 ci    cmd:sshd                              openssh-server
 TABLE

@@ -27,9 +27,10 @@ if [ "$EUID" -ne 0 ]; then
   exit
 fi
 
-etcd=$(find "$cache/stages" -mindepth 2 -maxdepth 2 -path '*/etcd-*/etcd' -printf '%T@ %h\n' 2>/dev/null | sort -n | tail -n 1)
-KTCW_ETCD_BIN_DIR=${KTCW_ETCD_BIN_DIR:-${etcd#* }}
-[ -n "$KTCW_ETCD_BIN_DIR" ] || die 1 "no etcd in $cache; run: ktcw-vm image build"
+if [ -z "${KTCW_ETCD_BIN_DIR:-}" ]; then
+  etcd=$(built_program etcd)
+  KTCW_ETCD_BIN_DIR=${etcd%/*}
+fi
 export KTCW_ETCD_BIN_DIR KTCW_DRILL_OUT=$target/bench
 
 unchecked="KTCW_NO_BROWSER is set"

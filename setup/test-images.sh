@@ -1,0 +1,130 @@
+#!/usr/bin/env bash
+# Usage: setup/test-images.sh conformance|shop
+# Builds container images for tests from Debian packages and pinned Go modules, and prints the cache directory that has them:
+#
+#   conformance   images.tar with the images of the conformance suite, and the programs e2e.test, ginkgo and runner
+#   shop          images.tar with the application in tests/shop
+#
+# Needs the VM image (`make images`). MIRROR selects the Debian mirror if apt has none.
+set -euo pipefail
+# shellcheck source=setup/env.sh
+. "$(dirname "${BASH_SOURCE[0]}")/env.sh"
+
+# debian_layer PACKAGES [OPTIONS of mmdebstrap]: writes debian.tar. Busybox provides the commands that no package has.
+debian_layer() {
+  # shellcheck disable=SC2016  # apt's own placeholders
+  local mirror=${MIRROR:-$(apt-get indextargets --format '$(REPO_URI)' 'Created-By: Packages' 'Label: Debian' | sed -n 1p)}
+  [ -n "$mirror" ] || die "$EX_HOST" "apt has no Debian mirror; set MIRROR to one from www.debian.org/mirror/list"
+  # shellcheck disable=SC2016  # mmdebstrap passes the root directory as $1
+  as_root mmdebstrap --quiet --variant=essential --format=tar --skip=output/dev --include="busybox,$1" \
+    --keyring=/usr/share/keyrings/debian-archive-keyring.gpg --dpkgopt=force-unsafe-io \
+    --dpkgopt='path-exclude=/usr/share/'{doc,man,info,locale,i18n}'/*' \
+    --customize-hook='chroot "$1" busybox --install -s /usr/bin' "${@:2}" trixie - "deb $mirror trixie main" >debian.tar </dev/null
+}
+
+# layer NAME: packs the directory NAME into NAME.tar.
+layer() { tar --create --file "$1.tar" --directory "$1" --owner=0 --group=0 --mode=u+w,a+rX --mtime=@0 --sort=name .; }
+
+# image NAME CONFIG LAYER…: adds an image to manifest.jsonl. CONFIG is the JSON of its entry point and command.
+image() {
+  local name=$1 config=$2 file=${1//[\/:]/_}.json
+  shift 2
+  # The label gives each name an image ID of its own: some tests wait until the ID of a container's image changes.
+  sha256sum "${@/%/.tar}" | jq --null-input --raw-input --arg name "$name" --argjson config "$config" '{
+    architecture: "amd64", os: "linux", rootfs: {type: "layers", diff_ids: [inputs | "sha256:" + .[:64]]},
+    config: ($config + {Labels: {name: $name}, Env: ["PATH=/usr/local/bin:/usr/bin:/usr/sbin"]})}' >"$file"
+  jq --null-input --arg name "$name" --arg file "$file" \
+    '{Config: $file, RepoTags: [$name], Layers: $ARGS.positional}' --args "${@/%/.tar}" >>manifest.jsonl
+}
+
+build_suite() {
+  local version program
+  use_image_go_settings
+  version=$(go -C "$sources" list -m -f '{{.Version}}' k8s.io/kubernetes)
+  grep -q "k8s.io/kubernetes $version\$" "$root/images/hyperkube/go.mod" ||
+    die 1 "tests/conformance/go.mod pins Kubernetes $version, but images/hyperkube/go.mod pins another version"
+  local -a flags=(-trimpath -buildvcs=false -ldflags "-s -w -X k8s.io/component-base/version.gitVersion=$version")
+  go -C "$sources" test "${flags[@]}" -c -vet=off -o "$fresh/e2e.test" k8s.io/kubernetes/test/e2e
+  go -C "$sources" build "${flags[@]}" -o "$fresh/runner" .
+  go -C "$sources" build "${flags[@]}" -o "$fresh/ginkgo" github.com/onsi/ginkgo/v2/ginkgo
+  for program in k8s.io/kubernetes/test/images/agnhost k8s.io/sample-apiserver; do
+    go -C "$sources" build "${flags[@]}" -o "$PWD/${program##*/}/" "$program"
+  done
+}
+
+conformance() {
+  local upstream name applet
+  build_suite
+  upstream=$(go -C "$sources" list -m -f '{{.Dir}}' k8s.io/kubernetes)/test/images
+  # Tests use features of sh that Debian's dash lacks.
+  # shellcheck disable=SC2016  # mmdebstrap passes the root directory as $1
+  debian_layer bind9-dnsutils,curl,iproute2,netcat-openbsd,nginx \
+    --customize-hook='ln -sf bash "$1/usr/bin/sh"' --customize-hook="chroot \"\$1\" busybox --list >'$PWD/applets'"
+  mkdir -p agnhost/uploads busybox/usr/{,local/}bin
+  ln -s agnhost agnhost/agnhost-2
+  cp "$upstream"/agnhost/porter/localhost.{crt,key} agnhost
+  grep -vx busybox applets | while read -r applet; do ln -s busybox "busybox/usr/bin/$applet"; done
+  # Tests that call /bin/sh expect busybox's error messages. Tests that call sh look for environment variables with names like data-1,
+  # which Debian's busybox drops.
+  ln -s /usr/bin/bash busybox/usr/local/bin/sh
+  for name in kitten nautilus; do cp -r --no-preserve=mode "$upstream/$name/html" "$name"; done
+  # The test of image volumes recognizes the mounted image by the name of upstream's base system in this file.
+  mkdir kitten/etc
+  echo 'NAME="Debian, standing in for Alpine Linux"' >kitten/etc/os-release
+  install -D "$(built_program etcd)" etcd/usr/local/bin/etcd
+  install -D "$(built_program pause)" pause/pause
+  go -C "$sources" build -trimpath -o "$PWD/nonewprivs/usr/local/bin/nnp" k8s.io/kubernetes/test/images/nonewprivs
+  chmod u+s nonewprivs/usr/local/bin/nnp
+  for name in */; do layer "${name%/}"; done
+
+  # The list also has images that no conformance test uses.
+  for name in $("$fresh/e2e.test" --list-images | sort); do
+    case $name in
+      */e2e-test-images/agnhost:*) image "$name" '{"Entrypoint": ["/agnhost"], "Cmd": ["pause"]}' debian agnhost ;;
+      */busybox:*) image "$name" '{"Cmd": ["sh"]}' debian busybox ;;
+      */etcd:*) image "$name" '{"Cmd": ["etcd"]}' etcd ;;
+      */glibc-dns-testing:*) image "$name" '{"Cmd": ["sh"]}' debian ;;
+      */kitten:*) image "$name" '{"Entrypoint": ["/agnhost"], "Cmd": ["test-webserver"]}' debian agnhost kitten ;;
+      */nautilus:*) image "$name" '{"Entrypoint": ["/agnhost"], "Cmd": ["test-webserver"]}' debian agnhost nautilus ;;
+      */nginx:*) image "$name" '{"Cmd": ["nginx", "-g", "daemon off;"]}' debian ;;
+      */nonewprivs:*) image "$name" '{"Cmd": ["nnp"]}' debian nonewprivs ;;
+      */pause:*) image "$name" '{"Entrypoint": ["/pause"]}' pause ;;
+      */sample-apiserver:*) image "$name" '{"Entrypoint": ["/sample-apiserver"]}' sample-apiserver ;;
+    esac
+  done
+}
+
+shop() {
+  # LLVM and Z3 serve only PostgreSQL's JIT compiler, and would double the size.
+  # shellcheck disable=SC2016  # mmdebstrap passes the root directory as $1
+  debian_layer postgresql-17 --dpkgopt='path-exclude=/usr/lib/*/lib'{LLVM,z3}'*' \
+    --customize-hook='rm -rf "$1"/var/lib/postgresql/* "$1"/usr/lib/postgresql/17/lib/bitcode' \
+    --customize-hook='chroot "$1" sh -c "ln -s /usr/lib/postgresql/17/bin/* /usr/local/bin"'
+  install -D "$sources/database.sh" shop/usr/local/bin/database
+  install -D "$sources/orders.sh" shop/www/cgi-bin/orders
+  layer shop
+  image shop:1 '{"Cmd": ["httpd", "-f", "-p", "8080", "-h", "/www"], "User": "postgres"}' debian shop
+}
+
+what=${1:-}
+case $what in conformance | shop) ;; *) die 2 "usage: setup/test-images.sh conformance|shop" ;; esac
+sources=$root/tests/$what
+shopt -s nullglob
+key=$(cat "$root/setup/test-images.sh" "$sources"/{go.*,*.go,*.sh} | sha256sum | cut -c 1-16)
+result=$cache/test-images/$what-$key fresh=$cache/test-images/$what-incomplete
+mkdir -p "$cache/test-images"
+exec 7>"$cache/test-images/lock"
+flock 7
+if [ ! -d "$result" ]; then
+  say "building the $what images; this takes a few minutes"
+  rm -rf -- "${cache:?}/test-images/$what"-*
+  mkdir -p "$fresh/work"
+  cd "$fresh/work"
+  "$what" >&2
+  jq --slurp . manifest.jsonl >manifest.json
+  tar --create --file ../images.tar -- *.json *.tar
+  cd "$root"
+  rm -rf -- "${fresh:?}/work"
+  mv "$fresh" "$result"
+fi
+echo "$result"
