@@ -29,6 +29,7 @@ mod lab_runs;
 mod random;
 mod rig;
 mod running_drill;
+mod shop;
 mod smoke;
 mod soak;
 mod without_kvm;

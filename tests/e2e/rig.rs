@@ -3,7 +3,7 @@
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::{Child, ChildStderr, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// One cluster's name and the flags every `up` of it gets.
@@ -54,6 +54,18 @@ pub fn artefacts() -> PathBuf {
     PathBuf::from(std::env::var_os("KTCW_E2E_ARTEFACTS").expect("started by setup/e2e.sh"))
 }
 
+/// A directory of `setup/test-images.sh`, by the name of its variable.
+pub fn test_images(variable: &str) -> String {
+    std::env::var(variable).expect("started by setup/e2e.sh")
+}
+
+/// The directory with kubectl and the other programs of the VM image.
+pub fn image_programs() -> String {
+    let images = program(&["image", "list", "--format", "json"]).exits(0).json();
+    let image = images.as_array().expect("a list").iter().find(|image| image["current"] == true).expect("the current image");
+    format!("{}/bin", image["dir"].as_str().expect("a directory"))
+}
+
 /// Keeps a table or a report beyond this run and the next, in `target/bench`.
 pub fn keep(name: &str, text: &str) {
     let kept = artefacts().parent().expect("the target directory").join("bench");
@@ -70,7 +82,8 @@ impl Rig {
                 let kernel = std::env::var("KTCW_E2E_KERNEL").expect("the unpacked test kernel");
                 // Under the software KVM that this kernel is for, each timer interrupt costs a fifth of a millisecond: a tick
                 // of 4 ms gathers them, and a controller at rest takes half as much of a core.
-                let args = "nokaslr dummy.numdummies=0 highres=off";
+                // That KVM has no 1 GiB pages, which the kernel would use in VMs with more than 2 GiB.
+                let args = "nokaslr dummy.numdummies=0 highres=off nogbpages";
                 vec!["--accel".into(), "kvm".into(), "--kernel".into(), kernel, "--kernel-args".into(), args.into()]
             }
             _ => vec!["--accel".into(), "tcg".into()],
@@ -109,6 +122,23 @@ impl Rig {
     /// Starts a verb and kills it with no word of warning when a line on standard error says `moment`.
     #[track_caller]
     pub fn killed_at(&self, words: &[&str], moment: &str) {
+        let (mut child, _stderr) = self.run_until(words, moment);
+        child.kill().expect("kill it");
+        child.wait().expect("it ends");
+    }
+
+    /// Like `killed_at`, with Ctrl-C. Returns the rest of its standard error.
+    #[track_caller]
+    pub fn interrupted_at(&self, words: &[&str], moment: &str) -> String {
+        let (mut child, stderr) = self.run_until(words, moment);
+        command("kill", &["-INT", &child.id().to_string()]).exits(0);
+        let rest = std::io::read_to_string(stderr).expect("text");
+        assert_eq!(child.wait().expect("it ends").code(), Some(130), "{rest}");
+        rest
+    }
+
+    #[track_caller]
+    fn run_until(&self, words: &[&str], moment: &str) -> (Child, BufReader<ChildStderr>) {
         let (verb, rest) = words.split_first().expect("a verb");
         let mut child = Command::new(env!("CARGO_BIN_EXE_ktcw-vm"))
             .args([verb, "-c", self.cluster])
@@ -118,11 +148,10 @@ impl Rig {
             .stderr(Stdio::piped())
             .spawn()
             .expect("the program starts");
-        let mut lines = BufReader::new(child.stderr.take().expect("piped")).lines();
-        let seen = lines.any(|line| line.expect("text").contains(moment));
-        child.kill().expect("kill it");
-        child.wait().expect("it ends");
-        assert!(seen, "{verb} did not print {moment:?}");
+        let (mut stderr, mut printed) = (BufReader::new(child.stderr.take().expect("piped")), String::new());
+        while !printed.contains(moment) && stderr.read_line(&mut printed).expect("text") > 0 {}
+        assert!(printed.contains(moment), "{verb} ended with {:?} and did not print {moment:?}:\n{printed}", child.wait());
+        (child, stderr)
     }
 
     /// Standard output of a command on a node that must succeed.

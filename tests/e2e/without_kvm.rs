@@ -17,6 +17,7 @@ fn a_small_cluster_comes_up_under_emulation_with_the_images_own_kernel() {
     assert_eq!(plan["resolved"]["accel"]["type"], "tcg");
     assert!(plan["resolved"]["kernel"].is_null(), "the image's own kernel");
     assert_eq!(plan["timers"]["staged"], true);
+    assert_eq!(rig.on("controller-0", "swapon --show=name --noheadings"), "/dev/zram0");
     let verify = rig.run(&["verify", "--format", "json"]).exits(0);
     step(&format!("verify under TCG took {:.1} s", verify.took.as_secs_f64()));
     step("a drill whose target is not there is refused");

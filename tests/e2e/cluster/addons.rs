@@ -1,14 +1,14 @@
-//! The add-ons do their work: load balancer, network policies and metrics.
+//! The add-ons do their work: storage, load balancer, network policies and metrics.
 
 use super::{Cluster, ready};
-use crate::rig::{command, eventually, step, virsh};
+use crate::rig::{Ran, command, eventually, step, virsh};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-fn apply(cluster: &Cluster, object: &Value) {
+fn apply(cluster: &Cluster, object: &Value) -> Ran {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(file.path(), object.to_string()).expect("written");
-    cluster.run(&["kubectl", "apply", "-f", &file.path().display().to_string()]).exits(0);
+    cluster.run(&["kubectl", "apply", "-f", &file.path().display().to_string()])
 }
 
 /// The node whose smoke-test pod answers.
@@ -22,7 +22,7 @@ fn a_service_keeps_its_address_when_the_worker_that_has_it_loses_power() {
     let cluster = ready();
     let spec = json!({ "type": "LoadBalancer", "selector": { "app": "witness" }, "ports": [{ "port": 80, "targetPort": 8080 }] });
     let metadata = json!({ "name": "public", "namespace": "ktcw-system" });
-    apply(&cluster, &json!({ "apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec }));
+    apply(&cluster, &json!({ "apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec })).exits(0);
     let url = cluster.run(&["open", "public", "-n", "ktcw-system"]).exits(0).out.trim().to_owned();
     let gateway = cluster.plan()["network"]["gateway"].as_str().expect("an address").to_owned();
     assert_eq!(url, format!("http://{gateway}:80/").replace(".1:", ".201:"));
@@ -58,12 +58,21 @@ fn network_policies_are_enforced_and_pods_are_measured() {
         "metadata": { "name": "closed", "namespace": "ktcw-system" },
         "spec": { "podSelector": { "matchLabels": { "app": "witness" } }, "policyTypes": ["Ingress"] },
     });
-    apply(&cluster, &closed);
+    apply(&cluster, &closed).exits(0);
     eventually("no pod answers another", Duration::from_secs(30), || !asks());
     cluster.run(&["kubectl", "-n", "ktcw-system", "delete", "networkpolicy", "closed"]).exits(0);
     eventually("pods answer again", Duration::from_secs(30), asks);
     let top = || cluster.run(&["kubectl", "top", "pods", "-n", "ktcw-system"]);
     eventually("pods are measured", Duration::from_secs(90), || top().out.contains("witness"));
     cluster.run(&["status"]).exits(0).says("add-ons: load-balancer, metrics, network-policies, storage");
+    cluster.unchanged();
+}
+
+#[test]
+fn a_claim_larger_than_the_disk_is_refused() {
+    let cluster = ready();
+    let spec = json!({ "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "11Gi" } } });
+    let claim = json!({ "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": { "name": "large" }, "spec": spec });
+    apply(&cluster, &claim).exits(1).says("larger than a worker's disk (10 GiB)").says("--root-disk");
     cluster.unchanged();
 }

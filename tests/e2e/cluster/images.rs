@@ -1,7 +1,7 @@
 //! The user's own container images: on every worker, also after a snapshot was restored.
 
 use super::{Cluster, ready};
-use crate::rig::{command, program};
+use crate::rig::{command, image_programs};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
@@ -52,18 +52,21 @@ fn on_workers(cluster: &Cluster) -> Vec<String> {
 
 /// Writes an archive like `docker save`. The image contains one program, which waits.
 pub fn save_image(place: &Path, name: &str, architecture: &str) -> PathBuf {
-    let images = program(&["image", "list", "--format", "json"]).exits(0).json();
-    let image = images.as_array().expect("a list").iter().find(|image| image["current"] == true).expect("the current image");
-    let bin = format!("{}/bin", image["dir"].as_str().expect("a directory"));
+    save_image_of(&Path::new(&image_programs()).join("pause"), place, name, architecture)
+}
+
+/// Writes an archive of an image with one file.
+pub fn save_image_of(file: &Path, place: &Path, name: &str, architecture: &str) -> PathBuf {
+    let (directory, file) = file.to_str().and_then(|path| path.rsplit_once('/')).expect("an absolute path");
     let run = |program: &str, words: &[&str]| {
         let words: Vec<&str> = words.to_vec();
         command(program, &words).exits(0).out
     };
     let at = |file: &str| place.join(file).display().to_string();
-    run("tar", &["--create", "--file", &at("layer.tar"), "--directory", &bin, "pause"]);
+    run("tar", &["--create", "--file", &at("layer.tar"), "--directory", directory, file]);
     let digest = run("sha256sum", &[&at("layer.tar")]).split_whitespace().next().expect("a digest").to_owned();
     let config = json!({
-        "architecture": architecture, "os": "linux", "config": { "Entrypoint": ["/pause"] },
+        "architecture": architecture, "os": "linux", "config": { "Entrypoint": [format!("/{file}")] },
         "rootfs": { "type": "layers", "diff_ids": [format!("sha256:{digest}")] },
     });
     let manifest = json!([{ "Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"] }]);

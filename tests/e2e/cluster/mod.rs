@@ -7,6 +7,8 @@
 //! `setup/e2e.sh` runs one test at a time.
 
 mod addons;
+mod application;
+mod conformance;
 mod creation;
 mod drills;
 mod images;
@@ -21,6 +23,7 @@ mod snapshots;
 mod tools;
 mod workloads;
 
+pub use images::save_image_of;
 pub use repairs::any_controller_may_lose_power;
 pub use snapshots::disks;
 
@@ -105,7 +108,22 @@ pub fn remove() {
     shared.state = State::Absent;
 }
 
+/// Deletes the host's copy of loaded images when a case ends. Otherwise every later restore would load them again.
+pub struct LoadedImages<'a>(&'a Rig);
+
+impl Drop for LoadedImages<'_> {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(self.0.dir().join("images.json"));
+        let _ = std::fs::remove_dir_all(self.0.dir().join("images"));
+    }
+}
+
 impl Cluster {
+    pub fn load_images(&self, archive: &str) -> LoadedImages<'_> {
+        self.run(&["image", "load", archive]).exits(0);
+        LoadedImages(self)
+    }
+
     /// The cluster is as the case found it: the next one need not restore it.
     pub fn unchanged(mut self) {
         self.shared.state = State::Golden;

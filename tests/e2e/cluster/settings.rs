@@ -31,7 +31,8 @@ fn settings_reach_every_node_of_a_running_cluster() {
     for (config, reason) in [
         ("[apiserver.args]\naudit-logpath = \"-\"", "unknown flag: --audit-logpath"),
         ("[kubelet.args]\nmax-pods = \"many\"", "max-pods"),
-        ("[registries.\"docker.io\"]\nmirrors = [\"http://127.0.0.1:9\"]", "cannot connect to the mirror"),
+        ("[registries.\"docker.io\"]\nmirrors = [\"http://127.0.0.1:9\"]", "cannot connect to http://127.0.0.1:9"),
+        ("[registries.\"127.0.0.1:9\"]", "cannot connect to https://127.0.0.1:9"),
     ] {
         up(&cluster, place, config).exits(2).says(reason).says("No changes were made.");
     }
@@ -56,7 +57,10 @@ fn settings_reach_every_node_of_a_running_cluster() {
         password-file = "password"
         "#
     );
-    up(&cluster, place, &config).exits(0);
+    cluster.on("worker-0", "echo '# mine' >>/etc/kubernetes/kubelet.yaml");
+    cluster.run(&["verify"]).exits(3).says("/etc/kubernetes/kubelet.yaml");
+    up(&cluster, place, &config).exits(0).says("kubelet.yaml.edited");
+    assert_eq!(cluster.on("worker-0", "tail -n 1 /etc/kubernetes/kubelet.yaml.edited"), "# mine");
     let pods = ["kubectl", "get", "nodes", "-o", "jsonpath={.items[*].status.capacity.pods}"];
     assert_eq!(cluster.run(&pods).exits(0).out, "55 55");
     let names = "openssl x509 -noout -ext subjectAltName -in /etc/kubernetes/pki/apiserver.pem";
@@ -81,8 +85,6 @@ fn settings_reach_every_node_of_a_running_cluster() {
     }
     let now = cluster.run(&["kubectl", "get", "pod", "hello", "-o", "jsonpath={.spec.nodeName} {.status.phase}"]).exits(0).out;
     assert_eq!(now, format!("{node} Running"));
-    cluster.on("worker-0", "echo '# mine' >>/etc/kubernetes/kubelet.yaml");
-    cluster.run(&["verify"]).exits(3).says("/etc/kubernetes/kubelet.yaml");
     // Other cases expect the default settings.
     cluster.run(&["down", "--yes"]).exits(0);
     cluster.removed();

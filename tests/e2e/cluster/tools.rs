@@ -195,3 +195,17 @@ fn the_tour_of_the_readme_works() {
     std::fs::write(artefacts().join("tour.txt"), &ran.out).expect("kept");
     cluster.unchanged();
 }
+
+#[test]
+fn a_node_that_is_low_on_memory_is_reported() {
+    let cluster = ready();
+    assert!(!cluster.run(&["status"]).exits(0).out.contains("low on memory"));
+    // Leaves 16 % available. ramfs is never swapped out.
+    let excess = "awk '/^MemTotal/ { total = $2 } /^MemAvailable/ { print int($2 - total * 0.16) }' /proc/meminfo";
+    cluster.on("worker-1", &format!("mount -t ramfs ballast /mnt && head -c $({excess})K /dev/zero >/mnt/ballast"));
+    cluster.run(&["status"]).exits(0).says("worker-1 is low on memory").says("--worker-mem 2048");
+    cluster.run(&["top", "--once"]).exits(0).says("low on memory: worker-1");
+    cluster.run(&["doctor", "--running"]).says("--worker-mem 2048");
+    cluster.on("worker-1", "umount /mnt");
+    cluster.put_back();
+}

@@ -67,18 +67,14 @@ fn a_worker_stops_after_its_pods() {
     cluster.put_back();
 }
 
-/// A claim gets a volume on the worker of its pod, with its data after `stop` and `start`.
+/// A claim gets a volume on the worker of its pod. `application` tests that volumes survive restarts and restores.
 #[test]
-fn a_claim_gets_a_volume_that_survives_a_restart() {
+fn a_claim_gets_a_volume_that_is_deleted_with_it() {
     let cluster = ready();
     apply(&cluster, CLAIM);
     until_ready(&cluster, "db");
     let read = || cluster.run(&["kubectl", "exec", "db", "--", "cat", "/data/log"]).exits(0).out;
     assert_eq!(read(), "started\n");
-    cluster.run(&["stop"]).exits(0);
-    cluster.run(&["start"]).exits(0);
-    until_ready(&cluster, "db");
-    assert_eq!(read(), "started\nstarted\n");
     let node = cluster.run(&["kubectl", "get", "pod", "db", "-o", "jsonpath={.spec.nodeName}"]).exits(0).out;
     cluster.run(&["node", "remove", &node, "--yes"]).exits(1).says("default/data");
     cluster.run(&["kubectl", "delete", "pod/db", "pvc/data", "--grace-period=1"]).exits(0);
@@ -87,6 +83,20 @@ fn a_claim_gets_a_volume_that_survives_a_restart() {
     });
     assert_eq!(cluster.on(&node, "ls /var/lib/volumes"), "");
     cluster.put_back();
+}
+
+/// Ctrl-C ends the wait here. The simulated cluster of the crash tests shows that the timeout has the same effect.
+#[test]
+fn a_blocked_drain_names_the_budget_and_is_undone() {
+    let cluster = ready();
+    let kubectl = |words: &[&str]| cluster.run(&[&["kubectl", "-n", "kube-system"], words].concat()).exits(0).out;
+    kubectl(&["create", "pdb", "keep-dns", "--selector=k8s-app=kube-dns", "--min-available=2"]);
+    let node = kubectl(&["get", "pods", "-l", "k8s-app=kube-dns", "-o", "jsonpath={.items[0].spec.nodeName}"]);
+    let plan = cluster.plan();
+    let output = cluster.interrupted_at(&["node", "remove", &node, "--yes"], "budget keep-dns");
+    assert!(output.contains("stays in the cluster"), "{output}");
+    assert_eq!(kubectl(&["get", "node", &node, "-o", "jsonpath={.spec.unschedulable}"]), "");
+    assert!(cluster.plan() == plan, "the plan has changed");
 }
 
 fn until_ready(rig: &Rig, pod: &str) {

@@ -1,0 +1,45 @@
+//! A backup outlives its cluster. The import has only the file, and uses another name and subnet, as on another host.
+
+use crate::rig::{Remove, Rig, step};
+use crate::shop::{self, Shop};
+
+#[test]
+fn an_application_moves_to_a_new_cluster() {
+    let (old, new) = (Rig::native("old"), Rig::native("new"));
+    let _guards = (Remove(&old), Remove(&new));
+    old.up(&["--etcd", "1", "--workers", "2"]).exits(0);
+    old.run(&["image", "load", &shop::archive()]).exits(0);
+    old.run(&["kubectl", "create", "secret", "generic", "pin", "--from-literal=pin=123"]).exits(0);
+    let mut shop = Shop::deploy(&old);
+    shop.order(5);
+
+    let place = tempfile::tempdir().expect("a directory");
+    let [file, right, wrong] = ["shop.backup", "right", "wrong"].map(|name| place.path().join(name).display().to_string());
+    std::fs::write(&right, "sesame\n").expect("written");
+    std::fs::write(&wrong, "barley\n").expect("written");
+    let export = ["snapshot", "export", &file, "--passphrase-file", &right];
+    let exported = old.run(&export).exits(0);
+    step(&format!("{} in {:.1} s", exported.out.trim(), exported.took.as_secs_f64()));
+    old.run(&export).exits(2).says("already exists");
+    // The database works again after it was frozen.
+    let saved = shop.has_all_orders();
+    shop.order(1);
+    let mut import = vec!["snapshot", "import", &file, "--passphrase-file", &right, "--subnet", "192.168.66.0/24"];
+    import.extend(new.accel().iter().map(String::as_str));
+    old.run(&import).exits(2).says("cluster old already exists");
+    old.run(&["down", "--yes"]).exits(0);
+
+    new.run(&["snapshot", "import", &file, "--passphrase-file", &wrong]).exits(2).says("the passphrase is wrong");
+    assert!(!new.dir().exists());
+    for moment in ["start controller-0", "restoring the data on every member"] {
+        new.killed_at(&import, moment);
+        new.run(&["up"]).exits(1).says("snapshot import FILE");
+    }
+    new.run(&import).exits(0);
+    assert_eq!(new.run(&["kubectl", "get", "secret", "pin", "-o", "jsonpath={.data.pin}"]).exits(0).out, "MTIz");
+    shop.url = new.run(&["open", "web"]).exits(0).out.trim().to_owned();
+    assert_eq!(shop.url, "http://192.168.66.201:80/");
+    shop.acknowledged = saved.clone();
+    assert_eq!(shop.has_all_orders(), saved);
+    shop.order(1);
+}

@@ -1,0 +1,113 @@
+//! Runs every line of the documentation that starts with `$`, on one cluster. Each must succeed.
+
+use crate::cluster::SIZE;
+use crate::rig::{Remove, Rig, command, command_with, image_programs, step};
+use crate::shop;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+/// The pages in an order that lets each use what the earlier ones left, and the commands that prepare each page.
+const PAGES: [(&str, &str); 10] = [
+    ("drills.md", "true"),
+    ("troubleshooting.md", "true"),
+    ("addons/metrics.md", "true"),
+    ("addons/storage.md", "true"),
+    ("addons/network-policies.md", "true"),
+    ("getting-started.md", "ktcw-vm image load hello.tar"),
+    ("snapshots.md", "ktcw-vm snapshot restore golden"),
+    ("settings.md", "ktcw-vm lab reset --yes"),
+    ("using.md", "true"),
+    ("formats.md", "true"),
+];
+
+/// Where the test differs from the text.
+const REPLACEMENTS: [(&str, &str); 12] = [
+    // `full::drills` runs all drills and the long series.
+    ("drill run all", "drill run bridge"),
+    ("--repeat 30", "--repeat 1"),
+    // There is no internet, and no second computer.
+    ("--image nginx:1.29", "--image hello:1"),
+    ("web --type LoadBalancer --port 80", "web --type LoadBalancer --port 80 --target-port 8080"),
+    ("--server https://lab.example:6443", "--server https://127.0.0.1:6443 --tls-server-name lab.example"),
+    // There is no terminal.
+    ("ktcw-vm down", "ktcw-vm down --yes"),
+    ("node remove", "node remove --yes"),
+    ("lab.backup", "lab.backup --passphrase-file passphrase"),
+    // New clusters need the test's accelerator and kernel.
+    ("up -c small", "up -c small \"$@\""),
+    ("up --config lab.toml", "up --config lab.toml \"$@\""),
+    ("snapshot import", "snapshot import \"$@\""),
+    ("bin/ktcw-vm", "ktcw-vm"),
+];
+
+/// The reader's image `hello:1`, as a file and from a stand-in for docker.
+const READER_FILES: &str = r#"skopeo copy --quiet "docker-archive:$ARCHIVE" docker-archive:hello.tar:hello:1
+printf '#!/bin/sh\n[ "$*" = "image save hello:1" ] && cat hello.tar\n' >docker && chmod +x docker
+echo sesame >passphrase"#;
+
+/// Writes the code blocks whose first line is a comment with a file name.
+fn write_files(page: &str, place: &Path) {
+    for block in page.split("```").skip(1).step_by(2) {
+        let Some((_language, content)) = block.split_once('\n') else { continue };
+        if let Some(name) = content.lines().next().and_then(|line| line.strip_prefix("# ")) {
+            std::fs::write(place.join(name), content).expect("written");
+        }
+    }
+}
+
+/// A command that runs until Ctrl-C, which the reader starts in another terminal.
+struct Background(Child);
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+fn every_command_of_the_documentation_succeeds() {
+    let docs = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/");
+    for page in command("grep", &["-rl", "--include=*.md", r"^\$ ", docs]).exits(0).out.lines() {
+        assert!(PAGES.iter().any(|(name, _)| page == format!("{docs}{name}")), "add {page} to PAGES");
+    }
+    let clusters = ["ktcw", "small", "copy", "moved", "lab"].map(Rig::native);
+    let (_guards, rig) = (clusters.each_ref().map(Remove), &clusters[0]);
+    rig.up_with_golden(&SIZE).exits(0);
+
+    let directory = tempfile::tempdir().expect("a directory");
+    let (place, program) = (directory.path().display(), Path::new(env!("CARGO_BIN_EXE_ktcw-vm")));
+    let path = format!("{place}:{}:{}:{}", program.with_file_name("").display(), image_programs(), env!("PATH"));
+    let environment = [("PATH", path), ("KUBECONFIG", format!("{place}/config")), ("ARCHIVE", shop::archive())];
+    let shell = |line: &str| {
+        let script = format!("set -eo pipefail; cd {place}; {line}");
+        let words = ["1200", "bash", "-c", &script, "bash"].into_iter().chain(rig.accel().iter().map(String::as_str));
+        command_with("timeout", &words.collect::<Vec<_>>(), &environment)
+    };
+    shell(READER_FILES).exits(0);
+
+    let mut failed = Vec::new();
+    for (name, preparation) in PAGES {
+        let page = std::fs::read_to_string(format!("{docs}{name}")).expect("a page");
+        write_files(&page, directory.path());
+        let mut background = Vec::new();
+        for line in [preparation].into_iter().chain(page.lines().filter_map(|line| line.strip_prefix("$ "))) {
+            let line = line.split("  #").next().unwrap_or(line).trim().to_owned();
+            let mut line = REPLACEMENTS.iter().fold(line, |line, (old, new)| line.replace(old, new));
+            if line.starts_with("ktcw-vm proxy") {
+                let proxy =
+                    Command::new(program).args(line.split(' ').skip(1)).stdin(Stdio::null()).stdout(Stdio::null()).spawn();
+                background.push(Background(proxy.expect("the proxy starts")));
+                line = "curl --silent --insecure --retry 10 --retry-connrefused https://127.0.0.1:6443/readyz".to_owned();
+            }
+            let ran = shell(&line);
+            step(&format!("{name}: {line}: exit {} after {:.0} s", ran.code, ran.took.as_secs_f64()));
+            // A drill works if it reaches a verdict. Whether a busy host meets its limits is the subject of `full::drills`.
+            if ran.code != 0 && !(line.contains("drill run") && [3, 4].contains(&ran.code)) {
+                step(&format!("{}{}", ran.out, ran.err));
+                failed.push(line);
+            }
+        }
+    }
+    assert_eq!(failed, Vec::<String>::new());
+}

@@ -1,0 +1,61 @@
+//! A client of the application in `tests/shop`: a web front end and a replicated PostgreSQL database.
+
+use crate::rig::{Rig, command, eventually, test_images};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// Enough for a database to recover on a worker that has just booted.
+const TIMEOUT: Duration = Duration::from_secs(180);
+
+pub fn archive() -> String {
+    format!("{}/images.tar", test_images("KTCW_SHOP"))
+}
+
+#[derive(Default)]
+pub struct Shop {
+    pub url: String,
+    last_order: u32,
+    /// Orders that the shop has confirmed.
+    pub acknowledged: BTreeSet<u32>,
+}
+
+impl Shop {
+    /// Deploys the application, whose image must be loaded.
+    pub fn deploy(rig: &Rig) -> Shop {
+        rig.run(&["kubectl", "apply", "-f", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/shop/shop.yaml")]).exits(0);
+        rig.run(&["kubectl", "rollout", "status", "statefulset/db", "--timeout=240s"]).exits(0);
+        Shop { url: rig.run(&["open", "web"]).exits(0).out.trim().to_owned(), ..Shop::default() }
+    }
+
+    fn request(&self, method: &str, query: &str) -> Option<String> {
+        let url = format!("{}cgi-bin/orders?{query}", self.url);
+        let ran = command("curl", &["--silent", "--fail", "--connect-timeout", "1", "--max-time", "10", "-X", method, &url]);
+        (ran.code == 0).then_some(ran.out)
+    }
+
+    /// Sends one order, and returns whether the shop confirmed it.
+    pub fn try_order(&mut self) -> bool {
+        self.last_order += 1;
+        self.request("POST", &self.last_order.to_string()).is_some() && self.acknowledged.insert(self.last_order)
+    }
+
+    #[track_caller]
+    pub fn order(&mut self, count: usize) {
+        for _ in 0..count {
+            eventually("the shop takes an order", TIMEOUT, || self.try_order());
+        }
+    }
+
+    /// Waits for the list of orders. The first answer must have all that were confirmed.
+    #[track_caller]
+    pub fn has_all_orders(&self) -> BTreeSet<u32> {
+        let mut answer = None;
+        eventually("the shop lists its orders", TIMEOUT, || {
+            answer = self.request("GET", "");
+            answer.is_some()
+        });
+        let rows = answer.unwrap_or_default().split_whitespace().map(|id| id.parse().expect("a number")).collect();
+        assert!(self.acknowledged.is_subset(&rows), "confirmed: {:?}, stored: {rows:?}", self.acknowledged);
+        rows
+    }
+}
