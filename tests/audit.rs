@@ -1,5 +1,5 @@
-//! `make audit` says what it found out: nothing known, something known, or that it could not ask. The tools stand in as scripts that
-//! answer as the real ones do; what those say of our dependencies is theirs.
+//! `make audit` reports one of three results: no known advisories, known advisories, or that it could not check. Stubs imitate the real
+//! tools; what those find in our dependencies is not tested here.
 
 #![expect(clippy::expect_used, reason = "a test fails where it finds a fault")]
 #![expect(clippy::disallowed_methods, reason = "it makes programs of its own")]
@@ -12,7 +12,7 @@ const CHECKED: i32 = 0;
 const KNOWN: i32 = 1;
 const NOT_CHECKED: i32 = 69;
 
-/// cargo-deny: whether the database can be fetched, whether it knows of anything.
+/// A cargo-deny stub: simulates whether the database can be fetched and whether it has an advisory.
 fn deny(reachable: bool, clean: bool) -> String {
     let (fetch, check) = (i32::from(!reachable), i32::from(!clean));
     format!(
@@ -23,7 +23,7 @@ fn deny(reachable: bool, clean: bool) -> String {
     )
 }
 
-/// govulncheck: exit 3 is its word for something known.
+/// A govulncheck stub: exit code 3 means a known vulnerability.
 fn vulncheck(reachable: bool, clean: bool) -> String {
     match (reachable, clean) {
         (false, _) => "echo 'govulncheck: fetching vulnerabilities: no such host' >&2; exit 1\n".to_owned(),
@@ -35,7 +35,7 @@ fn vulncheck(reachable: bool, clean: bool) -> String {
 fn audit(deny: &str, vulncheck: &str) -> (i32, String) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let cache = tempfile::tempdir().expect("a directory");
-    // Where setup/tool.sh keeps what it has built once.
+    // setup/tool.sh caches the tools it builds here.
     let versions = std::fs::read_to_string(root.join("setup/tool.sh")).expect("read");
     for (name, body) in [("cargo-deny", deny), ("govulncheck", vulncheck)] {
         let line = versions.lines().find(|line| line.trim_start().starts_with(&format!("{name}) version="))).expect("pinned");
@@ -51,11 +51,11 @@ fn audit(deny: &str, vulncheck: &str) -> (i32, String) {
 }
 
 #[test]
-fn what_could_not_be_asked_is_not_checked_and_never_clean() {
+fn a_failed_query_is_reported_as_not_checked_and_never_as_clean() {
     let (code, message) = audit(&deny(false, true), &vulncheck(false, true));
     assert_eq!(code, NOT_CHECKED, "{message}");
     assert!(!message.contains("nothing known") && message.matches("not checked").count() == 2, "{message}");
-    // Half an answer is none for the other half.
+    // One tool's result does not make up for the other's missing result.
     for (rust, go) in [((true, true), (false, true)), ((false, true), (true, true))] {
         let (code, message) = audit(&deny(rust.0, rust.1), &vulncheck(go.0, go.1));
         assert_eq!(code, NOT_CHECKED, "{message}");
@@ -64,7 +64,7 @@ fn what_could_not_be_asked_is_not_checked_and_never_clean() {
 }
 
 #[test]
-fn what_is_known_outweighs_what_could_not_be_asked() {
+fn a_known_advisory_outweighs_a_failed_query() {
     for (rust, go) in [((true, false), (false, true)), ((false, true), (true, false)), ((true, false), (true, false))] {
         let (code, message) = audit(&deny(rust.0, rust.1), &vulncheck(go.0, go.1));
         assert_eq!(code, KNOWN, "{message}");

@@ -1,6 +1,6 @@
-//! What a user types and what comes back, word for word: `tests/cli/**/*.trycmd`, run by the real program.
-//! No machine, network or libvirt daemon is needed: directories that are not there, a cache with an image of a few bytes, and
-//! libvirt's own test driver stand in. After a wanted change: `TRYCMD=overwrite cargo test --test cli`, then read the diff.
+//! Runs the real program against exact transcripts of commands and their output: `tests/cli/**/*.trycmd`. No VM, network or libvirt daemon
+//! is needed: the tests use nonexistent directories, a cache with a tiny image, and libvirt's test driver. After an intended change, run
+//! `TRYCMD=overwrite cargo test --test cli` and read the diff.
 
 #![expect(clippy::expect_used, reason = "a test fails where it finds a fault")]
 
@@ -19,7 +19,7 @@ use trycmd::TestCases;
 mod kept;
 use kept::kept_cluster;
 
-/// Transcripts that see nothing of this machine: neither its tools nor its images, clusters and libvirt, nor who runs them.
+/// Transcripts that are isolated from the host's tools, images, clusters, libvirt and current user.
 fn cases(glob: &str, connect: &str, cache: &Path) -> TestCases {
     // A glob that finds nothing would pass.
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join(glob).with_file_name("");
@@ -38,10 +38,10 @@ fn cases(glob: &str, connect: &str, cache: &Path) -> TestCases {
         ("KTCW_CONNECT", connect),
         ("PATH", "/nonexistent/bin"),
         ("KTCW_OS_RELEASE", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/os-release/debian")),
-        // A directory that is there: systemd runs.
+        // Any existing directory makes systemd appear to be running.
         ("KTCW_SYSTEMD_DIR", env!("CARGO_MANIFEST_DIR")),
         ("KTCW_AS_ROOT", "1"),
-        // A file that is there.
+        // Any existing file will do.
         ("KTCW_KEYRING", concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml")),
         ("COLUMNS", "100"),
         ("NO_COLOR", "1"),
@@ -52,7 +52,7 @@ fn cases(glob: &str, connect: &str, cache: &Path) -> TestCases {
     cases
 }
 
-/// A cache with an image of this program's sources, as far as the program can tell without reading gigabytes.
+/// A cache with an image that appears to match this program's sources, unless the program reads the image's contents.
 fn cache_with_image(disk: &str) -> TempDir {
     let cache = tempfile::tempdir().expect("a directory");
     // Without a toolchain on PATH, its version is not part of the key.
@@ -87,28 +87,28 @@ fn cache_with_image(disk: &str) -> TempDir {
     cache
 }
 
-/// Where the one image of a cache is.
+/// The path of the only image in a cache.
 fn image_in(cache: &TempDir) -> PathBuf {
     let images = cache.path().join("images").read_dir().expect("a directory");
     images.map(|entry| entry.expect("an entry").path()).next().expect("an image")
 }
 
-/// Neither libvirt nor an image: what can be said without, is; what cannot says what is missing.
+/// Without libvirt or an image, commands that need neither work, and the others report what is missing.
 #[test]
-fn on_a_machine_with_nothing() {
+fn on_a_host_with_nothing_installed() {
     cases("tests/cli/*.trycmd", "qemu+unix:///system?socket=/nonexistent/libvirt-sock", Path::new("/nonexistent/cache"));
 }
 
-/// In a container nobody is told to have a daemon started by what is not there.
+/// In a container without systemd, no hint tells the user to start a daemon with it.
 #[test]
-fn on_a_machine_without_systemd() {
+fn on_a_host_without_systemd() {
     let (nowhere, cache) = ("qemu+unix:///system?socket=/nonexistent/libvirt-sock", Path::new("/nonexistent/cache"));
     let cases = cases("tests/cli/no-systemd/*.trycmd", nowhere, cache);
     cases.env("KTCW_SYSTEMD_DIR", "/nonexistent/systemd");
     cases.run();
 }
 
-/// Who is not root needs a program more; and the keyring is looked for like one.
+/// A non-root user needs one more program, and the keyring is checked for like a program.
 #[test]
 fn as_an_ordinary_user_without_a_keyring() {
     let (nowhere, cache) = ("qemu+unix:///system?socket=/nonexistent/libvirt-sock", Path::new("/nonexistent/cache"));
@@ -118,7 +118,7 @@ fn as_an_ordinary_user_without_a_keyring() {
     cases.run();
 }
 
-/// What is missing, in the words of each distribution: a transcript of its name for each os-release file.
+/// Missing packages are reported in each distribution's terms. Each os-release file has a transcript with the same name.
 #[test]
 fn on_other_distributions_with_nothing_installed() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -130,14 +130,14 @@ fn on_other_distributions_with_nothing_installed() {
     }
 }
 
-/// An image whose disk was cut short is called that by every verb that wants it, with the command that makes it good.
+/// Every command that needs the image reports that its disk is truncated, and names the command that fixes it.
 #[test]
 fn with_a_broken_image() {
     let cache = cache_with_image("base");
     cases("tests/cli/broken-image/*.trycmd", "test:///default", cache.path()).run();
 }
 
-/// Of one whose disk has other bytes nothing is made, not even a directory.
+/// Nothing is created from an image whose disk was altered, not even a directory.
 #[test]
 fn with_an_altered_image() {
     let cache = cache_with_image("base.qcow2");
@@ -147,9 +147,9 @@ fn with_an_altered_image() {
     cases("tests/cli/altered-image/*.trycmd", "test:///default", cache.path()).run();
 }
 
-/// What is in an image is told as its build wrote it down.
+/// An image's contents are reported as its build recorded them.
 #[test]
-fn with_a_whole_image() {
+fn with_an_intact_image() {
     let cache = cache_with_image("base.qcow2");
     let image = image_in(&cache);
     let bill = r#"{"suite":"trixie","guest_packages":{"libc6":"2.41-12"},"go_modules":{"etcd":{"go.etcd.io/bbolt":"v1.4.0"}}}"#;
@@ -157,9 +157,9 @@ fn with_a_whole_image() {
     cases("tests/cli/whole-image/*.trycmd", "test:///default", cache.path()).run();
 }
 
-/// A libvirt where a stranger has a machine of our name, another state directory the network, and a range is taken.
+/// A foreign domain has our name, another state directory owns the network, and an address range is in use.
 #[test]
-fn on_a_host_that_is_taken() {
+fn on_a_host_with_conflicting_resources() {
     let cache = cache_with_image("base.qcow2");
     let host = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cli/taken-host/host.xml");
     cases("tests/cli/taken-host/*.trycmd", &format!("test://{}", host.display()), cache.path()).run();
@@ -172,9 +172,9 @@ fn cases_with_cluster(glob: &str, parent: &Path) -> TestCases {
     cases
 }
 
-/// What can be asked of a cluster and refused without its machines; what cannot be done leaves its directory as it was.
+/// Commands that can be answered or refused without the VMs. A command that fails leaves the cluster's directory unchanged.
 #[test]
-fn with_a_cluster_whose_libvirt_is_away() {
+fn with_a_cluster_whose_libvirt_is_unreachable() {
     let parent = tempfile::tempdir().expect("a directory");
     let dir = kept_cluster(parent.path());
     let plan = dir.load_plan().expect("readable");
@@ -183,7 +183,7 @@ fn with_a_cluster_whose_libvirt_is_away() {
     assert_eq!(ClusterDir::open(parent.path(), dir.name()).expect("there"), dir);
 }
 
-/// Another process works on the cluster: who changes things is told whom to wait for, who reads is not held up.
+/// Another process is working on the cluster: commands that modify it name that process, and read-only commands are not blocked.
 #[test]
 fn with_a_cluster_that_is_busy() {
     let parent = tempfile::tempdir().expect("a directory");
@@ -193,7 +193,8 @@ fn with_a_cluster_that_is_busy() {
     drop(lock);
 }
 
-/// A restore was cut off: what would let machines of two moments run together is refused, with the command that finishes it.
+/// A restore was interrupted. Commands that would run VMs from different points in time together are refused, and the error names the
+/// command that finishes the restore.
 #[test]
 fn with_a_cluster_that_is_half_restored() {
     let parent = tempfile::tempdir().expect("a directory");
@@ -212,7 +213,7 @@ fn with_a_cluster_that_is_half_restored() {
     cases_with_cluster("tests/cli/half-restored/*.trycmd", parent.path()).run();
 }
 
-/// Only the golden snapshot is left of it: `start` would run past that, and nothing can be saved of machines that are off.
+/// Only the golden snapshot is left: `start` would bypass it, and VMs that are shut off cannot be saved.
 #[test]
 fn with_a_cluster_that_is_down_to_its_golden_snapshot() {
     let parent = tempfile::tempdir().expect("a directory");
@@ -222,7 +223,7 @@ fn with_a_cluster_that_is_down_to_its_golden_snapshot() {
     cases_with_cluster("tests/cli/golden-only/*.trycmd", parent.path()).run();
 }
 
-/// A whole snapshot `one`, and one of etcd alone, `store`, beside it.
+/// A full snapshot, `one`, and an etcd-only snapshot, `store`.
 fn with_snapshots(dir: &ClusterDir) {
     let lock = dir.lock("snapshot save").expect("free");
     let text = |text: &str| text.to_owned();
@@ -239,7 +240,7 @@ fn with_snapshots(dir: &ClusterDir) {
     dir.save_etcd_snapshot(&lock, "store", &store).expect("saved");
 }
 
-/// What one kind of snapshot is asked that only the other can do is refused in its own words.
+/// An operation that only the other kind of snapshot supports is refused with a specific message.
 #[test]
 fn with_a_snapshot_of_each_kind() {
     let parent = tempfile::tempdir().expect("a directory");
@@ -247,7 +248,7 @@ fn with_a_snapshot_of_each_kind() {
     cases_with_cluster("tests/cli/snapshots/*.trycmd", parent.path()).run();
 }
 
-/// A restore of etcd alone was cut off: it is called what it is, keeps its snapshot, and no other kind is begun over it.
+/// An etcd-only restore was interrupted: it is reported as such, its snapshot is kept, and no other kind of restore may start.
 #[test]
 fn with_an_etcd_that_is_half_restored() {
     let parent = tempfile::tempdir().expect("a directory");
@@ -258,9 +259,9 @@ fn with_an_etcd_that_is_half_restored() {
     cases_with_cluster("tests/cli/half-restored-etcd/*.trycmd", parent.path()).run();
 }
 
-/// A drill's fault is in force: neither kind of restore is begun, as it would hold the fault or be held up by it.
+/// A drill's fault is active: neither kind of restore starts, because it would preserve the fault or be blocked by it.
 #[test]
-fn with_a_fault_in_force() {
+fn with_an_active_fault() {
     let parent = tempfile::tempdir().expect("a directory");
     let dir = kept_cluster(parent.path());
     with_snapshots(&dir);
@@ -273,7 +274,7 @@ fn with_a_fault_in_force() {
 
 /// A user stopped or paused these VMs. Neither a drill nor a repair may start them.
 #[test]
-fn with_machines_that_were_put_to_rest() {
+fn with_vms_that_the_user_stopped_or_paused() {
     for name in ["off", "paused", "one-off"] {
         let parent = tempfile::tempdir().expect("a directory");
         let dir = kept_cluster(parent.path());
@@ -288,13 +289,14 @@ fn with_machines_that_were_put_to_rest() {
 }
 
 #[test]
-fn with_a_fork_that_was_cut_off() {
+fn with_an_interrupted_fork() {
     let parent = tempfile::tempdir().expect("a directory");
     begun(&kept_cluster(parent.path()), "fork", "fork");
     cases_with_cluster("tests/cli/half-forked/*.trycmd", parent.path()).run();
 }
 
-/// A lab is open: what would break more, mend it or take its snapshot away is refused, with the command that takes all back.
+/// A lab is open. Commands that would break more, repair the fault or delete the lab's snapshot are refused, and the error names the
+/// command that undoes everything.
 #[test]
 fn with_a_lab_that_is_open() {
     let parent = tempfile::tempdir().expect("a directory");
@@ -323,9 +325,9 @@ fn with_a_lab_that_is_open() {
     assert_eq!(dir.load_labs().expect("readable"), Some(book));
 }
 
-/// The start of somebody's own lab was cut off: it is begun again without its file, and only what finishes it is named.
+/// The start of a custom lab was interrupted: it restarts without its file, and hints name only the command that finishes it.
 #[test]
-fn with_a_lab_of_ones_own_whose_start_was_cut_off() {
+fn with_a_custom_lab_whose_start_was_interrupted() {
     let parent = tempfile::tempdir().expect("a directory");
     let dir = kept_cluster(parent.path());
     let lock = dir.lock("lab start").expect("free");
@@ -339,9 +341,9 @@ fn with_a_lab_of_ones_own_whose_start_was_cut_off() {
     cases_with_cluster("tests/cli/lab-cut-off/*.trycmd", parent.path()).run();
 }
 
-/// The reset of a lab was cut off among its machines: every verb names the one that is let through.
+/// A lab reset was interrupted while restoring the VMs: every command points to the only one that is allowed.
 #[test]
-fn with_a_lab_whose_reset_was_cut_off() {
+fn with_a_lab_whose_reset_was_interrupted() {
     let parent = tempfile::tempdir().expect("a directory");
     let dir = kept_cluster(parent.path());
     with_snapshots(&dir);
@@ -359,12 +361,12 @@ fn with_a_lab_whose_reset_was_cut_off() {
     cases_with_cluster("tests/cli/lab-reset-cut-off/*.trycmd", parent.path()).run();
 }
 
-/// A run that has begun `step` and was never heard of again.
+/// Records a run that began `step` and never finished.
 fn begun(dir: &ClusterDir, verb: &str, step: &str) {
     noted(dir, verb, |journal| journal.begin(StepId::parse(step), None));
 }
 
-/// The last word of a run in the journal.
+/// Writes a run's last journal record.
 fn noted<E: std::fmt::Debug>(dir: &ClusterDir, verb: &str, write: impl FnOnce(&Journal) -> Result<(), E>) {
     let lock = dir.lock(verb).expect("free");
     let (journal, _) = dir.journal(&lock, ktcw_state::random_id(), verb).expect("opens");

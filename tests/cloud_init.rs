@@ -45,7 +45,7 @@ fn seed_of(plan: &Plan, node: &NodePlan) -> Seed {
     seed(node, &plan.network, &routes, &|item| Some(pem(item).into()), &ssh()).expect("made")
 }
 
-/// `None` where there is no PyYAML and nobody insists.
+/// Returns `None` if PyYAML is missing, except under CI.
 fn python() -> Option<&'static str> {
     static FOUND: LazyLock<Option<&str>> = LazyLock::new(|| {
         let able = |python: &&str| {
@@ -60,7 +60,7 @@ fn python() -> Option<&'static str> {
     *FOUND
 }
 
-/// As the guest's loader reads them.
+/// Parses the documents as the guest's YAML loader does.
 fn loaded(python: &str, documents: &[&str]) -> Vec<Value> {
     let script = "import json, sys, yaml; json.dump([yaml.safe_load(d) for d in json.load(sys.stdin)], sys.stdout)";
     let mut child =
@@ -176,7 +176,7 @@ fn mistakes_in_a_document_do_not_pass_the_schema() {
 }
 
 #[test]
-fn the_same_plan_gives_the_same_seed_and_any_change_another_instance() {
+fn the_same_plan_gives_the_same_seed_and_any_change_gives_a_new_instance() {
     let plan = sample(3, 2);
     let node = &plan.nodes[0];
     let first = seed_of(&plan, node);
@@ -198,7 +198,7 @@ fn the_same_plan_gives_the_same_seed_and_any_change_another_instance() {
 }
 
 #[test]
-fn a_key_that_is_not_there_is_named_and_no_key_is_printed() {
+fn a_missing_key_is_named_and_no_key_is_printed() {
     let plan = sample(1, 0);
     let node = &plan.nodes[0];
     let none = seed(node, &plan.network, &[], &|item| (!item.is_secret()).then(|| pem(item).into()), &ssh());
@@ -306,7 +306,7 @@ fn tricky() -> impl Strategy<Value = String> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
-    /// Whatever the text: what was planned is what the guest's YAML reader gives to cloud-init.
+    /// For any text, the guest's YAML parser gives cloud-init exactly what was planned.
     #[test]
     fn any_text_arrives_as_it_was(texts in prop::collection::vec((tricky(), tricky()), 1..40), mac in "52:54:00(:[0-5][0-9]){3}", key in tricky()) {
         let Some(python) = python() else { return Ok(()) };

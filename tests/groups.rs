@@ -1,5 +1,5 @@
-//! A user whom groups keep from libvirt and from KVM: `setup/libvirt.sh` gives the groups, and runs what is to run with both. `sg`,
-//! `sudo` and `id` stand in as scripts; a file and a socket that this user may not open are the doors.
+//! Tests a user who lacks the groups for libvirt and KVM: `setup/libvirt.sh` adds the user to them and runs the command with both. `sg`,
+//! `sudo` and `id` are stubs; an inaccessible file and socket stand in for /dev/kvm and libvirt's socket.
 
 #![expect(clippy::expect_used, reason = "a test fails where it finds a fault")]
 #![expect(clippy::disallowed_methods, reason = "it makes programs of its own")]
@@ -9,14 +9,14 @@ use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::process::{Command, Output};
 
-/// The script in a directory that anybody may enter, beside doors that nobody may open and programs that write down what they are asked.
+/// A world-readable directory with the script, an inaccessible file and socket, and stubs that log their calls.
 struct Place {
     dir: tempfile::TempDir,
     _socket: UnixListener,
 }
 
 impl Place {
-    /// Where Ann is a member of these groups, as far as `id` knows, and /dev/kvm is open to that group of its own.
+    /// `id` reports that Ann belongs to `member_of`, and `stat` reports `opens_kvm` for the group access to /dev/kvm.
     fn new(member_of: &str, opens_kvm: &str) -> Place {
         let dir = tempfile::tempdir().expect("a directory");
         let at = |name: &str| dir.path().join(name);
@@ -52,7 +52,7 @@ impl Place {
         Place { dir, _socket: socket }
     }
 
-    /// Root may open every door: where the suite runs as root, nobody types it.
+    /// Root can open any file, so the script runs as `nobody` when root runs the suite.
     fn typed(&self, words: &[&str]) -> Output {
         let at = |name: &str| self.dir.path().join(name);
         let mut command = match nix::unistd::geteuid().is_root() {
@@ -78,7 +78,7 @@ impl Place {
 const DEBIAN: &str = "kvm crw-rw----";
 
 #[test]
-fn what_runs_with_groups_given_today_has_all_of_them_and_its_words_as_they_were() {
+fn a_command_runs_with_all_newly_added_groups_and_unchanged_arguments() {
     let place = Place::new("sudo libvirt kvm", DEBIAN);
     let ran = place.typed(&["exec", "printf", "%s|", "a  b", "it's", "\"$HOME\"", ""]);
     assert_eq!(String::from_utf8_lossy(&ran.stdout), "a  b|it's|\"$HOME\"||", "{ran:?}");
@@ -91,11 +91,11 @@ fn what_runs_with_groups_given_today_has_all_of_them_and_its_words_as_they_were(
 }
 
 #[test]
-fn set_up_lets_the_user_to_kvm_where_a_group_is_all_that_is_lacking() {
+fn setup_grants_kvm_access_when_only_a_group_is_missing() {
     for (member_of, opens_kvm, message) in [
         ("libvirt", DEBIAN, "usermod --append --groups kvm ann\n"),
         ("libvirt kvm", DEBIAN, ""),
-        // Nobody is made a member of root's group, or of one that may not open it either.
+        // The user is never added to root's group, or to a group that cannot open /dev/kvm either.
         ("libvirt", "root crw-rw----", ""),
         ("libvirt", "kvm crw-------", ""),
     ] {

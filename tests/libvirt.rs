@@ -1,6 +1,6 @@
-//! The libvirt host against libvirt's own test driver (`test:///default`): in this process, without daemon or root.
-//! Everything we define is validated by libvirt's schema, ownership is respected, and twice is once. What the driver
-//! cannot do (streams, running machines) is in `libvirt_real.rs`.
+//! Tests the libvirt host against libvirt's test driver (`test:///default`), in process, without a daemon or root. All definitions pass
+//! libvirt's schema, ownership is respected, and operations are idempotent. `libvirt_real.rs` covers what the driver cannot do (streams,
+//! running VMs).
 
 #![expect(clippy::expect_used, reason = "a test fails where it finds a fault")]
 #![expect(clippy::disallowed_methods, reason = "it waits in its own thread")]
@@ -21,10 +21,10 @@ use uuid::Uuid;
 use virt::connect::Connect;
 use virt::storage_vol::StorageVol;
 
-/// As `up` calls what it uploads: by digest.
+/// Named by digest, as `up` names its uploads.
 const VOLUMES: [&str; 3] = ["base-0123456789abcdef.qcow2", "kernel-0123456789abcdef", "initrd-0123456789abcdef"];
 
-/// The driver has one state for the whole process, so each test has a cluster of its own name.
+/// The driver's state is shared by the whole process, so each test uses a different cluster name.
 struct Lab {
     mark: Owner,
     node: NodeName,
@@ -72,12 +72,12 @@ fn test_host() -> LibvirtHost {
         .with_pool_root(Some(PathBuf::from("/pools/ktcw")))
 }
 
-/// libvirt itself, beside our back. The driver's state lives as long as a connection is open.
+/// A direct libvirt connection that bypasses our code. The driver's state lives as long as a connection is open.
 fn libvirt() -> Connect {
     Connect::open(Some("test:///default")).expect("libvirt's test driver")
 }
 
-/// What every host must do, the real one and the fake: observe, ensure twice, refuse what is foreign, remove twice.
+/// The contract for both the real and the fake host: observe, ensure twice, refuse foreign objects, remove twice.
 fn contract(host: &dyn Host, name: &str) {
     let lab = lab(name, Accel::Tcg);
     let (mark, storage, network, domain) = (&lab.mark, &lab.storage, &lab.network, &lab.domain);
@@ -275,10 +275,10 @@ fn foreign_networks_and_pools_are_refused_and_stay_as_they_were() {
     pool.undefine().expect("undefined");
 }
 
-/// libvirt replaces what is defined again under the same name and UUID without a word: only the mark stands between. And what only
-/// begins like ours, or has our UUID under its own name, is nobody's to touch either, whatever is asked.
+/// libvirt silently replaces an object that is redefined with the same name and UUID; only the ownership mark prevents that. No operation
+/// may touch an object that merely shares our prefix, or has our UUID under another name, either.
 #[test]
-fn strangers_with_our_name_and_uuid_together_or_our_prefix_stay_as_they_were() {
+fn foreign_objects_with_our_name_and_uuid_or_our_prefix_are_untouched() {
     let (host, conn) = (std::sync::Arc::new(test_host()), libvirt());
     let lab = lab("twins", Accel::Tcg);
     let domain_xml = |name: &str, uuid: Uuid| {
@@ -342,9 +342,9 @@ fn strangers_with_our_name_and_uuid_together_or_our_prefix_stay_as_they_were() {
     pools.iter().for_each(|pool| pool.undefine().expect("undefined"));
 }
 
-/// Clusters come and go while others are looked at: what vanishes under an observation is left out, and fails nobody's `up`.
+/// Clusters are created and removed while others are observed. An object that vanishes meanwhile is skipped and does not fail `up`.
 #[test]
-fn looking_while_others_make_and_remove_their_clusters_never_fails() {
+fn observing_never_fails_while_other_clusters_are_created_and_removed() {
     let begin = std::time::Instant::now();
     std::thread::scope(|scope| {
         let makers: Vec<_> = ["comes-a", "comes-b"]
@@ -379,7 +379,7 @@ fn looking_while_others_make_and_remove_their_clusters_never_fails() {
 }
 
 #[test]
-fn a_machine_runs_pauses_stops_and_goes_with_its_snapshots() {
+fn a_vm_runs_pauses_stops_and_is_removed_with_its_snapshots() {
     let (host, conn) = (test_host(), libvirt());
     let lab = lab("states", Accel::Tcg);
     let (domain, mark) = (&lab.domain, &lab.mark);
@@ -409,9 +409,10 @@ fn a_machine_runs_pauses_stops_and_goes_with_its_snapshots() {
     assert_eq!(state(), None);
 }
 
-/// Saved while paused, gone back to from running, paused and off, removed in any order; strangers' snapshots are not ours.
+/// Snapshots are taken while paused, reverted to from running, paused and shut off, and deleted in any order. Foreign snapshots do not
+/// count as ours.
 #[test]
-fn a_machine_goes_back_to_a_snapshot_and_stays_paused() {
+fn a_vm_reverts_to_a_snapshot_and_stays_paused() {
     for (host, real) in [(&test_host() as &dyn Host, true), (&FakeHost::new(), false)] {
         let conn = libvirt();
         let lab = lab(if real { "snapped" } else { "snapped-fake" }, Accel::Tcg);
@@ -493,8 +494,8 @@ fn overlays_need_a_finished_base_and_keep_it() {
     host.remove_pool(&lab.storage.pool, &lab.mark).expect("removed");
 }
 
-/// The driver takes no bytes, as a pool takes none that is full. What was made for them is gone again, also after another program's
-/// unfinished upload, which is given up once it has stood still for long enough.
+/// The driver rejects all data, like a full pool. The volume created for the upload is deleted. This also holds after another process's
+/// unfinished upload, which counts as abandoned once it has stalled for long enough.
 #[test]
 fn an_upload_that_fails_leaves_nothing_on_the_disk() {
     let (host, conn) = (test_host().with_abandoned_after(Duration::from_millis(300)), libvirt());
@@ -518,7 +519,7 @@ fn an_upload_that_fails_leaves_nothing_on_the_disk() {
     StorageVol::create_xml(&images, &torso, 0).expect("somebody's");
     let took = fails();
     assert!(took > Duration::from_millis(300) && took < Duration::from_secs(30), "{took:?}");
-    // Finished while it was waited for: it is not made anew, for machines may stand on it.
+    // An upload that finishes while we wait for it is not recreated, because it may be the backing image of VMs.
     StorageVol::create_xml(&images, &torso, 0).expect("somebody's");
     let host = test_host();
     let done = std::thread::scope(|scope| {
@@ -526,7 +527,7 @@ fn an_upload_that_fails_leaves_nothing_on_the_disk() {
         let waits = scope.spawn(|| host.ensure_image_volume(&lab.storage, image, VolumeFormat::Raw, file, &mut |_, _| ()));
         let mark = format!("<volume><name>{image}.complete</name><capacity>0</capacity></volume>");
         while !waits.is_finished() {
-            // Before it waits it takes away a mark that is there: the first one may come too early.
+            // The call deletes any existing completion mark before it waits, so our first mark may come too early.
             std::thread::sleep(Duration::from_millis(500));
             let _ = StorageVol::create_xml(&images, &mark, 0);
         }

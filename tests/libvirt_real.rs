@@ -1,9 +1,8 @@
-//! The libvirt host and the acceleration probe against a real daemon, with a real guest: a libvirtd of its own
-//! (`setup/libvirt-private.sh`) in a namespace of its own, so the machine's libvirt is not touched.
+//! Tests the libvirt host and the acceleration probe against a real daemon and a real guest. A private libvirtd
+//! (`setup/libvirt-private.sh`) runs in its own namespace, so the system's libvirt is not touched.
 //!
-//! Needs root, libvirtd, QEMU and qemu-img, and says so loudly where they are missing. Run with
-//! `cargo test --test libvirt_real -- --ignored`; the guest is the kernel of `KTCW_TEST_KERNEL` under KVM when it boots
-//! there, else that of `KTCW_TEST_KERNEL_TCG` under TCG.
+//! Needs root, libvirtd, QEMU and qemu-img, and reports clearly if any is missing. Run with `cargo test --test libvirt_real -- --ignored`.
+//! The guest runs `KTCW_TEST_KERNEL` under KVM if that boots, and otherwise `KTCW_TEST_KERNEL_TCG` under TCG.
 
 #![expect(clippy::expect_used, clippy::print_stdout, reason = "a test fails where it finds a fault, and shows its figures")]
 #![expect(clippy::disallowed_methods, reason = "it waits in its own thread")]
@@ -23,7 +22,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Barrier};
 use std::time::{Duration, Instant};
 
-/// A first program that says `guest-up` and from then on repeats what it is told.
+/// An init program that prints `guest-up` and then echoes its input.
 ///
 /// `write(1, text, 9); for (;;) if ((n = read(0, sp, 64)) > 0) write(1, sp, n);`
 const GUEST: &[u8] = &[
@@ -39,7 +38,7 @@ const GUEST: &[u8] = &[
     b'g', b'u', b'e', b's', b't', b'-', b'u', b'p', b'\n',
 ];
 
-/// What the image is uploaded as.
+/// The volume name of the uploaded image.
 const VOLUMES: [&str; 3] = ["base.qcow2", "kernel", "initrd"];
 
 /// A cpio archive with that program as `/init`, in an ELF of one segment.
@@ -95,7 +94,7 @@ impl Private {
         let output = Command::new("ip").args(["netns", "exec", &self.namespace]).args(command).output().expect("ip");
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
-    /// Ends libvirtd the hard way and starts another one; guests go on.
+    /// Kills libvirtd and starts a new one; the guests keep running.
     fn restart_daemon(&self) {
         let pid = std::fs::read_to_string(self.state().join("pids/libvirtd.pid")).expect("pid");
         let status = Command::new("kill").args(["-9", pid.trim()]).status().expect("kill");
@@ -110,7 +109,7 @@ impl Drop for Private {
     }
 }
 
-/// The kernel to boot and how, as the probe finds it.
+/// The kernel and the acceleration to use, according to the probe.
 fn kernel(private: &Private, host: &LibvirtHost) -> (PathBuf, Accel) {
     let facts = host.facts().expect("facts");
     let named = std::env::var_os("KTCW_TEST_KERNEL").map(PathBuf::from);
@@ -170,7 +169,7 @@ fn mark(cluster: &ClusterName) -> Owner {
 
 #[test]
 #[ignore = "needs root, libvirtd, QEMU and a kernel; part of `make e2e`"]
-fn a_machine_from_nothing_to_nothing_on_a_real_libvirt() {
+fn full_vm_lifecycle_on_a_real_libvirt() {
     let private = Private::start();
     let pools = private.dir.path().join("pools");
     let host = LibvirtHost::connect(Some(&private.uri())).expect("connect").with_pool_root(Some(pools.clone()));
@@ -215,7 +214,7 @@ fn a_machine_from_nothing_to_nothing_on_a_real_libvirt() {
     let written: Owner = serde_json::from_slice(&std::fs::read(own_dir.join("ktcw-mark.json")).expect("mark")).expect("json");
     assert_eq!(written, mark);
 
-    // Images: two at once upload it once; a torso is made whole; what is whole is left alone.
+    // Images: two concurrent calls upload only once; a partial upload is repaired; a complete one is left alone.
     let base = base_image(&private);
     let upload = |name: &str, format, file: &Path| {
         let mut heard = (0, 0);
@@ -244,7 +243,7 @@ fn a_machine_from_nothing_to_nothing_on_a_real_libvirt() {
     assert!(error.to_string().contains("not a qcow2"), "{error}");
     assert!(!pools.join("images/broken.qcow2").exists(), "what was refused is not left on the disk");
 
-    // A file that becomes shorter on its way leaves nothing where nobody would see it.
+    // A file that is truncated during the upload leaves no hidden volume behind.
     let cut = private.dir.path().join("cut");
     std::fs::write(&cut, vec![7; 8 << 20]).expect("write");
     let mut shorten = |done: u64, _: u64| {
@@ -256,7 +255,7 @@ fn a_machine_from_nothing_to_nothing_on_a_real_libvirt() {
     assert!(error.to_string().contains("truncated"), "{error}");
     assert!(!pools.join("images/cut").exists());
 
-    // Somebody took the upload for abandoned and began another of that name: it is neither marked as whole nor taken away.
+    // Another process considered the upload abandoned and restarted it: we neither mark its volume complete nor delete it.
     let (taken, marked) = (pools.join("images/taken"), pools.join("images/taken.complete"));
     let mut take_over = |done: u64, all: u64| {
         if done == all {
@@ -276,7 +275,7 @@ fn a_machine_from_nothing_to_nothing_on_a_real_libvirt() {
     std::fs::write(&archive, initrd()).expect("write");
     upload("initrd", VolumeFormat::Raw, &archive);
 
-    // Disks and content; a seed that a crash left half-written is made anew.
+    // Disks and content; a seed that a crash left half-written is recreated.
     for expected in [Done::Changed, Done::Unchanged] {
         assert_eq!(
             host.ensure_overlay(&storage, "controller-0-root.qcow2", "base.qcow2", 20 << 30, &mark).expect("overlay"),
@@ -300,7 +299,7 @@ fn a_machine_from_nothing_to_nothing_on_a_real_libvirt() {
     let error = host.grow_disk(&storage, "nothing", 2 << 30, &mark).expect_err("no disk");
     assert!(matches!(error, HostError::Missing { .. }), "{error}");
 
-    // All nodes' disks at once, as `up` makes them: nobody gets in another's way.
+    // Create all nodes' disks concurrently, as `up` does: the calls must not interfere with each other.
     let start = Instant::now();
     let errors: Vec<HostError> = std::thread::scope(|scope| {
         let (host, storage, mark) = (&host, &storage, &mark);
@@ -320,7 +319,7 @@ fn a_machine_from_nothing_to_nothing_on_a_real_libvirt() {
         assert!(std::fs::read(own_dir.join(format!("worker-{i}-seed.iso"))).expect("seed") == vec![i; 400_000], "node {i}");
     }
 
-    // The machine.
+    // The VM.
     assert_eq!(host.console_tail(&storage, &domain, 10).expect("never ran"), "");
     for expected in [Done::Changed, Done::Unchanged] {
         assert_eq!(host.ensure_domain(&domain, &storage, &node, &mark).expect("define"), expected);
@@ -354,13 +353,13 @@ fn a_machine_from_nothing_to_nothing_on_a_real_libvirt() {
     assert_eq!(state(), Some(DomainState::Paused));
     assert_eq!(host.resume(&domain, &mark).expect("resume"), Done::Changed);
 
-    // libvirtd is killed and comes back: the same host goes on, and so does the machine.
+    // libvirtd is killed and restarted: the same host object still works, and the VM keeps running.
     private.restart_daemon();
     assert_eq!(state(), Some(DomainState::Running));
     assert_eq!(host.ensure_pools(&storage, &mark).expect("pools"), Done::Unchanged);
     assert_eq!(host.ensure_network(&network, &mark).expect("network"), Done::Unchanged);
 
-    // Another state directory's cluster of this name.
+    // A cluster with the same name from another state directory.
     let stranger = Owner { instance: identity::uuid(&cluster, "another"), state_dir: "/elsewhere".into(), ..mark.clone() };
     let error = host.remove_pool(&storage.pool, &stranger).expect_err("not theirs");
     assert!(matches!(&error, HostError::NotOurs { .. }), "{error}");
@@ -373,7 +372,7 @@ fn a_machine_from_nothing_to_nothing_on_a_real_libvirt() {
     assert_eq!(host.ensure_running(&domain, &mark).expect("on again"), Done::Changed);
     until("up again", Duration::from_secs(120), || tail().matches("guest-up").count() == 2);
 
-    // What somebody has put among the disks stays, and the pool with it.
+    // A foreign file among the disks is kept, and so is the pool.
     std::fs::write(own_dir.join("holiday.qcow2"), "theirs").expect("written");
     assert_eq!(host.remove_domain(&domain.name, domain.uuid, &mark).expect("domain"), Done::Changed);
     for expected in [Done::Changed, Done::Unchanged] {
@@ -425,10 +424,10 @@ fn base_image(private: &Private) -> PathBuf {
     base
 }
 
-/// A daemon that is there and says nothing: a call that is under way ends, a new one is refused, and when it goes on so do we.
+/// When the daemon stops responding, a pending call ends and a new one is refused. Calls work again once the daemon resumes.
 #[test]
 #[ignore = "needs root and libvirtd; run with `cargo test --test libvirt_real -- --ignored`"]
-fn a_daemon_that_falls_silent_is_given_up_and_found_again() {
+fn an_unresponsive_daemon_times_out_and_is_used_again_when_it_resumes() {
     let private = Private::start();
     let host = LibvirtHost::connect(Some(&private.uri())).expect("connected");
     host.observe().expect("observed");
@@ -445,11 +444,11 @@ fn a_daemon_that_falls_silent_is_given_up_and_found_again() {
     host.observe().expect("found again");
 }
 
-/// Whoever has a daemon check XML first makes libxml2 fill its tables, and who comes meanwhile is told that libvirt's own schema
-/// is broken: `up` makes network and pools at once, so it would meet that on every machine that has just booted.
+/// A daemon's first XML validation initializes libxml2's tables, and concurrent callers are told that libvirt's own schema is broken. `up`
+/// creates the network and the pools concurrently, so it would hit this on every freshly booted host.
 #[test]
 #[ignore = "needs root and libvirtd; run with `cargo test --test libvirt_real -- --ignored`"]
-fn clusters_are_begun_side_by_side_on_a_daemon_that_has_just_begun() {
+fn clusters_are_created_concurrently_on_a_freshly_started_daemon() {
     const AT_ONCE: u8 = 6;
     let private = Private::start();
     let pools = private.dir.path().join("pools");

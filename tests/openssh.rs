@@ -45,7 +45,7 @@ fn private(path: &Path, text: &str) {
 }
 
 impl Sshd {
-    /// `None` where there is no sshd and nobody insists.
+    /// Returns `None` if sshd is missing, except under CI.
     fn start(more: &str) -> Option<Self> {
         if !Path::new("/usr/sbin/sshd").exists() {
             assert!(std::env::var_os("CI").is_none(), "CI needs /usr/sbin/sshd (package openssh-server)");
@@ -58,13 +58,13 @@ impl Sshd {
         private(&dir.path().join("host"), host_private.expose());
         private(&dir.path().join("authorized"), &client);
         if user() == "root" {
-            // Where Debian's unit file makes it.
+            // Debian's unit file normally creates this directory.
             std::fs::create_dir_all("/run/sshd").expect("privilege separation directory");
         }
-        // Bound and let go again: another process could take it in between, and then the wait below says so.
+        // Bind a port and release it. If another process takes it in between, the wait below reports that.
         let addr = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("loopback").local_addr().expect("bound");
         let at = dir.path().display();
-        // SHLVL keeps bash from reading the tester's own .bashrc, whatever that takes.
+        // SHLVL keeps bash from reading the tester's own .bashrc, which may be slow.
         let config = format!(
             "Port {}\nListenAddress 127.0.0.1\nHostKey {at}/host\nAuthorizedKeysFile {at}/authorized\nPidFile none\n\
              PermitRootLogin prohibit-password\nStrictModes no\nUsePAM no\nPasswordAuthentication no\n\
@@ -115,7 +115,7 @@ async fn commands_exits_and_large_streams() {
     let output = run("echo out; echo err >&2; exit 7").await;
     assert_eq!((output.exit, output.stdout_text(), output.stderr_text()), (Exit::Code(7), "out\n".into(), "err\n".into()));
     assert_eq!(run("kill -9 $$").await.exit, Exit::Signal);
-    // The child outlives the shell: its words come after the exit status.
+    // The child outlives the shell, so its output arrives after the exit status.
     let late = run("(sleep 0.3; echo late) & echo early; exit 3").await;
     assert_eq!((late.exit, late.stdout_text()), (Exit::Code(3), "early\nlate\n".into()));
     let script = Cmd::script("set -e\nread -r x </dev/null || x=\"it's $((40 + 2))\"\necho \"$x\"\n", Duration::from_secs(30));
@@ -125,7 +125,7 @@ async fn commands_exits_and_large_streams() {
     assert!(back.ok() && back.stdout == typed);
     let flood = guests.run(&node(), Cmd { limit: 1 << 20, ..cmd("head -c 100000000 /dev/zero") }).await.expect("ran");
     assert_eq!((flood.stdout.len(), flood.truncated), (1 << 20, true));
-    // None of these ends before eight of them run.
+    // None of these commands exits until eight of them are running.
     let (name, meet) = (node(), sshd.path("meet"));
     run_ok(&guests, &name, cmd(&format!("mkdir {meet}"))).await.expect("made");
     let line = format!(
@@ -167,13 +167,13 @@ async fn what_is_given_up_is_ended_in_the_guest_too() {
     run_ok(&guests, &node(), cmd(&gone)).await.expect("its process has ended");
 }
 
-/// sshd counts a session until its process is gone, whatever we closed.
+/// sshd counts a session until its process exits, even if we closed the channel.
 #[tokio::test]
 async fn sessions_used_up_by_processes_that_will_not_end_do_not_lock_us_out() {
     let Some(sshd) = Sshd::start("MaxSessions 2\n") else { return };
     let guests = sshd.guests(Timing::default());
     for _ in 0..3 {
-        // Long enough for the login, which is a part of it, also on a busy computer.
+        // The timeout includes the login, so it must be long enough for that on a busy host.
         let stubborn = Cmd::new("trap '' TERM; for i in 1 2 3 4 5 6 7 8; do sleep 1; done", Duration::from_secs(2));
         let error = guests.run(&node(), stubborn).await.expect_err("late");
         assert!(matches!(error, GuestError::Deadline { .. }), "{error}");
@@ -181,7 +181,7 @@ async fn sessions_used_up_by_processes_that_will_not_end_do_not_lock_us_out() {
     assert!(guests.run(&node(), cmd("true")).await.expect("ran").ok());
 }
 
-/// The same for a shell; and what it says of its clock is a time.
+/// The same for a shell, which must also report a valid time.
 #[tokio::test]
 async fn a_shell_is_opened_beside_sessions_that_are_used_up_and_knows_the_time() {
     let Some(sshd) = Sshd::start("MaxSessions 1\n") else { return };
@@ -196,7 +196,7 @@ async fn a_shell_is_opened_beside_sessions_that_are_used_up_and_knows_the_time()
 #[tokio::test]
 async fn a_stopped_server_is_noticed_and_a_new_one_is_used() {
     let Some(mut sshd) = Sshd::start("") else { return };
-    // Longer than a busy computer takes to start a shell: only the stopped server may count as silent.
+    // Longer than a busy host takes to start a shell: only the stopped server may count as unresponsive.
     let timing = Timing { keepalive: Duration::from_secs(2), keepalive_max: 4, ..Timing::default() };
     let guests = sshd.guests(timing);
     let parent = run_ok(&guests, &node(), cmd("ps -o ppid= -p $PPID")).await.expect("ran").stdout_text();
@@ -242,7 +242,7 @@ async fn streams_and_tunnels() {
     let mut err = Vec::new();
     let exit = guests.exec_stream(&node(), line, &b"typed\n"[..], &mut out, &mut err).await.expect("ran");
     assert_eq!((exit, &out[..], &err[..]), (Exit::Code(4), &b"typed\n"[..], &b"no\n"[..]));
-    // What follows a log ends when its reader goes away.
+    // A command that follows a log ends when its reader goes away.
     let (name, (reader, writer)) = (node(), tokio::io::duplex(64));
     let follow = guests.exec_stream(&name, "while echo line; do sleep 0.05; done", tokio::io::empty(), writer, tokio::io::sink());
     let read = async move {
@@ -253,7 +253,7 @@ async fn streams_and_tunnels() {
     let (end, ()) = tokio::join!(follow, read);
     assert!(matches!(end, Err(GuestError::OutputClosed { .. })), "{end:?}");
 
-    // The SSH server's own greeting, through itself.
+    // Read the SSH server's banner through a tunnel to the server itself.
     let mut tunnel = guests.direct_tcpip(&node(), "127.0.0.1", sshd.addr.port()).await.expect("open");
     let mut greeting = [0; 8];
     tunnel.read_exact(&mut greeting).await.expect("greeted");

@@ -1,6 +1,6 @@
-//! The way of a user who is not root: what the scripts do for them by sudo, and what `make setup` installs for them. A script stands
-//! for sudo, which takes the environment away as the real one does; ours run in a copy, as a user of no name where root runs the tests.
-//! Nothing is installed, built or started.
+//! Tests what the scripts do through sudo for a non-root user, and what `make setup` installs for that user. A stub replaces sudo and
+//! clears the environment as the real one does. Our scripts run from a copy, as an unnamed user if root runs the tests. Nothing is
+//! installed, built or started.
 
 #![expect(clippy::expect_used, reason = "a test fails where it finds a fault")]
 #![expect(clippy::disallowed_methods, reason = "it makes programs of its own")]
@@ -10,10 +10,10 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Of nobody, when root runs the tests.
+/// A UID without an account, used when root runs the tests.
 const SOMEBODY: u32 = 12345;
 
-/// Says what it was asked for, and takes the environment away.
+/// A sudo stub that logs the call and clears the environment.
 const SUDO: &str = r#"#!/bin/sh
 [ "$1" = -- ] || exit 9
 shift
@@ -27,7 +27,7 @@ shift
 for name; do [ "$name" = GOTELEMETRYDIR ] && echo || echo "$HOME/go/$name"; done
 "#;
 
-/// The scripts, programs beside them, and a home.
+/// A copy of the scripts, stub programs, and a home directory.
 struct Place {
     dir: tempfile::TempDir,
 }
@@ -75,7 +75,7 @@ impl Place {
         }
     }
 
-    /// A script of the copy, with nothing in its environment but a home and the path.
+    /// A command for a copied script, with only HOME and PATH in its environment.
     fn script(&self, name: &str, by_root: bool) -> Command {
         let mut command = Command::new("setpriv");
         if root() && !by_root {
@@ -89,14 +89,14 @@ impl Place {
         command
     }
 
-    /// What the programs were asked for, in order.
+    /// The calls that the stubs logged, in order.
     fn asked(&self) -> Vec<String> {
         let asked = std::fs::read_to_string(self.home().join("asked")).unwrap_or_default();
         asked.lines().map(str::to_owned).collect()
     }
 }
 
-/// To the user of no name, whatever the umask of who runs the tests.
+/// Gives the unnamed user access, regardless of the umask of the user who runs the tests.
 fn open(path: &Path) {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).expect("open to all");
 }
@@ -105,14 +105,14 @@ fn root() -> bool {
     nix::unistd::geteuid().is_root()
 }
 
-/// Its exit code, what it printed and what it said.
+/// Returns the exit code, stdout and stderr.
 fn ran(command: &mut Command) -> (Option<i32>, String, String) {
     let ran = command.output().expect("it starts");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     (ran.status.code(), text(&ran.stdout), text(&ran.stderr))
 }
 
-/// Where libvirt is in a namespace of its own, whose are the files and the network that the program works with.
+/// When libvirt runs in its own namespace, the program still uses the caller's files and network.
 #[test]
 fn through_sudo_the_program_has_the_users_files_and_network() {
     let place = Place::new();
@@ -144,19 +144,19 @@ fn through_sudo_the_program_has_the_users_files_and_network() {
     }
     line(format!("HOME={}", place.home().display()));
     let after = |name: &str| out.lines().find_map(|line| line.strip_prefix(name)).expect("said").to_owned();
-    // A path, as sudo hands no descriptors on, and one that is there as long as the program runs.
+    // It must be a path, because sudo passes no file descriptors on, and it must exist as long as the program runs.
     assert!(after("KTCW_CALLER_NETNS=").ends_with("/ns/net"), "{out}");
     assert!(after("own ").starts_with("net:[") && after("caller ") == after("own "), "{out}{message}");
 }
 
-/// As the program tells an ordinary user that they may not.
+/// The program's message to an ordinary user who lacks permission.
 fn refused() -> String {
     let (reason, sudo_command) = ("unshare failed: Operation not permitted".to_owned(), "sudo env …".to_owned());
     let error = ImageError::Namespaces { root: false, reason, sudo_command };
     format!("error: {error}\nhint: {}\n", error.hint().expect("a hint"))
 }
 
-/// A program that may not build an image, but through sudo.
+/// A stub program that can build an image only through sudo.
 fn only_root_builds(place: &Place, says: &str) -> PathBuf {
     let says = place.written("says", says).display().to_string();
     place.program(
@@ -178,17 +178,17 @@ fn root_builds_the_image_where_an_ordinary_user_may_not() {
     let owner = format!("{}:{}", home.uid(), home.gid());
     let asked = ["image build --mirror M N for nobody", "sudo", &format!("image build --mirror M N for {owner}")];
     assert_eq!(place.asked(), asked, "{message}");
-    // It is no error yet, and the hint would be for one.
+    // This is not an error yet, so the error's hint is not shown either.
     assert!(message.starts_with("first\n") && message.contains("sudo may ask") && !message.contains("error:"), "{message}");
     assert!(!message.contains("hint:"), "{message}");
-    // Or root would have made them, and what is above them.
+    // The user creates these first; otherwise root would own them and their parents.
     for made in [".cache", ".cache/ktcw-vm", "go", "go/GOCACHE", "go/GOMODCACHE"] {
         assert_eq!(std::fs::metadata(place.home().join(made)).expect(made).uid(), home.uid(), "{made}");
     }
 }
 
 #[test]
-fn what_an_ordinary_user_lacks_besides_is_nothing_for_root_to_mend() {
+fn other_build_failures_are_not_retried_as_root() {
     let place = Place::new();
     let program = only_root_builds(&place, "error: a tool needed to build the image is missing: tar\nhint: install it\n");
     let (code, _, message) = ran(place.script("setup/images.sh", false).arg(program));
@@ -196,9 +196,9 @@ fn what_an_ordinary_user_lacks_besides_is_nothing_for_root_to_mend() {
     assert!(message.ends_with("is missing: tar\nhint: install it\n"), "{message}");
 }
 
-/// Files have owners for root only; for whoever else there is nothing to give back.
+/// Only root can change file owners; for any other user there is nothing to hand back.
 #[test]
-fn what_root_made_for_a_user_is_theirs_also_when_it_failed() {
+fn the_user_owns_the_files_root_built_even_after_a_failure() {
     if !root() {
         return;
     }
@@ -207,7 +207,7 @@ fn what_root_made_for_a_user_is_theirs_also_when_it_failed() {
         std::fs::create_dir_all(place.at(dir)).expect("made");
         place.owned_by_the_user(dir);
     }
-    // Go's cache is not this user's here.
+    // Here Go's cache does not belong to this user.
     std::fs::create_dir_all(place.at("a home/go/GOCACHE")).expect("made");
     let program = place.program(
         "builder",
@@ -221,16 +221,16 @@ fn what_root_made_for_a_user_is_theirs_also_when_it_failed() {
         ran(place.script("setup/images.sh", true).arg(&program).env("KTCW_BUILD_FOR", format!("{SOMEBODY}:1")));
     assert_eq!((code, owned()), (Some(3), [SOMEBODY; 4]), "{message}");
     assert_eq!((owner(place.at("a home/go/GOCACHE/one")), owner("/etc".into())), (0, 0));
-    // Root's own build is root's.
+    // When root builds for itself, it keeps the files.
     std::fs::remove_dir_all(place.at("a home/.cache/ktcw-vm/images")).expect("removed");
     std::fs::remove_file(place.at("a home/.cache/ktcw-vm/link")).expect("removed");
     let (code, _, message) = ran(place.script("setup/images.sh", true).arg(&program));
     assert_eq!((code, owned()), (Some(3), [0; 4]), "{message}");
 }
 
-/// `make setup` installs what the tour types: whoever follows it has not typed `make test`.
+/// `make setup` installs the programs that the tour uses, because its reader has not run `make test`.
 #[test]
-fn programs_that_the_readme_types_are_installed() {
+fn programs_that_the_readme_uses_are_installed() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let read = |name: &str| std::fs::read_to_string(root.join(name)).expect("read");
     let (readme, installer) = (read("README.md"), read("setup/install.sh"));

@@ -1,6 +1,6 @@
-//! Many processes of the program at once on one computer, and libvirts that hang: who works, who is told whom to wait for,
-//! what a killed holder leaves. A socket that takes connections and never greets stands for the libvirt, so that whoever holds a
-//! cluster's lock holds it until the test lets go; no machine is needed.
+//! Tests many concurrent processes of the program, and a hanging libvirt: which process gets the lock, what the others are told, and what a
+//! killed holder leaves behind. A socket that accepts connections and never responds replaces libvirt, so a process holds a cluster's lock
+//! until the test releases it. No VM is needed.
 
 #![expect(
     clippy::expect_used,
@@ -23,7 +23,7 @@ mod kept;
 const BUSY: i32 = 75;
 const HOST: i32 = 69;
 
-/// Clusters' directories beside a libvirt that never greets.
+/// Cluster directories and a libvirt that never responds.
 struct Computer {
     dir: tempfile::TempDir,
     _silent: UnixListener,
@@ -46,7 +46,7 @@ impl Computer {
         self.dir.path().join("clusters")
     }
 
-    /// One with all that is written down of it.
+    /// A cluster with all of its state files.
     fn with_a_planned_cluster() -> Computer {
         let computer = Computer::with(&[]);
         kept::kept_cluster(&computer.state());
@@ -71,13 +71,13 @@ impl Computer {
             .expect("started")
     }
 
-    /// It has written its name into the lock, as seen without touching that.
+    /// Whether the child has written its pid to the lock file. Does not take the lock.
     fn signed(&self, cluster: &str, child: &Child) -> bool {
         let text = std::fs::read_to_string(self.state().join(cluster).join("lock")).unwrap_or_default();
         text.contains(&format!("\"pid\":{},", child.id()))
     }
 
-    /// Who has the cluster's lock, by its own word.
+    /// The holder of the cluster's lock, according to the lock file.
     fn holder(&self, cluster: &str) -> Option<u32> {
         let dir = ClusterDir::open(&self.state(), &ClusterName::parse(cluster).expect("a name")).expect("there");
         match dir.lock("a look") {
@@ -104,20 +104,20 @@ fn files(dir: &Path) -> Vec<PathBuf> {
     all
 }
 
-/// The pid that a refused one was told of.
+/// The holder's pid, as reported by a process that was refused.
 fn told_of(text: &str) -> Option<u32> {
     text.split("in use by process ").nth(1)?.split(' ').next()?.parse().ok()
 }
 
-/// One works at a time: it waits for its libvirt's greeting and gives up after 20 s. On a computer so busy that not all fifty have
-/// begun by then a next one may work after it; everybody else is told of one that did.
+/// One process works at a time: it waits for libvirt and gives up after 20 s. If the host is so busy that not all fifty have started by
+/// then, another may get the lock next. All the others name a process that held it.
 #[test]
-fn of_fifty_at_once_one_works_and_the_others_name_it() {
+fn one_of_fifty_processes_gets_the_lock_and_the_others_name_it() {
     let computer = Computer::with(&["lab"]);
     race(&computer, "lab", |_| &["down"]);
 }
 
-/// Whatever changes a cluster, against everything else that does: drills against removals, removals against snapshots.
+/// All commands that modify a cluster compete with each other: drills with removals, removals with snapshots.
 const VERBS: [&[&str]; 10] = [
     &["down"],
     &["drill", "run", "leader-kill"],
@@ -132,13 +132,13 @@ const VERBS: [&[&str]; 10] = [
 ];
 
 #[test]
-fn of_fifty_of_all_kinds_at_once_one_works_and_the_others_name_it() {
+fn one_of_fifty_mixed_commands_gets_the_lock_and_the_others_name_it() {
     let computer = Computer::with_a_planned_cluster();
     race(&computer, "ktcw", |i| VERBS[i % VERBS.len()]);
 }
 
 fn race(computer: &Computer, cluster: &str, verb: impl Fn(usize) -> &'static [&'static str]) {
-    // All but the file of the lock.
+    // Everything except the lock file.
     let kept = || -> Vec<PathBuf> {
         files(&computer.state().join(cluster)).into_iter().filter(|path| !path.ends_with("lock")).collect()
     };
@@ -171,7 +171,7 @@ fn race(computer: &Computer, cluster: &str, verb: impl Fn(usize) -> &'static [&'
 }
 
 #[test]
-fn a_killed_holder_holds_nothing() {
+fn killing_the_holder_releases_the_lock() {
     let computer = Computer::with(&["lab"]);
     let mut holder = computer.down("lab");
     eventually("it signed for the cluster", || computer.signed("lab", &holder).then_some(()));
@@ -182,12 +182,12 @@ fn a_killed_holder_holds_nothing() {
 }
 
 #[test]
-fn different_clusters_do_not_wait_for_each_other_and_a_libvirt_that_hangs_is_given_up() {
+fn different_clusters_do_not_block_each_other_and_a_hanging_libvirt_times_out() {
     let names = ["a", "b", "c", "d", "e", "f", "g", "h"];
     let computer = Computer::with(&names);
     let begin = Instant::now();
     let children: Vec<Child> = names.iter().map(|name| computer.down(name)).collect();
-    // Looking with the lock in hand would be in their way: first their signature, then, when all have signed, the lock.
+    // Taking a lock to check it would disturb the processes, so first wait until each has written its pid to its lock file.
     let all = || names.iter().zip(&children).all(|(name, child)| computer.signed(name, child)).then_some(());
     eventually("all eight clusters signed for", all);
     println!("8 clusters in the hands of 8 processes after {} ms", begin.elapsed().as_millis());

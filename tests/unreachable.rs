@@ -1,7 +1,6 @@
-//! `image build` where nothing answers: the module proxy, then the Debian archive, at a port of this computer that nobody listens on.
-//! It ends, says which step could not be done and why, and leaves nothing that another build or `up` would take for finished.
-//! It wants the tools that an image is built with: `make setup` installs them. Where this user may make no namespaces these tests say
-//! so and pass, except under CI.
+//! Tests `image build` when the module proxy or the Debian archive is unreachable (a closed local port). The build exits, reports which
+//! step failed and why, and leaves nothing that another build or `up` would consider finished. Needs the image build tools, which
+//! `make setup` installs. If the user may not create namespaces, these tests say so and pass, except under CI.
 
 #![expect(clippy::expect_used, clippy::print_stderr, reason = "a test fails where it finds a fault, and says what it leaves out")]
 #![expect(clippy::disallowed_methods, reason = "it makes a program of its own")]
@@ -11,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-/// Port 1 of the loopback is reserved, and refuses.
+/// Loopback port 1 is reserved and refuses connections.
 const NOWHERE: &str = "http://127.0.0.1:1";
 
 struct Build {
@@ -27,10 +26,10 @@ impl Build {
         self.place.path().join("cache")
     }
 
-    /// `first` is looked through for programs before the others.
+    /// `first` is prepended to PATH.
     fn run(&self, words: &[&str], first: Option<&Path>) -> Output {
         let path = std::env::var_os("PATH").expect("a path");
-        // A plain user's lacks mke2fs.
+        // An ordinary user's PATH lacks mke2fs.
         let others = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);
         let path = std::env::join_paths(first.map(Path::to_owned).into_iter().chain(others)).expect("a path");
         Command::new(env!("CARGO_BIN_EXE_ktcw-vm"))
@@ -48,7 +47,7 @@ impl Build {
             .expect("the program starts")
     }
 
-    /// Builds, and returns what is said about why it could not. `None` where it may not even begin, and nobody insists.
+    /// Runs a build and returns its error message. Returns `None` if the user may not start a build, except under CI.
     fn fails(&self, first: Option<&Path>) -> Option<String> {
         let begin = Instant::now();
         let ran = self.run(&["image", "build", "--mirror", &format!("{NOWHERE}/debian")], first);
@@ -88,15 +87,15 @@ fn tells(message: &str, parts: &[&str]) {
 fn a_module_proxy_that_does_not_answer_is_named_and_nothing_is_left() {
     let build = Build::new();
     let Some(message) = build.fails(None) else { return };
-    // The module's step, Go's own reason, the way out.
+    // The message has the module's step, Go's own error, and a hint.
     tells(&message, &["hyperkube", "go build", "127.0.0.1:1", "connection refused", "log: ", "hint: ", "GOPROXY"]);
     assert_eq!(build.finished(), Vec::<String>::new());
     build.lists_nothing();
-    // And once more: what the first has left is in nobody's way.
+    // Build again: leftovers from the first attempt must not interfere.
     tells(&build.fails(None).expect("as before"), &["hyperkube", "connection refused"]);
 }
 
-/// Go's work is done by one who does it at once, so that the archive is asked at all.
+/// A stub for Go succeeds immediately, so that the build gets as far as the archive.
 #[test]
 fn a_debian_archive_that_does_not_answer_is_named_and_what_was_finished_is_kept() {
     let build = Build::new();
@@ -113,7 +112,7 @@ fn a_debian_archive_that_does_not_answer_is_named_and_what_was_finished_is_kept(
     assert!(!finished.iter().any(|stage| stage.starts_with("container-os") || stage.starts_with("guest-os")), "{finished:?}");
     assert!(std::fs::read_dir(build.cache().join("images")).is_ok_and(|mut all| all.next().is_none()), "no image");
     build.lists_nothing();
-    // The next one begins where it stopped.
+    // The next build resumes where this one stopped.
     let again = build.fails(Some(&quick)).expect("as before");
     tells(&again, &["cached", "container base"]);
 }

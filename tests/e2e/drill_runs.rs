@@ -1,26 +1,26 @@
-//! Runs drills as tests need them: on a healthy cluster, repeated where the computer was too slow to measure anything.
-//! What excuses a run is decided in `excuses`.
+//! Runs drills for tests on a healthy cluster, and repeats them if the host was too slow to measure anything. `excuses` decides which runs
+//! are excused.
 
 use crate::excuses::{Consoles, excuse, healthy, not_shown, of_the_host, reasons};
 use crate::rig::{Ran, Rig, mode, step};
 use serde_json::Value;
 
-/// A run that proves nothing because of the computer is repeated so many times.
+/// How many times to repeat a run that is inconclusive because of the host.
 pub const REPEATS: usize = 2;
 
-/// One drill that must pass; its line in the table.
+/// Runs a drill that must pass and returns its table row.
 pub fn drilled(rig: &Rig, name: &str, gates: &[&str]) -> String {
     let report = repeated(rig, name, gates).pop().expect("it ran").exits(0).json();
     row_of(rig, name, &report)
 }
 
-/// One drill on a host that may be too slow to measure anything: then each run says so itself, and one of them at least has shown the
-/// fault, its repair, and every promise kept.
+/// Runs a drill on a host that may be too slow to measure anything. In that case every run must report it, and at least one must show the
+/// fault, its repair, and that all invariants held.
 pub fn tried(rig: &Rig, name: &str, gates: &[&str]) -> String {
     let mut runs = repeated(rig, name, gates);
     let missing: Vec<Vec<String>> = runs.iter().map(|ran| not_shown(&report_of(ran)["judgement"])).collect();
     let ran = runs.pop().expect("it ran");
-    // Kernels that users have are not slow without a reason that should be found.
+    // With a production kernel, slowness has a cause that should be investigated.
     if ran.code == 0 || mode() == "kvm" {
         return row_of(rig, name, &ran.exits(0).json());
     }
@@ -40,7 +40,7 @@ fn row_of(rig: &Rig, name: &str, report: &Value) -> String {
     in_figures(name, figures)
 }
 
-/// One drill, and again where its run proved nothing by the host's fault. All of its runs: the last one counts.
+/// Runs a drill and repeats it if the host made the run inconclusive. Returns all runs; the last one counts.
 fn repeated(rig: &Rig, name: &str, gates: &[&str]) -> Vec<Ran> {
     let consoles = Consoles::of(rig);
     let mut crashes = consoles.crashes();
@@ -58,7 +58,7 @@ fn repeated(rig: &Rig, name: &str, gates: &[&str]) -> Vec<Ran> {
     runs
 }
 
-/// What a run printed; one that ended before it began has no report.
+/// A run's output; a run that exited before the drill started has no report.
 fn report_of(ran: &Ran) -> Value {
     serde_json::from_str(&ran.out).unwrap_or_default()
 }

@@ -1,6 +1,6 @@
-//! For who has no KVM: the same cluster, with controllers that take turns, `up` and `verify` in their time; and three
-//! members under one API server, for an election, the loss of a majority, and back from memory at their own pace.
-//! `make e2e-full` and `make bench`; the figures and the drills' table are kept in `target/bench`.
+//! Tests for hosts without KVM. One starts the usual cluster with staggered controllers and checks that `up` and `verify` finish in time.
+//! The other runs three etcd members and one API server, at their own pace, through an election, a loss of quorum and a restore from
+//! memory. `make e2e-full` and `make bench` run them; the figures and the drill table are saved in `target/bench`.
 
 use crate::bench::{SIZE, back_from_memory, judged, measured_up, median, seconds};
 use crate::drill_runs::drilled;
@@ -9,16 +9,16 @@ use crate::rig::{Remove, Rig, keep, step};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// The way back from memory by the way there. A twentieth was wanted and is not to be had: memory is back in seconds, the rest is
-/// emulated machines that answer SSH for their clocks and for `verify`, which is not left out (ARCHITECTURE.md: "`down
-/// --keep-golden` leaves the machines defined"). 0.17 to 0.26 was measured.
+/// The time to restore from memory divided by the time of the first `up`. The goal of 1/20 is out of reach: memory is restored in seconds,
+/// but the emulated VMs must then answer SSH for their clocks and for `verify`, which is not skipped (ARCHITECTURE.md:
+/// "`down --keep-golden` leaves the machines defined"). We measured 0.17 to 0.26.
 const BACK_BY_THERE: f64 = 0.3;
 
 #[test]
 fn three_and_two_without_kvm() {
     let rig = Rig::emulated("slow");
     let _guard = Remove(&rig);
-    // An hour: the target is a tenth of that, and what a slow host needs is worth knowing too.
+    // Allow an hour. The target is a tenth of that, but a slow host's time is worth knowing too.
     let up = measured_up(&rig, Duration::from_secs(3600));
     step(&format!("up took {:.0} s, Ready after {:.0} s", up.whole_s, up.ready_s));
     keep("emulation-timings.json", &up.timings.to_string());
@@ -42,7 +42,7 @@ fn three_and_two_without_kvm() {
     );
 }
 
-/// Where three API servers alone take all of the processors, nothing that etcd does can be measured.
+/// etcd cannot be measured when three API servers already use all the CPUs.
 pub const MEMBERS: [&str; 6] = ["--etcd", "3", "--control-planes", "1", "--workers", "0"];
 
 #[test]
@@ -73,7 +73,7 @@ fn the_first_before_the_others(timings: &Value) {
     }
 }
 
-/// When a step began and when it had ended, seconds from the beginning of the run.
+/// A step's start and end, in seconds since the run began.
 fn span(timings: &Value, step: &str) -> (f64, f64) {
     let row = timings.as_array().expect("rows").iter().find(|row| row["step"] == step);
     let row = row.unwrap_or_else(|| panic!("{step} is not in {timings}"));

@@ -1,6 +1,5 @@
-//! What slow computers and the test kernel do to a cluster: which drills are repeated because the computer was too busy or a guest's
-//! kernel crashed, what such a drill must have shown nevertheless, and how long a cluster may take to become healthy.
-//! A broken promise is never excused.
+//! Allowances for slow hosts and the test kernel: which drills are repeated because the host was too busy or a guest kernel crashed, what
+//! such a drill must still show, and how long a cluster may take to become healthy. A violated invariant is never excused.
 
 use crate::rig::{Rig, eventually, mode, step, suite_is, virsh};
 use jiff::Timestamp;
@@ -12,18 +11,18 @@ use serde_json::Value;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Nothing that a host or a guest may suffer breaks these: writes kept, one leader a term, nothing going back, one order, equal
-/// stores, equal lists, no panic, no acknowledgement without a majority, whole watches.
+/// Invariants that hold whatever happens to a host or guest: no lost writes, one leader per term, nothing going backwards, a single order,
+/// equal stores, equal lists, no panic, no acknowledgement without quorum, no gaps in watches.
 const PROMISES: [&str; 9] = ["I1", "I2", "I3", "I4", "I5", "I6", "I7", "I9", "I10"];
-/// What every run can show, however slow the host: the fault, what it may break, the repaired cluster taking writes, nothing left.
+/// Checks that must pass however slow the host is: the fault, the invariants at risk, writes after the repair, no leftovers.
 const SHOWN: [&str; 11] = ["V1", "I1", "I2", "I3", "I4", "I5", "I6", "I7", "I8", "I10", "repaired"];
-/// And these, where a run was judged by them.
+/// These checks must pass too, if the run includes them.
 const SHOWN_WHERE_JUDGED: [&str; 2] = ["I9", "I11"];
-/// A crash may be seen so much later than it was.
+/// The longest delay between a crash and its detection.
 const LATE: Duration = Duration::from_secs(2);
 
-/// Whether machines run at a fraction of native speed here: emulated, or under a KVM whose traps are slow, as on a computer that is a
-/// virtual machine itself. `took` is what `up` took here. In `make e2e-full` only emulation counts as slow.
+/// Whether VMs run at a fraction of native speed here: emulated, or under a KVM with slow traps, as in nested virtualization. `took` is the
+/// duration of `up` on this host. In `make e2e-full` only emulation counts as slow.
 pub fn slow(took: Duration, natively: Duration) -> bool {
     let slow = mode() == "tcg" || (!suite_is("full") && took > natively * 3 / 2);
     if slow {
@@ -32,7 +31,7 @@ pub fn slow(took: Duration, natively: Duration) -> bool {
     slow
 }
 
-/// Waits until `verify` is green: a machine that has just come back may take a moment, and one whose test kernel hangs is reset.
+/// Waits until `verify` passes. A VM that has just come back may need a moment, and one whose test kernel hangs is reset.
 #[track_caller]
 pub fn healthy(rig: &Rig) {
     eventually("verify is green", Duration::from_secs(300), || {
@@ -44,11 +43,12 @@ pub fn healthy(rig: &Rig) {
     });
 }
 
-/// Why a run that did not pass is made again, if so: a judgement, or what a series has of it. One that never began has neither.
+/// The reason, if any, to repeat a run that did not pass. `run` is a judgement or its entry in a series; a run that never started has
+/// neither.
 pub fn excuse(run: &Value, crashed: bool) -> Option<String> {
     let reasons = reasons(run);
     let lost = run["figures"]["lost_acknowledged_writes"].as_u64().is_some_and(|lost| lost > 0);
-    // What could not be looked at, be it for a machine that crashed, makes a run invalid; only what was seen to be broken fails it.
+    // A check that could not be made, for example because a VM crashed, makes a run invalid; only an observed violation fails it.
     let broken = run["result"] == "fail" && reasons.iter().any(|reason| PROMISES.iter().any(|id| about(reason, id)));
     if lost || broken {
         return None;
@@ -59,7 +59,7 @@ pub fn excuse(run: &Value, crashed: bool) -> Option<String> {
     crashed.then(|| "a guest's test kernel crashed".to_owned())
 }
 
-/// Why a judgement is what it is; none where there is no judgement.
+/// The reasons for a judgement; empty if there is no judgement.
 pub fn reasons(run: &Value) -> Vec<&str> {
     run["reasons"].as_array().into_iter().flatten().filter_map(Value::as_str).collect()
 }
@@ -68,14 +68,14 @@ fn about(reason: &str, id: &str) -> bool {
     reason.split(' ').next() == Some(id)
 }
 
-/// Whether a run is invalid for nothing but its load (V2), or a bound that nobody could judge: the host stood still or was too
-/// busy, by the run's own words. A run that failed has other reasons, and that the fault was not shown is never the host's fault.
+/// Whether a run is invalid only because of its load (V2) or a bound that could not be judged, meaning that it reports a stalled or
+/// overloaded host. A failed run has other reasons, and the host is never blamed for a fault that was not observed.
 pub fn of_the_host(reasons: &[&str]) -> bool {
     !reasons.is_empty() && reasons.iter().all(|reason| about(reason, "V2") || reason.ends_with(TOO_SLOW))
 }
 
-/// What a judgement lacks for a run that shows everything but its times, a line each: the load's pace (V2) and the drill's own gates
-/// may be the host's, and a run that is invalid by the one has nothing said of the rest in its reasons.
+/// The required checks, timings aside, that a judgement did not pass, one per line. The host may be to blame for the load rate (V2) and the
+/// drill's own gates, and the reasons of a run that V2 invalidates do not mention the other checks.
 pub fn not_shown(judgement: &Value) -> Vec<String> {
     let checks: Vec<&Value> = judgement["checks"].as_array().into_iter().flatten().collect();
     let of = |id: &str| checks.iter().find(|check| check["id"] == *id);
@@ -87,19 +87,19 @@ pub fn not_shown(judgement: &Value) -> Vec<String> {
     SHOWN.iter().chain(&SHOWN_WHERE_JUDGED).filter_map(lacks).collect()
 }
 
-/// Whether a run failed for nothing but lengths of time: on a host where `up` itself takes half as long again as natively, that is
-/// worth another look before it is held against the program.
+/// Whether a run failed only on timings. On a host where `up` itself takes 1.5 times its native duration, such a run deserves a retry
+/// before we blame the program.
 pub fn only_late(run: &Value) -> bool {
     let reasons = reasons(run);
     run["result"] == "fail" && !reasons.is_empty() && reasons.iter().all(|reason| TIMED.iter().any(|id| about(reason, id)))
 }
 
-/// The consoles of a cluster's machines by their domains, as long as it has these.
+/// The consoles of a cluster's VMs by domain; valid as long as the cluster has these VMs.
 pub struct Consoles(Vec<(String, PathBuf)>);
 
 impl Consoles {
     pub fn of(rig: &Rig) -> Consoles {
-        // A kernel that users have is never excused.
+        // A production kernel is never excused.
         if mode() != "kvm-test-kernel" {
             return Consoles(vec![]);
         }
@@ -118,8 +118,8 @@ impl Consoles {
         self.texts().map(|(_, text)| crashes_said(&text)).sum()
     }
 
-    /// Presses the button of every machine that its test kernel has hung: such a crash now and then stops the machine before its
-    /// own restart, and then nobody else would start it. One that does restart loses nothing by it.
+    /// Resets every VM whose test kernel has hung. A crash sometimes halts the VM before it can reboot, and nothing else would restart it.
+    /// The reset does not harm a VM that is rebooting anyway.
     pub fn reset_hung(&self, verify_lacks: &[String]) {
         let silent = |domain: &str| verify_lacks.iter().any(|line| line.starts_with("ssh.reachable ") && names(line, domain));
         for (domain, text) in self.texts().filter(|(domain, _)| silent(domain)) {
@@ -135,13 +135,13 @@ impl Consoles {
     }
 }
 
-/// Whether a line of a verify, as `Rig::not_passing` gives them, is about this domain's machine.
+/// Whether a line of `verify` output from `Rig::not_passing` refers to this domain.
 fn names(line: &str, domain: &str) -> bool {
     line.split(' ').nth(1).is_some_and(|node| domain.ends_with(&format!("-{node}")))
 }
 
-/// How the test kernel says that it has crashed, or that it did wrong by a program, which may die of it: it runs on a hypervisor
-/// that it was made for, and now and then ends in a page fault or puts to sleep who may not.
+/// The test kernel's messages for a crash, or for a bug that may kill a process. It runs on a hypervisor that it was built for, and
+/// occasionally dies of a page fault or sleeps in atomic context.
 const CRASHES: [&str; 2] = ["Kernel panic - not syncing", "BUG: scheduling while atomic"];
 
 fn crashes_said(console: &str) -> usize {
@@ -154,7 +154,7 @@ fn crash_since_its_start(console: &str) -> Option<&str> {
     since[at..].lines().next()
 }
 
-/// Moments at which machines were seen to have crashed while something ran, and what came of that.
+/// Runs `work` and returns its result and the times at which VM crashes were detected.
 pub fn crashes_during<T: Send>(rig: &Rig, work: impl FnOnce() -> T + Send) -> (T, Vec<Timestamp>) {
     let consoles = Consoles::of(rig);
     let (mut seen, mut at) = (consoles.crashes(), Vec::new());
@@ -175,14 +175,14 @@ pub fn crashes_during<T: Send>(rig: &Rig, work: impl FnOnce() -> T + Send) -> (T
     (came, at)
 }
 
-/// Whether one of the crashes befell this run of a series, which lasted until the next of them began.
+/// Whether a crash happened during this run of a series. A run lasts until the next one starts.
 pub fn crashed_in(run: &Value, later: &[Value], crashes: &[Timestamp]) -> bool {
     let Some(from) = began(run) else { return false };
     let until = later.iter().find_map(began).map_or(Timestamp::MAX, |next| next + LATE);
     crashes.iter().any(|crash| (from..until).contains(crash))
 }
 
-/// When a run began, by its name; one that could not be run here has none.
+/// A run's start time, parsed from its name; a drill that could not run here has none.
 fn began(run: &Value) -> Option<Timestamp> {
     let name = run["run"].as_str()?;
     let moment = name.get(name.len().checked_sub("20260102-030405".len())?..)?;
@@ -238,7 +238,7 @@ fn a_machine_is_reset_for_a_crash_since_its_start_and_no_other() {
 #[test]
 fn a_slow_host_excuses_times_and_nothing_else() {
     use serde_json::json;
-    // As a run on a slow host is judged, but for what a test makes of one check.
+    // The judgement of a run on a slow host, with one check overridden by the test.
     let judged = |id: &str, verdict: Value| {
         let all = ["V1", "V2", "I1", "I2", "I3", "I4", "I5", "I6", "I7", "I8", "I9", "I10", "I11", "repaired", "write-gap"];
         let usual = |own: &str| if ["V2", "write-gap"].contains(&own) { "unknown" } else { "pass" };

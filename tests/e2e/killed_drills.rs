@@ -1,6 +1,6 @@
-//! `kill -9` in the middle of every kind of fault, of its preparation and of its repair: rows of a table. After each the fault is repaired,
-//! and nothing of it may be left anywhere. `make e2e` has one such case, `make e2e-full` the table.
-//! Faults that need only processes are killed in `tests/drills_native`, a hundred times faster.
+//! A table of cases that send `kill -9` during every kind of fault, its preparation and its repair. After each case the fault is repaired
+//! and must leave no trace. `make e2e` runs one case, `make e2e-full` all of them. `tests/drills_native` covers the faults that need only
+//! processes, a hundred times faster.
 
 use crate::excuses::healthy;
 use crate::rig::{Rig, step};
@@ -9,11 +9,11 @@ use ktcw_drill::model::catalogue::built_in;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Who comes after the dead.
+/// What runs after the drill is killed.
 #[derive(Debug, Clone, Copy)]
 pub enum Next {
     Repair,
-    /// A repair that is killed as well, after so many seconds; then another.
+    /// A repair that is also killed after this many seconds, followed by a second repair.
     KilledRepair(u64),
     Up,
     /// The next drill repairs first.
@@ -21,7 +21,7 @@ pub enum Next {
 }
 use Next::{Drill, KilledRepair, Repair, Up};
 
-/// A drill, the step at which it is killed (the so many-th of that name, so many seconds into it), and who comes next.
+/// A drill, the step at which it is killed (name, occurrence, and seconds into it), and what runs next.
 pub type Row = (&'static str, &'static str, usize, u64, Next);
 
 pub const ALL: [Row; 30] = [
@@ -57,7 +57,7 @@ pub const ALL: [Row; 30] = [
     ("cert-expiry", "keeping the fault active for", 1, 0, Drill("move-leader")),
 ];
 
-/// Kinds of faults, as the catalogue names them, that no row has.
+/// The catalogue's fault kinds that no row covers.
 pub fn kinds_without_a_row() -> BTreeSet<String> {
     let drills = built_in().expect("the catalogue");
     let kind = |drill: &ktcw_drill::model::drill::Drill| {
@@ -80,9 +80,9 @@ pub fn killed_and_repaired(rig: &Rig, row: Row) {
         Up => rig.up(&["--etcd", "3", "--workers", "2"]),
         Drill(name) => rig.run(&["drill", "run", name]),
     };
-    // A drill on a busy host may prove nothing; that it repaired is what counts here.
+    // A drill on a busy host may be inconclusive; only its repair matters here.
     let ran = if let (Drill(_), 4) = (next, ran.code) { ran } else { ran.exits(0) };
-    // A repair that was killed may have been done already.
+    // The repair may have finished before it was killed.
     if !matches!(next, KilledRepair(_)) {
         ran.says(name);
     }

@@ -5,7 +5,7 @@ use crate::rig::{Ran, Rig, command, eventually, step};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
-/// How long a cluster may take to be well again once all was typed.
+/// How long a cluster may take to recover after the solution's commands have run.
 const PATIENCE: Duration = Duration::from_secs(300);
 
 fn score(ran: &Ran) -> (u64, u64) {
@@ -21,7 +21,7 @@ fn missing(ran: &Ran) -> String {
     open.map(|check| format!("{}: {}", check["what"], check["outcomes"])).collect::<Vec<_>>().join("\n")
 }
 
-/// Checks that pass already, but for those that are there to stay so.
+/// The checks that already pass, except those that are meant to pass throughout.
 fn always_green(ran: &Ran) -> Vec<String> {
     let result = ran.json();
     let checks = result["score"]["checks"].as_array().into_iter().flatten();
@@ -41,7 +41,7 @@ fn typed(rig: &Rig) -> Ran {
     ran
 }
 
-/// From the start to the reset, with the times and points as one line.
+/// Runs a lab from start to reset and returns its timings and score as one line.
 pub fn solved(rig: &Rig, name: &str) -> String {
     step(&format!("lab {name}"));
     eventually("the cluster is well before it", PATIENCE, || rig.not_passing().0 == 0);
@@ -74,7 +74,7 @@ pub fn solved(rig: &Rig, name: &str) -> String {
     assert!(!kept.contains(&format!("lab-{name}")), "{kept}");
     rig.run(&["lab", "check"]).exits(2).says("no lab is open");
     rig.run(&["lab", "list"]).exits(0).says("solved with 1 hint");
-    // The clocks of the machines have jumped: a control loop that lost its lease by that restarts ten seconds later.
+    // The VMs' clocks have jumped: a controller that lost its lease as a result restarts ten seconds later.
     healthy(rig);
     let seconds = |time: Duration| time.as_secs_f64();
     format!(

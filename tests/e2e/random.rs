@@ -1,4 +1,4 @@
-//! Machines that come back from memory draw other random numbers each time.
+//! VMs restored from a memory snapshot generate different random numbers each time.
 
 use crate::rig::{Rig, eventually, step};
 use std::collections::BTreeMap;

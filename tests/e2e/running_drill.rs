@@ -1,5 +1,5 @@
-//! A drill that runs until it prints a certain step, to be interrupted or killed there, and a search for everything that a fault may
-//! leave behind: on nodes, in libvirt, in etcd, in the API and in the cluster's directory.
+//! Runs a drill until it prints a given step, so that a test can interrupt or kill it there. Also searches for anything a fault may leave
+//! behind: on nodes, in libvirt, in etcd, in the API and in the cluster's directory.
 
 use crate::rig::{Rig, virsh};
 use std::io::{BufRead, BufReader, Lines};
@@ -7,12 +7,12 @@ use std::process::{Child, ChildStderr, Command, Stdio};
 use std::time::Duration;
 
 pub const CONTROLLERS: [&str; 3] = ["controller-0", "controller-1", "controller-2"];
-/// Stands before each step that the program prints.
+/// The prefix of each step that the program prints.
 const MARK: &str = "· ";
-/// A guest's clock may be so far from the host's, in seconds, one of which is the question's way.
+/// The allowed clock skew between guest and host, in seconds, including one second for the query's latency.
 const CLOCK_S: i64 = 3;
 
-/// A line for everything that a fault may have left on a node. Units that are on their way to run are none.
+/// Prints a line for each leftover of a fault on a node. Units that are still starting do not count.
 const LEFT: &str = r#"
 nft list tables | grep ktcw_drill && echo 'packet rules'
 tc qdisc show dev eth0 | grep netem
@@ -56,7 +56,7 @@ impl RunningDrill {
         while let Some(Ok(line)) = lines.next() {
             times += usize::from(line.split_once(MARK).is_some_and(|(_, text)| text.contains(step)));
             if times == nth {
-                // Without a reader its next line would end it.
+                // Without a reader, the drill would die when it prints its next line.
                 std::thread::spawn(move || lines.for_each(drop));
                 return RunningDrill(child);
             }
@@ -81,13 +81,13 @@ impl RunningDrill {
 
     pub fn kill_after(mut self, delay: Duration) {
         std::thread::sleep(delay);
-        // It may have ended before.
+        // It may already have exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// What is left on nodes, in libvirt, in etcd, in the API and beside the reports, a line each: of a cluster that has been repaired, nothing.
+/// Lists leftovers on nodes, in libvirt, in etcd, in the API and next to the reports, one per line. A repaired cluster has none.
 pub fn residue(rig: &Rig) -> Vec<String> {
     let mut left = Vec::new();
     let nodes: Vec<String> = rig.plan()["nodes"].as_array().expect("nodes").iter().map(name).collect();

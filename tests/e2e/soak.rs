@@ -1,7 +1,6 @@
-//! `make soak`: one cluster for an hour, broken, saved, taken back, frozen, cut off, stopped and started in an order that a seed draws.
-//! Under a writer wherever the API is meant to stay up or to come back by itself: after each thing etcd must have all that was ever
-//! acknowledged, `verify` must be green, nothing of a fault may be left, and nothing may have grown beyond what it is made for.
-//! Totals and sizes are kept in `target/bench/soak.json`.
+//! `make soak` breaks, saves, restores, freezes, cuts off, stops and starts one cluster for an hour, in a seeded random order. A writer
+//! runs whenever the API should stay up or recover by itself. After each action, etcd must have every acknowledged write, `verify` must
+//! pass, no trace of a fault may remain, and no resource may exceed its limit. Totals and sizes are saved in `target/bench/soak.json`.
 
 use crate::drill_runs::drilled;
 use crate::excuses::{healthy, slow};
@@ -32,9 +31,9 @@ const DRILLS: [&str; 14] = [
     "clock-skew",
 ];
 const PREFIX: &str = "soak-";
-/// Writes on a cluster that nothing is done to.
+/// Writes to an undisturbed cluster.
 const QUIET: Duration = Duration::from_secs(2);
-/// Between two writes: a put is a start of the program, and without a rest a busy host would be what drills measure.
+/// The pause between writes. Each put starts the program, so without a pause the drills would measure a busy host.
 const REST: Duration = Duration::from_millis(200);
 /// Snapshots that are kept at a time, besides the golden one.
 const KEPT: usize = 3;
@@ -49,7 +48,7 @@ enum Act {
     PowerCut,
 }
 
-/// Half of it drills, the rest in equal parts.
+/// Half of the actions are drills; the others are equally likely.
 const ACTS: [Act; 10] = [
     Act::Drill,
     Act::Drill,
@@ -63,7 +62,7 @@ const ACTS: [Act; 10] = [
     Act::PowerCut,
 ];
 
-/// What was acknowledged before a snapshot was saved, and while it was: that may be in it, up to one moment.
+/// The writes acknowledged before and during a snapshot save. The snapshot may contain the latter up to some point in time.
 struct Saved {
     before: Acknowledged,
     meanwhile: Acknowledged,
@@ -74,21 +73,21 @@ struct Saved {
 struct Model {
     now: Acknowledged,
     saved: BTreeMap<String, Saved>,
-    /// The number of the next write, which is never written twice.
+    /// The number of the next write; numbers are never reused.
     next: usize,
     saves: usize,
-    /// Of all time, also what a restore has taken back since.
+    /// The overall total, including writes that a restore has since rolled back.
     acknowledged: usize,
     lost: usize,
 }
 
 impl Model {
-    /// Writes while something is done; returns what was acknowledged, which is expected to be there from now on. What was tried and
-    /// not acknowledged may be there or not, and is asked of nobody; its numbers are used up.
+    /// Writes while `work` runs and returns the acknowledged writes, which must be present from now on. Unacknowledged writes may or may
+    /// not be present and are not checked; their numbers are not reused.
     fn write(&mut self, rig: &Rig, work: impl FnOnce()) -> Acknowledged {
         let ((), acknowledged) = written_every(rig, PREFIX, self.next, REST, work);
         let last = acknowledged.values().filter_map(|value| value.parse::<usize>().ok()).max();
-        // A try takes a rest at least: after the last one that came through there were fewer than this within half an hour.
+        // Each attempt takes at least one pause, so half an hour of attempts after the last success uses fewer numbers than this.
         self.next = last.unwrap_or(self.next) + 10_000;
         self.acknowledged += acknowledged.len();
         self.now.extend(acknowledged.clone());
@@ -116,7 +115,7 @@ fn an_hour_of_everything_loses_and_leaks_nothing() {
 
     let (mut model, mut done, begun) = (Model::default(), BTreeMap::<String, u32>::new(), Instant::now());
     while begun.elapsed() < time {
-        // Before the first save there is nothing to go back to, and what is not done is not to be counted.
+        // There is nothing to restore before the first save, and a skipped action must not be counted.
         let possible: Vec<Act> = ACTS.into_iter().filter(|act| !matches!(act, Act::Restore) || !model.saved.is_empty()).collect();
         let act = *possible.choose(&mut draw).expect("some");
         let what = once(&rig, act, &mut model, &mut draw);
@@ -129,7 +128,7 @@ fn an_hour_of_everything_loses_and_leaks_nothing() {
             "seed": seed, "seconds": begun.elapsed().as_secs(), "done": done, "acknowledged": model.acknowledged,
             "there": model.now.len() - gone.len(), "lost": model.lost, "first": first.json(), "last": last.json(), "mode": mode(),
         });
-        // What ran is worth keeping also when this one, or the next, fails.
+        // Keep the results so far, in case this action or the next fails.
         keep("soak.json", &serde_json::to_string_pretty(&report).expect("JSON"));
         assert_eq!(gone, Vec::<String>::new(), "acknowledged, and lost after {what}");
         assert_eq!(residue(&rig), Vec::<String>::new(), "left by {what}");
@@ -142,13 +141,13 @@ fn an_hour_of_everything_loses_and_leaks_nothing() {
     step(&format!("{done:?}, {} writes acknowledged, {} lost; at first {}", model.acknowledged, model.lost, first.json()));
 }
 
-/// One thing, done and judged by itself; its name for the totals.
+/// Performs and checks one action; returns its name for the totals.
 fn once(rig: &Rig, act: Act, model: &mut Model, draw: &mut StdRng) -> String {
     model.write(rig, || std::thread::sleep(QUIET));
     match act {
         Act::Drill => {
             let name = DRILLS.choose(draw).expect("some");
-            // Times are judged where nothing else is done; what must not happen at all is judged everywhere.
+            // Timings are checked only when nothing else runs; invariants are always checked.
             model.write(rig, || step(&drilled(rig, name, &["full_membership=180 s"])));
             format!("drill {name}")
         }
@@ -170,7 +169,7 @@ fn once(rig: &Rig, act: Act, model: &mut Model, draw: &mut StdRng) -> String {
         Act::Restore => {
             let names: Vec<&String> = model.saved.keys().collect();
             let name = (*names.choose(draw).expect("drawn only where one was saved")).clone();
-            // Without the writer: what is acknowledged before the machines go back is taken back with them, and that is as it should be.
+            // No writer here: reverting the VMs correctly rolls back the writes acknowledged before it.
             rig.run(&["snapshot", "restore", &name]).exits(0);
             let (now, Saved { before, meanwhile }) = (there(rig, PREFIX), &model.saved[&name]);
             let within =
@@ -189,7 +188,7 @@ fn once(rig: &Rig, act: Act, model: &mut Model, draw: &mut StdRng) -> String {
         }
         Act::PauseAndResume => {
             let asleep = Duration::from_secs(draw.random_range(1..20));
-            // What was on its way when all stood still may be there afterwards, or not.
+            // A write that was in flight when everything stopped may or may not be present afterwards.
             model.write(rig, || {
                 rig.run(&["pause"]).exits(0);
                 std::thread::sleep(asleep);
@@ -210,29 +209,29 @@ fn once(rig: &Rig, act: Act, model: &mut Model, draw: &mut StdRng) -> String {
     }
 }
 
-/// What might grow: of QEMU and of libvirt's daemon, and what the cluster's directory takes beside reports.
+/// Resources that might grow: those of QEMU and libvirtd, and the size of the cluster's directory without reports.
 struct Sizes {
     machines_mib: u64,
     daemon_mib: u64,
-    /// Open files of both.
+    /// The open files of QEMU and libvirtd.
     files: u64,
     state_kib: u64,
 }
 
-/// Most that sizes may be, or may have grown by.
+/// Limits on the sizes or on their growth.
 struct Bounds {
-    /// A guest touches its memory bit by bit, and all of it is its own to take. On top comes what QEMU needs for itself, for which
-    /// a quarter of a GiB a machine is plenty, and emulated the code that it has translated, up to 1 GiB.
+    /// A guest touches its memory gradually and may use all of it. QEMU adds its own overhead, for which 256 MiB per VM is plenty, and
+    /// under emulation up to 1 GiB of translated code.
     machines_mib: u64,
-    /// Its heap settles once each of its twenty workers has had an arena of a few MiB. What a leak of an hour adds to that is
-    /// buffers, which are megabytes, or thousands of definitions, which are a few KiB of text.
+    /// libvirtd's heap settles once each of its twenty workers has an arena of a few MiB. An hour-long leak would add either buffers, which
+    /// take megabytes, or thousands of definitions of a few KiB each.
     daemon_mib: u64,
-    /// Each machine has as many as before. Who leaves one open leaves one with every act, and an hour has more acts than this; some
-    /// are just being closed at the moment of the look.
+    /// Each VM keeps the same number of open files. A leak would add one per action, and an hour has more actions than this limit. The
+    /// margin allows for files that are being closed while we count.
     files: u64,
-    /// Every act keeps some lines of the journal, of 300 bytes each: at most two for each step of a `start`. A copy of the store that
-    /// is left every time, or a log that nobody cuts, is larger. Drills' reports are not counted: they are kept to be read, and hold
-    /// every write, a MiB for half a minute.
+    /// Each action adds a few journal lines of 300 bytes, at most two per step of a `start`. A copy of the store leaked every time, or a
+    /// log that is never truncated, would be larger. Drill reports are not counted: they are kept on purpose and record every write, which
+    /// takes 1 MiB per half minute.
     state_kib_an_act: u64,
 }
 
@@ -259,7 +258,7 @@ impl Sizes {
         json!({ "machines_mib": machines_mib, "daemon_mib": daemon_mib, "files": files, "state_kib": state_kib })
     }
 
-    /// What is larger than it may be after so many acts, in words.
+    /// Describes each size that exceeds its limit after the given number of actions.
     fn beyond(&self, first: &Sizes, acts: u32, most: &Bounds) -> Vec<String> {
         let state_kib = first.state_kib + most.state_kib_an_act * u64::from(acts);
         let all = [
@@ -278,7 +277,7 @@ struct Process {
     files: u64,
 }
 
-/// Processes of that name in our network namespace, which is the suite's: machines of others on this computer are in another.
+/// Processes with that name in the suite's network namespace. Other VMs on this host are in a different namespace.
 fn processes(name: &str) -> Vec<Process> {
     let namespace = |pid: &str| std::fs::read_link(format!("/proc/{pid}/ns/net")).ok();
     let own = namespace("self");

@@ -1,6 +1,6 @@
-//! A client that writes to etcd or to the API, as fast as the program starts, while a test does something to the cluster.
-//! `lab`, `grow` and `soak` do it; what was acknowledged must be there afterwards, whatever was done.
-//! It writes through `ktcw-vm etcdctl` and `ktcw-vm kubectl`, as a user would, and counts only what ended with 0.
+//! A client that writes to etcd or the API, as fast as the program can start, while a test acts on the cluster. `lab`, `grow` and `soak`
+//! use it; every acknowledged write must be present afterwards. It writes through `ktcw-vm etcdctl` and `ktcw-vm kubectl`, as a user would,
+//! and counts only commands that exit with 0.
 
 use crate::rig::{Rig, step};
 use serde_json::json;
@@ -11,24 +11,24 @@ use std::time::{Duration, Instant};
 /// What has been acknowledged: key → value.
 pub type Acknowledged = BTreeMap<String, String>;
 
-/// Between two writes to the API: without a rest a busy host would be what makes it slow.
+/// The pause between API writes. Without it, the load on the host would slow the API down.
 const REST: Duration = Duration::from_millis(200);
 
-/// Writes `prefix` with a running number, from `first` on, until `work` is done, and returns what that gave and what was acknowledged.
-/// A panic in `work` goes on once the writer has ended.
+/// Writes keys made of `prefix` and a counter that starts at `first`, until `work` is done. Returns the result of `work` and the
+/// acknowledged writes. A panic in `work` propagates once the writer has stopped.
 pub fn written_while<T>(rig: &Rig, prefix: &str, first: usize, work: impl FnOnce() -> T) -> (T, Acknowledged) {
     written_every(rig, prefix, first, Duration::ZERO, work)
 }
 
-/// The same with a rest after each write.
+/// The same, with a pause after each write.
 pub fn written_every<T>(rig: &Rig, prefix: &str, first: usize, rest: Duration, work: impl FnOnce() -> T) -> (T, Acknowledged) {
     let put = |key: &str, value: &str| rig.run(&["etcdctl", "put", key, value, "--command-timeout=2s"]).code == 0;
     let (done, written) = writing(put, (prefix, first), rest, work);
     (done, written.acknowledged)
 }
 
-/// Writes to the API instead, by its virtual address, until `work` is done: into one ConfigMap that is made for it, with a key of its own
-/// for each value, so that no later write hides one that is lost.
+/// Writes to the API instead, through its virtual IP, until `work` is done. Each value gets its own key in a dedicated ConfigMap, so that a
+/// later write cannot hide a lost one.
 pub fn api_written_while<T>(rig: &Rig, config_map: &str, work: impl FnOnce() -> T) -> (T, Written) {
     rig.run(&["kubectl", "create", "configmap", config_map]).exits(0);
     let put = |key: &str, value: &str| {
@@ -79,7 +79,7 @@ fn writing<T>(
     })
 }
 
-/// The longest time without one of these moments, from the beginning to the end.
+/// The longest gap between these times, including the gaps at the start and the end.
 fn silence(moments: &[Duration], end: Duration) -> Duration {
     let begins = std::iter::once(&Duration::ZERO).chain(moments);
     begins.zip(moments.iter().chain([&end])).map(|(begin, end)| end.saturating_sub(*begin)).max().unwrap_or_default()
@@ -91,13 +91,13 @@ pub fn put(rig: &Rig, key: &str, value: &str) {
     rig.run(&["etcdctl", "put", key, value]).exits(0);
 }
 
-/// Its value in etcd; empty: there is no such key.
+/// A key's value in etcd; empty if the key does not exist.
 #[track_caller]
 pub fn get(rig: &Rig, key: &str) -> String {
     rig.run(&["etcdctl", "get", key, "--print-value-only"]).exits(0).out.trim().to_owned()
 }
 
-/// What etcd has below a prefix.
+/// The etcd keys and values under a prefix.
 #[track_caller]
 pub fn there(rig: &Rig, prefix: &str) -> Acknowledged {
     let output = rig.run(&["etcdctl", "get", prefix, "--prefix"]).exits(0).out;
@@ -105,20 +105,20 @@ pub fn there(rig: &Rig, prefix: &str) -> Acknowledged {
     lines.chunks(2).map(|pair| (pair[0].to_owned(), pair.get(1).copied().unwrap_or_default().to_owned())).collect()
 }
 
-/// What a ConfigMap has.
+/// A ConfigMap's data.
 #[track_caller]
 pub fn there_in(rig: &Rig, config_map: &str) -> Acknowledged {
     let map = rig.run(&["kubectl", "get", "configmap", config_map, "-o", "json"]).exits(0).json();
     serde_json::from_value(map["data"].clone()).expect("a map of text")
 }
 
-/// What was acknowledged and is not there, or not as it was written; empty: nothing is lost.
+/// The acknowledged writes that are missing or changed; empty if nothing was lost.
 pub fn lost(acknowledged: &Acknowledged, there: &Acknowledged) -> Vec<String> {
     acknowledged.iter().filter(|(key, value)| there.get(*key) != Some(value)).map(|(key, _)| key.clone()).collect()
 }
 
-/// Of what was acknowledged while a snapshot was saved: what is in it, given what is there after its restore. One after the other was
-/// written, so it holds all up to its moment. `Err`: written after one that is not in it, and there.
+/// Which of the writes acknowledged during a save are in the snapshot, given the data found after restoring it. Writes are sequential, so
+/// it must hold all of them up to some point. Returns `Err` if a write is present although an earlier one is missing.
 pub fn up_to_a_moment(acknowledged: &Acknowledged, there: &Acknowledged) -> Result<Acknowledged, Vec<String>> {
     let mut in_order: Vec<(&String, &String)> = acknowledged.iter().collect();
     in_order.sort_by_key(|(_, number)| number.parse::<usize>().ok());
@@ -129,13 +129,13 @@ pub fn up_to_a_moment(acknowledged: &Acknowledged, there: &Acknowledged) -> Resu
     if strange.is_empty() { Ok(before) } else { Err(strange) }
 }
 
-/// The writer wrote, and all of it is there.
+/// Asserts that the writer wrote something and that all of it is present.
 #[track_caller]
 pub fn all_kept(rig: &Rig, prefix: &str, acknowledged: &Acknowledged) {
     all_there(acknowledged, &there(rig, prefix));
 }
 
-/// The same, where what is there is known.
+/// The same, for data that has already been read.
 #[track_caller]
 pub fn all_there(acknowledged: &Acknowledged, there: &Acknowledged) {
     assert!(acknowledged.len() > 5, "the writer wrote");

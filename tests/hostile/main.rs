@@ -1,5 +1,5 @@
-//! Broken and hostile text at every door: the parsers of `targets`, fed with real samples cut off at every byte, with bits turned
-//! over, spliced and repeated, and with plain garbage. The same functions are what `make fuzz` runs.
+//! Feeds malformed and hostile input to every parser in `targets`: real samples that are truncated at every byte, bit-flipped, spliced and
+//! repeated, as well as plain garbage. `make fuzz` runs the same functions.
 //!
 //! `KTCW_CORPUS=write cargo test --test hostile the_corpus` writes the samples into `fuzz/corpus`.
 
@@ -17,7 +17,7 @@ fn corpus(target: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(target)
 }
 
-/// The samples of a parser, as they lie in its corpus.
+/// The samples in a parser's corpus.
 fn kept(target: &str) -> BTreeMap<String, Vec<u8>> {
     let entries = std::fs::read_dir(corpus(target)).unwrap_or_else(|error| panic!("{target} has no corpus: {error}"));
     let all = entries.map(|entry| entry.expect("an entry").path());
@@ -48,7 +48,7 @@ fn broken(whole: &[u8], how: u8, at: usize, other: usize, byte: u8) -> Vec<u8> {
     bytes
 }
 
-/// Says what was fed when it was too much for a parser.
+/// Reports the input if the parser panics on it.
 struct OnPanic(String);
 
 #[expect(clippy::print_stdout, reason = "a test shows what it found")]
@@ -61,7 +61,7 @@ impl Drop for OnPanic {
 }
 
 #[test]
-fn every_parser_takes_whole_cut_and_broken_samples_without_a_panic() {
+fn no_parser_panics_on_intact_truncated_or_corrupted_samples() {
     for (name, parser) in targets::ALL {
         let samples = kept(name);
         assert!(!samples.is_empty(), "{name}");
@@ -91,9 +91,9 @@ fn every_parser_takes_whole_cut_and_broken_samples_without_a_panic() {
     }
 }
 
-/// Every parser has a fuzz target of its name and the other way round, and a corpus that stays small.
+/// Parsers and fuzz targets match one to one by name, and each corpus stays small.
 #[test]
-fn the_corpus_and_the_fuzz_targets_are_those_of_the_parsers() {
+fn the_corpus_and_the_fuzz_targets_match_the_parsers() {
     if std::env::var_os("KTCW_CORPUS").is_some_and(|value| value == "write") {
         write_corpus();
     }
@@ -110,9 +110,9 @@ fn the_corpus_and_the_fuzz_targets_are_those_of_the_parsers() {
     assert_eq!(manifest.matches("[[bin]]").count(), named.len());
 }
 
-/// `make fuzz` builds with --locked: what the program depends on is in the targets' lock file too, in the same versions.
+/// `make fuzz` builds with --locked, so the fuzz targets' lock file must have the program's dependencies at the same versions.
 #[test]
-fn the_lock_file_of_the_fuzz_targets_is_that_of_the_program() {
+fn the_fuzz_lock_file_matches_the_main_lock_file() {
     let packages = |path: &str| -> BTreeMap<String, Vec<String>> {
         let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).expect("read");
         let lock: toml::Table = toml::from_str(&text).expect("TOML");
@@ -135,7 +135,7 @@ fn the_lock_file_of_the_fuzz_targets_is_that_of_the_program() {
     }
 }
 
-/// What a cluster's directory keeps as JSON, without the sums: behind those nothing broken would be read.
+/// The JSON files of a cluster's directory, without checksums, which would keep corrupted input from reaching the parser.
 fn put_state(put: &dyn Fn(&str, &str, &[u8]), spec: &ktcw_model::spec::ClusterSpec, plan: &ktcw_model::plan::Plan) {
     use ktcw_clients::libvirt::{Host, fake::FakeHost};
     use ktcw_health::MemberSeen;
@@ -168,7 +168,7 @@ fn put_state(put: &dyn Fn(&str, &str, &[u8]), spec: &ktcw_model::spec::ClusterSp
     }
 }
 
-/// With names, so that the extensions are read, too.
+/// Includes names, so that the extensions are parsed too.
 fn certificate_request() -> Vec<u8> {
     let params = rcgen::CertificateParams::new(["worker-0".to_owned(), "192.0.2.1".to_owned()]).expect("names");
     let key = rcgen::KeyPair::generate().expect("a key");
@@ -253,7 +253,7 @@ fn write_corpus() {
     for (i, name) in ["lab-2", "controller-0", "worker-49", "../x", "$(x)"].iter().enumerate() {
         put("names", &i.to_string(), name.as_bytes());
     }
-    // A key of nobody's, as ssh-keygen writes one; the private half is the fuzzer's to invent.
+    // A dummy key in ssh-keygen's format; the fuzzer has to invent the private half.
     put("ssh_key", "public", b"ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ4p7kJm1l0v2Q4yH3d8bqQm1oTn8o8y3eT6bGm2p1aa nobody\n");
     put("ssh_key", "private", b"-----BEGIN OPENSSH PRIVATE KEY-----\nb3BlbnNzaC1rZXktdjEAAAAABG5vbmUAAAAEbm9uZQAAAAAAAAABAAAAMwAAAAtzc2gtZWQy\n-----END OPENSSH PRIVATE KEY-----\n");
 }

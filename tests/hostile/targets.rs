@@ -1,6 +1,6 @@
-//! Every parser of text that this program did not write a moment ago, each as a function over any bytes: no panic, and what is
-//! accepted means something. `tests/hostile` feeds them broken samples, `fuzz/` feeds them whatever libFuzzer finds.
-//! It knows no sample and keeps no state.
+//! Wraps every parser of external or stored text in a function over arbitrary bytes. A parser must not panic, and any input it accepts must
+//! be meaningful. `tests/hostile` feeds them corrupted samples, and `fuzz/` feeds them whatever libFuzzer finds. This module has no samples
+//! and no state.
 
 use ktcw_clients::libvirt::{Owner, xml};
 use ktcw_clients::ssh::client::{SshGuests, Target};
@@ -20,7 +20,7 @@ use std::sync::LazyLock;
 
 pub type Parser = fn(&[u8]);
 
-/// Name, as its corpus is called, and what takes the bytes.
+/// The name of a parser's corpus, and the function that takes the bytes.
 pub const ALL: &[(&str, Parser)] = &[
     ("config", config),
     ("journal", journal),
@@ -46,7 +46,7 @@ fn small() -> &'static Plan {
     &PLAN
 }
 
-/// `cluster.toml`: an error names a line that is there; what passes is planned, and goes into XML and YAML unharmed.
+/// `cluster.toml`: an error names an existing line; valid input can be planned and survives encoding as XML and YAML.
 fn config(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let (raw, errors) = parse_config(&text);
@@ -58,7 +58,7 @@ fn config(bytes: &[u8]) {
     }
     let Ok(spec) = validate(&raw) else { return };
     assert_eq!(validate(&RawSpec::from(&spec)).as_ref(), Ok(&spec), "a spec in words is the same spec");
-    // Big ones take long and go the same way.
+    // Large clusters are slow and take the same code path.
     if spec.etcd > 1 || spec.workers > 1 {
         return;
     }
@@ -74,7 +74,7 @@ fn config(bytes: &[u8]) {
     }
 }
 
-/// `journal.jsonl`, as it is, and with the lines that carry a seal sealed anew: else nothing broken would come past it.
+/// `journal.jsonl`, both as is and with its seals recomputed; otherwise no corrupted line would get past the seal check.
 fn journal(bytes: &[u8]) {
     const SEAL: &[u8] = b",\"sum\":\"";
     let again = |line: &[u8]| match line.windows(SEAL.len()).position(|window| window == SEAL) {
@@ -86,7 +86,7 @@ fn journal(bytes: &[u8]) {
     journal_as_it_is(&sealed);
 }
 
-/// What is read was sealed; a damaged line has a number.
+/// Every record that is read had a valid seal; a damaged line is reported by number.
 fn journal_as_it_is(bytes: &[u8]) {
     if let Ok((history, damage)) = journal::parse(bytes) {
         let lines = bytes.iter().filter(|byte| **byte == b'\n').count();
@@ -96,14 +96,14 @@ fn journal_as_it_is(bytes: &[u8]) {
     }
 }
 
-/// `cluster.json`: an error names the file, and what passes is a specification of that cluster that could have been asked for.
+/// `cluster.json`: an error names the file; accepted input is a specification of that cluster that a user could have requested.
 fn spec(bytes: &[u8]) {
     let name = ClusterName::parse("ktcw").expect("a name");
     match ktcw_state::parse_spec(&String::from_utf8_lossy(bytes), &name) {
         Err(error) => assert!(error.to_string().starts_with("cluster.json "), "{error}"),
         Ok(spec) => {
             assert_eq!(spec.name, name);
-            // Big ones take long and go the same way.
+            // Large clusters are slow and take the same code path.
             if spec.etcd <= 1 && spec.workers <= 1 {
                 plan(&spec, &samples::resolved(Accel::Tcg));
             }
@@ -111,7 +111,7 @@ fn spec(bytes: &[u8]) {
     }
 }
 
-/// `plan.json`: whatever it says goes into XML and YAML unharmed, or is refused with a reason.
+/// `plan.json`: its contents either survive encoding as XML and YAML or are rejected with a reason.
 fn kept_plan(bytes: &[u8]) {
     let kept = match ktcw_state::parse_plan(&String::from_utf8_lossy(bytes)) {
         Err(error) => return assert!(error.to_string().starts_with("plan.json "), "{error}"),
@@ -129,7 +129,7 @@ fn kept_plan(bytes: &[u8]) {
     }
 }
 
-/// A snapshot's record: its name is one that a file may have.
+/// A snapshot's record: its name must be a valid file name.
 fn snapshot(bytes: &[u8]) {
     use ktcw_ops::snapshot::{Name, Record};
     match ktcw_state::parse_snapshot::<Record>(&String::from_utf8_lossy(bytes)) {
@@ -142,7 +142,7 @@ fn snapshot(bytes: &[u8]) {
     }
 }
 
-/// `labs.json`: whatever is open can be asked about, hinted at and closed.
+/// `labs.json`: any open lab can be queried, give hints and be closed.
 fn book(bytes: &[u8]) {
     let Ok(mut book) = ktcw_state::parse_progress::<ktcw_ops::lab::LabRecords>(&String::from_utf8_lossy(bytes)) else { return };
     let _ = (book.may_start("nospace"), book.may_reset(true, false, false), book.may_reset(false, true, true));
@@ -159,7 +159,7 @@ fn drill(bytes: &[u8]) {
     }
 }
 
-/// What passes can be worded for a cluster, whatever its words are.
+/// The placeholders of any accepted lab can be expanded for a cluster.
 fn lab(bytes: &[u8]) {
     match ktcw_ops::lab::catalogue::parse(&String::from_utf8_lossy(bytes)) {
         Err(message) => assert!(!message.is_empty()),
@@ -186,7 +186,7 @@ fn libvirt_xml(bytes: &[u8]) {
     let _ = (xml::network(&text), xml::pool(&text), xml::volume(&text), xml::emulator(&text), xml::kvm_listed(&text));
 }
 
-/// A kubeconfig of the user's: what is taken is given back; an error never says what is in it.
+/// A user's kubeconfig: merged entries can be removed again, and an error never reveals the contents.
 fn kubeconfig(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let plan = &small().kubeconfigs[0];
@@ -209,7 +209,7 @@ fn certificate(bytes: &[u8]) {
     let _ = (check::carries_key(one, b"key"), check::row("id", Ca::Etcd, None, one, now));
 }
 
-/// What users of the API ask the CA to sign: no signer for clients accepts a request for servers.
+/// A certificate signing request from an API user: no client signer accepts a request for a server certificate.
 fn certificate_request(bytes: &[u8]) {
     let (pem, usages) = (String::from_utf8_lossy(bytes), ["server auth".to_owned()]);
     for signer in [Signer::ApiserverClient, Signer::KubeletClient] {
@@ -218,13 +218,13 @@ fn certificate_request(bytes: &[u8]) {
     let _ = Request { signer: Signer::KubeletServing, pem: &pem, usages: &usages, lifetime: None }.refusal();
 }
 
-/// What a node answers to `verify`: whatever it says, it does not pass for another's answers too.
+/// A node's reply to `verify`: it can never be mistaken for another node's replies.
 fn probe(bytes: &[u8]) {
     let token = "t";
     let mut parts = bytes.split(|byte| *byte == 0);
     let mut part = || parts.next().unwrap_or_default();
     let plan = small();
-    // Every question has the same answer, whatever it was about.
+    // Every query gets the same reply.
     let replies = |bytes: &[u8]| -> BatchReply {
         let names =
             ["status", "members", "put", "range", "alarms", "hashkv", "pods", "service", "nodes", "vip", "lease/kube-scheduler"];
@@ -258,7 +258,7 @@ fn probe(bytes: &[u8]) {
     }
 }
 
-/// What a node says when it is asked for its clock: a number that can be shown and moved by, or no time.
+/// A node's clock reading: either a number that is safe to display and to adjust the clock by, or no time at all.
 fn clock(bytes: &[u8]) {
     let (now, text) = (jiff::Timestamp::UNIX_EPOCH, String::from_utf8_lossy(bytes));
     match clock::compare(now, &text, now) {
