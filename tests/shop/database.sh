@@ -17,4 +17,4 @@ fi
 # After a power failure the file is still there, and may be empty.
 rm -f "$PGDATA/postmaster.pid"
 exec postgres -c listen_addresses='*' -c synchronous_standby_names='*' -c wal_keep_size=64MB -c shared_buffers=16MB -c jit=off \
-  -c wal_receiver_timeout=5s -c wal_sender_timeout=5s -c wal_retrieve_retry_interval=1s
+  -c wal_receiver_timeout=5s -c wal_sender_timeout=5s -c wal_retrieve_retry_interval=1s -c unix_socket_directories=/tmp

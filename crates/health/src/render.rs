@@ -54,8 +54,9 @@ pub fn text(report: &Report, show: Show) -> String {
         }
     }
     let verdict = report.verdict();
-    let counts = [Verdict::Fail, Verdict::Unknown, Verdict::Pass].map(|verdict| (report.count(verdict), verdict));
-    let counts: Vec<String> = counts.iter().filter(|(n, _)| *n > 0).map(|(n, verdict)| format!("{n} {verdict}")).collect();
+    let counts = [(Verdict::Fail, "failed"), (Verdict::Unknown, "unknown"), (Verdict::Pass, "passed")]
+        .map(|(verdict, word)| (report.count(verdict), word));
+    let counts: Vec<String> = counts.iter().filter(|(n, _)| *n > 0).map(|(n, word)| format!("{n} {word}")).collect();
     let _ = writeln!(
         out,
         "{}{verdict}{}: {} in {:.1} s",

@@ -480,9 +480,12 @@ fn translations_mib(accel: &Accel, control_plane: bool) -> Option<u32> {
 /// - `init_on_alloc=0`: do not clear memory twice.
 fn cmdline(resolved: &Resolved) -> String {
     let mut line = "root=/dev/vda rw console=ttyS0 net.ifnames=0 mitigations=off quiet".to_owned();
-    if resolved.accel == Accel::Tcg {
-        line.push_str(" tsc=reliable highres=off init_on_alloc=0");
-    }
+    line.push_str(match resolved.accel {
+        // This clock stops with the VM. The TSC may keep running under nested virtualization. Every timeout in the guest would then
+        // expire after a pause or restore: leaders exit, and nodes become NotReady.
+        Accel::Kvm { .. } => " clocksource=kvm-clock",
+        Accel::Tcg => " tsc=reliable highres=off init_on_alloc=0",
+    });
     if let Some(args) = resolved.kernel.as_ref().and_then(|kernel| kernel.args.as_ref()) {
         line.push(' ');
         line.push_str(args);

@@ -1,11 +1,9 @@
-//! Refuses changes that `up` cannot make in place. Only nodes can be added; VMs are never rebuilt without being asked for.
+//! Refuses changes that `up` cannot make in place. VMs are never rebuilt without being asked for.
 
 use crate::converge::resize::is_resizable;
 use crate::error::OpError;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::{ClusterSpec, KernelSpec, NodeName};
-
-const FILES: &str = "its files would change";
 
 /// Accepts a new plan for an existing cluster, or returns an error that lists every difference that cannot be applied in place.
 ///
@@ -32,7 +30,7 @@ pub fn check(old: &Plan, stored: &ClusterSpec, new: &Plan) -> Result<(), OpError
                 problems.push(format!("{}: its role would change", node.name));
             }
             Some(changed) if files_change || changed.files == node.files && changed.units == node.units => {}
-            Some(_) => problems.push(format!("{}: {FILES}", node.name)),
+            Some(_) => problems.push(format!("{}: its files would change", node.name)),
         }
     }
     problems.extend(removed.iter().map(|node| format!("{node}: it would be removed")));
@@ -42,7 +40,7 @@ pub fn check(old: &Plan, stored: &ClusterSpec, new: &Plan) -> Result<(), OpError
     let name = &old.cluster;
     let text = format!("cluster {name} already exists, and these changes are not possible:\n  {}", problems.join("\n  "));
     let hint = match removed.as_slice() {
-        [] if problems.iter().all(|problem| problem.ends_with(FILES)) => {
+        [] if !same_version => {
             format!("it was created by another version of ktcw-vm; to run it unchanged: ktcw-vm start -c {name}")
         }
         [] => "use the same flags as before".to_owned(),
