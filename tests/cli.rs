@@ -7,7 +7,7 @@
 use ktcw_image::{FileRecord, Image, Inputs, Suite, Versions};
 use ktcw_model::step::StepId;
 use ktcw_ops::lab::{LabRecords, Open, Phase};
-use ktcw_ops::snapshot::{Fits, Name, Record, State};
+use ktcw_ops::snapshot::{Compatibility, Name, Record, State};
 use ktcw_state::ClusterDir;
 use ktcw_state::journal::Journal;
 use std::collections::{BTreeMap, BTreeSet};
@@ -228,7 +228,8 @@ fn with_snapshots(dir: &ClusterDir) {
     let lock = dir.lock("snapshot save").expect("free");
     let text = |text: &str| text.to_owned();
     let (image_key, qemu_version) = (text("2"), text("10.0.0"));
-    let fits = Fits { plan_sha256: text("1"), image_key, kernel_sha256: text("3"), qemu_version, nodes: BTreeSet::new() };
+    let fits =
+        Compatibility { plan_sha256: text("1"), image_key, kernel_sha256: text("3"), qemu_version, nodes: BTreeSet::new() };
     let name = Name::parse("one").expect("a name");
     let begun = Record::begun(name, fits, BTreeMap::new(), jiff::Timestamp::now());
     dir.save_snapshot(&lock, "one", &Record { state: State::Complete, ..begun }).expect("saved");
@@ -303,7 +304,7 @@ fn with_a_lab_that_is_open() {
     let dir = kept_cluster(parent.path());
     let lock = dir.lock("lab start").expect("free");
     let text = |text: &str| text.to_owned();
-    let fits = Fits {
+    let fits = Compatibility {
         plan_sha256: text("1"),
         image_key: text("2"),
         kernel_sha256: text("3"),

@@ -24,22 +24,22 @@ const BUSY: i32 = 75;
 const HOST: i32 = 69;
 
 /// Cluster directories and a libvirt that never responds.
-struct Computer {
+struct TestHost {
     dir: tempfile::TempDir,
     _silent: UnixListener,
 }
 
-impl Computer {
-    fn with(clusters: &[&str]) -> Computer {
+impl TestHost {
+    fn with(clusters: &[&str]) -> TestHost {
         let dir = tempfile::tempdir().expect("a directory");
         let silent = UnixListener::bind(dir.path().join("sock")).expect("a socket");
-        let computer = Computer { dir, _silent: silent };
+        let test_host = TestHost { dir, _silent: silent };
         for name in clusters {
             let raw = RawSpec { cluster: Some((*name).to_owned()), ..RawSpec::default() };
             let spec = validate(&raw).expect("valid");
-            ClusterDir::create(&computer.state(), &spec, "up", jiff::Timestamp::now()).expect("made");
+            ClusterDir::create(&test_host.state(), &spec, "up", jiff::Timestamp::now()).expect("made");
         }
-        computer
+        test_host
     }
 
     fn state(&self) -> PathBuf {
@@ -47,10 +47,10 @@ impl Computer {
     }
 
     /// A cluster with all of its state files.
-    fn with_a_planned_cluster() -> Computer {
-        let computer = Computer::with(&[]);
-        kept::kept_cluster(&computer.state());
-        computer
+    fn with_a_planned_cluster() -> TestHost {
+        let test_host = TestHost::with(&[]);
+        kept::kept_cluster(&test_host.state());
+        test_host
     }
 
     fn down(&self, cluster: &str) -> Child {
@@ -113,8 +113,8 @@ fn told_of(text: &str) -> Option<u32> {
 /// then, another may get the lock next. All the others name a process that held it.
 #[test]
 fn one_of_fifty_processes_gets_the_lock_and_the_others_name_it() {
-    let computer = Computer::with(&["lab"]);
-    race(&computer, "lab", |_| &["down"]);
+    let test_host = TestHost::with(&["lab"]);
+    race(&test_host, "lab", |_| &["down"]);
 }
 
 /// All commands that modify a cluster compete with each other: drills with removals, removals with snapshots.
@@ -133,18 +133,18 @@ const VERBS: [&[&str]; 10] = [
 
 #[test]
 fn one_of_fifty_mixed_commands_gets_the_lock_and_the_others_name_it() {
-    let computer = Computer::with_a_planned_cluster();
-    race(&computer, "ktcw", |i| VERBS[i % VERBS.len()]);
+    let test_host = TestHost::with_a_planned_cluster();
+    race(&test_host, "ktcw", |i| VERBS[i % VERBS.len()]);
 }
 
-fn race(computer: &Computer, cluster: &str, verb: impl Fn(usize) -> &'static [&'static str]) {
+fn race(test_host: &TestHost, cluster: &str, verb: impl Fn(usize) -> &'static [&'static str]) {
     // Everything except the lock file.
     let kept = || -> Vec<PathBuf> {
-        files(&computer.state().join(cluster)).into_iter().filter(|path| !path.ends_with("lock")).collect()
+        files(&test_host.state().join(cluster)).into_iter().filter(|path| !path.ends_with("lock")).collect()
     };
     let before = kept();
     let begin = Instant::now();
-    let children: Vec<Child> = (0..50).map(|i| computer.start(verb(i), cluster)).collect();
+    let children: Vec<Child> = (0..50).map(|i| test_host.start(verb(i), cluster)).collect();
     let (mut worked, mut message) = (Vec::new(), Vec::new());
     for (i, child) in children.into_iter().enumerate() {
         let pid = child.id();
@@ -172,23 +172,23 @@ fn race(computer: &Computer, cluster: &str, verb: impl Fn(usize) -> &'static [&'
 
 #[test]
 fn killing_the_holder_releases_the_lock() {
-    let computer = Computer::with(&["lab"]);
-    let mut holder = computer.down("lab");
-    eventually("it signed for the cluster", || computer.signed("lab", &holder).then_some(()));
-    assert_eq!(computer.holder("lab"), Some(holder.id()));
+    let test_host = TestHost::with(&["lab"]);
+    let mut holder = test_host.down("lab");
+    eventually("it signed for the cluster", || test_host.signed("lab", &holder).then_some(()));
+    assert_eq!(test_host.holder("lab"), Some(holder.id()));
     holder.kill().expect("killed");
     holder.wait().expect("ended");
-    assert_eq!(computer.holder("lab"), None, "its lock went with it");
+    assert_eq!(test_host.holder("lab"), None, "its lock went with it");
 }
 
 #[test]
 fn different_clusters_do_not_block_each_other_and_a_hanging_libvirt_times_out() {
     let names = ["a", "b", "c", "d", "e", "f", "g", "h"];
-    let computer = Computer::with(&names);
+    let test_host = TestHost::with(&names);
     let begin = Instant::now();
-    let children: Vec<Child> = names.iter().map(|name| computer.down(name)).collect();
+    let children: Vec<Child> = names.iter().map(|name| test_host.down(name)).collect();
     // Taking a lock to check it would disturb the processes, so first wait until each has written its pid to its lock file.
-    let all = || names.iter().zip(&children).all(|(name, child)| computer.signed(name, child)).then_some(());
+    let all = || names.iter().zip(&children).all(|(name, child)| test_host.signed(name, child)).then_some(());
     eventually("all eight clusters signed for", all);
     println!("8 clusters in the hands of 8 processes after {} ms", begin.elapsed().as_millis());
     for child in children {

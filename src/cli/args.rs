@@ -75,7 +75,7 @@ impl Cli {
     pub fn json(&self) -> bool {
         let own = match &self.verb {
             Verb::Status(output) | Verb::List(output) => output.output,
-            Verb::Snapshot(SnapshotArgs { what: SnapshotWhat::List(output) }) => output.output,
+            Verb::Snapshot(SnapshotArgs { command: SnapshotCommand::List(output) }) => output.output,
             _ => None,
         };
         own.unwrap_or(self.global.format) == Format::Json
@@ -125,10 +125,10 @@ pub enum Verb {
     },
     /// Run kubectl against the cluster
     #[command(disable_help_flag = true, mut_arg("args", |args| args.help("Arguments for kubectl")))]
-    Kubectl(Passed),
+    Kubectl(PassthroughArgs),
     /// Run etcdctl against the cluster
     #[command(disable_help_flag = true, mut_arg("args", |args| args.help("Arguments for etcdctl")))]
-    Etcdctl(Passed),
+    Etcdctl(PassthroughArgs),
     /// Print the kubeconfig, or merge it into yours
     Kubeconfig(Kubeconfig),
     /// List, check, renew and issue certificates

@@ -1,6 +1,6 @@
 //! `ktcw-vm certs`. Only the kubeconfig of a new user contains a secret.
 
-use super::args::{CaName, CertsWhat, Format, Global};
+use super::args::{CaName, CertsCommand, Format, Global};
 use super::up::shown;
 use super::{exit, render};
 use comfy_table::ColumnConstraint;
@@ -13,11 +13,11 @@ use ktcw_ops::certs::{self, user};
 use ktcw_ops::session::Session;
 use ktcw_ops::{Env, OpError};
 
-pub async fn run(global: &Global, what: Option<CertsWhat>) -> Result<u8, OpError> {
+pub async fn run(global: &Global, command: Option<CertsCommand>) -> Result<u8, OpError> {
     let env = global.env()?;
-    match what.unwrap_or(CertsWhat::List) {
-        CertsWhat::List => list(global, &Session::open(&env)?),
-        CertsWhat::Check => {
+    match command.unwrap_or(CertsCommand::List) {
+        CertsCommand::List => list(global, &Session::open(&env)?),
+        CertsCommand::Check => {
             let report = certs::compare(&env).await?;
             match global.format {
                 Format::Json => render::print(&ktcw_health::render::json(&report)),
@@ -25,9 +25,9 @@ pub async fn run(global: &Global, what: Option<CertsWhat>) -> Result<u8, OpError
             }
             Ok(exit::of_checks(report.verdict() == Verdict::Pass))
         }
-        CertsWhat::Renew { within, timings, no_verify } => renew(global, env, within, timings, !no_verify).await,
-        CertsWhat::Sign { watch } => sign(global, &env, watch).await,
-        CertsWhat::User(args) => {
+        CertsCommand::Renew { within, timings, no_verify } => renew(global, env, within, timings, !no_verify).await,
+        CertsCommand::Sign { watch } => sign(global, &env, watch).await,
+        CertsCommand::User(args) => {
             let user = user::create(&env, &args.name, &args.groups, args.days)?;
             render::print(user.kubeconfig.expose());
             if global.format == Format::Text {
@@ -35,7 +35,7 @@ pub async fn run(global: &Global, what: Option<CertsWhat>) -> Result<u8, OpError
             }
             Ok(exit::OK)
         }
-        CertsWhat::Ca { which } => {
+        CertsCommand::Ca { which } => {
             let ca = match which {
                 CaName::Kubernetes => Ca::Kubernetes,
                 CaName::Etcd => Ca::Etcd,

@@ -5,7 +5,7 @@ use super::{exit, render};
 use ktcw_model::spec::ClusterName;
 use ktcw_ops::OpError;
 use ktcw_ops::apply::Removed;
-use ktcw_ops::down::{self, Downed};
+use ktcw_ops::down::{self, DownOutcome};
 
 pub async fn run(global: &Global, args: &Down) -> Result<u8, OpError> {
     let env = global.env()?;
@@ -22,8 +22,8 @@ pub async fn run(global: &Global, args: &Down) -> Result<u8, OpError> {
         return Ok(exit::OK);
     }
     match down::down(&env).await? {
-        Downed::Cluster(removed) => print_removed(global, name, &removed),
-        Downed::Orphans { found, libvirt_error } => {
+        DownOutcome::Cluster(removed) => print_removed(global, name, &removed),
+        DownOutcome::Orphans { found, libvirt_error } => {
             if found.is_empty() {
                 match global.format {
                     Format::Json => print_removed(global, name, &Removed::default()),

@@ -3,7 +3,7 @@
 use super::args::Global;
 use super::{render, signals};
 use ktcw_model::spec::ClusterName;
-use ktcw_ops::env::{Real, Stop, check_address, default_state_dir};
+use ktcw_ops::env::{RealSystems, Stop, check_address, default_state_dir};
 use ktcw_ops::{Env, Frontend, OpError};
 use std::sync::Arc;
 
@@ -27,8 +27,8 @@ impl Frontend for Terminal {
     fn interrupted(&self) -> Stop {
         signals::interrupted()
     }
-    fn set_last_words(&self, words: Option<String>) {
-        signals::set_last_words(words);
+    fn set_abort_message(&self, words: Option<String>) {
+        signals::set_abort_message(words);
     }
 }
 
@@ -47,7 +47,7 @@ impl Global {
             None => default_state_dir()?,
         };
         let frontend = Arc::new(Terminal { yes: self.yes });
-        Ok(Env { cluster, state_dir, libvirt: self.connect.clone(), frontend, systems: Arc::new(Real) })
+        Ok(Env { cluster, state_dir, libvirt: self.connect.clone(), frontend, systems: Arc::new(RealSystems) })
     }
 
     /// Fails if `--connect` is not a valid libvirt URI. Does not connect.

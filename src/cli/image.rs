@@ -1,6 +1,6 @@
 //! `ktcw-vm image`.
 
-use super::args::{Format, Global, ImageWhat};
+use super::args::{Format, Global, ImageCommand};
 use super::{exit, render};
 use ktcw_image::BuildOptions;
 use ktcw_model::spec::ClusterName;
@@ -9,10 +9,10 @@ use ktcw_ops::container_images;
 use ktcw_ops::image::{line, prune, users};
 use std::path::Path;
 
-pub async fn run(global: &Global, what: &ImageWhat) -> Result<u8, OpError> {
+pub async fn run(global: &Global, command: &ImageCommand) -> Result<u8, OpError> {
     let cache = ktcw_image::cache_dir();
-    match what {
-        ImageWhat::Build { force, mirror } => {
+    match command {
+        ImageCommand::Build { force, mirror } => {
             let options = BuildOptions { force: *force, mirror: mirror.clone(), ..BuildOptions::new(cache) };
             let json = global.format == Format::Json;
             let built = ktcw_image::build(&options, &mut |event| match json {
@@ -24,8 +24,8 @@ pub async fn run(global: &Global, what: &ImageWhat) -> Result<u8, OpError> {
                 render::print_line(&format!("image {key}: {} MiB in {dir}", built.size_bytes >> 20));
             }
         }
-        ImageWhat::List { sbom } => list(global, &cache, *sbom)?,
-        ImageWhat::Load { image } => {
+        ImageCommand::List { sbom } => list(global, &cache, *sbom)?,
+        ImageCommand::Load { image } => {
             let archive = container_images::load(&global.env()?, image).await?;
             render::print_line(&match global.format {
                 Format::Json => serde_json::to_string(&archive).unwrap_or_default(),
@@ -35,12 +35,12 @@ pub async fn run(global: &Global, what: &ImageWhat) -> Result<u8, OpError> {
                 }
             });
         }
-        ImageWhat::Loaded => loaded(global)?,
-        ImageWhat::Unload { image } => {
+        ImageCommand::Loaded => loaded(global)?,
+        ImageCommand::Unload { image } => {
             container_images::unload(&global.env()?, image).await?;
             render::print_line(&format!("removed {image} from all workers"));
         }
-        ImageWhat::Prune => {
+        ImageCommand::Prune => {
             let pruned = prune(&global.env()?)?;
             render::print_line(&match global.format {
                 Format::Json => serde_json::to_string(&pruned).unwrap_or_default(),

@@ -13,7 +13,7 @@ pub async fn run(global: &Global, args: &Logs) -> Result<u8, OpError> {
     let request = LogRequest { what, other, lines, since, follow };
     let print = |line: &Line| render::try_print(&format!("{}\n", format_line(line, global.format)));
     Ok(match logs::read(&global.env()?, &request, print).await? {
-        End::Unread | End::Over => exit::OK,
+        End::OutputClosed | End::Finished => exit::OK,
         End::Stopped => exit::INTERRUPTED,
         End::Failed => exit::FAILED,
     })

@@ -35,7 +35,7 @@ mod tour;
 mod up;
 mod verify;
 
-use args::{Cli, ImageWhat, Verb};
+use args::{Cli, ImageCommand, Verb};
 use clap::Parser;
 use ktcw_ops::OpError;
 use std::process::ExitCode;
@@ -81,7 +81,7 @@ fn connects_to_nodes(verb: &Verb) -> bool {
     match verb {
         Verb::Down(_) | Verb::Plan(_) | Verb::Completions { .. } | Verb::List(_) => false,
         Verb::Doctor(args) => args.running,
-        Verb::Image(args) => matches!(args.what, ImageWhat::Load { .. } | ImageWhat::Unload { .. }),
+        Verb::Image(args) => matches!(args.command, ImageCommand::Load { .. } | ImageCommand::Unload { .. }),
         _ => true,
     }
 }
@@ -127,13 +127,13 @@ async fn dispatch(cli: &Cli) -> Result<u8, OpError> {
         Verb::Start(args) => up::start(global, args).await,
         Verb::Pause(args) => power::pause(global, args).await,
         Verb::Resume(args) => power::resume(global, args).await,
-        Verb::Node(args) => node::run(global, &args.what).await,
-        Verb::Snapshot(args) => snapshot::run(global, &args.what).await,
-        Verb::Drill(args) => drill::run(global, &args.what).await,
+        Verb::Node(args) => node::run(global, &args.command).await,
+        Verb::Snapshot(args) => snapshot::run(global, &args.command).await,
+        Verb::Drill(args) => drill::run(global, &args.command).await,
         Verb::Top(args) => top::run(global, args).await,
         Verb::Tour(args) => tour::run(global, args).await,
         Verb::Lab(args) => lab::run(global, args).await,
-        Verb::Image(args) => image::run(global, &args.what).await,
+        Verb::Image(args) => image::run(global, &args.command).await,
         Verb::Completions { shell } => {
             render::print(&completions::script(*shell));
             Ok(exit::OK)
@@ -146,12 +146,12 @@ async fn dispatch(cli: &Cli) -> Result<u8, OpError> {
         Verb::Kubectl(args) => tools::kubectl(global, args).await,
         Verb::Etcdctl(args) => tools::etcdctl(global, args).await,
         Verb::Kubeconfig(args) => tools::kubeconfig(global, args),
-        Verb::Certs(args) => certs::run(global, args.what.clone()).await,
+        Verb::Certs(args) => certs::run(global, args.command.clone()).await,
         Verb::Proxy(args) => proxy::run(global, args).await,
         Verb::Open(args) => open::run(global, args).await,
         Verb::Doctor(args) if args.running => doctor::running(global).await,
         Verb::Doctor(args) => doctor::run(global, &args.spec),
-        Verb::Support(args) => support::run(global, &args.what).await,
+        Verb::Support(args) => support::run(global, &args.command).await,
     }
 }
 

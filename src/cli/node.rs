@@ -1,6 +1,6 @@
 //! `ktcw-vm node add` and `node remove`.
 
-use super::args::{Global, NodeAdd, NodeRemove, NodeRole, NodeWhat};
+use super::args::{Global, NodeAdd, NodeCommand, NodeRemove, NodeRole};
 use super::up::shown;
 use ktcw_model::spec::Role;
 use ktcw_ops::OpError;
@@ -8,10 +8,10 @@ use ktcw_ops::node;
 use ktcw_ops::node::loss::RemoveRequest;
 use ktcw_ops::node::prepare_removal;
 
-pub async fn run(global: &Global, what: &NodeWhat) -> Result<u8, OpError> {
-    match what {
-        NodeWhat::Add(args) => add(global, args).await,
-        NodeWhat::Remove(args) => remove(global, args).await,
+pub async fn run(global: &Global, command: &NodeCommand) -> Result<u8, OpError> {
+    match command {
+        NodeCommand::Add(args) => add(global, args).await,
+        NodeCommand::Remove(args) => remove(global, args).await,
     }
 }
 

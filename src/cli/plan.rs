@@ -1,7 +1,7 @@
 //! `ktcw-vm plan`. `--show` also accepts the cloud-init documents, e.g. `controller-0:user-data`. Secrets are never printed.
 
 use super::args::{Format, Global, PlanArgs};
-use super::spec::{Wanted, spec_of};
+use super::spec::{RequestedSpec, spec_of};
 use super::{exit, render};
 use ktcw_model::plan::{Content, NodePlan, Plan, user_data};
 use ktcw_model::spec::NodeName;
@@ -14,7 +14,7 @@ pub fn run(global: &Global, args: &PlanArgs) -> Result<u8, OpError> {
         render::print_line(&schema);
         return Ok(exit::OK);
     }
-    let Wanted { spec, existing, .. } = spec_of(global, &args.spec)?;
+    let RequestedSpec { spec, existing, .. } = spec_of(global, &args.spec)?;
     let planned = plan::preview(&global.env_of(spec.name.clone())?, &spec, existing.as_ref())?;
     if let Some(what) = &args.show {
         let text = show(&planned.plan, what)?;

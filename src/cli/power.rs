@@ -4,7 +4,7 @@ use super::args::{Format, Global, Pause, Resume, Stop};
 use super::{exit, render};
 use ktcw_model::event::Verdict;
 use ktcw_ops::power::clocks::{clocks_lines, micros};
-use ktcw_ops::power::{How, Shift, Stopped};
+use ktcw_ops::power::{Shift, StopMethod, Stopped};
 use ktcw_ops::snapshot::post_resume::clock_sync_hint;
 use ktcw_ops::{OpError, pause as ops, stop as stopping};
 use serde_json::json;
@@ -29,16 +29,16 @@ pub async fn stop(global: &Global, args: &Stop) -> Result<u8, OpError> {
         }
     }
     // The node is off, but not cleanly.
-    Ok(if stopped.iter().any(|one| one.how == How::PowerCut) { exit::FAILED } else { exit::OK })
+    Ok(if stopped.iter().any(|one| one.how == StopMethod::PowerCut) { exit::FAILED } else { exit::OK })
 }
 
 fn stopped_line(one: &Stopped) -> String {
     let seconds = f64::from(u32::try_from(one.took_ms).unwrap_or(u32::MAX)) / 1000.0;
     let how = match one.how {
-        How::WasOff => "was already off".to_owned(),
-        How::Clean => format!("off in {seconds:.1} s"),
-        How::Acpi => format!("off in {seconds:.1} s (ACPI shutdown)"),
-        How::PowerCut => format!("forced off after {seconds:.1} s"),
+        StopMethod::WasOff => "was already off".to_owned(),
+        StopMethod::Clean => format!("off in {seconds:.1} s"),
+        StopMethod::Acpi => format!("off in {seconds:.1} s (ACPI shutdown)"),
+        StopMethod::PowerCut => format!("forced off after {seconds:.1} s"),
     };
     match &one.why {
         Some(why) => format!("  {}  {how} ({why})", one.node),

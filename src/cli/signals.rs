@@ -7,11 +7,11 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
 /// Printed before the process ends at once.
-static LAST_WORDS: Mutex<Option<String>> = Mutex::new(None);
+static ABORT_MESSAGE: Mutex<Option<String>> = Mutex::new(None);
 
 /// Sets the message to print if a signal ends the process at once, e.g. what it leaves behind.
-pub fn set_last_words(words: Option<String>) {
-    *LAST_WORDS.lock().unwrap_or_else(PoisonError::into_inner) = words;
+pub fn set_abort_message(words: Option<String>) {
+    *ABORT_MESSAGE.lock().unwrap_or_else(PoisonError::into_inner) = words;
 }
 
 /// Becomes true at the first signal. A lost SSH connection sends SIGHUP; under `nohup` it stays ignored.
@@ -29,7 +29,7 @@ pub fn interrupted() -> watch::Receiver<bool> {
                 break;
             }
         }
-        if let Some(words) = &*LAST_WORDS.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(words) = &*ABORT_MESSAGE.lock().unwrap_or_else(PoisonError::into_inner) {
             render::status(words);
         }
         #[expect(clippy::exit, clippy::disallowed_methods, reason = "a second Ctrl-C ends the process at once")]

@@ -2,7 +2,7 @@
 
 mod list;
 
-use super::args::{Format, Global, SnapshotFork, SnapshotSave, SnapshotWhat};
+use super::args::{Format, Global, SnapshotCommand, SnapshotFork, SnapshotSave};
 use super::{backup, exit, render};
 use ktcw_model::event::Verdict;
 use ktcw_ops::power::clocks::micros;
@@ -20,32 +20,32 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Instant;
 
-pub async fn run(global: &Global, what: &SnapshotWhat) -> Result<u8, OpError> {
+pub async fn run(global: &Global, command: &SnapshotCommand) -> Result<u8, OpError> {
     let env = global.env()?;
-    match what {
-        SnapshotWhat::Save(args) if args.etcd_only => save_etcd(global, &env, args).await,
-        SnapshotWhat::Save(args) => {
+    match command {
+        SnapshotCommand::Save(args) if args.etcd_only => save_etcd(global, &env, args).await,
+        SnapshotCommand::Save(args) => {
             let request = SaveRequest { name: args.name.clone(), note: args.note.clone(), force: args.force };
             let saved = save::save(&env, &request).await?;
             print_saved(global, &env, &saved);
-            Ok(exit::of_checks(saved.after.is_well()))
+            Ok(exit::of_checks(saved.after.is_healthy()))
         }
-        SnapshotWhat::List(output) => list::list(global, &env, output).await,
-        SnapshotWhat::Restore { name, no_verify } => match of_etcd(&env, name)? {
+        SnapshotCommand::List(output) => list::list(global, &env, output).await,
+        SnapshotCommand::Restore { name, no_verify } => match of_etcd(&env, name)? {
             Some(snapshot) => restore_etcd(global, &env, &snapshot, !no_verify).await,
             None => {
                 let restored = rewind::restore(&env, name, !no_verify).await?;
                 print_restored(global, &env, &restored);
-                Ok(exit::of_checks(restored.is_well()))
+                Ok(exit::of_checks(restored.is_healthy()))
             }
         },
-        SnapshotWhat::Fork(args) => {
+        SnapshotCommand::Fork(args) => {
             fork::fork(&env, &args.name, &args.new).await?;
             start_fork(global, &env, args)
         }
-        SnapshotWhat::Export(args) => backup::export(global, args).await,
-        SnapshotWhat::Import(args) => backup::import(global, args).await,
-        SnapshotWhat::Delete { name } => {
+        SnapshotCommand::Export(args) => backup::export(global, args).await,
+        SnapshotCommand::Import(args) => backup::import(global, args).await,
+        SnapshotCommand::Delete { name } => {
             render::print_line(&delete(&env, name).await?);
             Ok(exit::OK)
         }

@@ -8,7 +8,7 @@ use ktcw_ops::up::{ClusterDir, existing};
 use ktcw_ops::{OpError, resolve};
 
 /// What a command was asked for.
-pub struct Wanted {
+pub struct RequestedSpec {
     pub spec: ClusterSpec,
     /// The cluster, if it already exists.
     pub existing: Option<ClusterDir>,
@@ -17,7 +17,7 @@ pub struct Wanted {
 
 /// The validated settings. Options override the config file, which overrides the existing
 /// cluster's settings. The error lists all problems.
-pub fn spec_of(global: &Global, args: &SpecArgs) -> Result<Wanted, OpError> {
+pub fn spec_of(global: &Global, args: &SpecArgs) -> Result<RequestedSpec, OpError> {
     let flags = args.raw(global.cluster.clone());
     let config = args.config.as_deref().map(Config::read);
     let mut raw = flags.clone().or(config.as_ref().map(|config| config.settings.clone()).unwrap_or_default());
@@ -37,7 +37,7 @@ pub fn spec_of(global: &Global, args: &SpecArgs) -> Result<Wanted, OpError> {
     let mut messages: Vec<String> = config.iter().flat_map(|config| config.errors.clone()).collect();
     messages.extend(problems.iter().map(|problem| with_line(problem).unwrap_or_else(|| problem.to_string())));
     match wanted {
-        Ok((spec, files)) if messages.is_empty() => Ok(Wanted { spec, existing: cluster, files }),
+        Ok((spec, files)) if messages.is_empty() => Ok(RequestedSpec { spec, existing: cluster, files }),
         _ => {
             let help = if args.config.is_some() { "ktcw-vm plan --config-schema" } else { "ktcw-vm up --help" };
             Err(OpError::usage(messages.join("\n       ")).hint(help))

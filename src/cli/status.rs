@@ -4,7 +4,7 @@ use super::args::{Format, Global, Output};
 use super::{exit, render};
 use ktcw_ops::OpError;
 use ktcw_ops::power::state::word;
-use ktcw_ops::status::{self, Detour, Status, WORKER};
+use ktcw_ops::status::{self, RouteConflict, Status, WORKER};
 use ktcw_ops::verify::INTERRUPTED_STOP;
 
 pub async fn status(global: &Global, output: &Output) -> Result<u8, OpError> {
@@ -53,7 +53,7 @@ fn text(status: &Status) -> String {
     for warning in &status.warnings {
         out.push_str(&format!("warning: {warning}\n"));
     }
-    if let Some(Detour { message, hint, .. }) = &status.detour {
+    if let Some(RouteConflict { message, hint, .. }) = &status.detour {
         out.push_str(&format!("{message}\n  → {hint}\n"));
     }
     out.push_str(&format!("{table}\n"));
@@ -127,7 +127,7 @@ mod tests {
         assert!(shown.contains("(VIP holder: none)\n") && shown.contains("kube-scheduler: none\n"), "{shown}");
         assert!(shown.contains(", not Ready") && !shown.contains("from the API"), "{shown}");
 
-        status.detour = Some(Detour {
+        status.detour = Some(RouteConflict {
             interfaces: vec!["vpn0".to_owned()],
             routes: vec!["192.168.77.0/24".to_owned()],
             subnet: plan.network.subnet,

@@ -1,11 +1,11 @@
 //! `ktcw-vm support bundle`.
 
-use super::args::{Global, SupportWhat};
+use super::args::{Global, SupportCommand};
 use super::{exit, render};
 use ktcw_ops::{OpError, support};
 
-pub async fn run(global: &Global, what: &SupportWhat) -> Result<u8, OpError> {
-    let SupportWhat::Bundle { file } = what;
+pub async fn run(global: &Global, command: &SupportCommand) -> Result<u8, OpError> {
+    let SupportCommand::Bundle { file } = command;
     let bundle = support::bundle(&global.env()?, file.clone()).await?;
     render::print_line(&format!(
         "{}: {} files, {} KiB; keys and tokens are redacted",

@@ -1,6 +1,6 @@
 //! `ktcw-vm kubectl`, `etcdctl` and `kubeconfig`.
 
-use super::args::{Cli, Global, Kubeconfig, Passed};
+use super::args::{Cli, Global, Kubeconfig, PassthroughArgs};
 use super::{exit, render, signals};
 use clap::CommandFactory;
 use ktcw_ops::certs::sign::answer_all;
@@ -12,13 +12,13 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::Command;
 use tokio::sync::watch;
 
-pub async fn kubectl(global: &Global, passed: &Passed) -> Result<u8, OpError> {
+pub async fn kubectl(global: &Global, passed: &PassthroughArgs) -> Result<u8, OpError> {
     let Some(session) = open_session(global, "kubectl", passed)? else { return Ok(exit::OK) };
     let command = tools::kubectl(&session, &passed.args).await?;
     if is_approval(passed) { approve(command, &session).await } else { exec(command) }
 }
 
-pub async fn etcdctl(global: &Global, passed: &Passed) -> Result<u8, OpError> {
+pub async fn etcdctl(global: &Global, passed: &PassthroughArgs) -> Result<u8, OpError> {
     let Some(session) = open_session(global, "etcdctl", passed)? else { return Ok(exit::OK) };
     exec(tools::etcdctl(&session, &passed.args).await?)
 }
@@ -36,7 +36,7 @@ pub fn kubeconfig(global: &Global, args: &Kubeconfig) -> Result<u8, OpError> {
 }
 
 /// Whether kubectl will approve CertificateSigningRequests. Global flags may come between the words.
-fn is_approval(passed: &Passed) -> bool {
+fn is_approval(passed: &PassthroughArgs) -> bool {
     let mut words = passed.args.iter().take_while(|word| *word != "--");
     words.any(|word| word == "certificate") && words.any(|word| word == "approve") && !passed.asks_for_help()
 }
@@ -77,7 +77,7 @@ async fn run_child(command: Command, mut stop: watch::Receiver<bool>) -> Result<
 
 /// Opens the cluster. Without a cluster there is no kubectl or etcdctl to run, so a request for help prints this command's own help and
 /// returns `None`.
-fn open_session(global: &Global, verb: &str, passed: &Passed) -> Result<Option<Session>, OpError> {
+fn open_session(global: &Global, verb: &str, passed: &PassthroughArgs) -> Result<Option<Session>, OpError> {
     let session = global.env().and_then(|env| Session::open(&env));
     if session.is_err() && passed.asks_for_help() {
         let mut command = Cli::command();
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn certificate_approve_is_recognized_between_flags() {
-        let approves = |line: &str| is_approval(&Passed { args: line.split_whitespace().map(str::to_owned).collect() });
+        let approves = |line: &str| is_approval(&PassthroughArgs { args: line.split_whitespace().map(str::to_owned).collect() });
         for line in ["certificate approve me", "--context x certificate approve me you", "certificate --v=6 approve -f csr.yaml"]
         {
             assert!(approves(line), "{line}");

@@ -3,7 +3,7 @@
 use super::args::{Format, Global, Top};
 use super::{exit, render, signals};
 use crate::top::screen::{Input, Screen};
-use crate::top::{frame, height_of_all, plain};
+use crate::top::{frame, full_height, plain};
 use jiff::Timestamp;
 use ktcw_ops::OpError;
 use ktcw_ops::top::{Poller, State, watch};
@@ -24,14 +24,14 @@ pub async fn run(global: &Global, args: &Top) -> Result<u8, OpError> {
     }
     let poller = Arc::new(Poller::new(&global.env()?)?);
     if once {
-        poller.all_once().await;
+        poller.poll_all_once().await;
         let state = poller.state();
         match global.format {
             Format::Json => render::print_line(&serde_json::to_string_pretty(&state).map_err(OpError::failed)?),
             Format::Text => {
                 let (width, height) =
                     terminal_size::terminal_size().map_or((WIDTH, HEIGHT), |(width, height)| (width.0, height.0));
-                render::print(&plain(&frame(&state, width.max(WIDTH), height.max(height_of_all(&state)))));
+                render::print(&plain(&frame(&state, width.max(WIDTH), height.max(full_height(&state)))));
             }
         }
         return Ok(exit::OK);

@@ -5,7 +5,7 @@ use super::args::{Format, Global, Tour};
 use super::columns::paragraph;
 use super::{exit, render};
 use ktcw_ops::OpError;
-use ktcw_ops::tour::{Guide, Place, Step, begin, kept, steps};
+use ktcw_ops::tour::{Guide, Step, TourProgress, begin, kept, steps};
 use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::process::Stdio;
@@ -29,7 +29,7 @@ pub async fn run(global: &Global, args: &Tour) -> Result<u8, OpError> {
     let env = global.env()?;
     let (guide, cluster) = (Guide::open(&env)?, &env.cluster);
     // With --yes, always start at the first step.
-    let place: Option<Place> = if global.yes { None } else { guide.place()? };
+    let place: Option<TourProgress> = if global.yes { None } else { guide.place()? };
     let Some(first) = begin(args.step, place, count).map_err(OpError::usage)? else {
         render::print_line(&format!("you have finished the tour; to start again: ktcw-vm tour --step 1 -c {cluster}"));
         return Ok(exit::OK);

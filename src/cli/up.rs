@@ -1,7 +1,7 @@
 //! `ktcw-vm up` and `ktcw-vm start`, and the output that all commands share which change a cluster step by step.
 
 use super::args::{Format, Global, Start, Up};
-use super::spec::{Wanted, spec_of};
+use super::spec::{RequestedSpec, spec_of};
 use super::{down, exit, render};
 use crate::progress;
 use ktcw_model::event::{Events, Verdict};
@@ -15,7 +15,7 @@ use ktcw_ops::{OpError, start};
 use std::time::Instant;
 
 pub async fn run(global: &Global, up: &Up) -> Result<u8, OpError> {
-    let Wanted { spec, existing, files } = spec_of(global, &up.spec)?;
+    let RequestedSpec { spec, existing, files } = spec_of(global, &up.spec)?;
     let env = global.env_of(spec.name.clone())?;
     let (verify, golden, kernel_given) = (!up.no_verify, !up.no_golden, up.spec.host.kernel.is_some());
     let (command, preflight_only) = (Command::Up, up.preflight);
@@ -23,7 +23,7 @@ pub async fn run(global: &Global, up: &Up) -> Result<u8, OpError> {
     if up.preflight {
         // Preflight exists to fail before a long image build. An existing cluster has its image.
         if existing.is_none() {
-            create_or_update(&env, &request, None, &Events::nowhere()).await?;
+            create_or_update(&env, &request, None, &Events::discard()).await?;
         }
         return Ok(exit::OK);
     }

@@ -1,6 +1,6 @@
 //! Draws the state of a cluster into a buffer. It fits a terminal of 80 × 24; a larger one shows more events.
 
-use ktcw_ops::top::state::{Node, Reading, Standing, State};
+use ktcw_ops::top::state::{Node, NodeHealth, Reading, State};
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style};
@@ -11,7 +11,7 @@ const HEADER: [&str; 9] = ["node", "VM", "etcd", "term", "index", "lag", "MiB", 
 const WIDTHS: [u16; 9] = [13, 8, 9, 4, 8, 5, 4, 8, 13];
 
 /// The height at which all nodes are shown.
-pub fn height_of_all(state: &State) -> u16 {
+pub fn full_height(state: &State) -> u16 {
     // Heading, table header, lease holders and active faults.
     u16::try_from(state.nodes.len()).unwrap_or(u16::MAX).saturating_add(8)
 }
@@ -64,7 +64,7 @@ fn good() -> Style {
 fn bad() -> Style {
     Style::new().fg(Color::Red)
 }
-fn odd() -> Style {
+fn caution() -> Style {
     Style::new().fg(Color::Yellow)
 }
 
@@ -82,7 +82,7 @@ fn heading(state: &State) -> Paragraph<'static> {
     let is_low = |node: &&Node| node.memory.is_some_and(|memory| memory.is_low());
     let low: Vec<&str> = state.nodes.iter().filter(is_low).map(|node| node.name.as_str()).collect();
     let warning = if low.is_empty() { String::new() } else { format!("low on memory: {}", low.join(", ")) };
-    Paragraph::new(vec![title, Line::styled(warning, odd())])
+    Paragraph::new(vec![title, Line::styled(warning, caution())])
 }
 
 /// The nodes for a table of `room` rows, and a summary of the others if not all fit. If they fit, their order does not change.
@@ -92,15 +92,15 @@ fn select_nodes(state: &State, room: usize) -> (Vec<&Node>, Option<Line<'static>
         nodes.truncate(room);
         return (nodes, None);
     }
-    nodes.sort_by_key(|node| node.standing());
+    nodes.sort_by_key(|node| node.health());
     let rest = nodes.split_off(room - 1);
-    let count = |standing| rest.iter().filter(|node| node.standing() == standing).count();
-    let (unwell, unknown) = (count(Standing::Unwell), count(Standing::Unknown));
-    let parts = [(unwell, "unhealthy"), (unknown, "unknown")].into_iter().filter(|(count, _)| *count > 0);
+    let count = |health| rest.iter().filter(|node| node.health() == health).count();
+    let (unhealthy, unknown) = (count(NodeHealth::Unhealthy), count(NodeHealth::Unknown));
+    let parts = [(unhealthy, "unhealthy"), (unknown, "unknown")].into_iter().filter(|(count, _)| *count > 0);
     let parts: Vec<String> = parts.map(|(count, how)| format!("{count} {how}")).collect();
-    let (how, style) = match (unwell, unknown) {
+    let (how, style) = match (unhealthy, unknown) {
         (0, 0) => ("all healthy".to_owned(), Style::new()),
-        (0, _) => (parts.join(", "), odd()),
+        (0, _) => (parts.join(", "), caution()),
         _ => (parts.join(", "), bad()),
     };
     let line = Line::styled(format!("… and {} more, {how}", rest.len()), style);
@@ -120,7 +120,7 @@ fn row(state: &State, node: &Node) -> Row<'static> {
     let role_style = match role {
         "LEADER" => good().add_modifier(Modifier::BOLD),
         "silent" | "no leader" => bad(),
-        "learner" => odd(),
+        "learner" => caution(),
         _ => Style::new(),
     };
     let lag = state.lag(node);
@@ -134,7 +134,7 @@ fn row(state: &State, node: &Node) -> Row<'static> {
         cell(role, role_style),
         Cell::from(number(etcd.map(|etcd| etcd.term.to_string()))),
         Cell::from(number(etcd.map(|etcd| etcd.index.to_string()))),
-        cell(number(lag.map(|lag| lag.to_string())), if lag.is_some_and(|lag| lag > 100) { odd() } else { Style::new() }),
+        cell(number(lag.map(|lag| lag.to_string())), if lag.is_some_and(|lag| lag > 100) { caution() } else { Style::new() }),
         Cell::from(number(etcd.map(|etcd| (etcd.db_bytes >> 20).to_string()))),
         cell(api, api_style),
         cell(units, units_style),
@@ -154,7 +154,7 @@ fn api(node: &Node) -> (String, Style) {
         (Reading::NoAnswer, _) => ("silent".to_owned(), bad()),
         (_, Reading::Value(true)) => ("Ready".to_owned(), good()),
         (_, Reading::Value(false)) => ("notReady".to_owned(), bad()),
-        (_, Reading::NoAnswer) => ("?".to_owned(), odd()),
+        (_, Reading::NoAnswer) => ("?".to_owned(), caution()),
         _ => (String::new(), Style::new()),
     }
 }

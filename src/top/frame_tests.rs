@@ -83,7 +83,7 @@ fn a_healthy_cluster_fits_a_small_terminal() {
 fn faults_are_shown_at_the_affected_node() {
     let mut broken = state();
     broken.nodes[0].machine = "paused".to_owned();
-    broken.nodes[0].stands_still();
+    broken.nodes[0].clear_readings();
     broken.nodes[1].etcd = Reading::NoAnswer;
     broken.nodes[1].api = Reading::NoAnswer;
     broken.nodes[1].units = Reading::NoAnswer;
@@ -102,7 +102,7 @@ fn faults_are_shown_at_the_affected_node() {
 fn before_the_first_answer_the_holder_is_unknown() {
     let mut first = state();
     first.leases.clear();
-    first.nodes.iter_mut().for_each(Node::stands_still);
+    first.nodes.iter_mut().for_each(Node::clear_readings);
     let text = shown(&first, 80, 24);
     assert!(text.contains("VIP holder: unknown") && !text.contains("none"), "{text}");
 }
@@ -152,7 +152,7 @@ fn unhealthy_nodes_are_shown_first() {
     let mut broken = largest();
     broken.nodes[40].ready = Reading::Value(false);
     broken.nodes[50].machine = "paused".to_owned();
-    broken.nodes[50].stands_still();
+    broken.nodes[50].clear_readings();
     broken.nodes[6].api = Reading::NoAnswer;
     broken.nodes[56].units = Reading::NotPolled;
     let text = shown(&broken, 80, 24);
@@ -164,7 +164,7 @@ fn unhealthy_nodes_are_shown_first() {
     let text = shown(&broken, 80, 24);
     assert!(text.contains("… and 41 more, 22 unhealthy"), "{text}");
     for node in &mut broken.nodes {
-        node.stands_still();
+        node.clear_readings();
         node.machine.clear();
     }
     let text = shown(&broken, 80, 24);
@@ -176,24 +176,24 @@ fn height_of_all_shows_every_node() {
     let mut all = largest();
     all.nodes[56].ready = Reading::Value(false);
     all.open = vec!["drill leader-kill".to_owned()];
-    let text = plain(&frame(&all, 80, height_of_all(&all)));
+    let text = plain(&frame(&all, 80, full_height(&all)));
     let names = listed(&text);
     assert_eq!((names.len(), names[56]), (57, "worker-49"), "in the usual order: {text}");
     assert!(text.contains("active faults: drill leader-kill") && !text.contains("more"), "{text}");
 }
 
 /// A node, a change to it, and the expected health.
-type Case<'a> = (&'a Node, fn(&mut Node), Standing);
+type Case<'a> = (&'a Node, fn(&mut Node), NodeHealth);
 
 #[test]
 fn a_node_is_healthy_if_all_its_answers_are() {
-    let well = [node(0), worker()];
-    assert!(well.iter().all(|node| node.standing() == Standing::Well));
-    let [controller, worker] = well;
+    let healthy = [node(0), worker()];
+    assert!(healthy.iter().all(|node| node.health() == NodeHealth::Healthy));
+    let [controller, worker] = healthy;
     let of = |node: &Node, change: fn(&mut Node)| {
         let mut changed = node.clone();
         change(&mut changed);
-        changed.standing()
+        changed.health()
     };
     let alarmed: fn(&mut Node) = |node| {
         if let Reading::Value(etcd) = &mut node.etcd {
@@ -201,17 +201,17 @@ fn a_node_is_healthy_if_all_its_answers_are() {
         }
     };
     let cases: [Case<'_>; 10] = [
-        (&controller, alarmed, Standing::Unwell),
-        (&controller, |node| node.etcd = Reading::NoAnswer, Standing::Unwell),
-        (&controller, |node| node.etcd = Reading::NotPolled, Standing::Unknown),
-        (&controller, |node| node.api = Reading::Value(Err("etcd failed".to_owned())), Standing::Unwell),
-        (&controller, |node| node.machine = "?".to_owned(), Standing::Unknown),
-        (&controller, |node| node.machine = "off".to_owned(), Standing::Unwell),
-        (&worker, |node| node.units = Reading::NoAnswer, Standing::Unwell),
-        (&worker, |node| node.ready = Reading::Value(false), Standing::Unwell),
+        (&controller, alarmed, NodeHealth::Unhealthy),
+        (&controller, |node| node.etcd = Reading::NoAnswer, NodeHealth::Unhealthy),
+        (&controller, |node| node.etcd = Reading::NotPolled, NodeHealth::Unknown),
+        (&controller, |node| node.api = Reading::Value(Err("etcd failed".to_owned())), NodeHealth::Unhealthy),
+        (&controller, |node| node.machine = "?".to_owned(), NodeHealth::Unknown),
+        (&controller, |node| node.machine = "off".to_owned(), NodeHealth::Unhealthy),
+        (&worker, |node| node.units = Reading::NoAnswer, NodeHealth::Unhealthy),
+        (&worker, |node| node.ready = Reading::Value(false), NodeHealth::Unhealthy),
         // The API server did not answer, which is not the fault of this node.
-        (&worker, |node| node.ready = Reading::NoAnswer, Standing::Unknown),
-        (&worker, |node| node.ready = Reading::NotPolled, Standing::Unknown),
+        (&worker, |node| node.ready = Reading::NoAnswer, NodeHealth::Unknown),
+        (&worker, |node| node.ready = Reading::NotPolled, NodeHealth::Unknown),
     ];
     for (node, change, expected) in cases {
         assert_eq!(of(node, change), expected, "{}", node.name);
@@ -245,7 +245,7 @@ fn a_change_is_reported_once_and_only_if_the_old_state_is_known() {
     let mut unknown = before.clone();
     unknown.nodes.iter_mut().for_each(|node| {
         node.machine.clear();
-        node.stands_still();
+        node.clear_readings();
     });
     unknown.leases.clear();
     assert_eq!(changes(&unknown, &before), Vec::<String>::new());

@@ -3,4 +3,4 @@
 pub mod frame;
 pub mod screen;
 
-pub use frame::{frame, height_of_all, plain};
+pub use frame::{frame, full_height, plain};

@@ -14,11 +14,11 @@ use std::time::Duration;
 /// Runs drills with a faulty injector. All must be invalid because there is no proof of the fault (V1).
 fn all_invalid(flaw: Flaw, names: &[&str]) {
     let cluster = Arc::new(Cluster::start(3));
-    let site = cluster.site();
+    let etcd_cluster = cluster.etcd_cluster();
     cluster.block_on(async {
         for name in names {
             let flawed = Flawed::new(Native::new(cluster.clone()), flaw);
-            let (_, judgement) = drilled(&drill(name), &site, &flawed, &cluster).await;
+            let (_, judgement) = drilled(&drill(name), &etcd_cluster, &flawed, &cluster).await;
             assert_eq!(judgement.result, DrillOutcome::Invalid, "{flaw:?} {name}: {:?}", judgement.reasons);
             assert!(judgement.reasons.iter().any(|reason| reason.starts_with("V1")), "{flaw:?} {name}: {:?}", judgement.reasons);
         }
@@ -58,16 +58,16 @@ fn a_fault_that_does_not_last_is_invalid() {
 fn all_fail(fault: StoreFault, names: &[&str], wanted: impl Fn(&str, &Judgement) + Sync) {
     let cluster = Arc::new(Cluster::start(3));
     cluster.block_on(async {
-        let mut site = cluster.site();
-        await_healthy(&site, Duration::from_secs(30)).await.expect("healthy");
+        let mut etcd_cluster = cluster.etcd_cluster();
+        await_healthy(&etcd_cluster, Duration::from_secs(30)).await.expect("healthy");
         let store = FaultyStore::new(fault);
-        for (endpoint, member) in site.members.iter_mut().zip(&cluster.members) {
+        for (endpoint, member) in etcd_cluster.members.iter_mut().zip(&cluster.members) {
             let proxy = store.serve((member.address, 2379).into()).await;
             endpoint.client_url = format!("http://{proxy}");
         }
         for name in names {
             let native = Native::new(cluster.clone());
-            let (_, judgement) = drilled(&drill(name), &site, &native, &cluster).await;
+            let (_, judgement) = drilled(&drill(name), &etcd_cluster, &native, &cluster).await;
             assert_eq!(judgement.result, DrillOutcome::Fail, "{name}: {:?}", judgement.reasons);
             wanted(name, &judgement);
         }

@@ -5,7 +5,7 @@
 use crate::process::{self, Process};
 use ktcw_drill::model::injector::Environment;
 use ktcw_drill::model::time_bounds::Timing;
-use ktcw_drill::run::etcd::{Endpoint, Site};
+use ktcw_drill::run::etcd::{Endpoint, EtcdCluster};
 use ktcw_model::spec::NodeName;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::{Signal, kill};
@@ -312,13 +312,13 @@ impl Cluster {
     }
 
     /// The cluster as seen by drills.
-    pub fn site(&self) -> Site {
+    pub fn etcd_cluster(&self) -> EtcdCluster {
         let endpoint = |member: &Member| Endpoint {
             node: member.node.clone(),
             client_url: format!("http://{}:2379", member.address),
             peer_url: format!("http://{}:2380", member.address),
         };
-        Site {
+        EtcdCluster {
             members: self.members.iter().map(endpoint).collect(),
             tls: None,
             // etcd's own default.

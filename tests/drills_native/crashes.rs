@@ -131,7 +131,7 @@ fn all(rows: &[Row]) {
     let cluster = Arc::new(Cluster::start(3));
     for (i, row) in rows.iter().enumerate() {
         let (name, step, nth, delay, next) = *row;
-        let healthy = || cluster.block_on(async { await_healthy(&cluster.site(), Duration::from_secs(30)).await });
+        let healthy = || cluster.block_on(async { await_healthy(&cluster.etcd_cluster(), Duration::from_secs(30)).await });
         healthy().unwrap_or_else(|error| panic!("before {row:?}: {error}"));
         let marker = (format!("/marker/{i}"), name);
         etcdctl(&cluster, 0, &["put", &marker.0, marker.1]);
@@ -176,7 +176,8 @@ fn all(rows: &[Row]) {
 /// While the fault of a killed run is active, other runs must be refused with its name.
 fn assert_refused(cluster: &Arc<Cluster>, dead: &str) {
     let (native, log) = (Native::new(cluster.clone()), journal(cluster));
-    let refused = cluster.block_on(async { run(&drill("leader-kill"), &cluster.site(), &native, &log, &options(cluster)).await });
+    let refused =
+        cluster.block_on(async { run(&drill("leader-kill"), &cluster.etcd_cluster(), &native, &log, &options(cluster)).await });
     match refused {
         Err(RunError::Active { drill, .. }) => assert_eq!(drill, dead),
         other => panic!("{dead} is open, and a run came to {:?}", other.map(|_| ())),
@@ -217,7 +218,7 @@ fn inside(namespace: &str, words: &[&str]) -> String {
 }
 
 fn etcdctl(cluster: &Cluster, member: usize, words: &[&str]) -> String {
-    let (tool, endpoint) = (cluster.tool("etcdctl").display().to_string(), &cluster.site().members[member].client_url);
+    let (tool, endpoint) = (cluster.tool("etcdctl").display().to_string(), &cluster.etcd_cluster().members[member].client_url);
     let mut line = vec![tool.as_str(), "--endpoints", endpoint, "--command-timeout=20s"];
     line.extend(words);
     inside(&cluster.hub, &line)

@@ -23,12 +23,12 @@ const SPLIT_MS: f64 = 1000.0;
 fn series(runs: usize) -> (Vec<Value>, Value) {
     let cluster = Arc::new(Cluster::start(3));
     let native = Native::new(cluster.clone());
-    let site = cluster.site();
+    let etcd_cluster = cluster.etcd_cluster();
     let drill = drill("leader-kill");
     let all = cluster.block_on(async {
         let mut all = Vec::new();
         for _ in 0..runs {
-            let Steady { record, judgement, discarded } = steadily(&drill, &site, &native, &cluster).await;
+            let Steady { record, judgement, discarded } = steadily(&drill, &etcd_cluster, &native, &cluster).await;
             let figures = &judgement.figures;
             all.push(json!({
                 "result": judgement.result,
@@ -45,7 +45,7 @@ fn series(runs: usize) -> (Vec<Value>, Value) {
         }
         all
     });
-    (all, json!({ "timing": site.environment.timing, "host_cpus": site.environment.host_cpus }))
+    (all, json!({ "timing": etcd_cluster.environment.timing, "host_cpus": etcd_cluster.environment.host_cpus }))
 }
 
 #[test]

@@ -34,10 +34,10 @@ fn run_command() {
     let say = |text: &str| eprintln!("{MARK}{text}");
     let cluster = Arc::new(Cluster::attached());
     let native = Native::new(cluster.clone());
-    let (site, log) = (cluster.site(), journal(&cluster));
+    let (etcd_cluster, log) = (cluster.etcd_cluster(), journal(&cluster));
     cluster.block_on(async {
         if command == "repair" || !log.pending().expect("a list").is_empty() {
-            let done = repair(&site, &native, &log).await.expect("repaired");
+            let done = repair(&etcd_cluster, &native, &log).await.expect("repaired");
             done.iter().for_each(|what| say(&format!("repaired: {what}")));
         }
         if command == "repair" {
@@ -46,7 +46,8 @@ fn run_command() {
         let mut drill = drill(&command);
         drill.load.baseline = "0.4 s".parse().expect("a bound");
         let options = ktcw_drill::run::options::Options { progress: Arc::new(move |text| say(text)), ..options(&cluster) };
-        let record = run(&drill, &site, &native, &log, &options).await.unwrap_or_else(|error| panic!("{command}: {error}"));
+        let record =
+            run(&drill, &etcd_cluster, &native, &log, &options).await.unwrap_or_else(|error| panic!("{command}: {error}"));
         let judgement = judge(&record);
         // Other tests run at the same time, so only check safety, not times.
         assert!(judgement.result != DrillOutcome::Fail || safe(&judgement.reasons), "{command}: {:?}", judgement.reasons);

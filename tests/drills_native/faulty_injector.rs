@@ -49,7 +49,7 @@ impl Injector for Flawed {
             Flaw::Lies => async { Ok(()) }.boxed(),
         }
     }
-    fn leaves_out_the_fault(&self) -> bool {
+    fn skips_injection(&self) -> bool {
         self.flaw == Flaw::LeavesOut
     }
     fn prove<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Proof, InjectError>> {

@@ -5,7 +5,7 @@
 
 use crate::cluster::must;
 use ktcw_clients::libvirt::firewall::{self, Backend};
-use ktcw_clients::libvirt::route::detour;
+use ktcw_clients::libvirt::route::route_conflict;
 use ktcw_model::plan::{Accel, Plan};
 use ktcw_ops::preflight::firewall::{Obstacle, Setting, judge};
 use nix::sched::{CloneFlags, setns};
@@ -215,7 +215,7 @@ fn a_conflicting_route_is_named_and_the_hint_fixes_it() {
     let test_host = TestHost::new();
     let (network, address) = (&test_host.plan.network, test_host.plan.nodes[0].ip);
     let addresses: Vec<Ipv4Addr> = test_host.plan.nodes.iter().map(|node| node.ip).collect();
-    let found = || test_host.inside("hub", || detour(network, &addresses));
+    let found = || test_host.inside("hub", || route_conflict(network, &addresses));
     let reached = || test_host.connects("hub", "machine0", address, 22);
     assert!(reached());
     assert_eq!(found(), None);

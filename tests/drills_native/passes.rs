@@ -20,11 +20,11 @@ pub const DATA: [&str; 4] = ["full-quota", "replace-member", "disaster-restore",
 fn all_pass(names: &[&str]) {
     let cluster = Arc::new(Cluster::start(3));
     let native = Native::new(cluster.clone());
-    let site = cluster.site();
+    let etcd_cluster = cluster.etcd_cluster();
     let failures: Vec<String> = cluster.block_on(async {
         let mut failures = Vec::new();
         for name in names {
-            let Steady { record, judgement, .. } = steadily(&drill(name), &site, &native, &cluster).await;
+            let Steady { record, judgement, .. } = steadily(&drill(name), &etcd_cluster, &native, &cluster).await;
             if judgement.result != DrillOutcome::Pass {
                 let file = kept().join(format!("{}-{}.json", record.run, record.drill.name));
                 let _ = std::fs::write(&file, serde_json::to_vec(&record).expect("json"));
@@ -76,7 +76,7 @@ fn one() {
     let cluster = Arc::new(Cluster::start(3));
     let native = Native::new(cluster.clone());
     cluster.block_on(async {
-        let (record, judgement) = drilled(&drill(&name), &cluster.site(), &native, &cluster).await;
+        let (record, judgement) = drilled(&drill(&name), &cluster.etcd_cluster(), &native, &cluster).await;
         for note in &record.notes {
             eprintln!("{:>9} {}", note.at.to_string(), note.text);
         }

@@ -16,14 +16,14 @@ use std::time::Duration;
 fn refused_drills_change_nothing() {
     let cluster = Arc::new(Cluster::start(3));
     let native = Native::new(cluster.clone());
-    let site = cluster.site();
+    let etcd_cluster = cluster.etcd_cluster();
     cluster.block_on(async {
-        await_healthy(&site, Duration::from_secs(30)).await.expect("healthy");
+        await_healthy(&etcd_cluster, Duration::from_secs(30)).await.expect("healthy");
         let processes = || (0..3).map(|i| cluster.process(i).map(|process| process.identity())).collect::<Vec<_>>();
         let before = processes();
         let log = MemoryLog::default();
         let refused = async |name: &str, log: &MemoryLog| {
-            run(&drill(name), &site, &native, log, &options(&cluster)).await.expect_err("refused").to_string()
+            run(&drill(name), &etcd_cluster, &native, log, &options(&cluster)).await.expect_err("refused").to_string()
         };
         assert_eq!(refused("kubelet-stop", &log).await, "no fault was injected: kubelet-stop needs 1 worker, the cluster has 0");
         assert!(refused("apiserver-kill", &log).await.contains("needs 2 control planes, the cluster has 0"));
@@ -38,7 +38,7 @@ fn refused_drills_change_nothing() {
         // An unhealthy cluster. A stopped member counts as a leftover, which a repair starts again.
         native
             .perform(&Act::Down {
-                node: site.members[2].node.clone(),
+                node: etcd_cluster.members[2].node.clone(),
                 process: ktcw_drill::model::drill::Process::Etcd,
                 graceful: true,
             })
@@ -46,8 +46,8 @@ fn refused_drills_change_nothing() {
             .expect("down");
         let error = refused("leader-kill", &log).await;
         assert!(error.contains("stopped etcd on controller-2"), "{error}");
-        let done = repair(&site, &native, &log).await.expect("repaired");
+        let done = repair(&etcd_cluster, &native, &log).await.expect("repaired");
         assert_eq!(done, ["a stopped etcd on controller-2"]);
-        assert_eq!(repair(&site, &native, &log).await.expect("repaired again"), Vec::<String>::new());
+        assert_eq!(repair(&etcd_cluster, &native, &log).await.expect("repaired again"), Vec::<String>::new());
     });
 }

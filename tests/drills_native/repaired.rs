@@ -16,9 +16,9 @@ use std::time::Duration;
 fn ctrl_c_and_timers_undo_a_fault() {
     let cluster = Arc::new(Cluster::start(3));
     let native = Native::new(cluster.clone());
-    let site = cluster.site();
+    let etcd_cluster = cluster.etcd_cluster();
     cluster.block_on(async {
-        await_healthy(&site, Duration::from_secs(30)).await.expect("healthy");
+        await_healthy(&etcd_cluster, Duration::from_secs(30)).await.expect("healthy");
         let (log, options) = (MemoryLog::default(), options(&cluster));
         let cancel = options.cancel.clone();
         let mut long = drill("isolate-leader");
@@ -29,19 +29,19 @@ fn ctrl_c_and_timers_undo_a_fault() {
             }
             cancel.cancel();
         };
-        let (ended, ()) = tokio::join!(run(&long, &site, &native, &log, &options), interrupter);
+        let (ended, ()) = tokio::join!(run(&long, &etcd_cluster, &native, &log, &options), interrupter);
         assert!(matches!(ended, Err(RunError::Interrupted)), "{:?}", ended.map(|_| ()));
         assert_eq!(native.leftovers().await.expect("a look"), []);
         assert!(log.pending().expect("a list").is_empty());
 
-        let node = site.members[0].node.clone();
+        let node = etcd_cluster.members[0].node.clone();
         let undo = [Act::Uncut { node: node.clone() }];
         native.arm(&undo, Duration::from_secs(1)).await.expect("armed");
         let rules = match ktcw_drill::model::script::script(
             &drill("isolate-leader").fault,
             std::slice::from_ref(&node),
-            &site.nodes(),
-            &site.environment.timing,
+            &etcd_cluster.nodes(),
+            &etcd_cluster.environment.timing,
             "",
         )
         .inject

@@ -88,7 +88,7 @@ fn the_report_renders_without_console_messages_or_requests() {
     let cluster = Arc::new(Cluster::start(3));
     let native = Native::new(cluster.clone());
     let Steady { record, judgement, .. } =
-        cluster.block_on(async { steadily(&drill("leader-kill"), &cluster.site(), &native, &cluster).await });
+        cluster.block_on(async { steadily(&drill("leader-kill"), &cluster.etcd_cluster(), &native, &cluster).await });
     let page = html(&Report::new(record)).expect("a page");
     let place = tempfile::tempdir().expect("a directory");
     let file = |name: &str| -> PathBuf { place.path().join(name) };

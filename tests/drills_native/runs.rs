@@ -8,7 +8,7 @@ use ktcw_drill::model::drill::Drill;
 use ktcw_drill::model::injector::{FaultLog, Injector, MemoryLog};
 use ktcw_drill::model::record::Record;
 use ktcw_drill::run::admin::await_healthy;
-use ktcw_drill::run::etcd::Site;
+use ktcw_drill::run::etcd::EtcdCluster;
 use ktcw_drill::run::options::Options;
 use ktcw_drill::run::run;
 use std::path::{Path, PathBuf};
@@ -48,11 +48,17 @@ pub fn options(cluster: &Cluster) -> Options {
 }
 
 /// Runs one drill, prints its figures, and returns the record and its judgement.
-pub async fn drilled(drill: &Drill, site: &Site, injector: &dyn Injector, cluster: &Cluster) -> (Record, Judgement) {
+pub async fn drilled(
+    drill: &Drill,
+    etcd_cluster: &EtcdCluster,
+    injector: &dyn Injector,
+    cluster: &Cluster,
+) -> (Record, Judgement) {
     let log = MemoryLog::default();
-    await_healthy(site, Duration::from_secs(30)).await.expect("healthy before");
-    let record =
-        run(drill, site, injector, &log, &options(cluster)).await.unwrap_or_else(|error| panic!("{}: {error}", drill.name));
+    await_healthy(etcd_cluster, Duration::from_secs(30)).await.expect("healthy before");
+    let record = run(drill, etcd_cluster, injector, &log, &options(cluster))
+        .await
+        .unwrap_or_else(|error| panic!("{}: {error}", drill.name));
     assert!(log.pending().expect("a list").is_empty(), "{}: the fault is still recorded", drill.name);
     let judgement = judge(&record);
     eprintln!("{}", line(&record, &judgement));
@@ -68,11 +74,11 @@ pub struct Steady {
 }
 
 /// Like `drilled`, but repeats invalid runs.
-pub async fn steadily(drill: &Drill, site: &Site, injector: &dyn Injector, cluster: &Cluster) -> Steady {
+pub async fn steadily(drill: &Drill, etcd_cluster: &EtcdCluster, injector: &dyn Injector, cluster: &Cluster) -> Steady {
     let (mut stalls, mut doubts) = (0, 0);
     let mut discarded = Vec::new();
     loop {
-        let (record, judgement) = drilled(drill, site, injector, cluster).await;
+        let (record, judgement) = drilled(drill, etcd_cluster, injector, cluster).await;
         if judgement.result == DrillOutcome::Invalid && stalled(&judgement) && stalls < STALLS {
             stalls += 1;
         } else if judgement.result == DrillOutcome::Invalid && doubts < DOUBTS {

@@ -1,7 +1,7 @@
 //! Runs drills for tests on a healthy cluster, and repeats them if the host was too slow to measure anything. `excuses` decides which runs
 //! are excused.
 
-use crate::excuses::{Consoles, excuse, healthy, not_shown, of_the_host, reasons};
+use crate::excuses::{Consoles, excuse, healthy, not_served, of_the_host, reasons};
 use crate::rig::{Ran, Rig, mode, step};
 use serde_json::Value;
 
@@ -18,7 +18,7 @@ pub fn drilled(rig: &Rig, name: &str, gates: &[&str]) -> String {
 /// fault, its repair, and that all invariants held.
 pub fn tried(rig: &Rig, name: &str, gates: &[&str]) -> String {
     let mut runs = repeated(rig, name, gates);
-    let missing: Vec<Vec<String>> = runs.iter().map(|ran| not_shown(&report_of(ran)["judgement"])).collect();
+    let missing: Vec<Vec<String>> = runs.iter().map(|ran| not_served(&report_of(ran)["judgement"])).collect();
     let ran = runs.pop().expect("it ran");
     // With a production kernel, slowness has a cause that should be investigated.
     if ran.code == 0 || mode() == "kvm" {

@@ -5,7 +5,7 @@ use crate::rig::{Rig, eventually, mode, step, suite_is, virsh};
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
-use ktcw_drill::judge::limit::TIMED;
+use ktcw_drill::judge::limit::TIMING_CHECKS;
 use ktcw_drill::judge::limit::TOO_SLOW;
 use serde_json::Value;
 use std::path::PathBuf;
@@ -76,7 +76,7 @@ pub fn of_the_host(reasons: &[&str]) -> bool {
 
 /// The required checks, timings aside, that a judgement did not pass, one per line. The host may be to blame for the load rate (V2) and the
 /// drill's own gates, and the reasons of a run that V2 invalidates do not mention the other checks.
-pub fn not_shown(judgement: &Value) -> Vec<String> {
+pub fn not_served(judgement: &Value) -> Vec<String> {
     let checks: Vec<&Value> = judgement["checks"].as_array().into_iter().flatten().collect();
     let of = |id: &str| checks.iter().find(|check| check["id"] == *id);
     let lacks = |id: &&str| match of(id) {
@@ -91,7 +91,9 @@ pub fn not_shown(judgement: &Value) -> Vec<String> {
 /// before we blame the program.
 pub fn only_late(run: &Value) -> bool {
     let reasons = reasons(run);
-    run["result"] == "fail" && !reasons.is_empty() && reasons.iter().all(|reason| TIMED.iter().any(|id| about(reason, id)))
+    run["result"] == "fail"
+        && !reasons.is_empty()
+        && reasons.iter().all(|reason| TIMING_CHECKS.iter().any(|id| about(reason, id)))
 }
 
 /// The consoles of a cluster's VMs by domain; valid as long as the cluster has these VMs.
@@ -248,20 +250,20 @@ fn a_slow_host_excuses_times_and_nothing_else() {
         };
         json!({ "result": "invalid", "checks": all.iter().filter_map(check).collect::<Vec<Value>>() })
     };
-    assert_eq!(not_shown(&judged("", Value::Null)), Vec::<String>::new());
+    assert_eq!(not_served(&judged("", Value::Null)), Vec::<String>::new());
     for times in ["V2", "write-gap"] {
-        assert_eq!(not_shown(&judged(times, json!("fail"))), Vec::<String>::new(), "{times}");
+        assert_eq!(not_served(&judged(times, json!("fail"))), Vec::<String>::new(), "{times}");
     }
     for id in SHOWN.iter().chain(&SHOWN_WHERE_JUDGED) {
         for verdict in ["unknown", "fail"] {
-            assert_eq!(not_shown(&judged(id, json!(verdict))), [format!("{id} \"{verdict}\": \"so\"")]);
+            assert_eq!(not_served(&judged(id, json!(verdict))), [format!("{id} \"{verdict}\": \"so\"")]);
         }
-        let absent = not_shown(&judged(id, Value::Null));
+        let absent = not_served(&judged(id, Value::Null));
         assert_eq!(absent.len(), usize::from(SHOWN.contains(id)), "{absent:?}");
     }
     let mut waived = judged("I10", json!("fail"));
     let at = waived["checks"].as_array().expect("checks").iter().position(|check| check["id"] == "I10").expect("there");
     waived["checks"][at]["waived"] = json!(true);
-    assert_eq!(not_shown(&waived), Vec::<String>::new());
-    assert_eq!(not_shown(&Value::Null).len(), SHOWN.len(), "it ended before it began");
+    assert_eq!(not_served(&waived), Vec::<String>::new());
+    assert_eq!(not_served(&Value::Null).len(), SHOWN.len(), "it ended before it began");
 }

@@ -138,16 +138,17 @@ fn the_fuzz_lock_file_matches_the_main_lock_file() {
 /// The JSON files of a cluster's directory, without checksums, which would keep corrupted input from reaching the parser.
 fn put_state(put: &dyn Fn(&str, &str, &[u8]), spec: &ktcw_model::spec::ClusterSpec, plan: &ktcw_model::plan::Plan) {
     use ktcw_clients::libvirt::{Host, fake::FakeHost};
-    use ktcw_health::MemberSeen;
+    use ktcw_health::ObservedMember;
     use ktcw_model::spec::NodeName;
     use ktcw_ops::lab::{LabRecords, Open, Phase, catalogue};
-    use ktcw_ops::snapshot::{Fits, Name, Record};
+    use ktcw_ops::snapshot::{Compatibility, Name, Record};
     let now = jiff::Timestamp::UNIX_EPOCH;
     let place = tempfile::tempdir().expect("a directory");
     let (dir, lock) = ktcw_state::ClusterDir::create(&place.path().join("clusters"), spec, "corpus", now).expect("made");
     dir.save_plan(&lock, plan).expect("saved");
-    let member = MemberSeen { id: "a1".into(), leader: "a1".into(), term: 3, revision: 50, hashed: 50, hash: 7, compacted: 10 };
-    let fits = Fits::of(plan, &FakeHost::new().facts().expect("facts"));
+    let member =
+        ObservedMember { id: "a1".into(), leader: "a1".into(), term: 3, revision: 50, hashed: 50, hash: 7, compacted: 10 };
+    let fits = Compatibility::of(plan, &FakeHost::new().facts().expect("facts"));
     let members = BTreeMap::from([(NodeName::controller(0), member)]);
     let begun = Record::begun(Name::parse("one").expect("a name"), fits, members, now);
     let record = Record { parent: Some(Name::parse("root").expect("a name")), note: Some("before".into()), ..begun };

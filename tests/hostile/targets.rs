@@ -6,7 +6,7 @@ use ktcw_clients::libvirt::{Owner, xml};
 use ktcw_clients::ssh::client::{SshGuests, Target};
 use ktcw_clients::ssh::{clock, keys};
 use ktcw_health::certs::Trust;
-use ktcw_health::observe::{Link, NodeSeen};
+use ktcw_health::observe::{Link, ObservedNode};
 use ktcw_health::sections::Sections;
 use ktcw_health::{BatchReply, Observed, Reply, judge};
 use ktcw_model::event::Verdict;
@@ -238,7 +238,7 @@ fn probe(bytes: &[u8]) {
         let asked = jiff::Timestamp::UNIX_EPOCH;
         nodes.insert(
             node.name.clone(),
-            NodeSeen { link: Link::Up, clock: Err("none".to_owned()), probe, units: Err("none".to_owned()), asked, answers },
+            ObservedNode { link: Link::Up, clock: Err("none".to_owned()), probe, units: Err("none".to_owned()), asked, answers },
         );
     }
     let hashes = plan.controllers().map(|node| (node.name.clone(), replies(part()))).collect();

@@ -94,7 +94,7 @@ pub fn judge(record: &Record) -> Judgement {
     checks.extend(invariants::i11_bystanders(record));
     checks.extend(recovered_from_each_step(record));
     checks.push(repaired(record));
-    checks.extend(kube_back(record));
+    checks.extend(kube_recovered(record));
     checks.extend(restored(record));
     checks.extend(gates::gates(record, &figures, silence));
     for check in &mut checks {
@@ -175,7 +175,7 @@ fn figures(record: &Record, checked: &Checked) -> Figures {
         .map(|op| op.latency())
         .collect();
     let gaps = gaps_longer_than(&acks, marks.inject, end, record.baseline.p99 * 5);
-    let sound = checked.violations.is_empty();
+    let no_violations = checked.violations.is_empty();
     let known = !matches!(record.after.log_source, LogSource::Missing(_));
     Figures {
         longest_write_gap: longest_gap(&acks, marks.inject, end),
@@ -188,7 +188,7 @@ fn figures(record: &Record, checked: &Checked) -> Figures {
         time_to_full_membership_us: fully_recovered(record).map(|at| micros(at.since(marks.repair))),
         lost_acknowledged_writes: known.then(|| checked.lost()),
         lost_after_snapshot: checked.beyond_snapshot,
-        checker: match (sound, known) {
+        checker: match (no_violations, known) {
             (false, _) => Verdict::Fail,
             (true, true) => Verdict::Pass,
             (true, false) => Verdict::Unknown,
@@ -359,7 +359,7 @@ fn restored(record: &Record) -> Option<Check> {
 
 /// Nodes are Ready, every API server responds and dead pods are restarted. The repair itself only checks that the systemd units
 /// run.
-fn kube_back(record: &Record) -> Option<Check> {
+fn kube_recovered(record: &Record) -> Option<Check> {
     if !record.drill.load.api {
         return None;
     }

@@ -32,7 +32,7 @@ use crate::model::script::Script;
 use crate::model::script_actions::Act;
 use crate::model::time_bounds::Timing;
 use crate::run::admin::perform;
-use crate::run::etcd::{Site, read_prefix};
+use crate::run::etcd::{EtcdCluster, read_prefix};
 use crate::run::load::Load;
 use crate::run::options::{Options, RunError};
 use crate::run::phases::{Phases, Running, names};
@@ -55,7 +55,7 @@ const DEAD_MAN_ELECTIONS: u32 = 30;
 /// Runs one drill. Also returns a record when the run was aborted after the journal entry; see `RunError` for when there is none.
 pub async fn run(
     drill: &Drill,
-    site: &Site,
+    etcd_cluster: &EtcdCluster,
     injector: &dyn Injector,
     log: &dyn FaultLog,
     options: &Options,
@@ -65,10 +65,10 @@ pub async fn run(
     }
     // The caller has disabled the default Ctrl-C handling, so react to it from the start.
     let found = tokio::select! {
-        found = precheck::precheck(drill, site, injector, options) => found?,
+        found = precheck::precheck(drill, etcd_cluster, injector, options) => found?,
         () = options.cancel.cancelled() => return Err(RunError::NotStarted),
     };
-    let mut phases = Phases::new(drill, site, injector, log, options, found);
+    let mut phases = Phases::new(drill, etcd_cluster, injector, log, options, found);
     let chosen = &phases.record.chosen;
     (options.progress)(&format!("{} targets {} ({})", drill.name, names(chosen), chosen.why));
     // Write the repair script to the journal before changing anything.
@@ -119,10 +119,10 @@ impl Phases<'_> {
         let text = |error: InjectError| error.to_string();
         self.prepared = true;
         for act in &self.record.script.prepare.clone() {
-            self.say(&act.to_string());
-            perform(&self.site, self.injector, act).await.map_err(text)?;
+            self.report_progress(&act.to_string());
+            perform(&self.etcd_cluster, self.injector, act).await.map_err(text)?;
         }
-        self.record.incarnations = final_state::incarnations(&self.site, self.injector).await;
+        self.record.incarnations = final_state::incarnations(&self.etcd_cluster, self.injector).await;
         self.record.processes = self.injector.processes().await.map_err(text);
         self.start_load().await?;
         self.confirm_target().await?;
@@ -134,17 +134,17 @@ impl Phases<'_> {
         let after = dead_man_timeout(&self.record.drill, &script, timing);
         self.injector.arm(&script.repair, after).await.map_err(text)?;
         self.record.marks.inject = self.clock.now();
-        let fault = if self.injector.leaves_out_the_fault() { &[][..] } else { &script.inject };
+        let fault = if self.injector.skips_injection() { &[][..] } else { &script.inject };
         for act in fault {
-            self.say(&act.to_string());
+            self.report_progress(&act.to_string());
             if matches!(act, Act::RestoreData { .. } | Act::SaveSnapshot { .. }) {
                 self.record_snapshot_revision().await?;
             }
-            match perform(&self.site, self.injector, act).await {
+            match perform(&self.etcd_cluster, self.injector, act).await {
                 Ok(()) => (),
                 // Continue: a cluster that does not recover is a result of the drill.
                 Err(unmet @ InjectError::Cluster { .. }) => {
-                    self.say(&unmet.to_string());
+                    self.report_progress(&unmet.to_string());
                     self.record.unmet = Some(unmet.to_string());
                     self.record.marks.injected = self.clock.now();
                     return Ok(());
@@ -155,7 +155,7 @@ impl Phases<'_> {
         self.record.marks.injected = self.clock.now();
         self.check_claims(&script, false).await;
         self.record.marks.proven = self.clock.now();
-        self.say(&format!("keeping the fault active for {}", human(hold)));
+        self.report_progress(&format!("keeping the fault active for {}", human(hold)));
         sleep(hold).await;
         self.check_claims(&script, true).await;
         Ok(())
@@ -163,8 +163,9 @@ impl Phases<'_> {
 
     /// Records the current revision. Every snapshot taken after this call contains it.
     async fn record_snapshot_revision(&mut self) -> Result<(), String> {
-        let link = self.site.link(0).ok_or("there is no member")?;
-        let (revision, _) = read_prefix(&link, &self.prefix, self.site.ask_timeout()).await.map_err(|error| error.to_string())?;
+        let link = self.etcd_cluster.link(0).ok_or("there is no member")?;
+        let (revision, _) =
+            read_prefix(&link, &self.prefix, self.etcd_cluster.ask_timeout()).await.map_err(|error| error.to_string())?;
         // `at` is set when the repair begins; until then no change counts as later than the restore.
         self.record.restored = Some(Restored { at: At(u64::MAX), snapshot_revision: revision });
         Ok(())
@@ -172,14 +173,14 @@ impl Phases<'_> {
 
     async fn start_load(&mut self) -> Result<(), String> {
         let ask = |error: EtcdError| error.to_string();
-        let median = load::measure(&self.site, &self.warm).await.map_err(ask)?;
+        let median = load::measure(&self.etcd_cluster, &self.warm).await.map_err(ask)?;
         self.median = median;
-        let link = self.site.link(0).ok_or("there is no member")?;
-        let (revision, _) = read_prefix(&link, &self.prefix, self.site.ask_timeout()).await.map_err(ask)?;
+        let link = self.etcd_cluster.link(0).ok_or("there is no member")?;
+        let (revision, _) = read_prefix(&link, &self.prefix, self.etcd_cluster.ask_timeout()).await.map_err(ask)?;
         let drill = &self.record.drill;
-        let emulated = self.site.environment.acceleration == "tcg";
+        let emulated = self.etcd_cluster.environment.acceleration == "tcg";
         let interval = load::pace(Duration::from_millis(u64::from(drill.load.interval_ms)), median, emulated);
-        let election = self.site.environment.timing.election();
+        let election = self.etcd_cluster.environment.timing.election();
         let plan = load::Plan {
             prefix: self.prefix.clone(),
             interval,
@@ -193,15 +194,15 @@ impl Phases<'_> {
         self.record.baseline.interval = interval;
         self.record.baseline.sampling = sampling;
         self.running = Some(Running {
-            telemetry: Telemetry::start(&self.site, &self.prefix, revision + 1, sampling, self.clock),
-            load: Load::start(&self.site, plan, self.clock),
+            telemetry: Telemetry::start(&self.etcd_cluster, &self.prefix, revision + 1, sampling, self.clock),
+            load: Load::start(&self.etcd_cluster, plan, self.clock),
             kube: None,
         });
         // `KubeLoad` measures how fast it can probe, so start it when the etcd load is already running.
         let api = self.record.drill.load.api;
         if let (Some(kube), Some(running)) = (&self.options.kube, &mut self.running) {
             sleep(interval * 8).await;
-            running.kube = Some(KubeLoad::start(kube.clone(), self.clock, api, kube_timeout(&self.site)).await);
+            running.kube = Some(KubeLoad::start(kube.clone(), self.clock, api, kube_timeout(&self.etcd_cluster)).await);
         }
         Ok(())
     }
@@ -209,7 +210,7 @@ impl Phases<'_> {
     /// The first member that is not a target, or 0 if all are.
     fn untargeted_member(&self) -> usize {
         let hit = self.record.target_members();
-        (0..self.site.members.len()).find(|member| !hit.contains(member)).unwrap_or(0)
+        (0..self.etcd_cluster.members.len()).find(|member| !hit.contains(member)).unwrap_or(0)
     }
 
     /// Asks the injector for proof of every claim, with retries. `still`: this is the second check, at the end of the hold time.
@@ -240,14 +241,14 @@ impl Phases<'_> {
         let script = self.record.script.clone();
         if self.record.marks.inject != At::ZERO {
             self.record.marks.repair = self.clock.now();
-            self.say("repairing the fault");
+            self.report_progress("repairing the fault");
             if let Some(restored) = &mut self.record.restored {
                 restored.at = self.record.marks.repair;
             }
         }
-        let say = |act: &Act| self.say(&act.to_string());
+        let report_progress = |act: &Act| self.report_progress(&act.to_string());
         let mut done = vec![];
-        let work = undo(&self.site, self.injector, &script.repair, &script.tidy, &mut done, &say);
+        let work = undo(&self.etcd_cluster, self.injector, &script.repair, &script.tidy, &mut done, &report_progress);
         let undone = self.with_load_backoff(work).await;
         if self.record.marks.repair != At::ZERO {
             self.record.marks.repaired = self.clock.now();
@@ -259,7 +260,7 @@ impl Phases<'_> {
 
     /// Records the final state of the cluster, after the load has ended.
     async fn record_final_state(&mut self, telemetry: Telemetry, kube: Option<KubeLoad>) {
-        let read = final_state::read_log(&self.site, &self.prefix, &self.record, &telemetry).await;
+        let read = final_state::read_log(&self.etcd_cluster, &self.prefix, &self.record, &telemetry).await;
         let (samples, watches, stalls) = telemetry.finish().await;
         self.record.samples = samples;
         self.record.stalls = stalls;
@@ -275,13 +276,13 @@ impl Phases<'_> {
         if let (Some(load), Some(kube)) = (kube, &self.options.kube) {
             self.record.kube = Some(load.finish(kube.as_ref(), self.final_kube_timeout()).await);
         }
-        final_state::read_members(&self.site, self.injector, &mut self.record.after).await;
+        final_state::read_members(&self.etcd_cluster, self.injector, &mut self.record.after).await;
     }
 
     /// Ends the load, records the final state unless `unwanted`, and cleans up. The second value is the error of the cleanup.
     async fn finish(mut self, unwanted: bool) -> (Record, Result<(), String>) {
         if let Some(running) = self.running.take() {
-            let grace_period = load::grace_period(self.site.environment.timing.election());
+            let grace_period = load::grace_period(self.etcd_cluster.environment.timing.election());
             self.record.ops = running.load.finish(self.clock, grace_period).await;
             if unwanted {
                 // Stop the probes before deleting what they wrote.
@@ -293,16 +294,16 @@ impl Phases<'_> {
             if let Some(kube) = self.options.kube.as_ref().filter(|_| self.record.drill.load.api)
                 && let Err(why) = kube.forget().await
             {
-                self.say(&format!("could not delete the ConfigMaps of the API probes: {why}"));
+                self.report_progress(&format!("could not delete the ConfigMaps of the API probes: {why}"));
             }
         }
         // `load::measure` writes keys before the load starts, so delete them even if the run ended there.
         if self.prepared {
-            final_state::delete_keys(&self.site, &[self.prefix.clone(), self.warm.clone()]).await;
+            final_state::delete_keys(&self.etcd_cluster, &[self.prefix.clone(), self.warm.clone()]).await;
         }
         let tidy = self.record.script.tidy.clone();
         let tidied = if self.prepared {
-            perform_each(&self.site, self.injector, &tidy, &|act| self.say(&act.to_string()))
+            perform_each(&self.etcd_cluster, self.injector, &tidy, &|act| self.report_progress(&act.to_string()))
                 .await
                 .map_err(|(_, error)| error.to_string())
         } else {

@@ -24,7 +24,7 @@ struct Lease {
 
 /// A lease as seen through one control plane.
 #[derive(Debug, Clone, PartialEq)]
-pub struct LeaseSeen {
+pub struct ObservedLease {
     pub via: NodeName,
     pub spec: LeaseSpec,
     /// Seconds since the last renewal, by that node's clock.
@@ -36,11 +36,11 @@ pub fn leases<'a>(
     plan: &'a Plan,
     seen: &'a Observed,
     name: &'a str,
-) -> impl Iterator<Item = (&'a NodeName, Result<LeaseSeen, String>)> {
+) -> impl Iterator<Item = (&'a NodeName, Result<ObservedLease, String>)> {
     plan.control_planes().map(move |node| (&node.name, lease(seen, &node.name, name)))
 }
 
-fn lease(seen: &Observed, via: &NodeName, name: &str) -> Result<LeaseSeen, String> {
+fn lease(seen: &Observed, via: &NodeName, name: &str) -> Result<ObservedLease, String> {
     let node = seen.nodes.get(via).ok_or("the node was not checked")?;
     let after_resume = seen.resumed.as_ref().and_then(|resumed| resumed.leases.as_ref()).filter(|(node, ..)| node == via);
     let (asked, replies) = match after_resume {
@@ -50,7 +50,7 @@ fn lease(seen: &Observed, via: &NodeName, name: &str) -> Result<LeaseSeen, Strin
     let spec = spec(replies, name)?;
     // `asked` is from before the request, so the age may be too low by the duration of the request.
     let by_host_clock = asked.duration_since(spec.renew_time).as_secs_f64();
-    Ok(LeaseSeen { via: via.clone(), age_s: by_host_clock + node.clock.as_ref().map_err(Clone::clone)?.ahead_s, spec })
+    Ok(ObservedLease { via: via.clone(), age_s: by_host_clock + node.clock.as_ref().map_err(Clone::clone)?.ahead_s, spec })
 }
 
 fn spec(replies: &Replies, name: &str) -> Result<LeaseSpec, String> {
@@ -69,8 +69,8 @@ pub fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
 
 fn one(plan: &Plan, seen: &Observed, name: &'static str) -> Finding {
     let mut facts = Vec::new();
-    let mut newest: Option<LeaseSeen> = None;
-    let mut whys = Vec::new();
+    let mut newest: Option<ObservedLease> = None;
+    let mut reasons = Vec::new();
     for (via, lease) in leases(plan, seen, name) {
         match lease {
             Ok(lease) => {
@@ -86,22 +86,22 @@ fn one(plan: &Plan, seen: &Observed, name: &'static str) -> Finding {
             }
             Err(why) => {
                 facts.push(format!("{via}: {why}"));
-                whys.push(why);
+                reasons.push(why);
             }
         }
     }
     let look = hint(plan, &format!("logs {name}"));
     // If every API server answers 404, the lease does not exist.
-    let no_lease = || match whys.iter().find(|why| why.starts_with("HTTP 404")) {
-        Some(why) if whys.iter().all(|other| other.starts_with("HTTP 404")) => {
+    let no_lease = || match reasons.iter().find(|why| why.starts_with("HTTP 404")) {
+        Some(why) if reasons.iter().all(|other| other.starts_with("HTTP 404")) => {
             Finding::fail(format!("the lease does not exist: {why}"))
         }
         _ => Finding::unknown(format!(
             "could not read the lease: {}",
-            whys.first().map_or("no API server was queried", String::as_str)
+            reasons.first().map_or("no API server was queried", String::as_str)
         )),
     };
-    let Some(LeaseSeen { spec, age_s, via }) = newest else { return no_lease().evidence(facts).hint(look) };
+    let Some(ObservedLease { spec, age_s, via }) = newest else { return no_lease().evidence(facts).hint(look) };
     let duration = spec.lease_duration_seconds;
     // `<hostname>_<uuid>`
     let host = lease_holder(&spec.holder_identity);

@@ -1,6 +1,6 @@
 //! Runs a command in a container like `kubectl exec`: over a WebSocket to the API server, which forwards it to the kubelet.
 
-use super::https::{Endpoint, MOST_BYTES, message};
+use super::https::{Endpoint, MAX_BYTES, message};
 use futures::StreamExt as _;
 use hyper::header::{HeaderValue, SEC_WEBSOCKET_PROTOCOL};
 use serde::Deserialize;
@@ -79,7 +79,7 @@ async fn read_output(stream: impl AsyncRead + AsyncWrite + Unpin, exec: &Exec, o
     let mut request =
         format!("wss://{}{}", exec.endpoint.to, exec.path).into_client_request().map_err(|error| error.to_string())?;
     request.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(PROTOCOL));
-    let limits = WebSocketConfig::default().max_message_size(Some(MOST_BYTES)).max_frame_size(Some(MOST_BYTES));
+    let limits = WebSocketConfig::default().max_message_size(Some(MAX_BYTES)).max_frame_size(Some(MAX_BYTES));
     let opened = tokio_tungstenite::client_async_with_config(request, stream, Some(limits)).await;
     let (mut socket, _) = opened.map_err(|error| match error {
         Error::Http(response) => {
@@ -91,8 +91,8 @@ async fn read_output(stream: impl AsyncRead + AsyncWrite + Unpin, exec: &Exec, o
     while let Some(message) = socket.next().await {
         let Message::Binary(message) = message.map_err(|error| error.to_string())? else { continue };
         match message.split_first() {
-            Some((1 | 2, more)) if output.len() + more.len() > MOST_BYTES => {
-                return Err(format!("the output is longer than {} KiB", MOST_BYTES >> 10));
+            Some((1 | 2, more)) if output.len() + more.len() > MAX_BYTES => {
+                return Err(format!("the output is longer than {} KiB", MAX_BYTES >> 10));
             }
             Some((1 | 2, more)) => output.extend_from_slice(more),
             Some((3, status)) => return parse_exit_status(status),

@@ -29,7 +29,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 /// Largest accepted response, in bytes.
-pub(super) const MOST_BYTES: usize = 1 << 20;
+pub(super) const MAX_BYTES: usize = 1 << 20;
 const AGENT: &str = "ktcw-verify";
 
 /// One request: a POST if it has a `body` (JSON), else a GET.
@@ -269,8 +269,8 @@ async fn send_request(sender: &mut SendRequest<Full<Bytes>>, to: SocketAddr, req
     let response = sender.send_request(message).await.map_err(|error| error.to_string())?;
     let status = response.status().as_u16();
     let body =
-        Limited::new(response.into_body(), MOST_BYTES).collect().await.map_err(|error| match error.is::<LengthLimitError>() {
-            true => format!("the response is longer than {} KiB", MOST_BYTES >> 10),
+        Limited::new(response.into_body(), MAX_BYTES).collect().await.map_err(|error| match error.is::<LengthLimitError>() {
+            true => format!("the response is longer than {} KiB", MAX_BYTES >> 10),
             false => error.to_string(),
         })?;
     Ok((status, String::from_utf8_lossy(&body.to_bytes()).into_owned()))

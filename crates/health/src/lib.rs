@@ -24,7 +24,7 @@ mod workers;
 pub use exec::{Exec, ExecResult};
 pub use https::{BatchReply, Endpoint, Identity, NodeHttp, Replies, Reply, Request, RequestBatch, Timeouts, Tunnels};
 pub use ktcw_clients::ssh::clock::Clock;
-pub use members::{MemberSeen, members};
+pub use members::{ObservedMember, members};
 pub use observe::{Observed, Since, observe};
 pub use report::{Check, Group, Report};
 

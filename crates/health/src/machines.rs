@@ -1,7 +1,7 @@
 //! Checks each node on its own: SSH host key, boot, systemd units, clock, and file permissions.
 
 use super::hint;
-use super::observe::{BOOTED, Link, NodeSeen, Observed, TIME_DAEMON};
+use super::observe::{BOOTED, Link, Observed, ObservedNode, TIME_DAEMON};
 use super::report::{Check, Finding, Group, Report, count, list};
 use super::sections::Sections;
 use ktcw_clients::libvirt::DomainState;
@@ -38,7 +38,7 @@ pub fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
         checks.push(boot.unwrap_or_else(unknown).into_check(Group::Machines, "boot.finished", name));
         let failed = units.clone().and_then(|units| failed_units(plan, node, units));
         checks.push(failed.unwrap_or_else(unknown).into_check(Group::Machines, "units.failed", name));
-        let stopped = units.clone().is_ok_and(time_stopped);
+        let stopped = units.clone().is_ok_and(time_daemon_stopped);
         checks.push(clock(plan, node, &node_seen.clock, stopped).into_check(Group::Machines, "clock.offset", name));
         if let Some(restored) = seen.restored {
             let finding = probe.clone().and_then(|probe| reseeded(probe, node_seen.asked.duration_since(restored).as_secs_f64()));
@@ -58,7 +58,7 @@ pub fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
                 Err(why) => Finding::unknown(why.clone()),
                 Ok((units, uptime)) => match units.get(wanted.as_str()) {
                     None => Finding::unknown("systemd did not report this unit"),
-                    Some(unit) => judge_unit(unit, *uptime, Steady::of(plan)),
+                    Some(unit) => judge_unit(unit, *uptime, MinUptime::of(plan)),
                 },
             };
             checks.push(finding.hint(logs).into_check(Group::Machines, format!("unit.{}", short_name(wanted)), name));
@@ -102,7 +102,7 @@ fn short_name(unit: &str) -> &str {
     unit.strip_suffix(".service").unwrap_or(unit)
 }
 
-fn ssh_link(plan: &Plan, node: &NodePlan, seen: &NodeSeen) -> (&'static str, Finding) {
+fn ssh_link(plan: &Plan, node: &NodePlan, seen: &ObservedNode) -> (&'static str, Finding) {
     match &seen.link {
         Link::Up => {
             let finding = Finding::pass(format!("SSH to {} works and the host key matches", node.ip));
@@ -224,12 +224,12 @@ fn state<'a>(units: &'a Units, unit: &str) -> Option<&'a str> {
 
 /// How long a restarted unit must stay up to count as running, in seconds: after one or two restarts, and after more.
 #[derive(Clone, Copy)]
-struct Steady {
+struct MinUptime {
     after_one: f64,
     after_many: f64,
 }
 
-impl Steady {
+impl MinUptime {
     fn of(plan: &Plan) -> Self {
         let timers = &plan.timers;
         Self { after_one: timers.lease_duration_s.into(), after_many: timers.probe_deadline_s.into() }
@@ -248,7 +248,7 @@ pub(super) fn may_be_crash_looping(restarts: u32, up_s: f64, uptime_s: f64) -> b
     restarts >= CRASH_LOOP_RESTARTS && up_s < (2.0 * before_s).min(STABLE_S)
 }
 
-fn judge_unit(unit: &Unit, uptime_s: f64, steady: Steady) -> Finding {
+fn judge_unit(unit: &Unit, uptime_s: f64, steady: MinUptime) -> Finding {
     let Unit { load, active, sub, since_us, service } = unit;
     let Some(Service { kind, result, restarts }) = service else {
         return Finding::unknown(format!("{active} ({sub}), but not a service"));
@@ -283,14 +283,14 @@ fn judge_unit(unit: &Unit, uptime_s: f64, steady: Steady) -> Finding {
         _ => Finding::pass(format!("{active} ({sub}) for {up_s:.0} s{after}")),
     };
     let finding = match may_be_crash_looping(restarts, up_s, uptime_s) {
-        true => finding.remark("caused by drills or a slow crash loop"),
+        true => finding.with_notice("caused by drills or a slow crash loop"),
         false => finding,
     };
     finding.evidence(facts)
 }
 
 /// Whether the time daemon was stopped after it had run. An image may do without it, so one that never ran is fine.
-fn time_stopped(units: &Units) -> bool {
+fn time_daemon_stopped(units: &Units) -> bool {
     units.get(TIME_DAEMON).is_some_and(|unit| unit.active == "inactive" && unit.since_us > 0)
 }
 
@@ -327,7 +327,7 @@ pub(super) fn clock(plan: &Plan, node: &NodePlan, seen: &Result<ClockOffset, Str
 
 /// One line of `stat -c '%f %u %g %s %n'`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct FileSeen {
+struct ObservedFile {
     /// `st_mode`: file type and permissions.
     mode: u32,
     uid: u32,
@@ -337,20 +337,20 @@ struct FileSeen {
 
 /// Files by path. Skips lines that are not file entries, such as `stat`'s errors about missing files; without any file, the answer
 /// is not valid.
-fn parse_files(body: &str) -> Result<BTreeMap<String, FileSeen>, String> {
+fn parse_files(body: &str) -> Result<BTreeMap<String, ObservedFile>, String> {
     let line = |line: &str| {
         let mut words = line.splitn(5, ' ');
         let mode = u32::from_str_radix(words.next()?, 16).ok()?;
         let mut number = || words.next()?.parse::<u64>().ok();
         let (uid, gid, size) = (number()?, number()?, number()?);
         let path = words.next().filter(|path| path.starts_with('/'))?;
-        Some((path.to_owned(), FileSeen { mode, uid: u32::try_from(uid).ok()?, gid: u32::try_from(gid).ok()?, size }))
+        Some((path.to_owned(), ObservedFile { mode, uid: u32::try_from(uid).ok()?, gid: u32::try_from(gid).ok()?, size }))
     };
     let all: BTreeMap<_, _> = body.lines().filter_map(line).collect();
     if all.is_empty() { Err(format!("stat found no files: {}", one_line(body))) } else { Ok(all) }
 }
 
-fn seed_files(plan: &Plan, node: &NodePlan, files: &BTreeMap<String, FileSeen>) -> Finding {
+fn seed_files(plan: &Plan, node: &NodePlan, files: &BTreeMap<String, ObservedFile>) -> Finding {
     let mut wrong = Vec::new();
     for planned in &node.files {
         match files.get(&planned.path) {
@@ -371,11 +371,11 @@ fn seed_files(plan: &Plan, node: &NodePlan, files: &BTreeMap<String, FileSeen>) 
 }
 
 /// All private keys and kubeconfigs, including unplanned ones, must be owned by root with mode 0600.
-fn secret_files(plan: &Plan, node: &NodePlan, files: &BTreeMap<String, FileSeen>) -> Finding {
+fn secret_files(plan: &Plan, node: &NodePlan, files: &BTreeMap<String, ObservedFile>) -> Finding {
     let planned: Vec<&str> = node.files.iter().filter(|file| file.mode == 0o600).map(|file| file.path.as_str()).collect();
     let looks_secret = |path: &str| path.ends_with("-key.pem") || path.ends_with(".kubeconfig");
     let secret: Vec<_> = files.iter().filter(|(path, _)| planned.contains(&path.as_str()) || looks_secret(path)).collect();
-    let shown = |(path, file): (&String, &FileSeen)| format!("{:04o} {}:{} {path}", file.mode & 0o7777, file.uid, file.gid);
+    let shown = |(path, file): (&String, &ObservedFile)| format!("{:04o} {}:{} {path}", file.mode & 0o7777, file.uid, file.gid);
     let wrong: Vec<_> = secret.iter().filter(|(_, file)| file.mode & 0o7777 != 0o600 || file.uid != 0 || file.gid != 0).collect();
     let absent = planned.iter().filter(|path| !files.contains_key(**path)).count();
     let fix = match wrong.first() {

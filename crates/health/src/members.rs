@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 /// State of one member. IDs are hexadecimal, as in the output of etcdctl.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MemberSeen {
+pub struct ObservedMember {
     pub id: String,
     pub leader: String,
     pub term: u64,
@@ -24,7 +24,7 @@ pub struct MemberSeen {
 }
 
 /// Reads all members. `at`: the revision to hash; `None`: the latest revision that all responding members have.
-pub async fn members(plan: &Plan, web: &dyn NodeHttp, at: Option<i64>) -> BTreeMap<NodeName, Result<MemberSeen, String>> {
+pub async fn members(plan: &Plan, web: &dyn NodeHttp, at: Option<i64>) -> BTreeMap<NodeName, Result<ObservedMember, String>> {
     let at = match at {
         Some(at) => at,
         // For etcd, revision 0 means the latest.
@@ -36,7 +36,7 @@ pub async fn members(plan: &Plan, web: &dyn NodeHttp, at: Option<i64>) -> BTreeM
     round(plan, web, at).await
 }
 
-async fn round(plan: &Plan, web: &dyn NodeHttp, at: i64) -> BTreeMap<NodeName, Result<MemberSeen, String>> {
+async fn round(plan: &Plan, web: &dyn NodeHttp, at: i64) -> BTreeMap<NodeName, Result<ObservedMember, String>> {
     let asked = plan.controllers().map(|node| async move {
         let answer = web.ask(&node.name, requests::hash(plan, node, at)).await;
         (node.name.clone(), answer.and_then(|replies| seen(&replies, at)))
@@ -44,9 +44,9 @@ async fn round(plan: &Plan, web: &dyn NodeHttp, at: i64) -> BTreeMap<NodeName, R
     join_all(asked).await.into_iter().collect()
 }
 
-fn seen(replies: &Replies, at: i64) -> Result<MemberSeen, String> {
+fn seen(replies: &Replies, at: i64) -> Result<ObservedMember, String> {
     let (status, hash) = (read_status(replies)?, read_hash(replies)?);
-    Ok(MemberSeen {
+    Ok(ObservedMember {
         id: format!("{:x}", status.id.0),
         leader: format!("{:x}", status.leader.0),
         term: status.term,

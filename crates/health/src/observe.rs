@@ -15,7 +15,7 @@ use ktcw_clients::ssh::{Guest, GuestError, Tunnel};
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
-use ktcw_model::wait::{Seen, until};
+use ktcw_model::wait::{Readiness, until};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -29,7 +29,7 @@ pub(super) const TIME_DAEMON: &str = "systemd-timesyncd.service";
 /// Active once the node has booted. Queried together with the plan's units.
 pub(super) const BOOTED: &str = "multi-user.target";
 /// Largest accepted output of a probe script, in bytes.
-const MOST_BYTES: u64 = 4 << 20;
+const MAX_BYTES: u64 = 4 << 20;
 /// Number of concurrent `exec` requests, to limit the load on the API servers.
 const EXECS_AT_ONCE: usize = 8;
 /// Maximum number of attempts to read the etcd hashes: members may disagree during a write or an election.
@@ -50,7 +50,7 @@ pub enum Link {
 
 /// The answers of one node.
 #[derive(Debug, Clone, PartialEq)]
-pub struct NodeSeen {
+pub struct ObservedNode {
     pub link: Link,
     pub clock: Result<ClockOffset, String>,
     pub probe: Answer,
@@ -64,7 +64,7 @@ pub struct NodeSeen {
 
 /// The answers of a smoke-test pod.
 #[derive(Debug, Clone, PartialEq)]
-pub struct PodSeen {
+pub struct ObservedPod {
     /// The control plane node whose API server was used.
     pub via: NodeName,
     pub pod: String,
@@ -77,11 +77,11 @@ pub struct PodSeen {
 pub struct Observed {
     /// Unique for this run: marks the sections of the probe output, and is the value written to etcd.
     pub token: String,
-    pub nodes: BTreeMap<NodeName, NodeSeen>,
+    pub nodes: BTreeMap<NodeName, ObservedNode>,
     /// Rounds of reading etcd hashes: the revision, and the answer of each member.
     pub rounds: Vec<(i64, BTreeMap<NodeName, BatchReply>)>,
     /// By worker.
-    pub pods: BTreeMap<NodeName, PodSeen>,
+    pub pods: BTreeMap<NodeName, ObservedPod>,
     /// Set if VMs were resumed.
     pub resumed: Option<Resumed>,
     /// When all VMs were restored from a memory image, if they were.
@@ -173,19 +173,19 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    async fn node(&self, node: &NodePlan, api_replies: mpsc::UnboundedSender<ApiReply>) -> (NodeName, NodeSeen) {
+    async fn node(&self, node: &NodePlan, api_replies: mpsc::UnboundedSender<ApiReply>) -> (NodeName, ObservedNode) {
         let unreachable = |link: Link, why: &str| {
             let (clock, probe) = (Err("no SSH connection".to_owned()), Err(why.to_owned()));
-            NodeSeen { link, clock, probe, units: Err(why.to_owned()), asked: (self.clock)(), answers: BTreeMap::new() }
+            ObservedNode { link, clock, probe, units: Err(why.to_owned()), asked: (self.clock)(), answers: BTreeMap::new() }
         };
         let seen = match self.guest.shell(&node.name, Deadlines::of(self.plan).script).await {
             Ok(mut shell) => {
                 // Read the clock first and alone: a busy connection makes the result less precise.
-                let clock = clock_seen(self.plan, &mut shell, self.clock).await;
+                let clock = observe_clock(self.plan, &mut shell, self.clock).await;
                 let asked = (self.clock)();
                 let (probe, units, answers) =
                     futures::join!(self.probe(node, shell), self.units(node), self.answers(node, api_replies));
-                NodeSeen { link: Link::Up, clock, probe, units, asked, answers }
+                ObservedNode { link: Link::Up, clock, probe, units, asked, answers }
             }
             Err(GuestError::HostKey { addr, seen, pinned, .. }) => {
                 unreachable(Link::HostKey { addr, seen, pinned }, "not checked: wrong host key")
@@ -202,12 +202,12 @@ impl Run<'_> {
         let asking = async {
             shell.write_all(format!("{script}\0").as_bytes()).await?;
             shell.shutdown().await?;
-            (&mut shell).take(MOST_BYTES).read_to_end(&mut output).await
+            (&mut shell).take(MAX_BYTES).read_to_end(&mut output).await
         };
         let ended = tokio::time::timeout(Deadlines::of(self.plan).script, asking).await;
         match ended {
             Ok(Err(error)) if output.is_empty() => Err(error.to_string()),
-            _ => Ok(Sections::parse(&output, self.token, output.len() as u64 == MOST_BYTES)),
+            _ => Ok(Sections::parse(&output, self.token, output.len() as u64 == MAX_BYTES)),
         }
     }
 
@@ -264,7 +264,7 @@ impl Run<'_> {
     }
 
     /// Runs the tests in each smoke-test pod, spread over the API servers that answered.
-    async fn pods(&self, api: &BTreeMap<NodeName, BatchReply>) -> BTreeMap<NodeName, PodSeen> {
+    async fn pods(&self, api: &BTreeMap<NodeName, BatchReply>) -> BTreeMap<NodeName, ObservedPod> {
         let Some(targets) = workers::targets(self.plan, api) else { return BTreeMap::new() };
         let through = api.iter().filter(|(_, answer)| workers::usable(answer)).map(|(node, _)| node);
         let asked = targets.pods.iter().zip(through.cycle()).map(|((worker, pod), via)| {
@@ -272,7 +272,7 @@ impl Run<'_> {
             async move {
                 let log = self.web.ask(via, requests::log(self.plan, &pod.name));
                 let (log, exec) = futures::join!(log, self.web.exec(via, exec));
-                (worker.clone(), PodSeen { via: via.clone(), pod: pod.name.clone(), log, exec })
+                (worker.clone(), ObservedPod { via: via.clone(), pod: pod.name.clone(), log, exec })
             }
         });
         stream::iter(asked).buffer_unordered(EXECS_AT_ONCE).collect().await
@@ -288,12 +288,12 @@ impl Run<'_> {
         let probe = || {
             let via = servers.next();
             async move {
-                let Some(via) = via else { return Seen::NotYet("there is no control plane node".to_owned()) };
+                let Some(via) = via else { return Readiness::NotYet("there is no control plane node".to_owned()) };
                 let asked = (self.clock)();
                 match self.web.ask(via, requests::leases(self.plan)).await {
-                    Ok(replies) if election::renewed(&replies, since) => Seen::Ready((via.clone(), asked, replies)),
-                    Ok(_) => Seen::NotYet("not renewed".to_owned()),
-                    Err(why) => Seen::NotYet(why),
+                    Ok(replies) if election::renewed(&replies, since) => Readiness::Ready((via.clone(), asked, replies)),
+                    Ok(_) => Readiness::NotYet("not renewed".to_owned()),
+                    Err(why) => Readiness::NotYet(why),
                 }
             }
         };
@@ -301,7 +301,7 @@ impl Run<'_> {
     }
 
     /// Reads the hash of all etcd members at their lowest common revision. Retries if they disagree.
-    async fn rounds(&self, nodes: &BTreeMap<NodeName, NodeSeen>) -> Vec<(i64, BTreeMap<NodeName, BatchReply>)> {
+    async fn rounds(&self, nodes: &BTreeMap<NodeName, ObservedNode>) -> Vec<(i64, BTreeMap<NodeName, BatchReply>)> {
         let pause = Deadlines::of(self.plan).grace / 10;
         let mut rounds = Vec::new();
         let first = nodes.iter().filter_map(|(name, seen)| Some((name, seen.answers.get(requests::ETCD)?)));
@@ -333,7 +333,7 @@ fn revisions<'a>(from: impl IntoIterator<Item = (&'a NodeName, &'a BatchReply)>)
 }
 
 /// Has a shorter deadline than the rest: a shell that does not answer this will not answer anything else.
-pub(super) async fn clock_seen(
+pub(super) async fn observe_clock(
     plan: &Plan,
     shell: &mut (impl AsyncRead + AsyncWrite + Unpin),
     now: Clock<'_>,

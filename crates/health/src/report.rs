@@ -111,12 +111,12 @@ pub(super) struct Finding {
     pub evidence: Vec<String>,
     pub hint: Option<String>,
     /// A pass that needs attention.
-    remark: bool,
+    notice: bool,
 }
 
 impl Finding {
     pub fn new(verdict: Verdict, summary: impl Into<String>) -> Self {
-        Self { verdict, summary: one_line(&summary.into()), evidence: Vec::new(), hint: None, remark: false }
+        Self { verdict, summary: one_line(&summary.into()), evidence: Vec::new(), hint: None, notice: false }
     }
     pub fn pass(summary: impl Into<String>) -> Self {
         Self::new(Verdict::Pass, summary)
@@ -133,16 +133,16 @@ impl Finding {
     }
     /// Marks a pass that needs attention, because the problem cannot be distinguished from normal operation. It stays a pass, but is
     /// shown on its own line with its hint.
-    pub fn remark(mut self, what: &str) -> Self {
+    pub fn with_notice(mut self, what: &str) -> Self {
         if self.verdict == Verdict::Pass {
             self.summary = one_line(&format!("{}: {what}", self.summary));
-            self.remark = true;
+            self.notice = true;
         }
         self
     }
-    /// Ignored for a pass without a remark.
+    /// Ignored for a pass without a notice.
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
-        if self.verdict != Verdict::Pass || self.remark {
+        if self.verdict != Verdict::Pass || self.notice {
             self.hint = Some(hint.into());
         }
         self

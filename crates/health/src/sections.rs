@@ -5,7 +5,7 @@ use ktcw_model::sanitize::one_line;
 use std::collections::BTreeMap;
 
 /// Largest accepted section, in bytes. Larger ones are an error.
-pub const MOST_BYTES: usize = 1 << 20;
+pub const MAX_BYTES: usize = 1 << 20;
 
 /// The output and exit status of one command.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,7 +43,7 @@ impl Sections {
                 }
                 (Some(["end", name, exit]), Some((opened, body))) if opened == name => {
                     let section = match exit.parse() {
-                        _ if body.len() > MOST_BYTES => Err(format!("longer than {} KiB", MOST_BYTES >> 10)),
+                        _ if body.len() > MAX_BYTES => Err(format!("longer than {} KiB", MAX_BYTES >> 10)),
                         Ok(exit) => Ok(Section { body: body.strip_suffix('\n').unwrap_or(body).to_owned(), exit }),
                         Err(_) => Err(format!("invalid exit status {exit:?}")),
                     };
@@ -53,7 +53,7 @@ impl Sections {
                 }
                 (Some(["done"]), None) => done = true,
                 (Some(_), _) => {}
-                (None, Some((_, body))) if body.len() <= MOST_BYTES => body.push_str(line),
+                (None, Some((_, body))) if body.len() <= MAX_BYTES => body.push_str(line),
                 (None, _) => {}
             }
         }
@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn an_oversized_section_does_not_affect_the_others() {
-        let flood = "x\n".repeat(MOST_BYTES);
+        let flood = "x\n".repeat(MAX_BYTES);
         let all = parse(&format!("@@t begin flood\n{flood}\n@@t end flood 0\n{COMPLETE}"));
         assert_eq!(all.get("flood"), Err("no flood data from the node: longer than 1024 KiB".to_owned()));
         assert!(all.get("a").is_ok() && all.get("b").is_ok());

@@ -174,7 +174,7 @@ impl Cluster {
             }
         };
         let trust = Trust { judge: &good, ca: &|ca| Some(pem(ca.common_name())) };
-        verify(&self.plan, self, self, &move || now, Since::default(), trust, &Events::nowhere()).await
+        verify(&self.plan, self, self, &move || now, Since::default(), trust, &Events::discard()).await
     }
 
     /// The checks that did not pass: `fail etcd.members`, `unknown clock.offset worker-0`, …
@@ -560,7 +560,7 @@ async fn a_clock_read_over_a_slow_connection_is_unknown() {
         cluster.now + jiff::SignedDuration::from_secs(3 * n)
     };
     let mut shell = Guest::shell(&cluster, &cluster.plan.nodes[0].name, Duration::from_secs(60)).await.expect("a shell");
-    let seen = super::observe::clock_seen(&cluster.plan, &mut shell, &clock).await;
+    let seen = super::observe::observe_clock(&cluster.plan, &mut shell, &clock).await;
     assert_eq!(reads.into_inner(), 6, "read three times, twice each");
     let seen = seen.expect("a clock");
     assert!((seen.uncertain_s - 1.5).abs() < 1e-6 && seen.ahead_s < 0.0, "{seen:?}");

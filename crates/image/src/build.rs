@@ -500,7 +500,7 @@ fn check_disk_space(cache: &Path) -> Result<(), ImageError> {
         nix::sys::statvfs::statvfs(cache).map_err(|error| ImageError::io("reading the free space of", cache)(error.into()))?;
     let free = (stat.blocks_available() as u64).saturating_mul(stat.fragment_size() as u64) / (1024 * 1024);
     if free < ROOM_MIB {
-        return Err(ImageError::NoRoom { path: cache.to_owned(), free, needed: ROOM_MIB });
+        return Err(ImageError::InsufficientSpace { path: cache.to_owned(), free, needed: ROOM_MIB });
     }
     Ok(())
 }

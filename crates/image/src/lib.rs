@@ -211,7 +211,7 @@ pub enum ImageError {
     BadMirror { url: String },
 
     #[error("not enough disk space to build the image in {path}: {free} MiB free, {needed} MiB needed", path = path.display())]
-    NoRoom { path: PathBuf, free: u64, needed: u64 },
+    InsufficientSpace { path: PathBuf, free: u64, needed: u64 },
 
     /// `how`: how the command failed. `last`: the last lines of its output.
     #[error("{step}: `{command}` {how}; log: {log}{}", tail(last), log = log.display())]
@@ -245,7 +245,7 @@ impl ImageError {
                  http://ARCHIVE/debian (or make up MIRROR=http://ARCHIVE/debian)"
                     .to_owned(),
             ),
-            Self::NoRoom { .. } => {
+            Self::InsufficientSpace { .. } => {
                 Some("free up space, run `ktcw-vm image prune`, or set KTCW_CACHE_DIR to a directory on a larger disk".to_owned())
             }
             Self::Damaged { .. } => Some("rebuild it: ktcw-vm image build --force".to_owned()),

@@ -136,7 +136,7 @@ impl Events {
         (Events(sender), receiver)
     }
     /// Discards all events.
-    pub fn nowhere() -> Events {
+    pub fn discard() -> Events {
         Events::channel().0
     }
     pub fn send(&self, event: Event) {

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 /// Result of a probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Seen<T> {
+pub enum Readiness<T> {
     Ready(T),
     /// Not ready, with the current status.
     NotYet(String),
@@ -32,15 +32,15 @@ pub async fn until<T, F, Fut>(
 ) -> Result<T, TimedOut>
 where
     F: FnMut() -> Fut,
-    Fut: Future<Output = Seen<T>>,
+    Fut: Future<Output = Readiness<T>>,
 {
     let start = Instant::now();
     let end = start + deadline;
     let mut last = "nothing yet".to_owned();
     loop {
         match tokio::time::timeout_at(end, probe()).await {
-            Ok(Seen::Ready(value)) => return Ok(value),
-            Ok(Seen::NotYet(now)) => {
+            Ok(Readiness::Ready(value)) => return Ok(value),
+            Ok(Readiness::NotYet(now)) => {
                 if now != last {
                     status(&now);
                     last = now;
@@ -76,7 +76,7 @@ mod tests {
                     if hang {
                         std::future::pending::<()>().await;
                     }
-                    Seen::<()>::NotYet("no leader".to_owned())
+                    Readiness::<()>::NotYet("no leader".to_owned())
                 }
             },
         )
@@ -90,7 +90,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_ready_condition_returns_immediately() {
         let start = Instant::now();
-        let value = until("ready", Duration::from_secs(5), Duration::from_secs(1), |_| (), || async { Seen::Ready(7) }).await;
+        let value =
+            until("ready", Duration::from_secs(5), Duration::from_secs(1), |_| (), || async { Readiness::Ready(7) }).await;
         assert_eq!((value, start.elapsed()), (Ok(7), Duration::ZERO));
     }
 }

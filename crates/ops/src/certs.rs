@@ -22,7 +22,7 @@ pub mod stored;
 pub mod user;
 
 /// Checks the CAs and client certificates in the cluster directory, with their keys.
-fn kept_here(keyring: &Keyring, plan: &Plan, now: jiff::Timestamp) -> Check {
+fn check_local_certs(keyring: &Keyring, plan: &Plan, now: jiff::Timestamp) -> Check {
     let own: Vec<CertPlan> = plan.certs.iter().filter(|cert| cert.node.is_none()).cloned().collect();
     let (soon, wrong): (Vec<Finding>, Vec<Finding>) =
         keyring.check(&own, now).into_iter().partition(|finding| finding.problem.is_warning());
@@ -55,9 +55,9 @@ fn kept_here(keyring: &Keyring, plan: &Plan, now: jiff::Timestamp) -> Check {
 pub async fn compare(env: &Env) -> Result<Report, OpError> {
     let session = Session::open(env)?;
     let guests = session.guests()?;
-    let mut report = verify::checked(&session.plan, &session.keyring, &*guests, &Events::nowhere()).await;
+    let mut report = verify::run_checks(&session.plan, &session.keyring, &*guests, &Events::discard()).await;
     report.checks.retain(|check| check.group == Group::Certificates);
-    report.checks.insert(0, kept_here(&session.keyring, &session.plan, jiff::Timestamp::now()));
+    report.checks.insert(0, check_local_certs(&session.keyring, &session.plan, jiff::Timestamp::now()));
     Ok(report)
 }
 
@@ -65,8 +65,8 @@ pub async fn compare(env: &Env) -> Result<Report, OpError> {
 ///
 /// `within`: only certificates that expire within this many days. Returns `None` if there are none and no interrupted renewal.
 pub async fn prepare_renewal(env: &Env, within: Option<u16>) -> Result<Option<Renewal>, OpError> {
-    let fits = |session: &Session| preconditions::check(Command::RenewCerts, &session.dir);
-    let opened = LockedCluster::new(env, "certs renew", fits)?;
+    let precheck = |session: &Session| preconditions::check(Command::RenewCerts, &session.dir);
+    let opened = LockedCluster::new(env, "certs renew", precheck)?;
     let (plan, now) = (opened.session.plan.clone(), jiff::Timestamp::now());
     let rows = opened.session.keyring.list(&plan.certs, now);
     // With expired certificates the cluster may not start, so then its machines need not run.
@@ -137,8 +137,8 @@ mod tests {
     }
 
     /// Loads the files again, like `certs check`.
-    fn looked(dir: &Path, plan: &Plan, now: jiff::Timestamp) -> Check {
-        kept_here(&Keyring::load(dir, &plan.certs, &plan.kubeconfigs).expect("loaded"), plan, now)
+    fn local_check(dir: &Path, plan: &Plan, now: jiff::Timestamp) -> Check {
+        check_local_certs(&Keyring::load(dir, &plan.certs, &plan.kubeconfigs).expect("loaded"), plan, now)
     }
 
     #[test]
@@ -148,16 +148,16 @@ mod tests {
         let plan = samples::plan("lab", 1, 0, Accel::Tcg);
         Keyring::ensure(&dir, &plan.certs, &plan.kubeconfigs, now(), Lifetimes::default()).expect("keys");
 
-        let check = looked(&dir, &plan, now());
+        let check = local_check(&dir, &plan, now());
         assert_eq!((check.verdict, check.hint.as_deref()), (Verdict::Pass, None), "{check:?}");
         assert_eq!(check.summary, "5 certificates in the cluster directory are valid");
         assert!(check.evidence.contains("admin: valid\netcd-admin: valid"), "{check:?}");
 
-        let check = looked(&dir, &plan, later(360));
+        let check = local_check(&dir, &plan, later(360));
         assert_eq!(check.verdict, Verdict::Pass, "{check:?}");
         assert!(check.summary.contains("valid; admin: expires at "), "{check:?}");
 
-        let check = looked(&dir, &plan, later(366));
+        let check = local_check(&dir, &plan, later(366));
         assert_eq!((check.verdict, check.hint.as_deref()), (Verdict::Fail, Some("ktcw-vm certs renew -c lab")), "{check:?}");
         assert!(check.summary.starts_with("admin: expired at ") && check.summary.ends_with(" (and 1 more)"), "{check:?}");
         assert!(check.evidence.contains("etcd-admin: expired at ") && check.evidence.contains("etcd-ca: valid"), "{check:?}");
@@ -166,7 +166,7 @@ mod tests {
         // Another key usage than planned.
         let mut other = plan.clone();
         other.certs.iter_mut().filter(|cert| cert.id == "admin").for_each(|cert| cert.usages = vec![Usage::Server]);
-        let check = looked(&dir, &other, now());
+        let check = local_check(&dir, &other, now());
         assert_eq!(check.summary, "admin: extended key usage is client, expected server");
         assert_eq!((check.verdict, check.hint.as_deref()), (Verdict::Fail, Some("ktcw-vm up -c lab")));
 
@@ -174,13 +174,13 @@ mod tests {
         let (admin, etcd) = (dir.join("admin.pem"), dir.join("etcd-admin.pem"));
         let kept = std::fs::read(&admin).expect("read");
         std::fs::copy(&etcd, &admin).expect("copied");
-        let check = looked(&dir, &plan, now());
+        let check = local_check(&dir, &plan, now());
         assert!(check.verdict == Verdict::Fail && check.summary.starts_with("admin: not signed by kubernetes-ca"), "{check:?}");
         assert!(check.evidence.contains("\netcd-admin: valid"), "{check:?}");
         std::fs::write(&admin, kept).expect("put back");
 
         std::fs::remove_file(dir.join("etcd-admin-key.pem")).expect("removed");
-        let check = looked(&dir, &plan, now());
+        let check = local_check(&dir, &plan, now());
         assert_eq!((check.verdict, check.summary.as_str()), (Verdict::Fail, "private key etcd-admin: missing"));
         assert!(!check.evidence.contains("etcd-admin: valid"), "{check:?}");
     }

@@ -55,8 +55,8 @@ pub fn list(env: &Env) -> Result<Vec<LoadedArchive>, OpError> {
 
 /// Locks the cluster, whose workers must be running.
 async fn open(env: &Env) -> Result<LockedCluster, OpError> {
-    let fits = |session: &Session| preconditions::check(Command::LoadImage, &session.dir);
-    let opened = LockedCluster::new(env, Command::LoadImage.words(), fits)?;
+    let precheck = |session: &Session| preconditions::check(Command::LoadImage, &session.dir);
+    let opened = LockedCluster::new(env, Command::LoadImage.words(), precheck)?;
     opened.check_machines(Command::LoadImage, &opened.machines.power().await?)?;
     Ok(opened)
 }

@@ -15,7 +15,7 @@ use crate::power::state::ClusterPower;
 use crate::power::{self, Machines};
 use crate::preconditions::{self, Command};
 use crate::session;
-use crate::snapshot::golden::{self, Keeping};
+use crate::snapshot::golden::{self, SaveOutcome};
 use crate::{lab, resolve, snapshot, verify};
 use ktcw_clients::libvirt::Host;
 use ktcw_health::Since;
@@ -51,21 +51,21 @@ pub async fn converge(env: &Env, request: ConvergeRequest, events: &Events) -> R
     let ConvergeRequest { mut dir, lock, plans, host, files, command, only, verify, golden } = request;
     let (journal, history) = dir.journal(&lock, ktcw_state::random_id(), command.words())?;
     preconditions::check(command, &dir)?;
-    let needs_tidying = snapshot::unfinished(&history) || !dir.load_snapshots::<snapshot::Record>()?.is_empty();
+    let needs_cleanup = snapshot::unfinished(&history) || !dir.load_snapshots::<snapshot::Record>()?.is_empty();
     // The plan that the existing VMs were created from. `None` before the first `up`.
     let stored = dir.load_plan()?.map(Arc::new);
     if let Some(plan) = &stored {
         let machines = Machines { plan: plan.clone(), host: host.clone(), mark: session::mark(&dir) };
         let on_progress = |text: &str| events.send(Event::Note { text: text.to_owned() });
-        if needs_tidying {
-            let desk = snapshot::SnapshotContext {
+        if needs_cleanup {
+            let context = snapshot::SnapshotContext {
                 machines: &machines,
                 dir: &dir,
                 lock: &lock,
                 journal: &journal,
                 on_progress: &on_progress,
             };
-            snapshot::tidy(&desk).await?;
+            snapshot::remove_incomplete(&context).await?;
         }
         if !power::interrupted_stops(&history).is_empty() {
             let names: Vec<NodeName> = plan.nodes.iter().map(|node| node.name.clone()).collect();
@@ -152,7 +152,7 @@ pub async fn converge(env: &Env, request: ConvergeRequest, events: &Events) -> R
     } else {
         let stage = StageTimer::begin(events, Stage::Verify);
         // Wait for a stable result even if nothing was changed: a controller may just be restarting.
-        let verifying = verify::settled(&plan, &world.keyring, &*world.guest, Since::default(), events);
+        let verifying = verify::await_healthy(&plan, &world.keyring, &*world.guest, Since::default(), events);
         let report = or_stop(&plan, stop.clone(), verifying).await??;
         stage.done(false);
         Some(report)
@@ -163,21 +163,21 @@ pub async fn converge(env: &Env, request: ConvergeRequest, events: &Events) -> R
         let began = Instant::now();
         let stage = StageTimer::begin(events, Stage::Golden);
         let on_progress = |text: &str| events.send(Event::Note { text: text.to_owned() });
-        let desk = snapshot::SnapshotContext {
+        let context = snapshot::SnapshotContext {
             machines: &machines,
             dir: &dir,
             lock: &lock,
             journal: &journal,
             on_progress: &on_progress,
         };
-        let keeping = golden::keep(&desk, &world.keyring, &*world.guest, &host, events).await?;
-        stage.done(matches!(keeping, Keeping::Stood { kept: Some(_), .. }));
-        if let Keeping::Stood { kept: record, well } = keeping {
+        let outcome = golden::keep(&context, &world.keyring, &*world.guest, &host, events).await?;
+        stage.done(matches!(outcome, SaveOutcome::Attempted { saved: Some(_), .. }));
+        if let SaveOutcome::Attempted { saved: record, healthy } = outcome {
             saved_golden = record.map(|record| Golden::Kept { took: began.elapsed(), bytes: record.bytes });
-            if !well {
+            if !healthy {
                 // Pausing the VMs for the snapshot changed the cluster, so the earlier result no longer counts.
                 let stage = StageTimer::begin(events, Stage::Verify);
-                let verifying = verify::settled(&plan, &world.keyring, &*world.guest, Since::default(), events);
+                let verifying = verify::await_healthy(&plan, &world.keyring, &*world.guest, Since::default(), events);
                 report = Some(or_stop(&plan, stop, verifying).await??);
                 stage.done(false);
             }

@@ -158,8 +158,8 @@ fn reachability(env: &Env, plan: &Plan, facts: &HostFacts, seen: &HostSeen, host
         true => ClusterDir::open(parent, &plan.cluster)?.load_plan()?,
         false => None,
     };
-    if let Some(detour) = existing.and_then(|existing| network::route(Some(host.uri()), &existing)) {
-        findings.push(Finding::missing("route", detour.message, detour.hint));
+    if let Some(route_conflict) = existing.and_then(|existing| network::route(Some(host.uri()), &existing)) {
+        findings.push(Finding::missing("route", route_conflict.message, route_conflict.hint));
     }
     Ok(findings)
 }
@@ -210,7 +210,7 @@ fn accel(
     let kvm = Accel::Kvm { cpu: CpuModel::HostPassthrough };
     let verdict = match (spec.accel, image) {
         (AccelChoice::Tcg, _) => None,
-        (_, Some(image)) => match resolve::probe_kvm(spec, facts, &resolve::files(spec, Some(image)), &Events::nowhere()) {
+        (_, Some(image)) => match resolve::probe_kvm(spec, facts, &resolve::files(spec, Some(image)), &Events::discard()) {
             Ok(verdict) => Some(verdict),
             Err(error) => {
                 findings.push(Finding::missing("kvm", error.message, error.hint.unwrap_or_default()));
@@ -284,7 +284,10 @@ fn interrupted_snapshot(env: &Env, name: &ClusterName) -> Result<Option<(String,
     }
     let dir = ClusterDir::open(parent, name)?;
     if let Some(open) = snapshot::open_restore(&dir.history()?) {
-        return Ok(Some((open.to_string(), command_to_finish(&open, &crate::lab::record::book(&dir)?, name.as_str()))));
+        return Ok(Some((
+            open.to_string(),
+            command_to_finish(&open, &crate::lab::record::load_lab_records(&dir)?, name.as_str()),
+        )));
     }
     let records = dir.load_snapshots::<Record>()?.into_iter().filter_map(|(_, record)| record.ok());
     let halves: Vec<String> =

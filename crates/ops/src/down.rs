@@ -19,7 +19,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// What `down` has deleted.
-pub enum Downed {
+pub enum DownOutcome {
     Cluster(apply::Removed),
     /// The cluster has no directory. `found`: leftovers in libvirt, now deleted.
     Orphans {
@@ -30,7 +30,7 @@ pub enum Downed {
 }
 
 /// Deletes the cluster after asking the user.
-pub async fn down(env: &Env) -> Result<Downed, OpError> {
+pub async fn down(env: &Env) -> Result<DownOutcome, OpError> {
     let (name, parent) = (&env.cluster, &env.state_dir);
     // An interrupted removal may have left keys.
     ktcw_state::finish_removals(parent)?;
@@ -39,13 +39,13 @@ pub async fn down(env: &Env) -> Result<Downed, OpError> {
     }
     let (dir, lock) = ClusterDir::open_locked(parent, name, "down")?;
     if !env.frontend.assumes_yes()
-        && !env.frontend.confirm(&format!("delete cluster {name} (VMs, disks{} and keys)?", etcd::among(&dir)))?
+        && !env.frontend.confirm(&format!("delete cluster {name} (VMs, disks{} and keys)?", etcd::count_suffix(&dir)))?
     {
         return Err(OpError::failed("the cluster was not deleted")
             .hint(format!("to delete it without a question: ktcw-vm down -c {name} --yes")));
     }
     let host = env.connect_to(&dir)?;
-    Ok(Downed::Cluster(remove(env, dir, lock, host, tools::users_kubeconfig().ok().as_deref()).await?))
+    Ok(DownOutcome::Cluster(remove(env, dir, lock, host, tools::users_kubeconfig().ok().as_deref()).await?))
 }
 
 /// The entries that `kubeconfig --merge` added to the user's kubeconfig. They are recognized by the cluster's CA.
@@ -95,7 +95,7 @@ pub async fn remove(
     let mark = session::mark(&dir);
     // An unreadable plan must not block the deletion.
     let plan = dir.load_plan().ok().flatten();
-    let journal = unless_full(env, begin_removal(&dir, &lock))?;
+    let journal = ignore_disk_full(env, begin_removal(&dir, &lock))?;
     let removed = apply::remove(host, &mark, &on_progress).await.map_err(|error| {
         OpError::from(error)
             .left(format!("Cluster {name} is partly deleted."))
@@ -103,7 +103,7 @@ pub async fn remove(
     })?;
     fork::remove_namespace(env, plan.as_ref(), &mark)?;
     if let Some(journal) = journal {
-        unless_full(env, journal.done(ClusterStep::RemoveCluster, None).map_err(StoreError::from))?;
+        ignore_disk_full(env, journal.done(ClusterStep::RemoveCluster, None).map_err(StoreError::from))?;
     }
     // Before the directory: without the CA, a later `down` could not recognize the context. If the user's file cannot be changed,
     // the cluster is deleted anyway.
@@ -131,7 +131,7 @@ fn begin_removal(dir: &ClusterDir, lock: &Lock) -> Result<Journal, StoreError> {
 
 /// Ignores write errors caused by a full disk: `down` frees space and does not need the journal, because libvirt knows what
 /// exists.
-fn unless_full<T>(env: &Env, written: Result<T, StoreError>) -> Result<Option<T>, OpError> {
+fn ignore_disk_full<T>(env: &Env, written: Result<T, StoreError>) -> Result<Option<T>, OpError> {
     match written {
         Ok(value) => Ok(Some(value)),
         Err(error) if error.is_full() => {
@@ -145,8 +145,8 @@ fn unless_full<T>(env: &Env, written: Result<T, StoreError>) -> Result<Option<T>
 /// Shuts the cluster down to its golden snapshot after asking the user. Returns the size of the remaining disks in bytes.
 pub async fn keep_golden(env: &Env) -> Result<u64, OpError> {
     let name = &env.cluster;
-    let fits = |session: &Session| preconditions::check(Command::DownKeepGolden, &session.dir);
-    let opened = LockedCluster::new(env, "down --keep-golden", fits)?;
+    let precheck = |session: &Session| preconditions::check(Command::DownKeepGolden, &session.dir);
+    let opened = LockedCluster::new(env, "down --keep-golden", precheck)?;
     let Some(record) = golden_record::record(&opened.session.dir)? else {
         return Err(OpError::failed(format!("cluster {name} has no golden snapshot")).left("No changes were made.").hint(
             format!("to save one: ktcw-vm up -c {name} without --no-golden; to delete the cluster: ktcw-vm down -c {name}"),
@@ -164,19 +164,19 @@ pub async fn keep_golden(env: &Env) -> Result<u64, OpError> {
     let (journal, _) = opened.journal("down")?;
     let on_progress: &(dyn Fn(&str) + Sync) = &|text| env.status(text);
     let (machines, dir, lock) = (&opened.machines, &opened.session.dir, &opened.lock);
-    let desk = snapshot::SnapshotContext { machines, dir, lock, journal: &journal, on_progress };
-    golden::shut_down_to_snapshot(&desk).await.map_err(|error| {
+    let context = snapshot::SnapshotContext { machines, dir, lock, journal: &journal, on_progress };
+    golden::shut_down_to_snapshot(&context).await.map_err(|error| {
         let again = format!("to continue: ktcw-vm down -c {name} --keep-golden; to restore the cluster: ktcw-vm up -c {name}");
         error.left("Some VMs may still be running.").hint(again)
     })
 }
 
 /// Deletes what libvirt still has of a cluster whose directory no longer exists.
-async fn orphans(env: &Env) -> Result<Downed, OpError> {
+async fn orphans(env: &Env) -> Result<DownOutcome, OpError> {
     let (name, parent) = (&env.cluster, &env.state_dir);
     let host = match env.connect() {
         Ok(host) => host,
-        Err(error) => return Ok(Downed::Orphans { found: Vec::new(), libvirt_error: Some(error.message) }),
+        Err(error) => return Ok(DownOutcome::Orphans { found: Vec::new(), libvirt_error: Some(error.message) }),
     };
     let observer = host.clone();
     let seen = blocking(move || observer.observe()).await?;
@@ -188,7 +188,7 @@ async fn orphans(env: &Env) -> Result<Downed, OpError> {
     orphans.sort_by_key(|mark| mark.instance);
     orphans.dedup();
     if orphans.is_empty() {
-        return Ok(Downed::Orphans { found: Vec::new(), libvirt_error: None });
+        return Ok(DownOutcome::Orphans { found: Vec::new(), libvirt_error: None });
     }
     let question =
         format!("{directory} no longer exists; delete the VMs, disks and network that cluster {name} has left in libvirt?");
@@ -202,7 +202,7 @@ async fn orphans(env: &Env) -> Result<Downed, OpError> {
         fork::remove_namespace(env, None, mark)?;
         found.push(removed);
     }
-    Ok(Downed::Orphans { found, libvirt_error: None })
+    Ok(DownOutcome::Orphans { found, libvirt_error: None })
 }
 
 #[cfg(test)]

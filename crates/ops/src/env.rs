@@ -40,7 +40,7 @@ pub trait Frontend: Send + Sync {
     fn assumes_yes(&self) -> bool;
     fn interrupted(&self) -> Stop;
     /// Message for a second Ctrl-C, which ends the program at once; `None`: no message.
-    fn set_last_words(&self, words: Option<String>);
+    fn set_abort_message(&self, words: Option<String>);
 }
 
 /// Connections to external systems.
@@ -57,9 +57,9 @@ pub trait Systems: Send + Sync {
 }
 
 /// Connects to the real systems.
-pub struct Real;
+pub struct RealSystems;
 
-impl Systems for Real {
+impl Systems for RealSystems {
     fn libvirt(&self, uri: Option<&str>) -> Result<Arc<dyn Host>, HostError> {
         Ok(Arc::new(LibvirtHost::connect(uri)?))
     }

@@ -171,11 +171,11 @@ impl From<PowerError> for OpError {
 impl From<SnapshotError> for OpError {
     fn from(error: SnapshotError) -> Self {
         match error {
-            SnapshotError::Life(error) => error.into(),
+            SnapshotError::Power(error) => error.into(),
             SnapshotError::Host(error) => error.into(),
             SnapshotError::Store(error) => error.into(),
             SnapshotError::Journal(error) => error.into(),
-            SnapshotError::Lacking { .. } => OpError::host(&error).left("No changes were made.").with_hint(error.hint()),
+            SnapshotError::MissingParts { .. } => OpError::host(&error).left("No changes were made.").with_hint(error.hint()),
         }
     }
 }

@@ -13,7 +13,7 @@ pub fn prune(env: &Env) -> Result<Pruned, OpError> {
     let mut used = users(&env.state_dir)?;
     // Clusters in other state directories are found by the owner marks of their machines.
     if let Some(seen) = env.connect().ok().and_then(|host| host.observe().ok()) {
-        used.extend(elsewhere(&env.state_dir, &seen)?);
+        used.extend(users_in_other_state_dirs(&env.state_dir, &seen)?);
     }
     let in_use: Vec<String> = used.into_iter().map(|user| user.key).collect();
     Ok(ktcw_image::prune(&ktcw_image::cache_dir(), true, &in_use)?)
@@ -37,7 +37,7 @@ pub fn users(parent: &Path) -> Result<Vec<User>, OpError> {
 
 /// Clusters of other state directories with machines in this libvirt. Skips directories that are missing or belong to other users, who have
 /// their own image cache.
-fn elsewhere(parent: &Path, seen: &HostSeen) -> Result<Vec<User>, OpError> {
+fn users_in_other_state_dirs(parent: &Path, seen: &HostSeen) -> Result<Vec<User>, OpError> {
     let marks = (seen.domains.iter().map(|domain| &domain.mark)).chain(seen.pools.iter().map(|pool| &pool.mark));
     let mut others: Vec<(&str, &ClusterName)> =
         marks.flatten().map(|mark| (mark.state_dir.as_str(), &mark.cluster)).filter(|(dir, _)| Path::new(dir).is_dir()).collect();
@@ -129,6 +129,6 @@ mod tests {
         }
         std::fs::remove_dir_all(there.path().join("gone")).expect("removed");
         let seen = host.observe().expect("observed");
-        assert_eq!(names(&elsewhere(here.path(), &seen).expect("read")), ["two"]);
+        assert_eq!(names(&users_in_other_state_dirs(here.path(), &seen).expect("read")), ["two"]);
     }
 }

@@ -80,8 +80,8 @@ fn unit(name: &str) -> String {
 
 fn unknown(plan: &Plan, word: &str) -> OpError {
     let all = words(plan);
-    let meant = did_you_mean(word, all.split(", "));
-    OpError::usage(format!("unknown node or component {word}; accepted: {all}{meant}"))
+    let suggestion = did_you_mean(word, all.split(", "));
+    OpError::usage(format!("unknown node or component {word}; accepted: {all}{suggestion}"))
 }
 
 fn words(plan: &Plan) -> String {
@@ -115,7 +115,7 @@ async fn once(env: &Env, guests: &dyn Guest, nodes: &[NodeName], line: &str, mut
         (node.clone(), output)
     });
     let mut lines = Vec::new();
-    let mut end = End::Over;
+    let mut end = End::Finished;
     for (node, output) in join_all(asked).await {
         match output {
             Ok(output) => {
@@ -132,7 +132,7 @@ async fn once(env: &Env, guests: &dyn Guest, nodes: &[NodeName], line: &str, mut
         }
     }
     lines.sort_by(|a, b| (a.at, &a.node).cmp(&(b.at, &b.node)));
-    if lines.iter().all(&mut print) { end } else { End::Unread }
+    if lines.iter().all(&mut print) { end } else { End::OutputClosed }
 }
 
 /// Prints new lines as they arrive, and reports why a node's journal ended.

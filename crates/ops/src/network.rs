@@ -5,7 +5,7 @@ use crate::preflight::Refusal;
 use crate::preflight::firewall::{Obstacle, Setting};
 use ktcw_clients::libvirt::client::is_local;
 use ktcw_clients::libvirt::firewall::{self, Backend};
-use ktcw_clients::libvirt::route::{Detour, detour};
+use ktcw_clients::libvirt::route::{RouteConflict, route_conflict};
 use ktcw_clients::libvirt::{Host, HostFacts, NetworkSeen, host_routes, interface_exists};
 use ktcw_clients::netns;
 use ktcw_model::event::{Event, Events};
@@ -34,18 +34,18 @@ pub fn obstacles(facts: &HostFacts, networks: &[NetworkSeen], plan: &Plan) -> Ve
 }
 
 /// Routes that send this host's packets for the VMs elsewhere. `uri`: the cluster's libvirt; `None`: the default one.
-pub fn route(uri: Option<&str>, plan: &Plan) -> Option<Detour> {
+pub fn route(uri: Option<&str>, plan: &Plan) -> Option<RouteConflict> {
     let addresses: Vec<_> = plan.nodes.iter().map(|node| node.ip).chain([plan.network.vip]).collect();
-    uri.is_none_or(is_local).then(|| detour(&plan.network, &addresses)).flatten()
+    uri.is_none_or(is_local).then(|| route_conflict(&plan.network, &addresses)).flatten()
 }
 
 /// `route`, without blocking the runtime.
-pub async fn route_of(uri: Option<String>, plan: Arc<Plan>) -> Option<Detour> {
+pub async fn route_of(uri: Option<String>, plan: Arc<Plan>) -> Option<RouteConflict> {
     tokio::task::spawn_blocking(move || route(uri.as_deref(), &plan)).await.ok().flatten()
 }
 
-pub fn refusal(detour: Detour) -> Refusal {
-    Refusal { about: "route", message: detour.message, hint: detour.hint }
+pub fn refusal(conflict: RouteConflict) -> Refusal {
+    Refusal { about: "route", message: conflict.message, hint: conflict.hint }
 }
 
 /// Firewall rules and routes that prevent the cluster from working. Lesser problems are sent as notes.
@@ -60,13 +60,13 @@ pub async fn refusals(
 ) -> Result<Vec<Refusal>, OpError> {
     let (uri, facts, networks, plan) = (host.uri().to_owned(), facts.clone(), networks.to_vec(), plan.clone());
     let check = move || {
-        let detour = if existing { route(Some(&uri), &plan) } else { None };
-        (obstacles(&facts, &networks, &plan), detour)
+        let conflict = if existing { route(Some(&uri), &plan) } else { None };
+        (obstacles(&facts, &networks, &plan), conflict)
     };
-    let (obstacles, detour) = tokio::task::spawn_blocking(check).await.map_err(OpError::failed)?;
+    let (obstacles, conflict) = tokio::task::spawn_blocking(check).await.map_err(OpError::failed)?;
     let (refusals, notes): (Vec<Obstacle>, Vec<Obstacle>) = obstacles.into_iter().partition(|obstacle| obstacle.prevents);
     for Obstacle { refusal: Refusal { message, hint, .. }, .. } in notes {
         events.send(Event::Note { text: format!("{message}; {hint}") });
     }
-    Ok(refusals.into_iter().map(|obstacle| obstacle.refusal).chain(detour.map(refusal)).collect())
+    Ok(refusals.into_iter().map(|obstacle| obstacle.refusal).chain(conflict.map(refusal)).collect())
 }

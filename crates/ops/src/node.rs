@@ -12,7 +12,7 @@ use crate::preconditions::{self, Command};
 use crate::session::Session;
 use crate::settings::SettingsFiles;
 use crate::snapshot::golden_record;
-use crate::snapshot::saved::cost_of_other_nodes;
+use crate::snapshot::saved::node_change_warning;
 use crate::up::{UpRequest, create_or_update};
 use crate::verify::members;
 use crate::{apply, resolve};
@@ -70,7 +70,7 @@ pub async fn prepare_removal(env: &Env, args: RemoveRequest) -> Result<Removal, 
     let session = Session::open(env)?;
     preconditions::check(Command::RemoveNode, &session.dir)?;
     let next = spec_without(&session, &args)?;
-    if let Some(cost) = cost_of_other_nodes(&session.dir, args.verify)? {
+    if let Some(cost) = node_change_warning(&session.dir, args.verify)? {
         env.status(&cost);
     }
     let question = format!("remove {} from cluster {name} and delete its VM and disks?", args.node);

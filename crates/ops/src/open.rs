@@ -9,7 +9,7 @@ use ktcw_clients::netns;
 use ktcw_clients::ssh::quote;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
-use ktcw_model::wait::{Seen, until};
+use ktcw_model::wait::{Readiness, until};
 use serde::Deserialize;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -87,15 +87,15 @@ pub async fn open(env: &Env, namespace: &str, name: &str, port: Option<u16>) -> 
             Ok(object) => object,
             Err(ApiError::Status { status: 404, .. }) => {
                 let missing = format!("there is no service {name} in namespace {namespace}");
-                return Seen::Ready(Err(OpError::usage(missing).hint(format!("ktcw-vm kubectl {flag} get services"))));
+                return Readiness::Ready(Err(OpError::usage(missing).hint(format!("ktcw-vm kubectl {flag} get services"))));
             }
-            Err(error) => return Seen::Ready(Err(error.into())),
+            Err(error) => return Readiness::Ready(Err(error.into())),
         };
         let found =
             serde_json::from_value(object).map_err(|error| error.to_string()).and_then(|service| target(&service, port, &plan));
         match found {
-            Err(why) if why == NO_ADDRESS => Seen::NotYet(why),
-            found => Seen::Ready(found.map_err(|why| OpError::failed(format!("service {name} {why}")))),
+            Err(why) if why == NO_ADDRESS => Readiness::NotYet(why),
+            found => Readiness::Ready(found.map_err(|why| OpError::failed(format!("service {name} {why}")))),
         }
     };
     // A new service gets its address after a moment.
@@ -108,9 +108,9 @@ pub async fn open(env: &Env, namespace: &str, name: &str, port: Option<u16>) -> 
     if target.direct && netns::runs_in_caller_network() {
         let connect = || async move {
             match tokio::time::timeout(Duration::from_secs(2), TcpStream::connect(at)).await {
-                Ok(Ok(_)) => Seen::Ready(()),
-                Ok(Err(error)) => Seen::NotYet(error.to_string()),
-                Err(_) => Seen::NotYet("no answer".to_owned()),
+                Ok(Ok(_)) => Readiness::Ready(()),
+                Ok(Err(error)) => Readiness::NotYet(error.to_string()),
+                Err(_) => Readiness::NotYet("no answer".to_owned()),
             }
         };
         let answered = until("an answer", Duration::from_secs(30), Duration::from_millis(500), |_| (), connect).await;

@@ -8,7 +8,7 @@ use crate::power::{self, Shift};
 use crate::preconditions::{self, Command};
 use crate::session::Session;
 use crate::snapshot::post_resume::clock_sync_hint;
-use crate::stop::{Leaving, check_quorum};
+use crate::stop::{PowerAction, check_quorum};
 use ktcw_clients::libvirt::DomainState;
 use ktcw_health::{Report, Since};
 use ktcw_model::event::Events;
@@ -42,7 +42,7 @@ pub async fn pause(env: &Env, node: Option<&NodeName>, force: bool) -> Result<Pa
     if let (Some(node), false) = (node, force)
         && power.is_running(node)
     {
-        check_quorum(&opened, &*opened.session.guests()?, Leaving::Pause, node).await?;
+        check_quorum(&opened, &*opened.session.guests()?, PowerAction::Pause, node).await?;
     }
     let (journal, _) = opened.journal("pause")?;
     journal.begin(ClusterStep::Pause, node)?;
@@ -112,8 +112,8 @@ pub async fn resume(env: &Env, node: Option<&NodeName>, verify: bool) -> Result<
     let report = if !verify || state != ClusterPower::Running || (resumed.is_empty() && !clocks_pending && !moved) {
         None
     } else {
-        let nowhere = Events::nowhere();
-        let verifying = crate::verify::settled(&plan, &opened.session.keyring, &*guests, Since::resumed(since), &nowhere);
+        let no_events = Events::discard();
+        let verifying = crate::verify::await_healthy(&plan, &opened.session.keyring, &*guests, Since::resumed(since), &no_events);
         Some(or_interrupted(&opened.stop, "The VMs are running but were not verified.", verifying).await??)
     };
     Ok(Resumed { nodes: resumed, skew, clocks, report, machines: state })

@@ -192,7 +192,7 @@ pub struct ClusterState(pub Vec<Condition>);
 
 impl ClusterState {
     /// Conditions from the journal and the open lab. Does not ask libvirt.
-    pub fn recorded(history: &History, book: &LabRecords) -> Result<ClusterState, OpError> {
+    pub fn recorded(history: &History, lab_records: &LabRecords) -> Result<ClusterState, OpError> {
         let mut all = Vec::new();
         if golden_record::is_down(history) {
             all.push(Condition::GoldenOnly);
@@ -203,11 +203,11 @@ impl ClusterState {
         if history.is_unfinished(&ClusterStep::Import.into()) {
             all.push(Condition::InterruptedImport);
         }
-        all.extend(open_restore(history).map(|open| interrupted(open, book)));
+        all.extend(open_restore(history).map(|open| interrupted(open, lab_records)));
         if let Some(fault) = inject::log::open(history).map_err(OpError::failed)?.into_iter().next() {
             all.push(Condition::ActiveFault { drill: fault.drill, run: fault.run });
         }
-        all.extend(book.blocking_lab().map(Condition::OpenLab));
+        all.extend(lab_records.blocking_lab().map(Condition::OpenLab));
         Ok(ClusterState(all))
     }
 
@@ -231,10 +231,10 @@ impl ClusterState {
     }
 }
 
-fn interrupted(open: OpenRestore, book: &LabRecords) -> Condition {
+fn interrupted(open: OpenRestore, lab_records: &LabRecords) -> Condition {
     match open {
         OpenRestore { snapshot, etcd_only: true } => Condition::InterruptedEtcdRestore(snapshot),
-        OpenRestore { snapshot, .. } if book.goes_back_to(&snapshot) => Condition::InterruptedLabReset(snapshot),
+        OpenRestore { snapshot, .. } if lab_records.is_reset_snapshot(&snapshot) => Condition::InterruptedLabReset(snapshot),
         OpenRestore { snapshot, .. } => Condition::InterruptedRestore(snapshot),
     }
 }
@@ -252,8 +252,8 @@ pub fn check(command: Command, dir: &ClusterDir) -> Result<(), OpError> {
     let history = dir.history()?;
     // An unreadable lab record must not block commands that do not depend on labs.
     let depends = open_restore(&history).is_some() || refuses(&Condition::OpenLab(Refused::None), command);
-    let book = if depends { crate::lab::record::book(dir)? } else { LabRecords::default() };
-    allowed(command, &ClusterState::recorded(&history, &book)?, dir.name().as_str())
+    let lab_records = if depends { crate::lab::record::load_lab_records(dir)? } else { LabRecords::default() };
+    allowed(command, &ClusterState::recorded(&history, &lab_records)?, dir.name().as_str())
 }
 
 /// Refuses a command that needs machines in another state.
@@ -320,8 +320,8 @@ impl Condition {
 }
 
 /// The command that finishes an interrupted restore.
-pub fn command_to_finish(open: &OpenRestore, book: &LabRecords, cluster: &str) -> String {
-    match interrupted(open.clone(), book) {
+pub fn command_to_finish(open: &OpenRestore, lab_records: &LabRecords, cluster: &str) -> String {
+    match interrupted(open.clone(), lab_records) {
         Condition::InterruptedLabReset(_) => format!("ktcw-vm lab reset -c {cluster}"),
         _ => format!("ktcw-vm snapshot restore {} -c {cluster}", open.snapshot),
     }

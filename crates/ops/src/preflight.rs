@@ -4,7 +4,7 @@ pub mod firewall;
 
 use crate::error::OpError;
 use crate::preflight;
-use crate::snapshot::{Room, at_most};
+use crate::snapshot::{SpaceEstimate, at_most};
 use ktcw_clients::libvirt::client::is_local;
 use ktcw_clients::libvirt::{DomainSeen, DomainState, HostFacts, HostSeen, Owner, PoolSeen};
 use ktcw_model::plan::{Accel, DiskKind, NodePlan, Plan};
@@ -132,7 +132,7 @@ fn owned(mark: Option<&Owner>, theirs: Option<&Owner>) -> bool {
 /// saves the snapshot, when the real memory use is known.
 pub fn golden(plan: &Plan, seen: &HostSeen, mark: Option<&Owner>, base_mib: u64, free_disk_mib: Option<u64>) -> Option<String> {
     let Disks { need, free, .. } = disks(plan, seen, mark, base_mib, free_disk_mib)?;
-    let Room { memory_mib, growth_mib } = at_most(plan);
+    let SpaceEstimate { memory_mib, growth_mib } = at_most(plan);
     let all = need + memory_mib + growth_mib;
     (need <= free && all > free).then(|| {
         format!(

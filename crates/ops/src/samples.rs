@@ -2,7 +2,7 @@
 
 #![expect(clippy::expect_used, reason = "tests use it, and fail where it finds a fault")]
 
-use crate::env::{Env, Frontend, Real, Stop, Systems};
+use crate::env::{Env, Frontend, RealSystems, Stop, Systems};
 use crate::error::OpError;
 use ktcw_clients::ssh::keys;
 use ktcw_model::plan::Plan;
@@ -39,11 +39,11 @@ impl Frontend for Silent {
     fn interrupted(&self) -> Stop {
         self.stop.subscribe()
     }
-    fn set_last_words(&self, _: Option<String>) {}
+    fn set_abort_message(&self, _: Option<String>) {}
 }
 
 pub fn env(state_dir: &Path, cluster: &ClusterName) -> Env {
-    env_with(state_dir, cluster, Arc::new(Real))
+    env_with(state_dir, cluster, Arc::new(RealSystems))
 }
 
 pub fn env_with(state_dir: &Path, cluster: &ClusterName, systems: Arc<dyn Systems>) -> Env {

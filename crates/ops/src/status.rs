@@ -14,7 +14,7 @@ use ktcw_clients::kube::ApiError;
 use ktcw_clients::kube::objects::{has_vip, lease_identity};
 pub use ktcw_clients::libvirt::DomainState;
 use ktcw_clients::libvirt::blocking;
-pub use ktcw_clients::libvirt::route::Detour;
+pub use ktcw_clients::libvirt::route::RouteConflict;
 use ktcw_clients::ssh::{Cmd, Guest};
 use ktcw_model::plan::{ELECTIONS, NodePlan, addons, lease_holder};
 use ktcw_model::sanitize::one_line;
@@ -40,7 +40,7 @@ pub struct Status {
     /// Name of each optional add-on → whether it is ready; `None`: no answer from the API.
     pub addons: BTreeMap<String, Option<bool>>,
     /// Routes that send the host's packets for the machines elsewhere; `None`: none or unknown.
-    pub detour: Option<Detour>,
+    pub detour: Option<RouteConflict>,
     /// Nodes whose `stop` was interrupted.
     pub interrupted_stops: Vec<NodeName>,
     /// One line for each node that is low on memory.
@@ -96,7 +96,7 @@ pub struct EtcdStatus {
 }
 
 /// Timeout for each answer. On a busy host a healthy machine may need several seconds.
-const PATIENCE: Duration = Duration::from_secs(12);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(12);
 
 pub const WORKER: &str = "worker";
 
@@ -110,10 +110,10 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
     let detour = network::route_of(Some(uri), plan.clone()).await;
     let guests = session.guests()?;
     let api = session.api()?;
-    let timeout = PATIENCE * if plan.timers.staged { 3 } else { 1 };
+    let timeout = QUERY_TIMEOUT * if plan.timers.staged { 3 } else { 1 };
 
     // Do not wait for machines that are off or paused.
-    let awake = power.0.iter().any(|(_, state)| *state == Some(DomainState::Running));
+    let any_running = power.0.iter().any(|(_, state)| *state == Some(DomainState::Running));
     let nodes =
         join_all(plan.nodes.iter().map(|node| {
             let asked = power.is_running(&node.name);
@@ -126,7 +126,7 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
         let path = format!("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/{name}");
         let api = &api;
         async move {
-            if !awake {
+            if !any_running {
                 return (name.to_owned(), None);
             }
             (name.to_owned(), holder(api.get_json(plan.network.vip, &path, timeout).await))
@@ -136,7 +136,7 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
         let api = &api;
         async move {
             match node.role {
-                Role::Worker if awake => ready(api.node_ready(plan.network.vip, &node.name, timeout).await),
+                Role::Worker if any_running => ready(api.node_ready(plan.network.vip, &node.name, timeout).await),
                 _ => None,
             }
         }
@@ -147,7 +147,7 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
         let api = &api;
         async move {
             let answer = api.addon_ready(plan.network.vip, addon, u32::from(plan.spec.workers), timeout);
-            (addon.name.clone(), if awake { ready(answer.await) } else { None })
+            (addon.name.clone(), if any_running { ready(answer.await) } else { None })
         }
     }));
     let (mut nodes, leases, readiness, addons) = tokio::join!(nodes, leases, readiness, addons);
@@ -267,13 +267,13 @@ mod tests {
             true => ktcw_clients::ssh::fake::Reply::unreachable(node),
             false => line("192.168.77.11/24 192.168.77.10/32"),
         });
-        let (status, holds) = ask(first, plan.network.vip, &guests, PATIENCE).await;
+        let (status, holds) = ask(first, plan.network.vip, &guests, QUERY_TIMEOUT).await;
         assert_eq!((status.ssh, holds), (true, Some(true)));
-        let (status, holds) = ask(second, plan.network.vip, &guests, PATIENCE).await;
+        let (status, holds) = ask(second, plan.network.vip, &guests, QUERY_TIMEOUT).await;
         assert_eq!((status.ssh, holds), (false, None));
         for cut in ["active\n", "active\n[{\"Endpoint\":\"https://x:2379\"}]\n"] {
             let guests = ktcw_clients::ssh::fake::FakeGuests::new().on("is-active", ktcw_clients::ssh::fake::Reply::ok(cut));
-            assert_eq!(ask(first, plan.network.vip, &guests, PATIENCE).await.1, None, "{cut}");
+            assert_eq!(ask(first, plan.network.vip, &guests, QUERY_TIMEOUT).await.1, None, "{cut}");
         }
         assert_eq!(holder_of(&[("a", Some(false)), ("b", Some(true)), ("c", None)]).as_deref(), Some("b"));
         assert_eq!(holder_of(&[("a", Some(false)), ("b", Some(false))]).as_deref(), Some(""));
@@ -286,7 +286,7 @@ mod tests {
         let node = plan.nodes.iter().find(|node| node.units.len() > 1).expect("a node with units");
         let message = format!("active \u{1b}]0;mine\u{7}{}\neth0 UP\n", "x".repeat(1 << 20));
         let guests = ktcw_clients::ssh::fake::FakeGuests::new().on("is-active", ktcw_clients::ssh::fake::Reply::ok(message));
-        let (status, _) = ask(node, plan.network.vip, &guests, PATIENCE).await;
+        let (status, _) = ask(node, plan.network.vip, &guests, QUERY_TIMEOUT).await;
         let [first, second, ..] = node.units.as_slice() else { panic!("{:?}", node.units) };
         assert_eq!(status.units[first], "active");
         assert!(status.units[second].starts_with("]0;minexx") && status.units[second].len() < 400, "{:?}", status.units);

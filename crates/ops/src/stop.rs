@@ -28,7 +28,7 @@ pub async fn stop(env: &Env, node: Option<&NodeName>, force: bool) -> Result<Vec
     }
     // After repairing, which may restart a member that a killed drill had stopped.
     if let (Some(node), false) = (node, force) {
-        check_quorum(&opened, &*guests, Leaving::Stop, node).await?;
+        check_quorum(&opened, &*guests, PowerAction::Stop, node).await?;
     }
     let (journal, history) = opened.journal("stop")?;
     let on_progress = |text: &str| env.status(text);
@@ -50,13 +50,13 @@ pub async fn stop(env: &Env, node: Option<&NodeName>, force: bool) -> Result<Vec
 
 /// Why a single VM will stop answering.
 #[derive(Clone, Copy)]
-pub enum Leaving {
+pub enum PowerAction {
     Stop,
     Pause,
 }
 
 /// Fails if etcd would lose quorum without `node`. Asks etcd, not libvirt: a running VM whose etcd does not answer has no vote.
-pub async fn check_quorum(opened: &LockedCluster, guests: &dyn Guest, how: Leaving, node: &NodeName) -> Result<(), OpError> {
+pub async fn check_quorum(opened: &LockedCluster, guests: &dyn Guest, how: PowerAction, node: &NodeName) -> Result<(), OpError> {
     let plan = &opened.session.plan;
     if plan.controllers().all(|member| member.name != *node) {
         return Ok(());
@@ -66,14 +66,14 @@ pub async fn check_quorum(opened: &LockedCluster, guests: &dyn Guest, how: Leavi
     judge_quorum(plan, &silent, how, node)
 }
 
-fn judge_quorum(plan: &Plan, silent: &[(NodeName, String)], how: Leaving, node: &NodeName) -> Result<(), OpError> {
+fn judge_quorum(plan: &Plan, silent: &[(NodeName, String)], how: PowerAction, node: &NodeName) -> Result<(), OpError> {
     let answers = |member: &NodeName| !silent.iter().any(|(other, _)| other == member);
     power::check_quorum_without(plan, answers, node).map_err(|(left, needed)| {
         let why: Vec<String> = silent.iter().map(|(node, why)| format!("{node}: {why}")).collect();
         let why = if why.is_empty() { String::new() } else { format!(" ({})", why.join("; ")) };
         let verb = match how {
-            Leaving::Stop => "stop",
-            Leaving::Pause => "pause",
+            PowerAction::Stop => "stop",
+            PowerAction::Pause => "pause",
         };
         OpError::failed(format!("{}{why}", quorum_error(node, left, needed))).left("No changes were made.").hint(format!(
             "to {verb} all VMs: ktcw-vm {verb} -c {0}; to {verb} {node} anyway: ktcw-vm {verb} --node {node} -c {0} --force",
@@ -99,16 +99,16 @@ mod tests {
             let silent: Vec<_> = silent.iter().map(|n| (NodeName::controller(*n), "connection refused".to_owned())).collect();
             judge_quorum(&plan, &silent, how, &NodeName::controller(node)).map_err(|error| error.text())
         };
-        assert_eq!(check(1, &[], Leaving::Stop), Ok(()));
-        assert_eq!(check(2, &[2], Leaving::Stop), Ok(()), "it has no vote anyway");
-        assert_eq!(check(1, &[0, 2], Leaving::Pause), Ok(()), "quorum is already lost");
-        let text = check(1, &[2], Leaving::Stop).expect_err("one of three is left");
+        assert_eq!(check(1, &[], PowerAction::Stop), Ok(()));
+        assert_eq!(check(2, &[2], PowerAction::Stop), Ok(()), "it has no vote anyway");
+        assert_eq!(check(1, &[0, 2], PowerAction::Pause), Ok(()), "quorum is already lost");
+        let text = check(1, &[2], PowerAction::Stop).expect_err("one of three is left");
         let expected = "error: without controller-1, etcd would lose quorum: 1 member left, 2 needed (controller-2: connection refused)\n\
                         No changes were made.\n\
                         hint: to stop all VMs: ktcw-vm stop -c ktcw; to stop controller-1 anyway: ktcw-vm stop --node controller-1 \
                         -c ktcw --force";
         assert_eq!(text, expected);
-        let text = check(1, &[2], Leaving::Pause).expect_err("one of three is left");
+        let text = check(1, &[2], PowerAction::Pause).expect_err("one of three is left");
         assert!(text.ends_with("to pause controller-1 anyway: ktcw-vm pause --node controller-1 -c ktcw --force"), "{text}");
     }
 

@@ -49,7 +49,7 @@ pub async fn bundle(env: &Env, file: Option<PathBuf>) -> Result<Bundle, OpError>
     }
     let target = file.unwrap_or_else(|| PathBuf::from(format!("ktcw-support-{name}.tar.gz")));
     // Check the target first, because collecting takes minutes.
-    let mut out = room_for(&target)?;
+    let mut out = create_temp_file(&target)?;
     let mut entries = of_directory(&dir);
     entries.insert("versions.txt".to_owned(), versions());
     match Session::open(env) {
@@ -70,23 +70,23 @@ pub async fn bundle(env: &Env, file: Option<PathBuf>) -> Result<Bundle, OpError>
     let failed = |error: &dyn std::fmt::Display| OpError::failed(format!("{}: {error}", target.display()));
     let size = packed.map_err(|error| failed(&error))?;
     out.persist_noclobber(&target).map_err(|error| match error.error.kind() {
-        std::io::ErrorKind::AlreadyExists => taken(&target),
+        std::io::ErrorKind::AlreadyExists => file_exists_error(&target),
         _ => failed(&error),
     })?;
     Ok(Bundle { file: target, files: entries.len(), size })
 }
 
 /// Creates a temporary file, readable only by the user, next to the target. Refuses an existing target.
-fn room_for(target: &Path) -> Result<tempfile::NamedTempFile, OpError> {
+fn create_temp_file(target: &Path) -> Result<tempfile::NamedTempFile, OpError> {
     if target.symlink_metadata().is_ok() {
-        return Err(taken(target));
+        return Err(file_exists_error(target));
     }
     let dir = target.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let made = tempfile::Builder::new().prefix(".ktcw-support-").permissions(Permissions::from_mode(0o600)).tempfile_in(dir);
     made.map_err(|error| OpError::usage(format!("{}: {error}", target.display())))
 }
 
-fn taken(target: &Path) -> OpError {
+fn file_exists_error(target: &Path) -> OpError {
     OpError::usage(format!("{}: file exists", target.display())).hint("choose another file: ktcw-vm support bundle FILE")
 }
 

@@ -22,9 +22,9 @@ const LIBVIRT: Duration = Duration::from_secs(1);
 /// `kubectl` of the image, with the admin kubeconfig.
 pub async fn kubectl(session: &Session, args: &[String]) -> Result<Command, OpError> {
     note_if_stopped(session).await;
-    let kubeconfig = kept(session, &PkiItem::Kubeconfig { id: "admin".to_owned() })?;
+    let kubeconfig = pki_path(session, &PkiItem::Kubeconfig { id: "admin".to_owned() })?;
     let mut command = Command::new(program(session, "kubectl")?);
-    command.env("KUBECONFIG", kubeconfig).envs(past_proxies(&session.plan, var)).args(args);
+    command.env("KUBECONFIG", kubeconfig).envs(no_proxy_variables(&session.plan, var)).args(args);
     Ok(command)
 }
 
@@ -47,10 +47,10 @@ pub async fn etcdctl(session: &Session, args: &[String]) -> Result<Command, OpEr
         ("--key", "ETCDCTL_KEY", PkiItem::Key { id: admin() }),
     ] {
         if !given(flag) {
-            command.env(variable, kept(session, &item)?);
+            command.env(variable, pki_path(session, &item)?);
         }
     }
-    command.envs(past_proxies(&session.plan, var)).args(args);
+    command.envs(no_proxy_variables(&session.plan, var)).args(args);
     Ok(command)
 }
 
@@ -70,7 +70,7 @@ async fn note_if_stopped(session: &Session) {
 
 /// Excludes the cluster's network from proxies in the environment, which cannot reach it. Sets both spellings of the variable, because
 /// programs differ in which one they read.
-fn past_proxies(plan: &Plan, message: impl Fn(&str) -> Option<String>) -> [(OsString, OsString); 2] {
+fn no_proxy_variables(plan: &Plan, message: impl Fn(&str) -> Option<String>) -> [(OsString, OsString); 2] {
     let ours = format!("{},127.0.0.1", plan.network.subnet);
     ["NO_PROXY", "no_proxy"].map(|name| {
         let theirs =
@@ -92,15 +92,15 @@ pub fn environment(session: &Session) -> Result<Vec<(OsString, OsString)>, OpErr
     let admin = || "etcd-admin".to_owned();
     let mut all: Vec<(OsString, OsString)> = vec![
         ("PATH".into(), std::env::join_paths(path).map_err(OpError::failed)?),
-        ("KUBECONFIG".into(), kept(session, &PkiItem::Kubeconfig { id: "admin".to_owned() })?.into()),
+        ("KUBECONFIG".into(), pki_path(session, &PkiItem::Kubeconfig { id: "admin".to_owned() })?.into()),
         ("ETCDCTL_ENDPOINTS".into(), session.plan.etcd_endpoints().join(",").into()),
-        ("ETCDCTL_CACERT".into(), kept(session, &PkiItem::CaCert { ca: Ca::Etcd })?.into()),
-        ("ETCDCTL_CERT".into(), kept(session, &PkiItem::Cert { id: admin() })?.into()),
-        ("ETCDCTL_KEY".into(), kept(session, &PkiItem::Key { id: admin() })?.into()),
+        ("ETCDCTL_CACERT".into(), pki_path(session, &PkiItem::CaCert { ca: Ca::Etcd })?.into()),
+        ("ETCDCTL_CERT".into(), pki_path(session, &PkiItem::Cert { id: admin() })?.into()),
+        ("ETCDCTL_KEY".into(), pki_path(session, &PkiItem::Key { id: admin() })?.into()),
         ("KTCW_CLUSTER".into(), session.plan.cluster.as_str().into()),
         ("KTCW_STATE_DIR".into(), session.env.state_dir.clone().into()),
     ];
-    all.extend(past_proxies(&session.plan, var));
+    all.extend(no_proxy_variables(&session.plan, var));
     all.extend(session.env.libvirt.as_ref().map(|uri| ("KTCW_CONNECT".into(), uri.into())));
     Ok(all)
 }
@@ -142,7 +142,7 @@ pub fn merge_kubeconfig(session: &Session) -> Result<PathBuf, OpError> {
 }
 
 /// Path of a key or certificate in the key store.
-fn kept(session: &Session, item: &PkiItem) -> Result<PathBuf, OpError> {
+fn pki_path(session: &Session, item: &PkiItem) -> Result<PathBuf, OpError> {
     let missing =
         || OpError::failed(format!("{item} is not in the key store")).hint("ktcw-vm up creates missing keys and certificates");
     session.keyring.path(item).ok_or_else(missing)
@@ -185,7 +185,7 @@ mod tests {
         let ours = format!("{},127.0.0.1", plan.network.subnet);
         let set = |there: &[(&str, &str)]| {
             let message = |name: &str| there.iter().find(|(known, _)| *known == name).map(|(_, message)| (*message).to_owned());
-            past_proxies(&plan, message).map(|(name, value)| format!("{}={}", name.display(), value.display()))
+            no_proxy_variables(&plan, message).map(|(name, value)| format!("{}={}", name.display(), value.display()))
         };
         assert_eq!(set(&[]), [format!("NO_PROXY={ours}"), format!("no_proxy={ours}")]);
         // Both variables get the existing exceptions.

@@ -14,9 +14,9 @@ use ktcw_clients::kube::objects::{has_vip, lease_identity, ready_condition};
 use ktcw_clients::kube::{Api, ApiError};
 use ktcw_clients::libvirt::{Host, blocking};
 use ktcw_clients::ssh::{Cmd, Guest};
+use ktcw_drill::inject::etcd_cluster::etcd_cluster;
 use ktcw_drill::inject::log;
-use ktcw_drill::inject::site::site;
-use ktcw_drill::run::etcd::Site;
+use ktcw_drill::run::etcd::EtcdCluster;
 use ktcw_model::plan::{ELECTIONS, NodePlan, Plan, lease_holder};
 use ktcw_model::spec::Role;
 use ktcw_state::ClusterDir;
@@ -30,7 +30,7 @@ use tokio::time::MissedTickBehavior;
 pub mod state;
 
 /// SSH commands start processes on the machine, so they run only once in this many rounds.
-const SELDOM: u64 = 4;
+const ROUNDS_PER_SSH_POLL: u64 = 4;
 
 /// Connections to all sources, and the last known state.
 pub struct Poller {
@@ -54,7 +54,7 @@ pub fn watch(poller: &Arc<Poller>) -> JoinSet<()> {
             let mut tick = pace(poller.every());
             for round in 0_u64.. {
                 tick.tick().await;
-                poller.node(node, round % SELDOM == 0).await;
+                poller.node(node, round % ROUNDS_PER_SSH_POLL == 0).await;
             }
         });
     }
@@ -88,11 +88,15 @@ impl Poller {
         let session = Session::open(env)?;
         let host = env.connect_to(&session.dir)?;
         let plan = session.plan.clone();
-        let site: Site = site(&plan, &session.keyring, 0.0, 1).ok_or_else(|| {
+        let etcd_cluster: EtcdCluster = etcd_cluster(&plan, &session.keyring, 0.0, 1).ok_or_else(|| {
             OpError::failed("etcd's CA or the host's client certificate is not in the key store")
                 .hint(format!("ktcw-vm up -c {} creates missing keys and certificates", plan.cluster))
         })?;
-        let links = site.members.iter().enumerate().filter_map(|(i, member)| Some((member.node.to_string(), site.link(i)?)));
+        let links = etcd_cluster
+            .members
+            .iter()
+            .enumerate()
+            .filter_map(|(i, member)| Some((member.node.to_string(), etcd_cluster.link(i)?)));
         let node = |node: &NodePlan| Node {
             name: node.name.to_string(),
             member: node.role == Role::Controller,
@@ -139,13 +143,13 @@ impl Poller {
         let mut seen = self.seen();
         if let Some(seen) = seen.nodes.iter_mut().find(|seen| seen.name == name) {
             // Ignore late answers of a machine that was stopped meanwhile.
-            if asked(seen) {
+            if should_poll(seen) {
                 change(seen);
             }
         }
     }
 
-    pub async fn all_once(&self) {
+    pub async fn poll_all_once(&self) {
         self.machines().await;
         self.open();
         let nodes = join_all(self.plan.nodes.iter().map(|node| self.node(node, true)));
@@ -161,7 +165,7 @@ impl Poller {
         for (node, shown) in self.plan.nodes.iter().zip(&mut seen.nodes) {
             shown.machine = power.as_ref().map_or_else(|| "?".to_owned(), |power| word(power.get(&node.name)).to_owned());
             if power.is_some() && !shown.runs() {
-                shown.stands_still();
+                shown.clear_readings();
             }
         }
     }
@@ -169,7 +173,7 @@ impl Poller {
     /// Polls the etcd member and the API server of a machine; with `itself` also the machine over SSH.
     async fn node(&self, node: &NodePlan, itself: bool) {
         let name = node.name.to_string();
-        if !self.seen().nodes.iter().any(|seen| seen.name == name && asked(seen)) {
+        if !self.seen().nodes.iter().any(|seen| seen.name == name && should_poll(seen)) {
             return;
         }
         let etcd = async {
@@ -235,14 +239,14 @@ impl Poller {
     fn open(&self) {
         let faults = self.dir.history().ok().and_then(|history| log::open(&history).ok()).unwrap_or_default();
         let mut open: Vec<String> = faults.iter().map(|fault| format!("drill {}", fault.drill)).collect();
-        let book: Option<LabRecords> = self.dir.load_labs().ok().flatten();
-        open.extend(book.and_then(|book| book.open).map(|open| format!("lab {}", open.lab.name)));
+        let lab_records: Option<LabRecords> = self.dir.load_labs().ok().flatten();
+        open.extend(lab_records.and_then(|lab_records| lab_records.open).map(|open| format!("lab {}", open.lab.name)));
         self.seen().open = open;
     }
 }
 
 /// Whether to poll a machine: not if it is off or paused, but if its state is unknown.
-fn asked(node: &Node) -> bool {
+fn should_poll(node: &Node) -> bool {
     node.runs() || node.machine == "?"
 }
 

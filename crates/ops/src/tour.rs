@@ -49,7 +49,7 @@ struct File {
 
 /// Progress of the user: the number of the next step, from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
+pub struct TourProgress {
     pub next: u16,
 }
 
@@ -75,7 +75,7 @@ impl Step {
 
 /// The step to start with, from 1: the requested one, else the saved one, else the first.
 /// `Err`: the requested step does not exist. `Ok(None)`: the tour is finished.
-pub fn begin(asked: Option<u16>, place: Option<Place>, steps: u16) -> Result<Option<u16>, String> {
+pub fn begin(asked: Option<u16>, place: Option<TourProgress>, steps: u16) -> Result<Option<u16>, String> {
     match (asked, place) {
         (Some(asked), _) if (1..=steps).contains(&asked) => Ok(Some(asked)),
         (Some(asked), _) => Err(format!("--step: {asked}; accepted: 1 to {steps}")),
@@ -86,8 +86,8 @@ pub fn begin(asked: Option<u16>, place: Option<Place>, steps: u16) -> Result<Opt
 }
 
 /// The progress to save; `None` for a tour that runs without a user.
-pub fn kept(next: u16, alone: bool) -> Option<Place> {
-    (!alone).then_some(Place { next })
+pub fn kept(next: u16, alone: bool) -> Option<TourProgress> {
+    (!alone).then_some(TourProgress { next })
 }
 
 /// The tour of a particular cluster.
@@ -114,11 +114,11 @@ impl Guide {
         (self.session.plan.controllers().count(), self.session.plan.workers().count())
     }
 
-    pub fn place(&self) -> Result<Option<Place>, OpError> {
+    pub fn place(&self) -> Result<Option<TourProgress>, OpError> {
         Ok(self.session.dir.load_tour()?)
     }
 
-    pub fn keep(&self, place: Place) -> Result<(), OpError> {
+    pub fn keep(&self, place: TourProgress) -> Result<(), OpError> {
         Ok(self.session.dir.save_tour(&place)?)
     }
 }
@@ -210,7 +210,7 @@ mod tests {
 
     #[test]
     fn it_goes_on_where_it_was_left() {
-        let at = |next| Some(Place { next });
+        let at = |next| Some(TourProgress { next });
         assert_eq!(begin(None, None, 14), Ok(Some(1)));
         assert_eq!(begin(None, at(5), 14), Ok(Some(5)));
         assert_eq!(begin(None, at(0), 14), Ok(Some(1)));

@@ -97,7 +97,7 @@ pub async fn create_or_update(
         let kernel = resolve::same_kernel(old, spec).err().map(|error| error.message);
         let machines = Machines { plan: Arc::new(old.clone()), host: host.clone(), mark: session::mark(dir) };
         let parts = snapshot::parts(&machines).await?;
-        return match (kernel.or_else(|| golden::misfit(record.as_ref(), old, &draft, &facts, &parts)), record) {
+        return match (kernel.or_else(|| golden::restore_obstacle(record.as_ref(), old, &draft, &facts, &parts)), record) {
             (None, Some(record)) => {
                 let mut refusals = preflight::judge_start(&draft, &facts, &seen, mark.as_ref(), None);
                 refusals.extend(network::refusals(&host, &facts, &seen.networks, &draft, true, events).await?);
@@ -111,7 +111,7 @@ pub async fn create_or_update(
                 recreate::ensure_not_fork(old, &why)?;
                 let (mark, free_disk_mib) = (session::mark(dir), host.free_disk_mib());
                 let images = dir.load_images::<Vec<LoadedArchive>>()?.is_some_and(|archives| !archives.is_empty());
-                let stores = format!("{}{}", etcd::among(dir), if images { ", loaded images" } else { "" });
+                let stores = format!("{}{}", etcd::count_suffix(dir), if images { ", loaded images" } else { "" });
                 let recreate = Recreate {
                     spec: spec.clone(),
                     stores,
@@ -153,7 +153,7 @@ pub async fn create_or_update(
         }
         if *old != draft {
             preconditions::check(Command::AddNode, dir)?;
-            if let Some(text) = saved::cost_of_other_nodes(dir, request.golden && request.verify)? {
+            if let Some(text) = saved::node_change_warning(dir, request.golden && request.verify)? {
                 events.send(Event::Note { text });
             }
         }
@@ -207,8 +207,8 @@ pub async fn create_or_update(
     let base_mib = image.map_or(0, |image| image.size_bytes >> 20);
     refuse(&preflight::judge(&plan, &facts, &seen, mark.as_ref(), base_mib, host.free_disk_mib()))?;
 
-    let decided = Decided { existing: existing.zip(lock), was_planned: old.is_some(), bootstrap_etcd, plan, host, files };
-    carry_out(env, request, decided, events).await
+    let checked = CheckedPlan { existing: existing.zip(lock), was_planned: old.is_some(), bootstrap_etcd, plan, host, files };
+    apply_checked_plan(env, request, checked, events).await
 }
 
 async fn check_registries(request: &UpRequest<'_>) -> Result<(), OpError> {
@@ -220,7 +220,7 @@ async fn check_registries(request: &UpRequest<'_>) -> Result<(), OpError> {
 }
 
 /// A plan that passed all checks on this host.
-pub struct Decided {
+pub struct CheckedPlan {
     /// The cluster's directory and lock, if it exists.
     pub existing: Option<(ClusterDir, Lock)>,
     /// The cluster has a stored plan, so it may have VMs.
@@ -233,8 +233,13 @@ pub struct Decided {
 }
 
 /// Applies the plan. Every change is journalled first.
-pub async fn carry_out(env: &Env, request: &UpRequest<'_>, decided: Decided, events: &Events) -> Result<Outcome, OpError> {
-    let Decided { existing, was_planned, bootstrap_etcd, plan, host, files } = decided;
+pub async fn apply_checked_plan(
+    env: &Env,
+    request: &UpRequest<'_>,
+    checked: CheckedPlan,
+    events: &Events,
+) -> Result<Outcome, OpError> {
+    let CheckedPlan { existing, was_planned, bootstrap_etcd, plan, host, files } = checked;
     let (verify, golden, command) = (request.verify, request.golden, request.command);
     let (mut dir, lock) = match existing {
         Some(existing) => existing,

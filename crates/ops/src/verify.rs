@@ -10,16 +10,16 @@ use crate::snapshot::golden_record;
 use crate::{apply, lab, network, snapshot};
 use futures::future::{Either, select};
 use jiff::Timestamp;
-use ktcw_clients::libvirt::route::Detour;
+use ktcw_clients::libvirt::route::RouteConflict;
 use ktcw_clients::libvirt::{DomainState, blocking};
 use ktcw_clients::ssh::Guest;
 use ktcw_health::certs::{Problem, Trust};
 use ktcw_health::machines::FREE_DISK_SPACE;
-use ktcw_health::{Check, Group, Identity, MemberSeen, Report, Since, Tunnels};
+use ktcw_health::{Check, Group, Identity, ObservedMember, Report, Since, Tunnels};
 use ktcw_model::event::{Event, Events, Verdict};
 use ktcw_model::plan::{Ca, CertPlan, Plan};
 use ktcw_model::spec::{ClusterName, NodeName};
-use ktcw_model::wait::{Seen, until};
+use ktcw_model::wait::{Readiness, until};
 use ktcw_pki::{KeyCert, Keyring};
 use ktcw_state::journal::History;
 use std::cell::RefCell;
@@ -32,26 +32,28 @@ pub async fn verify(env: &Env) -> Result<Report, OpError> {
     let session = Session::open(env)?;
     let begin = Instant::now();
     let cluster = &session.plan.cluster;
-    let mut checks: Vec<Check> = half_restored(&session)?.into_iter().collect();
-    checks.extend(half_stopped(&session.dir.history()?, cluster));
-    match asked(env, &session).await? {
+    let mut checks: Vec<Check> = interrupted_restore_check(&session)?.into_iter().collect();
+    checks.extend(interrupted_stop_checks(&session.dir.history()?, cluster));
+    match collect_answers(env, &session).await? {
         Answers::Machines(mut report, power) => {
             if let Some(power) = power {
                 ktcw_health::machines::explain_unreachable(&mut report, &session.plan, &power.states());
             }
             checks.append(&mut report.checks);
             // In a lab, this would give away what is broken.
-            if lab::record::book(&session.dir)?.blocking_lab().is_none() {
+            if lab::record::load_lab_records(&session.dir)?.blocking_lab().is_none() {
                 let edited = apply::edited_files(&session.plan, &*session.guests()?, &session.keyring).await;
                 checks.extend(edited.into_iter().map(|(node, files)| files_as_planned(node, &files, cluster)));
             }
         }
-        Answers::Asleep(power) => checks.extend(asleep(&power, golden_record::is_down(&session.dir.history()?), cluster)),
+        Answers::NoneRunning(power) => {
+            checks.extend(not_running_checks(&power, golden_record::is_down(&session.dir.history()?), cluster))
+        }
     }
     if checks.iter().any(|check| check.verdict != Verdict::Pass) {
         let uri = env.libvirt.as_deref().or(session.dir.libvirt()).map(str::to_owned);
-        let detour = network::route_of(uri, session.plan.clone()).await;
-        checks.splice(0..0, detour.map(astray));
+        let conflict = network::route_of(uri, session.plan.clone()).await;
+        checks.splice(0..0, conflict.map(route_conflict_check));
     }
     Ok(Report { cluster: cluster.to_string(), checks, elapsed: begin.elapsed() })
 }
@@ -59,21 +61,21 @@ pub async fn verify(env: &Env) -> Result<Report, OpError> {
 /// Answers of the machines, or only libvirt's if no machine runs.
 enum Answers {
     Machines(Report, Option<Power>),
-    Asleep(Power),
+    NoneRunning(Power),
 }
 
 /// Asks libvirt and the machines in parallel. Stops waiting for the machines if none of them runs.
-async fn asked(env: &Env, session: &Session) -> Result<Answers, OpError> {
-    let (guests, nowhere) = (session.guests()?, Events::nowhere());
+async fn collect_answers(env: &Env, session: &Session) -> Result<Answers, OpError> {
+    let (guests, no_events) = (session.guests()?, Events::discard());
     let since = Since { leases: None, restored: snapshot::last_restore(&session.dir.history()?) };
-    let machines = pin!(looked(&session.plan, &session.keyring, &*guests, since, &nowhere));
+    let machines = pin!(run_checks_since(&session.plan, &session.keyring, &*guests, since, &no_events));
     let libvirt = pin!(power(env, session));
     let (power, rest) = match select(libvirt, machines).await {
         Either::Left((power, machines)) => (power, Either::Left(machines)),
         Either::Right((report, libvirt)) => (libvirt.await, Either::Right(report)),
     };
     Ok(match (power, rest) {
-        (Some(power), _) if !power.runs() => Answers::Asleep(power),
+        (Some(power), _) if !power.runs() => Answers::NoneRunning(power),
         (power, Either::Left(machines)) => Answers::Machines(machines.await, power),
         (power, Either::Right(report)) => Answers::Machines(report, power),
     })
@@ -87,7 +89,7 @@ async fn power(env: &Env, session: &Session) -> Option<Power> {
 }
 
 /// A failed check for each machine, none of which is running.
-pub fn asleep(power: &Power, golden_only: bool, cluster: &ClusterName) -> Vec<Check> {
+pub fn not_running_checks(power: &Power, golden_only: bool, cluster: &ClusterName) -> Vec<Check> {
     let next_command = if golden_only { Some("up") } else { power.summary().command_to_run() };
     let next_command = next_command.map(|verb| format!("ktcw-vm {verb} -c {cluster}"));
     let check = |(node, word): (&NodeName, &'static str)| Check {
@@ -129,20 +131,20 @@ fn files_as_planned(node: NodeName, edited: &BTreeSet<String>, cluster: &Cluster
 }
 
 /// A failed check for routes that bypass the cluster's bridge.
-fn astray(detour: Detour) -> Check {
+fn route_conflict_check(conflict: RouteConflict) -> Check {
     Check {
         id: "host.route".to_owned(),
         group: Group::Machines,
         node: None,
         verdict: Verdict::Fail,
-        summary: detour.message,
+        summary: conflict.message,
         evidence: String::new(),
-        hint: Some(detour.hint),
+        hint: Some(conflict.hint),
     }
 }
 
 /// A failed check for an interrupted restore.
-fn half_restored(session: &Session) -> Result<Option<Check>, OpError> {
+fn interrupted_restore_check(session: &Session) -> Result<Option<Check>, OpError> {
     let Some(open) = snapshot::open_restore(&session.dir.history()?) else { return Ok(None) };
     Ok(Some(Check {
         id: "snapshot.restore".to_owned(),
@@ -151,12 +153,12 @@ fn half_restored(session: &Session) -> Result<Option<Check>, OpError> {
         verdict: Verdict::Fail,
         summary: open.to_string(),
         evidence: String::new(),
-        hint: Some(command_to_finish(&open, &lab::record::book(&session.dir)?, session.plan.cluster.as_str())),
+        hint: Some(command_to_finish(&open, &lab::record::load_lab_records(&session.dir)?, session.plan.cluster.as_str())),
     }))
 }
 
 /// A failed check for each node whose `stop` was interrupted, because that explains its other failures.
-fn half_stopped(history: &History, cluster: &ClusterName) -> Vec<Check> {
+fn interrupted_stop_checks(history: &History, cluster: &ClusterName) -> Vec<Check> {
     let check = |node: NodeName| Check {
         id: "machine.stopping".to_owned(),
         group: Group::Machines,
@@ -183,11 +185,11 @@ pub fn web<'a>(keyring: &Keyring, guests: &'a dyn Guest) -> Tunnels<'a> {
 }
 
 /// Runs all checks once.
-pub async fn checked(plan: &Plan, keyring: &Keyring, guests: &dyn Guest, events: &Events) -> Report {
-    looked(plan, keyring, guests, Since::default(), events).await
+pub async fn run_checks(plan: &Plan, keyring: &Keyring, guests: &dyn Guest, events: &Events) -> Report {
+    run_checks_since(plan, keyring, guests, Since::default(), events).await
 }
 
-async fn looked(plan: &Plan, keyring: &Keyring, guests: &dyn Guest, since: Since, events: &Events) -> Report {
+async fn run_checks_since(plan: &Plan, keyring: &Keyring, guests: &dyn Guest, since: Since, events: &Events) -> Report {
     let now = Timestamp::now;
     let judge = |cert: &CertPlan, pem: &str, _: &str| -> Vec<Problem> {
         let findings = keyring.check_cert(cert, pem, now());
@@ -201,7 +203,7 @@ async fn looked(plan: &Plan, keyring: &Keyring, guests: &dyn Guest, since: Since
 
 /// Repeats the checks after a change until all pass, because Services, DNS and leases need some time. Returns the last report after two
 /// minutes, or two of the plan's probe deadlines if that is longer.
-pub async fn settled(
+pub async fn await_healthy(
     plan: &Plan,
     keyring: &Keyring,
     guests: &dyn Guest,
@@ -214,13 +216,13 @@ pub async fn settled(
         events.send(Event::Note { text: format!("not yet: {status}; retrying for up to {} s", timeout.as_secs()) });
     };
     let asked = until("all checks to pass", timeout, Duration::from_secs(2), message, || async {
-        let report = looked(plan, keyring, guests, since, events).await;
+        let report = run_checks_since(plan, keyring, guests, since, events).await;
         if report.verdict() == Verdict::Pass {
-            return Seen::Ready(report);
+            return Readiness::Ready(report);
         }
         let open = open_checks(&report);
         last.replace(Some(report));
-        Seen::NotYet(open)
+        Readiness::NotYet(open)
     });
     match asked.await {
         Ok(report) => Ok(report),
@@ -230,16 +232,16 @@ pub async fn settled(
 
 /// `pods.dns worker-0, pods.dns worker-1 and 3 more`
 fn open_checks(report: &Report) -> String {
-    const SHOWN: usize = 4;
+    const MAX_SHOWN: usize = 4;
     let open: Vec<String> = report
         .checks
         .iter()
         .filter(|check| check.verdict != Verdict::Pass)
         .map(|check| check.node.as_ref().map_or_else(|| check.id.clone(), |node| format!("{} {node}", check.id)))
         .collect();
-    match open.get(SHOWN..).map_or(0, <[String]>::len) {
+    match open.get(MAX_SHOWN..).map_or(0, <[String]>::len) {
         0 => open.join(", "),
-        more => format!("{} and {more} more", open[..SHOWN].join(", ")),
+        more => format!("{} and {more} more", open[..MAX_SHOWN].join(", ")),
     }
 }
 
@@ -248,7 +250,7 @@ pub async fn members(
     plan: &Plan,
     keyring: &Keyring,
     guests: &dyn Guest,
-) -> (BTreeMap<NodeName, MemberSeen>, Vec<(NodeName, String)>) {
+) -> (BTreeMap<NodeName, ObservedMember>, Vec<(NodeName, String)>) {
     let (mut answered, mut silent) = (BTreeMap::new(), Vec::new());
     for (node, seen) in ktcw_health::members(plan, &web(keyring, guests), None).await {
         match seen {

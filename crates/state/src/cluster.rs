@@ -20,13 +20,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use uuid::Uuid;
 
-pub(super) const ABOUT: &str = "cluster.json";
+pub(super) const METADATA: &str = "cluster.json";
 const PLAN: &str = "plan.json";
 const JOURNAL: &str = "journal.jsonl";
 
 /// Content of `cluster.json`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct About {
+struct ClusterMetadata {
     format: u32,
     name: ClusterName,
     instance: Uuid,
@@ -37,7 +37,7 @@ struct About {
     libvirt: Option<String>,
 }
 
-impl About {
+impl ClusterMetadata {
     /// Checks that the file describes cluster `name` and that its specification is valid. Later code trusts the specification.
     fn check(&self, file: &Path, name: &ClusterName) -> Result<(), StoreError> {
         let damaged = |what: String| StoreError::Damaged { path: file.to_owned(), what };
@@ -54,10 +54,10 @@ impl About {
 
 /// Parses the text of a `cluster.json` and returns its specification.
 pub fn parse_spec(text: &str, name: &ClusterName) -> Result<ClusterSpec, StoreError> {
-    let file = Path::new(ABOUT);
-    let about = parse_json::<About>(file, text)?;
-    about.check(file, name)?;
-    Ok(about.spec)
+    let file = Path::new(METADATA);
+    let metadata = parse_json::<ClusterMetadata>(file, text)?;
+    metadata.check(file, name)?;
+    Ok(metadata.spec)
 }
 
 /// Parses the text of a `plan.json`.
@@ -75,7 +75,7 @@ struct PlanFile<P> {
 #[derive(Debug, Clone, PartialEq)]
 pub struct ClusterDir {
     path: PathBuf,
-    about: About,
+    metadata: ClusterMetadata,
 }
 
 /// A cluster found by [`list`], or the reason why it cannot be opened.
@@ -111,7 +111,7 @@ pub fn list(parent: &Path) -> Result<Vec<Listed>, StoreError> {
 impl ClusterDir {
     /// Whether the cluster's directory has a `cluster.json`, readable or not.
     pub fn exists(parent: &Path, name: &ClusterName) -> bool {
-        parent.join(name.as_str()).join(ABOUT).symlink_metadata().is_ok()
+        parent.join(name.as_str()).join(METADATA).symlink_metadata().is_ok()
     }
 
     /// Creates a cluster's directory and locks it. `command` is what the user typed; other processes see it while they wait.
@@ -129,7 +129,7 @@ impl ClusterDir {
             return Err(exists());
         }
         finish_removals(parent)?;
-        let about = About {
+        let metadata = ClusterMetadata {
             format: FORMAT,
             name: spec.name.clone(),
             instance: super::random_id(),
@@ -137,12 +137,12 @@ impl ClusterDir {
             spec: spec.clone(),
             libvirt: None,
         };
-        let staged = parent.join(StagingKind::Creating.name(&about.name, about.instance));
+        let staged = parent.join(StagingKind::Creating.name(&metadata.name, metadata.instance));
         files::ensure_dir(&staged)?;
         for dir in ["pki", "ssh", "reports"] {
             files::ensure_dir(&staged.join(dir))?;
         }
-        write_json(&staged.join(ABOUT), &about)?;
+        write_json(&staged.join(METADATA), &metadata)?;
         let lock = lock::take(&staged, command, Timestamp::now())?;
         failpoint(Class::File, "cluster/staged");
         // rename(2) replaces an empty directory and fails if the target is not empty.
@@ -153,13 +153,13 @@ impl ClusterDir {
                     exists()
                 }
                 io::ErrorKind::DirectoryNotEmpty | io::ErrorKind::AlreadyExists => {
-                    StoreError::NotOurs { path, why: format!("it is not empty and has no {ABOUT}") }
+                    StoreError::NotOurs { path, why: format!("it is not empty and has no {METADATA}") }
                 }
                 _ => FileError::Io { action: "create", path, source }.into(),
             });
         }
         files::sync_dir(parent)?;
-        Ok((ClusterDir { path: path.clone(), about }, lock.renamed(path)))
+        Ok((ClusterDir { path: path.clone(), metadata }, lock.renamed(path)))
     }
 
     /// Opens an existing cluster. Fails if other users can access the directory, or if its `cluster.json` is missing or invalid.
@@ -171,34 +171,34 @@ impl ClusterDir {
             }
             other => other?,
         }
-        let file = path.join(ABOUT);
-        let Some(about) = read_json::<About>(&file)? else {
-            return Err(StoreError::NotOurs { path, why: format!("it has no {ABOUT}") });
+        let file = path.join(METADATA);
+        let Some(metadata) = read_json::<ClusterMetadata>(&file)? else {
+            return Err(StoreError::NotOurs { path, why: format!("it has no {METADATA}") });
         };
-        about.check(&file, name)?;
-        Ok(ClusterDir { path, about })
+        metadata.check(&file, name)?;
+        Ok(ClusterDir { path, metadata })
     }
 
     pub fn path(&self) -> &Path {
         &self.path
     }
     pub fn name(&self) -> &ClusterName {
-        &self.about.name
+        &self.metadata.name
     }
     /// Random id, generated at creation. Distinguishes this cluster from an earlier one of the same name.
     pub fn instance(&self) -> Uuid {
-        self.about.instance
+        self.metadata.instance
     }
     pub fn created(&self) -> Timestamp {
-        self.about.created
+        self.metadata.created
     }
     /// URI of the libvirt connection that the cluster was created on; `None` before its first resource is created.
     pub fn libvirt(&self) -> Option<&str> {
-        self.about.libvirt.as_deref()
+        self.metadata.libvirt.as_deref()
     }
     /// The specification as last saved.
     pub fn spec(&self) -> &ClusterSpec {
-        &self.about.spec
+        &self.metadata.spec
     }
     /// The content of every private key file below `pki` and `ssh`, for redaction. Ignores file modes: a key with a wrong mode is
     /// still a secret. Takes a path, so that it also works when `cluster.json` is damaged.
@@ -246,10 +246,10 @@ impl ClusterDir {
     /// opened.
     pub fn lock(&self, command: &str) -> Result<Lock, StoreError> {
         let lock = lock::take(&self.path, command, Timestamp::now())?;
-        match read_json::<About>(&self.path.join(ABOUT))? {
-            Some(about) if about == self.about => {}
+        match read_json::<ClusterMetadata>(&self.path.join(METADATA))? {
+            Some(metadata) if metadata == self.metadata => {}
             // The caller's decisions since `open` were based on an outdated specification.
-            Some(about) if about.instance == self.about.instance => {
+            Some(metadata) if metadata.instance == self.metadata.instance => {
                 return Err(StoreError::Changed { path: self.path.clone() });
             }
             // Either the cluster was removed, or it was recreated and has another instance id.
@@ -283,13 +283,13 @@ impl ClusterDir {
     /// Saves the libvirt URI before `up` creates anything there, so that `down` finds it.
     pub fn save_libvirt(&mut self, lock: &Lock, uri: &str) -> Result<(), StoreError> {
         self.check_lock(lock)?;
-        self.save_about(About { libvirt: Some(uri.to_owned()), ..self.about.clone() })
+        self.save_metadata(ClusterMetadata { libvirt: Some(uri.to_owned()), ..self.metadata.clone() })
     }
 
-    fn save_about(&mut self, about: About) -> Result<(), StoreError> {
-        if about != self.about {
-            write_json(&self.path.join(ABOUT), &about)?;
-            self.about = about;
+    fn save_metadata(&mut self, metadata: ClusterMetadata) -> Result<(), StoreError> {
+        if metadata != self.metadata {
+            write_json(&self.path.join(METADATA), &metadata)?;
+            self.metadata = metadata;
         }
         Ok(())
     }
@@ -297,11 +297,11 @@ impl ClusterDir {
     /// Saves a changed specification. The cluster's name cannot change.
     pub fn save_spec(&mut self, lock: &Lock, spec: &ClusterSpec) -> Result<(), StoreError> {
         self.check_lock(lock)?;
-        if spec.name != self.about.name {
-            let what = format!("it belongs to cluster {}, not {}", self.about.name, spec.name);
-            return Err(StoreError::Damaged { path: self.path.join(ABOUT), what });
+        if spec.name != self.metadata.name {
+            let what = format!("it belongs to cluster {}, not {}", self.metadata.name, spec.name);
+            return Err(StoreError::Damaged { path: self.path.join(METADATA), what });
         }
-        self.save_about(About { spec: spec.clone(), ..self.about.clone() })
+        self.save_metadata(ClusterMetadata { spec: spec.clone(), ..self.metadata.clone() })
     }
 
     pub fn save_plan(&self, lock: &Lock, plan: &Plan) -> Result<(), StoreError> {
@@ -418,14 +418,14 @@ impl ClusterDir {
     /// The directory is renamed first, so that no other process sees a partly deleted cluster.
     pub fn remove(self, lock: Lock) -> Result<(), StoreError> {
         self.check_lock(&lock)?;
-        let current = read_json::<About>(&self.path.join(ABOUT))?;
-        if current.is_none_or(|about| about.instance != self.about.instance) {
+        let current = read_json::<ClusterMetadata>(&self.path.join(METADATA))?;
+        if current.is_none_or(|metadata| metadata.instance != self.metadata.instance) {
             return Err(StoreError::NotOurs { path: self.path, why: "it now belongs to another cluster".to_owned() });
         }
         let top = fs::symlink_metadata(&self.path).map_err(|source| io_error("read the metadata of", &self.path, source))?;
         check_tree(&self.path, &top)?;
         let parent = self.path.parent().unwrap_or(Path::new("/")).to_owned();
-        let removing = parent.join(StagingKind::Removing.name(&self.about.name, self.about.instance));
+        let removing = parent.join(StagingKind::Removing.name(&self.metadata.name, self.metadata.instance));
         fs::rename(&self.path, &removing).map_err(|source| io_error("rename", &self.path, source))?;
         files::sync_dir(&parent)?;
         failpoint(Class::File, "cluster/renamed away");

@@ -28,9 +28,9 @@ pub enum FileError {
     Owner { path: PathBuf, owner: u32, us: u32 },
     /// `allowed`: the permission bits that are accepted.
     #[error("{} has mode {mode:04o}, which gives access to other users; at most {allowed:04o} is accepted", .path.display())]
-    Loose { path: PathBuf, mode: u32, allowed: u32 },
+    TooPermissive { path: PathBuf, mode: u32, allowed: u32 },
     #[error("{} is too large: {bytes} bytes (limit: {LIMIT})", .path.display())]
-    Big { path: PathBuf, bytes: u64 },
+    TooLarge { path: PathBuf, bytes: u64 },
     #[error("{} is not UTF-8 text", .path.display())]
     NotText { path: PathBuf },
 }
@@ -49,11 +49,11 @@ impl FileError {
     /// What the user can do about it.
     pub fn hint(&self) -> Option<String> {
         match self {
-            FileError::Loose { path, allowed, .. } => {
+            FileError::TooPermissive { path, allowed, .. } => {
                 Some(format!("check who could have read it, then run: chmod {allowed:04o} {}", quoted(path)))
             }
             FileError::Owner { path, us, .. } => Some(format!("run as its owner, or: chown -R {us} {}", quoted(path))),
-            FileError::Big { path, .. } => {
+            FileError::TooLarge { path, .. } => {
                 Some(format!("find out what filled it, then move {} away or restore it from a backup", path.display()))
             }
             FileError::Kind { path, .. } => Some(format!("move {} away; ktcw-vm did not create it", path.display())),
@@ -174,7 +174,7 @@ fn read_checked(path: &Path, allowed: u32) -> Result<Vec<u8>, FileError> {
     check_owner(path, &metadata)?;
     check_mode(path, &metadata, allowed)?;
     if metadata.len() > LIMIT {
-        return Err(FileError::Big { path: path.to_owned(), bytes: metadata.len() });
+        return Err(FileError::TooLarge { path: path.to_owned(), bytes: metadata.len() });
     }
     let mut bytes = Vec::with_capacity(usize::try_from(metadata.len()).unwrap_or_default());
     file.take(LIMIT).read_to_end(&mut bytes).map_err(io_error("read", path))?;
@@ -193,7 +193,7 @@ fn check_mode(path: &Path, metadata: &fs::Metadata, allowed: u32) -> Result<(), 
         Ok(())
     } else {
         // The hint suggests this mode: keep the owner's own bits.
-        Err(FileError::Loose { path: path.to_owned(), mode, allowed: allowed | (mode & 0o700) })
+        Err(FileError::TooPermissive { path: path.to_owned(), mode, allowed: allowed | (mode & 0o700) })
     }
 }
 
@@ -262,7 +262,7 @@ mod tests {
         for loose in [0o640, 0o604, 0o610, 0o622] {
             chmod(&path, loose);
             let error = read_secret(&path).expect_err("too loose");
-            assert!(matches!(error, FileError::Loose { mode, .. } if mode == loose), "{error}");
+            assert!(matches!(error, FileError::TooPermissive { mode, .. } if mode == loose), "{error}");
             assert!(error.hint().expect("a hint").contains(r"chmod 0600 '") && error.to_string().contains("0600"), "{error}");
         }
         chmod(&path, 0o400);
@@ -305,7 +305,7 @@ mod tests {
         write_atomic(&path, b"x", SECRET).expect("written");
         OpenOptions::new().write(true).open(&path).and_then(|file| file.set_len(LIMIT + 1)).expect("a sparse file");
         let error = read_text(&path).expect_err("too long");
-        assert!(matches!(error, FileError::Big { .. }) && error.hint().is_some_and(|hint| hint.contains("plan")), "{error}");
+        assert!(matches!(error, FileError::TooLarge { .. }) && error.hint().is_some_and(|hint| hint.contains("plan")), "{error}");
     }
 
     #[test]

@@ -114,7 +114,7 @@ impl JournalError {
     /// What the user can do about it.
     pub fn hint(&self) -> Option<String> {
         match self {
-            JournalError::File(FileError::Big { .. }) => {
+            JournalError::File(FileError::TooLarge { .. }) => {
                 Some("`ktcw-vm down` still works: it finds the cluster in libvirt and renames the journal".to_owned())
             }
             JournalError::File(error) => error.hint(),
@@ -397,7 +397,7 @@ pub fn set_aside(path: &Path) -> Result<Option<PathBuf>, JournalError> {
     let history = match salvage(path) {
         Ok((_, damage)) if damage.is_empty() => return Ok(None),
         Ok((history, _)) => history,
-        Err(JournalError::File(FileError::Big { .. })) => History::default(),
+        Err(JournalError::File(FileError::TooLarge { .. })) => History::default(),
         Err(error) => return Err(error),
     };
     let write = |source| JournalError::Write { path: path.to_owned(), source };

@@ -112,7 +112,7 @@ impl StoreError {
             StoreError::NotOurs { path, .. } => Some(format!("inspect {}, then remove or rename it", path.display())),
             StoreError::Newer { .. } => Some("use the newer ktcw-vm for this cluster".to_owned()),
             // Only this file holds the cluster's instance id, by which `down` recognizes the cluster's libvirt objects.
-            StoreError::Damaged { path, .. } if path.ends_with(cluster::ABOUT) => Some(format!(
+            StoreError::Damaged { path, .. } if path.ends_with(cluster::METADATA) => Some(format!(
                 "restore {} from a backup; without a backup, move {} away: `ktcw-vm down` can then find the cluster in libvirt",
                 path.display(),
                 path.parent().unwrap_or(path).display()

@@ -20,7 +20,7 @@ pub(super) fn ensure_parent(parent: &Path) -> Result<(), FileError> {
     let metadata = fs::metadata(parent).map_err(io_error("read the metadata of", parent))?;
     let sticky = metadata.mode() & 0o1000 != 0;
     if metadata.mode() & 0o002 != 0 && !sticky {
-        return Err(FileError::Loose { path: parent.to_owned(), mode: metadata.mode() & 0o7777, allowed: 0o775 });
+        return Err(FileError::TooPermissive { path: parent.to_owned(), mode: metadata.mode() & 0o7777, allowed: 0o775 });
     }
     Ok(())
 }

@@ -218,11 +218,11 @@ pub struct Resume {
 #[derive(Debug, Clone, Args)]
 pub struct NodeArgs {
     #[command(subcommand)]
-    pub what: NodeWhat,
+    pub command: NodeCommand,
 }
 
 #[derive(Debug, Clone, Subcommand)]
-pub enum NodeWhat {
+pub enum NodeCommand {
     /// Add nodes. Older snapshots can no longer be restored
     Add(NodeAdd),
     /// Remove a node. Older snapshots can no longer be restored

@@ -11,11 +11,11 @@ use std::path::PathBuf;
 #[derive(Debug, Clone, Args)]
 pub struct SnapshotArgs {
     #[command(subcommand)]
-    pub what: SnapshotWhat,
+    pub command: SnapshotCommand,
 }
 
 #[derive(Debug, Clone, Subcommand)]
-pub enum SnapshotWhat {
+pub enum SnapshotCommand {
     /// Save memory and disks of all VMs
     #[command(alias = "create")]
     Save(SnapshotSave),
@@ -92,11 +92,11 @@ pub struct SnapshotSave {
 #[derive(Debug, Clone, Args)]
 pub struct DrillArgs {
     #[command(subcommand)]
-    pub what: DrillWhat,
+    pub command: DrillCommand,
 }
 
 #[derive(Debug, Clone, Subcommand)]
-pub enum DrillWhat {
+pub enum DrillCommand {
     /// List drills with their faults, targets and expected results
     #[command(alias = "ls")]
     List(DrillList),
@@ -197,14 +197,14 @@ pub struct Tour {
 #[derive(Debug, Clone, Args)]
 pub struct LabArgs {
     #[command(subcommand)]
-    pub what: LabWhat,
+    pub command: LabCommand,
     /// Directory with additional labs (*.toml, see `lab list --schema`)
     #[arg(long, global = true, value_name = "DIR")]
     pub labs: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Subcommand)]
-pub enum LabWhat {
+pub enum LabCommand {
     /// List labs and your progress
     #[command(alias = "ls")]
     List(LabList),

@@ -43,12 +43,12 @@ pub struct Logs {
 
 /// Arguments for another program. Each command that uses them sets their help.
 #[derive(Debug, Clone, Args)]
-pub struct Passed {
+pub struct PassthroughArgs {
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub args: Vec<String>,
 }
 
-impl Passed {
+impl PassthroughArgs {
     /// Whether the arguments ask for help. Those after `--` belong to a third program.
     pub fn asks_for_help(&self) -> bool {
         let mut own = self.args.iter().map(String::as_str).take_while(|word| *word != "--").enumerate();
@@ -66,11 +66,11 @@ pub struct Kubeconfig {
 #[derive(Debug, Clone, Args)]
 pub struct Certs {
     #[command(subcommand)]
-    pub what: Option<CertsWhat>,
+    pub command: Option<CertsCommand>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Subcommand)]
-pub enum CertsWhat {
+pub enum CertsCommand {
     /// List certificates with their names and expiry dates
     List,
     /// Check the certificates on this computer and on the nodes
@@ -149,11 +149,11 @@ pub struct Open {
 #[derive(Debug, Clone, Args)]
 pub struct ImageArgs {
     #[command(subcommand)]
-    pub what: ImageWhat,
+    pub command: ImageCommand,
 }
 
 #[derive(Debug, Clone, Subcommand)]
-pub enum ImageWhat {
+pub enum ImageCommand {
     /// Build the VM image
     Build {
         /// Build it even if it exists
@@ -192,11 +192,11 @@ pub enum ImageWhat {
 #[derive(Debug, Clone, Args)]
 pub struct SupportArgs {
     #[command(subcommand)]
-    pub what: SupportWhat,
+    pub command: SupportCommand,
 }
 
 #[derive(Debug, Clone, Subcommand)]
-pub enum SupportWhat {
+pub enum SupportCommand {
     /// Collect configuration, reports and logs of a cluster in a .tar.gz file
     Bundle {
         /// Output file [default: ./ktcw-support-<cluster>.tar.gz]

@@ -4,18 +4,18 @@ mod list;
 mod report;
 mod run;
 
-use super::args::{DrillWhat, Format, Global};
+use super::args::{DrillCommand, Format, Global};
 use super::{exit, render};
 use ktcw_ops::OpError;
 use ktcw_ops::drill::{run as drills, watch};
 
-pub async fn run(global: &Global, what: &DrillWhat) -> Result<u8, OpError> {
-    match what {
-        DrillWhat::List(args) => list::list(global, args),
-        DrillWhat::Run(args) => run::run(global, args).await,
-        DrillWhat::Repair => repair(global).await,
-        DrillWhat::Report(args) => report::report(global, args),
-        DrillWhat::Watch(args) => watch::watch(&global.env()?, &args.run, args.after).await.map(|()| exit::OK),
+pub async fn run(global: &Global, command: &DrillCommand) -> Result<u8, OpError> {
+    match command {
+        DrillCommand::List(args) => list::list(global, args),
+        DrillCommand::Run(args) => run::run(global, args).await,
+        DrillCommand::Repair => repair(global).await,
+        DrillCommand::Report(args) => report::report(global, args),
+        DrillCommand::Watch(args) => watch::watch(&global.env()?, &args.run, args.after).await.map(|()| exit::OK),
     }
 }
 

@@ -5,9 +5,9 @@ use crate::cli::{exit, render};
 use ktcw_drill::judge::DrillOutcome;
 use ktcw_drill::model::clock::human;
 use ktcw_drill::model::drill::Drill;
-use ktcw_drill::report::{Ran, Report, Runs, SERIES_FORM, Series, text};
+use ktcw_drill::report::{Report, RunSummary, Runs, SERIES_FORMAT, Series, text};
 use ktcw_ops::drill::choose::{drills, each_adjusted};
-use ktcw_ops::drill::run::{self, Audience, RunRequest};
+use ktcw_ops::drill::run::{self, RunObserver, RunRequest};
 use ktcw_ops::{OpError, drill};
 
 pub async fn run(global: &Global, args: &DrillRun) -> Result<u8, OpError> {
@@ -35,7 +35,7 @@ struct Printer {
     cluster: String,
 }
 
-impl Audience for Printer {
+impl RunObserver for Printer {
     fn judged(&mut self, report: &Report) {
         if self.format == Format::Text {
             render::print(&format!("\n{}", text(report, self.checks)));
@@ -59,14 +59,14 @@ impl Audience for Printer {
 
 /// A failed run takes precedence over an invalid one, and that over a report that could not be saved. It is also invalid if no drill
 /// could run at all.
-fn exit_code(all: &[Ran]) -> u8 {
+fn exit_code(all: &[RunSummary]) -> u8 {
     let results = || {
         all.iter().filter_map(|ran| match ran {
-            Ran::Judged { result, .. } => Some(*result),
-            Ran::NotHere { .. } => None,
+            RunSummary::Judged { result, .. } => Some(*result),
+            RunSummary::Skipped { .. } => None,
         })
     };
-    let unsaved = |ran: &Ran| matches!(ran, Ran::Judged { report: None, .. });
+    let unsaved = |ran: &RunSummary| matches!(ran, RunSummary::Judged { report: None, .. });
     if results().any(|result| result == DrillOutcome::Fail) {
         exit::CHECK_FAILED
     } else if results().any(|result| result == DrillOutcome::Invalid) || results().next().is_none() {
@@ -78,10 +78,10 @@ fn exit_code(all: &[Ran]) -> u8 {
     }
 }
 
-fn summary(global: &Global, chosen: &[Drill], all: &[Ran], ended: Option<&OpError>) -> Result<(), OpError> {
+fn summary(global: &Global, chosen: &[Drill], all: &[RunSummary], ended: Option<&OpError>) -> Result<(), OpError> {
     let series = |name: &str| {
         let own = all.iter().filter_map(|ran| match ran {
-            Ran::Judged { drill, result, figures, .. } if drill == name => Some((*result, &**figures)),
+            RunSummary::Judged { drill, result, figures, .. } if drill == name => Some((*result, &**figures)),
             _ => None,
         });
         Series::of_figures(name, &own.collect::<Vec<_>>())
@@ -89,7 +89,7 @@ fn summary(global: &Global, chosen: &[Drill], all: &[Ran], ended: Option<&OpErro
     let series: Vec<Series> = chosen.iter().map(|drill| series(&drill.name)).collect();
     if global.format == Format::Json {
         let ended = ended.map(|error| error.message.clone());
-        let runs = Runs { form: SERIES_FORM.to_owned(), runs: all.to_vec(), series, ended };
+        let runs = Runs { form: SERIES_FORMAT.to_owned(), runs: all.to_vec(), series, ended };
         render::print_line(&serde_json::to_string_pretty(&runs).map_err(OpError::failed)?);
         return Ok(());
     }
@@ -102,13 +102,13 @@ fn summary(global: &Global, chosen: &[Drill], all: &[Ran], ended: Option<&OpErro
 }
 
 /// One line per run with its result and figures, or the reason why it was skipped.
-fn table(all: &[Ran]) -> String {
+fn table(all: &[RunSummary]) -> String {
     let mut out =
         format!("  {:24} {:9} {:>10} {:>11} {:>11} {:>5}\n", "", "result", "write gap", "new leader", "recovered", "lost");
     let us = |us: Option<u64>| us.map_or_else(|| "–".to_owned(), |us| human(std::time::Duration::from_micros(us)));
     for ran in all {
         match ran {
-            Ran::Judged { drill, result, reasons, figures, .. } => {
+            RunSummary::Judged { drill, result, reasons, figures, .. } => {
                 out.push_str(&format!(
                     "  {drill:24} {:9} {:>10} {:>11} {:>11} {:>5}\n",
                     word(*result),
@@ -119,7 +119,7 @@ fn table(all: &[Ran]) -> String {
                 ));
                 reasons.iter().for_each(|reason| out.push_str(&format!("      {reason}\n")));
             }
-            Ran::NotHere { drill, not_here } => out.push_str(&format!("  {drill:24} skipped: {not_here}\n")),
+            RunSummary::Skipped { drill, reason } => out.push_str(&format!("  {drill:24} skipped: {reason}\n")),
         }
     }
     out
@@ -140,9 +140,9 @@ mod tests {
     use ktcw_drill::model::sample_record::leader_kill;
     use ktcw_drill::report::series_schema;
 
-    fn ran(result: DrillOutcome) -> Ran {
+    fn ran(result: DrillOutcome) -> RunSummary {
         let judgement = judge(&leader_kill());
-        Ran::Judged {
+        RunSummary::Judged {
             drill: "leader-kill".to_owned(),
             run: "leader-kill-1".to_owned(),
             seed: 7,
@@ -153,8 +153,8 @@ mod tests {
         }
     }
 
-    fn not_here() -> Ran {
-        Ran::NotHere { drill: "kubelet-stop".to_owned(), not_here: "it needs 1 workers".to_owned() }
+    fn skipped() -> RunSummary {
+        RunSummary::Skipped { drill: "kubelet-stop".to_owned(), reason: "it needs 1 workers".to_owned() }
     }
 
     #[test]
@@ -164,16 +164,16 @@ mod tests {
         assert_eq!(of(&[DrillOutcome::Pass, DrillOutcome::Invalid]), exit::INVALID);
         assert_eq!(of(&[DrillOutcome::Invalid, DrillOutcome::Fail, DrillOutcome::Pass]), exit::CHECK_FAILED);
         assert_eq!(of(&[]), exit::INVALID);
-        assert_eq!(exit_code(&[not_here()]), exit::INVALID);
-        assert_eq!(exit_code(&[not_here(), ran(DrillOutcome::Pass)]), exit::OK);
+        assert_eq!(exit_code(&[skipped()]), exit::INVALID);
+        assert_eq!(exit_code(&[skipped(), ran(DrillOutcome::Pass)]), exit::OK);
     }
 
     #[test]
     fn the_json_of_several_runs_matches_its_schema() {
         let figures = judge(&leader_kill()).figures;
         let runs = Runs {
-            form: SERIES_FORM.to_owned(),
-            runs: vec![ran(DrillOutcome::Pass), not_here()],
+            form: SERIES_FORMAT.to_owned(),
+            runs: vec![ran(DrillOutcome::Pass), skipped()],
             series: vec![Series::of_figures("leader-kill", &[(DrillOutcome::Pass, &figures)])],
             ended: Some("interrupted between two drills".to_owned()),
         };

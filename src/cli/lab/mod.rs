@@ -1,29 +1,29 @@
 //! `ktcw-vm lab`.
 
-use super::args::{Format, Global, LabArgs, LabList, LabReset, LabSolution, LabWhat};
+use super::args::{Format, Global, LabArgs, LabCommand, LabList, LabReset, LabSolution};
 use super::columns::paragraph;
 use super::{exit, render};
 use ktcw_model::event::Verdict;
 use ktcw_ops::OpError;
 use ktcw_ops::lab::open::{self, all, found, open_or_found, refused};
-use ktcw_ops::lab::record::book;
+use ktcw_ops::lab::record::load_lab_records;
 use ktcw_ops::lab::reset::{Closed, reset};
 use ktcw_ops::lab::words::Placeholders;
-use ktcw_ops::lab::{Lab, Open, Phase, Refused, Rewind, Score, catalogue, start};
+use ktcw_ops::lab::{Lab, Open, Phase, Refused, ResetAction, Score, catalogue, start};
 use ktcw_ops::session::Session;
 use serde_json::json;
 use std::path::Path;
 
 pub async fn run(global: &Global, args: &LabArgs) -> Result<u8, OpError> {
     let labs = args.labs.as_deref();
-    match &args.what {
-        LabWhat::List(args) => list(global, args, labs),
-        LabWhat::Start(args) => begin(global, &open_or_found(&global.env()?, labs, &args.name)?).await,
-        LabWhat::Check => check(global).await,
-        LabWhat::Hint => hint(global),
-        LabWhat::Reset(args) => close(global, args).await,
-        LabWhat::Status => show(global),
-        LabWhat::Solution(args) => solution(global, args, labs),
+    match &args.command {
+        LabCommand::List(args) => list(global, args, labs),
+        LabCommand::Start(args) => begin(global, &open_or_found(&global.env()?, labs, &args.name)?).await,
+        LabCommand::Check => check(global).await,
+        LabCommand::Hint => hint(global),
+        LabCommand::Reset(args) => close(global, args).await,
+        LabCommand::Status => show(global),
+        LabCommand::Solution(args) => solution(global, args, labs),
     }
 }
 
@@ -44,13 +44,13 @@ async fn begin(global: &Global, lab: &Lab) -> Result<u8, OpError> {
 async fn close(global: &Global, args: &LabReset) -> Result<u8, OpError> {
     let Closed { cluster, lab, rewind, restored } = reset(&global.env()?, args.keep, !args.no_verify).await?;
     let how = match rewind {
-        Rewind::Restore => "the cluster is restored",
-        Rewind::Nothing { .. } => "it had not changed the cluster",
-        Rewind::Keep => "the cluster was not restored and may still contain faults",
+        ResetAction::Restore => "the cluster is restored",
+        ResetAction::Nothing { .. } => "it had not changed the cluster",
+        ResetAction::Keep => "the cluster was not restored and may still contain faults",
     };
     match global.format {
         Format::Json => {
-            let restored = rewind == Rewind::Restore;
+            let restored = rewind == ResetAction::Restore;
             render::print_line(&json!({ "cluster": cluster, "lab": lab, "restored": restored }).to_string());
         }
         Format::Text => {
@@ -94,13 +94,13 @@ fn list(global: &Global, args: &LabList, labs: Option<&Path>) -> Result<u8, OpEr
     }
     let labs = all(labs)?;
     // Works without a cluster, too.
-    let (book, spec) = open::known(&global.env()?)?;
+    let (lab_records, spec) = open::known(&global.env()?)?;
     if global.format == Format::Json {
         let rows = labs.iter().map(|lab| {
             json!({
                 "name": lab.name, "title": lab.title, "level": lab.level, "minutes": lab.minutes, "needs": lab.needs,
-                "lacking": spec.and_then(|(members, workers)| lab.needs.missing(members, workers)), "done": book.done.get(&lab.name),
-                "open": book.open.as_ref().is_some_and(|open| open.lab.name == lab.name),
+                "lacking": spec.and_then(|(members, workers)| lab.needs.missing(members, workers)), "done": lab_records.done.get(&lab.name),
+                "open": lab_records.open.as_ref().is_some_and(|open| open.lab.name == lab.name),
             })
         });
         let rows: Vec<_> = rows.collect();
@@ -110,7 +110,7 @@ fn list(global: &Global, args: &LabList, labs: Option<&Path>) -> Result<u8, OpEr
     let mut table = render::table(["lab", "title", "level", "min", "members", "workers", "progress"]);
     for lab in &labs {
         let missing = spec.and_then(|(members, workers)| lab.needs.missing(members, workers));
-        let note = match (&book.open, book.done.get(&lab.name), missing) {
+        let note = match (&lab_records.open, lab_records.done.get(&lab.name), missing) {
             (Some(open), _, _) if open.lab.name == lab.name => "open".to_owned(),
             (_, Some(done), _) if done.solved => format!("solved {}", with_hints(done.hints)),
             (_, Some(done), _) => format!("{} of {} points", done.best, done.of),
@@ -172,13 +172,13 @@ fn with_hints(hints: usize) -> String {
 fn show(global: &Global) -> Result<u8, OpError> {
     let env = global.env()?;
     let session = Session::open(&env)?;
-    let book = book(&session.dir)?;
-    let Some(open) = &book.open else {
+    let lab_records = load_lab_records(&session.dir)?;
+    let Some(open) = &lab_records.open else {
         match global.format {
-            Format::Json => render::print_line(&json!({ "open": null, "done": book.done }).to_string()),
+            Format::Json => render::print_line(&json!({ "open": null, "done": lab_records.done }).to_string()),
             Format::Text => render::print_line(&format!(
                 "no lab is open; {} solved so far. To list all labs: ktcw-vm lab list -c {}",
-                book.done.values().filter(|done| done.solved).count(),
+                lab_records.done.values().filter(|done| done.solved).count(),
                 session.plan.cluster
             )),
         }
@@ -188,7 +188,7 @@ fn show(global: &Global) -> Result<u8, OpError> {
         let of: u32 = open.lab.checks.iter().map(|check| u32::from(check.points)).sum();
         let value = json!({
             "open": { "lab": open.lab.name, "phase": open.phase, "begun": open.begun, "hints": open.hints, "looks": open.looks, "best": open.best, "of": of, "solved": open.solved },
-            "done": book.done,
+            "done": lab_records.done,
         });
         render::print_line(&value.to_string());
         return Ok(exit::OK);
@@ -234,8 +234,8 @@ fn next_commands(phase: Phase) -> &'static [(&'static str, &'static str)] {
 fn solution(global: &Global, args: &LabSolution, labs: Option<&Path>) -> Result<u8, OpError> {
     let env = global.env()?;
     let session = Session::open(&env)?;
-    let book = book(&session.dir)?;
-    let (lab, hit) = match (&args.name, &book.open) {
+    let lab_records = load_lab_records(&session.dir)?;
+    let (lab, hit) = match (&args.name, &lab_records.open) {
         (Some(name), Some(open)) if open.lab.name == *name => (open.lab.clone(), open.hit.clone()),
         (Some(name), _) => (found(labs, name)?, vec![]),
         (None, Some(open)) => (open.lab.clone(), open.hit.clone()),

@@ -9,14 +9,14 @@ use std::time::Duration;
 
 /// A pod that must leave a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PodSeen {
+pub struct ObservedPod {
     pub namespace: String,
     pub name: String,
     /// Has no controller that would recreate it on another node.
     pub bare: bool,
 }
 
-impl PodSeen {
+impl ObservedPod {
     fn path(&self) -> String {
         format!("/api/v1/namespaces/{}/pods/{}", self.namespace, self.name)
     }
@@ -31,7 +31,7 @@ pub enum Pods {
     Managed,
 }
 
-impl std::fmt::Display for PodSeen {
+impl std::fmt::Display for ObservedPod {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}/{}", self.namespace, self.name)
     }
@@ -67,7 +67,7 @@ impl Api {
     }
 
     /// The pods that must leave the node: all but static, DaemonSet and finished pods.
-    pub async fn pods_on(&self, address: Ipv4Addr, node: &NodeName, deadline: Duration) -> Result<Vec<PodSeen>, ApiError> {
+    pub async fn pods_on(&self, address: Ipv4Addr, node: &NodeName, deadline: Duration) -> Result<Vec<ObservedPod>, ApiError> {
         let list = self.get_json(address, &pods_path(node), deadline).await?;
         movable(&list).map_err(|reason| ApiError::Invalid { what: format!("the list of pods on {node}"), reason })
     }
@@ -132,7 +132,7 @@ fn known_nodes(list: &Value) -> Result<Vec<NodeName>, String> {
 }
 
 /// The pods that must leave. Fails if `list` is not a list or a pod has no name.
-pub(super) fn movable(list: &Value) -> Result<Vec<PodSeen>, String> {
+pub(super) fn movable(list: &Value) -> Result<Vec<ObservedPod>, String> {
     let items = list.get("items").and_then(Value::as_array).ok_or("it has no items")?;
     let mut pods = Vec::new();
     for item in items {
@@ -148,7 +148,7 @@ pub(super) fn movable(list: &Value) -> Result<Vec<PodSeen>, String> {
             continue;
         }
         let bare = owners.is_none_or(|all| all.is_empty());
-        pods.push(PodSeen { namespace: namespace.to_owned(), name: name.to_owned(), bare });
+        pods.push(ObservedPod { namespace: namespace.to_owned(), name: name.to_owned(), bare });
     }
     Ok(pods)
 }

@@ -9,7 +9,7 @@ mod served;
 mod servers;
 
 pub use apply::resource_path;
-pub use drain::{PodSeen, Pods};
+pub use drain::{ObservedPod, Pods};
 pub use node_data::NodeData;
 pub use requests::{WaitingRequest, Written};
 pub use served::{is_certificate, served_certificate};

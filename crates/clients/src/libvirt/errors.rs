@@ -59,19 +59,23 @@ const VALID_URIS: &str = "--connect accepts qemu:///system, or qemu+unix:///syst
 
 /// What to do about the most likely cause of a failed connection.
 fn unreachable_hint(uri: &str, reason: &str) -> String {
-    let says = |words: &str| reason.to_lowercase().contains(words);
-    if says("no such file") {
+    let mentions = |words: &str| reason.to_lowercase().contains(words);
+    if mentions("no such file") {
         "is libvirt installed and its daemon running? `systemctl start libvirtd` (or virtqemud.socket); `ktcw-vm doctor` checks the setup".to_owned()
-    } else if says("permission denied") || says("authentication") || says("polkit") {
+    } else if mentions("permission denied") || mentions("authentication") || mentions("polkit") {
         "this user may not use libvirt: run `sudo usermod -aG libvirt $USER` and log in again, or run as root".to_owned()
-    } else if says("no response for") {
+    } else if mentions("no response for") {
         "the libvirt daemon accepts connections but does not respond; restart it: `systemctl restart libvirtd`".to_owned()
-    } else if says("timed out after") {
+    } else if mentions("timed out after") {
         "the libvirt daemon hangs; restart it: `systemctl restart libvirtd` (or virtqemud). Running VMs are not affected"
             .to_owned()
-    } else if says("connection refused") {
+    } else if mentions("connection refused") {
         "the socket exists but the daemon is not running: `systemctl restart libvirtd`".to_owned()
-    } else if says("no connection driver") || says("unsupported uri") || says("unable to parse") || says("missing scheme") {
+    } else if mentions("no connection driver")
+        || mentions("unsupported uri")
+        || mentions("unable to parse")
+        || mentions("missing scheme")
+    {
         format!("libvirt does not support the URI {uri}; examples: qemu:///system, qemu+ssh://user@host/system")
     } else {
         format!("try `virsh -c {uri} version`")
@@ -83,18 +87,18 @@ pub(super) const UPLOAD_TAKEN_OVER: &str = "another upload took over";
 
 /// What to do about the most likely cause of an error from libvirt.
 fn libvirt_hint(reason: &str) -> Option<&'static str> {
-    let says = |words: &str| reason.contains(words);
-    if says("/dev/kvm") || says("KVM kernel module") || says("does not support virt type 'kvm'") {
+    let mentions = |words: &str| reason.contains(words);
+    if mentions("/dev/kvm") || mentions("KVM kernel module") || mentions("does not support virt type 'kvm'") {
         Some("libvirt cannot use KVM on this host; `--accel tcg` works without KVM but is about ten times slower")
-    } else if says("O_DIRECT") {
+    } else if mentions("O_DIRECT") {
         Some("the pool's file system does not support direct I/O; set KTCW_POOL_DIR to a directory on another file system")
-    } else if says("Cannot allocate memory") || says("cannot set up guest memory") {
+    } else if mentions("Cannot allocate memory") || mentions("cannot set up guest memory") {
         Some("the host is out of memory; use fewer or smaller VMs (--controller-mem, --worker-mem)")
-    } else if says(UPLOAD_TAKEN_OVER) {
+    } else if mentions(UPLOAD_TAKEN_OVER) {
         Some("run the same command again; it waits for the other upload")
-    } else if says("No space left") {
+    } else if mentions("No space left") {
         Some("the storage pool's file system is full; `ktcw-vm image prune` deletes unused images")
-    } else if says("cannot access storage file") && says("Permission denied") {
+    } else if mentions("cannot access storage file") && mentions("Permission denied") {
         Some("QEMU's user cannot access the pool's directory; give all its parent directories o+x, or set KTCW_POOL_DIR")
     } else {
         None

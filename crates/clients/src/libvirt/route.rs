@@ -36,7 +36,7 @@ enum Decision {
 
 /// Routes that send packets for the cluster's VMs to another interface than the cluster's bridge.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Detour {
+pub struct RouteConflict {
     /// Interfaces of these routes. Empty: the kernel has no usable route.
     pub interfaces: Vec<String>,
     /// Destinations of these routes: networks, or `default`.
@@ -47,7 +47,7 @@ pub struct Detour {
     pub hint: String,
 }
 
-impl fmt::Display for Detour {
+impl fmt::Display for RouteConflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)
     }
@@ -57,13 +57,13 @@ impl fmt::Display for Detour {
 ///
 /// Always `None` for a fork: its network namespace has no other interface.
 /// Only meaningful when the cluster's libvirt runs on this host.
-pub fn detour(network: &NetworkPlan, addresses: &[Ipv4Addr]) -> Option<Detour> {
+pub fn route_conflict(network: &NetworkPlan, addresses: &[Ipv4Addr]) -> Option<RouteConflict> {
     if network.namespace {
         return None;
     }
     let bridge_exists = super::interface_exists(&network.bridge);
     let decisions: BTreeSet<Decision> = addresses.iter().map_while(|address| query_route(*address)).collect();
-    find_detour(network, bridge_exists, &decisions)
+    find_conflict(network, bridge_exists, &decisions)
 }
 
 /// `None`: `ip` is not installed, timed out, or printed something unexpected.
@@ -82,7 +82,7 @@ fn refusal(stderr: &str) -> Option<String> {
     stderr.lines().find_map(|line| line.strip_prefix("RTNETLINK answers: ")).map(|reason| reason.trim().to_owned())
 }
 
-fn find_detour(network: &NetworkPlan, bridge_exists: bool, decisions: &BTreeSet<Decision>) -> Option<Detour> {
+fn find_conflict(network: &NetworkPlan, bridge_exists: bool, decisions: &BTreeSet<Decision>) -> Option<RouteConflict> {
     let subnet = network.subnet;
     // While the VMs are off there is no bridge and no route for it. That route will be more specific than wider ones.
     let as_specific = |route: &Route| route.table.is_none() && prefix(&route.dst) >= subnet.prefix_len();
@@ -102,7 +102,7 @@ fn find_detour(network: &NetworkPlan, bridge_exists: bool, decisions: &BTreeSet<
     let unreachable = "the cluster's VMs cannot be reached from this host";
     if routes.is_empty() {
         let reason = refused?;
-        return Some(Detour {
+        return Some(RouteConflict {
             interfaces: Vec::new(),
             routes: Vec::new(),
             subnet,
@@ -119,7 +119,7 @@ fn find_detour(network: &NetworkPlan, bridge_exists: bool, decisions: &BTreeSet<
         routes.iter().map(|route| format!("{} has the route to {}", route.dev, destination(route))).collect();
     let deletions: Option<Vec<String>> = routes.iter().map(|route| delete_command(route)).collect();
     let exclude = format!("disconnect that network (a VPN?) or exclude {subnet} from it");
-    Some(Detour {
+    Some(RouteConflict {
         interfaces: interfaces.into_iter().map(str::to_owned).collect(),
         routes: destinations.into_iter().map(str::to_owned).collect(),
         subnet,
@@ -152,8 +152,8 @@ mod tests {
     use super::*;
     use crate::libvirt::samples;
 
-    fn detour_for(bridge_exists: bool, decisions: &[Decision]) -> Option<Detour> {
-        find_detour(&samples::network(false), bridge_exists, &decisions.iter().cloned().collect())
+    fn detour_for(bridge_exists: bool, decisions: &[Decision]) -> Option<RouteConflict> {
+        find_conflict(&samples::network(false), bridge_exists, &decisions.iter().cloned().collect())
     }
 
     /// `printed` is what `ip -json route get fibmatch` printed.
@@ -179,39 +179,39 @@ mod tests {
     fn a_conflicting_route_is_reported_with_the_command_that_deletes_it() {
         let half = route(r#"[{"dst":"192.168.77.0/25","dev":"vpn0","scope":"link","flags":[]}]"#);
         for bridge_exists in [true, false] {
-            let detour = detour_for(bridge_exists, &[own(), half.clone()]).expect("a detour");
-            assert_eq!((detour.interfaces, detour.routes), (vec!["vpn0".to_owned()], vec!["192.168.77.0/25".to_owned()]));
-            assert!(detour.message.starts_with("vpn0 has the route to 192.168.77.0/25"), "{}", detour.message);
-            assert!(detour.hint.ends_with("sudo ip route delete 192.168.77.0/25 dev vpn0"), "{}", detour.hint);
+            let conflict = detour_for(bridge_exists, &[own(), half.clone()]).expect("a detour");
+            assert_eq!((conflict.interfaces, conflict.routes), (vec!["vpn0".to_owned()], vec!["192.168.77.0/25".to_owned()]));
+            assert!(conflict.message.starts_with("vpn0 has the route to 192.168.77.0/25"), "{}", conflict.message);
+            assert!(conflict.hint.ends_with("sudo ip route delete 192.168.77.0/25 dev vpn0"), "{}", conflict.hint);
         }
     }
 
     #[test]
     fn a_policy_rule_for_all_traffic_matters_only_while_the_bridge_exists() {
         let all = route(r#"[{"dst":"default","dev":"wg0","table":"51820","scope":"link","flags":[]}]"#);
-        let detour = detour_for(true, std::slice::from_ref(&all)).expect("a detour");
-        assert!(detour.message.starts_with("wg0 has the route to all addresses"), "{}", detour.message);
-        assert!(!detour.hint.contains("ip route delete"), "the VPN would lose its only route: {}", detour.hint);
+        let conflict = detour_for(true, std::slice::from_ref(&all)).expect("a detour");
+        assert!(conflict.message.starts_with("wg0 has the route to all addresses"), "{}", conflict.message);
+        assert!(!conflict.hint.contains("ip route delete"), "the VPN would lose its only route: {}", conflict.hint);
         assert_eq!(detour_for(false, &[all]), None, "the VMs are off, and this is the default route");
         let own_table = route(r#"[{"dst":"192.168.0.0/16","dev":"wg0","table":"51820","flags":[]}]"#);
-        let detour = detour_for(true, &[own_table]).expect("a detour");
-        assert!(detour.hint.ends_with("sudo ip route delete 192.168.0.0/16 dev wg0 table 51820"), "{}", detour.hint);
+        let conflict = detour_for(true, &[own_table]).expect("a detour");
+        assert!(conflict.hint.ends_with("sudo ip route delete 192.168.0.0/16 dev wg0 table 51820"), "{}", conflict.hint);
     }
 
     /// A laptop has joined a wireless network with the same addresses.
     #[test]
     fn the_hint_never_deletes_the_route_of_a_local_network() {
         let local = r#"[{"dst":"192.168.77.0/24","dev":"wlan0","protocol":"kernel","scope":"link","prefsrc":"192.168.77.31","flags":[]}]"#;
-        let detour = detour_for(true, &[route(local)]).expect("a detour");
-        assert!(detour.message.starts_with("wlan0 has the route to 192.168.77.0/24; the cluster's"), "{}", detour.message);
-        assert!(!detour.hint.contains("ip route delete"), "{}", detour.hint);
+        let conflict = detour_for(true, &[route(local)]).expect("a detour");
+        assert!(conflict.message.starts_with("wlan0 has the route to 192.168.77.0/24; the cluster's"), "{}", conflict.message);
+        assert!(!conflict.hint.contains("ip route delete"), "{}", conflict.hint);
     }
 
     #[test]
     fn a_missing_route_is_reported_only_while_the_bridge_exists() {
         let refused = refusal("RTNETLINK answers: No route to host\n").map(Decision::Refused).expect("the kernel's reason");
-        let detour = detour_for(true, std::slice::from_ref(&refused)).expect("blocked");
-        assert!(detour.message.contains("No route to host") && detour.interfaces.is_empty(), "{}", detour.message);
+        let conflict = detour_for(true, std::slice::from_ref(&refused)).expect("blocked");
+        assert!(conflict.message.contains("No route to host") && conflict.interfaces.is_empty(), "{}", conflict.message);
         assert_eq!(detour_for(false, &[refused]), None, "without a bridge there is no route yet");
         assert_eq!(refusal("Command \"fibmatch\" is unknown\n"), None);
     }

@@ -49,10 +49,10 @@ impl Machines {
              cp {quoted}.pem {backup}/cert.pem; fi\n"
         );
         self.on(node, keep).await?;
-        let life = Duration::from_secs(u64::from(seconds));
-        let pair = self.keyring.issue(plan, (self.clock)(), life).map_err(|error| error.to_string())?;
+        let lifetime = Duration::from_secs(u64::from(seconds));
+        let pair = self.keyring.issue(plan, (self.clock)(), lifetime).map_err(|error| error.to_string())?;
         self.put_cert(node, stem, &pair).await?;
-        sleep(life + Duration::from_secs(1)).await;
+        sleep(lifetime + Duration::from_secs(1)).await;
         self.on(node, "systemctl stop etcd.service; systemctl start --no-block etcd.service\n".to_owned()).await.map(|_| ())
     }
 
@@ -64,9 +64,9 @@ impl Machines {
         self.on(node, format!("rm -rf {}\n", shell::CERT_BACKUP)).await.map(|_| ())
     }
 
-    /// `store_room` for one node.
-    pub(super) async fn room_on(&self, node: &NodeName) -> Result<u64, String> {
-        let text = self.on(node, shell::room()).await?.stdout_text();
+    /// `restore_space` for one node.
+    pub(super) async fn restore_space_on(&self, node: &NodeName) -> Result<u64, String> {
+        let text = self.on(node, shell::restore_space()).await?.stdout_text();
         let bytes = text.trim().strip_prefix("room ").and_then(|bytes| bytes.parse().ok());
         bytes.ok_or_else(|| format!("{node}: {:?} is not a number of bytes", one_line(&text)))
     }

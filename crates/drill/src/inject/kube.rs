@@ -2,7 +2,7 @@
 
 use crate::inject::load_balancer;
 use crate::model::drill::LOAD_BALANCER;
-use crate::model::kube::{ApiEndpoint, Kube, KubeSample, KubeView, Lease, PodSeen};
+use crate::model::kube::{ApiEndpoint, Kube, KubeSample, KubeView, Lease, ObservedPod};
 use crate::model::target::WorkerView;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
@@ -90,12 +90,12 @@ impl ApiProbes {
     async fn vip_holder(&self) -> Option<NodeName> {
         let vip = self.plan.network.vip;
         let timeout = self.plan.timers.probe_deadline();
-        let looks = self.plan.control_planes().map(|node| async move {
+        let queries = self.plan.control_planes().map(|node| async move {
             let cmd = Cmd::new("ip -4 -o addr show dev eth0", timeout);
             let seen = self.guest.run(&node.name, cmd).await.ok()?.stdout_text();
             has_vip(&seen, vip).then(|| node.name.clone())
         });
-        join_all(looks).await.into_iter().flatten().next()
+        join_all(queries).await.into_iter().flatten().next()
     }
 }
 
@@ -160,7 +160,7 @@ impl Kube for ApiProbes {
         .boxed()
     }
 
-    fn pods(&self) -> BoxFuture<'_, Result<Vec<PodSeen>, String>> {
+    fn pods(&self) -> BoxFuture<'_, Result<Vec<ObservedPod>, String>> {
         async move { Ok(pods(&self.get("/api/v1/pods", self.timeout() * 2).await?)) }.boxed()
     }
 
@@ -244,12 +244,12 @@ fn ready(list: &Value) -> BTreeMap<String, String> {
 }
 
 /// Pods that should run permanently. Finished pods and pods of Jobs come and go without a fault, so they say nothing about one.
-fn pods(list: &Value) -> Vec<PodSeen> {
+fn pods(list: &Value) -> Vec<ObservedPod> {
     let restarts = |item: &Value| {
         let statuses = item.pointer("/status/containerStatuses").and_then(Value::as_array);
         statuses.into_iter().flatten().filter_map(|s| s.get("restartCount")?.as_u64()).sum()
     };
-    let pod = |item: &Value| PodSeen {
+    let pod = |item: &Value| ObservedPod {
         uid: text(item, "/metadata/uid"),
         name: format!("{}/{}", text(item, "/metadata/namespace"), text(item, "/metadata/name")),
         node: text(item, "/spec/nodeName"),
@@ -293,10 +293,10 @@ mod tests {
         let list = json!({"items": [{"metadata": {"uid": "u", "namespace": "n", "name": "p"}, "spec": {"nodeName": "worker-0"},
             "status": {"containerStatuses": [{"restartCount": 1}, {"restartCount": 2}],
                 "conditions": [{"type": "PodScheduled", "status": "True"}, {"type": "Ready", "status": "True"}]}}]});
-        let expected = PodSeen { uid: "u".into(), name: "n/p".into(), node: "worker-0".into(), restarts: 3, ailing: false };
+        let expected = ObservedPod { uid: "u".into(), name: "n/p".into(), node: "worker-0".into(), restarts: 3, ailing: false };
         assert_eq!(pods(&list), std::slice::from_ref(&expected));
         // A pod that is not ready, such as one that crashes repeatedly, and a deleted one.
-        let ailing = PodSeen { ailing: true, ..expected };
+        let ailing = ObservedPod { ailing: true, ..expected };
         for (place, value) in [
             ("/items/0/status/conditions/1/status", json!("False")),
             ("/items/0/metadata", json!({"uid": "u", "namespace": "n", "name": "p", "deletionTimestamp": "t"})),
@@ -345,7 +345,7 @@ mod tests {
         let (ended, begun) =
             (listed("tick-1", "Job", "OnFailure", "Succeeded", 0), listed("tick-2", "Job", "Never", "Running", 0));
         let after = pods(&json!({"items": [web(1), ended, begun]}));
-        let uids = |pods: &[PodSeen]| pods.iter().map(|pod| pod.uid.clone()).collect::<Vec<_>>();
+        let uids = |pods: &[ObservedPod]| pods.iter().map(|pod| pod.uid.clone()).collect::<Vec<_>>();
         assert_eq!(uids(&before), ["uid-web"]);
         assert_eq!(uids(&after), uids(&before));
         assert!(before.iter().zip(&after).all(|(old, new)| new.restarts > old.restarts));

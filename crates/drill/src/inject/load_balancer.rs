@@ -3,7 +3,7 @@
 use ktcw_clients::kube::Api;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
-use ktcw_model::wait::{Seen, until};
+use ktcw_model::wait::{Readiness, until};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -26,9 +26,9 @@ pub(super) async fn create(plan: &Plan, api: &Api) -> Result<Ipv4Addr, String> {
     let probe = || async {
         let service = api.get_json(vip, PATH, timeout).await.unwrap_or_default();
         match service.pointer("/status/loadBalancer/ingress/0/ip").and_then(|ip| ip.as_str()?.parse().ok()) {
-            Some(address) if holder(plan, address).await.is_some() => Seen::Ready(address),
-            Some(address) => Seen::NotYet(format!("{address} does not answer")),
-            None => Seen::NotYet("it has no IP address".to_owned()),
+            Some(address) if holder(plan, address).await.is_some() => Readiness::Ready(address),
+            Some(address) => Readiness::NotYet(format!("{address} does not answer")),
+            None => Readiness::NotYet("it has no IP address".to_owned()),
         }
     };
     let waited = until("ready: a service of type LoadBalancer", timeout * 2, Duration::from_millis(500), |_| (), probe);

@@ -1,6 +1,7 @@
 //! Injects faults into VMs through SSH and libvirt, and observes their effects.
 
 mod data;
+pub mod etcd_cluster;
 mod guest;
 pub mod kube;
 mod load_balancer;
@@ -8,10 +9,9 @@ pub mod log;
 mod machine;
 mod probe;
 pub mod shell;
-pub mod site;
 
 use crate::model::drill::Process;
-use crate::model::injector::{InjectError, Injector, Leftover, ProcessSeen, Proof};
+use crate::model::injector::{InjectError, Injector, Leftover, ObservedProcess, Proof};
 use crate::model::script_actions::{Act, Claim};
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
@@ -136,7 +136,7 @@ impl Injector for Machines {
 
     /// API servers and kubelets. Excludes controller managers and schedulers, which exit by design when they cannot renew their
     /// leases.
-    fn processes(&self) -> BoxFuture<'_, Result<Vec<ProcessSeen>, InjectError>> {
+    fn processes(&self) -> BoxFuture<'_, Result<Vec<ObservedProcess>, InjectError>> {
         async move {
             let process = |node: &NodePlan| match node.role {
                 Role::Worker => Some(Process::Kubelet),
@@ -146,19 +146,19 @@ impl Injector for Machines {
             let seen = join_all(asked.map(|(node, process)| async move {
                 let text = self.on(node, shell::incarnation_of(process.as_str())).await?.stdout_text();
                 let incarnation = text.split_whitespace().collect::<Vec<_>>().join(" ");
-                Ok(ProcessSeen { node: node.clone(), name: process.to_string(), incarnation })
+                Ok(ObservedProcess { node: node.clone(), name: process.to_string(), incarnation })
             }));
             let failed = |reason: String| InjectError::Look { what: "other processes have restarted".to_owned(), reason };
-            seen.await.into_iter().collect::<Result<Vec<ProcessSeen>, String>>().map_err(failed)
+            seen.await.into_iter().collect::<Result<Vec<ObservedProcess>, String>>().map_err(failed)
         }
         .boxed()
     }
 
-    fn store_room<'a>(&'a self, nodes: &'a [NodeName]) -> BoxFuture<'a, Result<Option<u64>, InjectError>> {
+    fn restore_space<'a>(&'a self, nodes: &'a [NodeName]) -> BoxFuture<'a, Result<Option<u64>, InjectError>> {
         let failed =
             |reason: String| InjectError::Look { what: "etcd's disks have enough room for a restore".to_owned(), reason };
         async move {
-            let asked = join_all(nodes.iter().map(|node| self.room_on(node))).await;
+            let asked = join_all(nodes.iter().map(|node| self.restore_space_on(node))).await;
             let all = asked.into_iter().collect::<Result<Vec<u64>, String>>().map_err(failed)?;
             Ok(all.into_iter().min())
         }

@@ -14,7 +14,7 @@ use ktcw_clients::ssh::clock::{self, ClockOffset};
 use ktcw_model::plan::NodePlan;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::{NodeName, Role};
-use ktcw_model::wait::{self, Seen};
+use ktcw_model::wait::{self, Readiness};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -194,15 +194,15 @@ impl Machines {
             match self.guest.run(&node.name, Cmd::script(script(node), timeout)).await {
                 // A script that was interrupted, as by a shutdown, has incomplete output.
                 Ok(output) => match parse_leftovers(&node.name, &output.stdout_text(), sum.as_deref()) {
-                    Ok(all) => Seen::Ready(Ok(all)),
-                    Err(cut) => Seen::NotYet(format!("{cut} ({:?}) {}", output.exit, one_line(&output.stderr_text()))),
+                    Ok(all) => Readiness::Ready(Ok(all)),
+                    Err(cut) => Readiness::NotYet(format!("{cut} ({:?}) {}", output.exit, one_line(&output.stderr_text()))),
                 },
                 Err(error) => {
                     self.guest.forget(&node.name).await;
                     // The machine may have stopped since its state was checked.
                     let due = failures.fetch_add(1, Ordering::Relaxed).is_multiple_of(STATE_CHECK_INTERVAL);
                     let left = if due { self.stopped_machine(&node.name).await } else { None };
-                    left.map_or_else(|| Seen::NotYet(error.to_string()), |left| Seen::Ready(Err(left)))
+                    left.map_or_else(|| Readiness::NotYet(error.to_string()), |left| Readiness::Ready(Err(left)))
                 }
             }
         };

@@ -130,7 +130,7 @@ pub fn wipe() -> String {
 
 /// Prints the bytes available for an etcd restore as `room N`: free space plus current data. Ignores files that disappear during
 /// the count.
-pub fn room() -> String {
+pub fn restore_space() -> String {
     format!(
         "set -eo pipefail\nmountpoint -q {ETCD_DIR}\nfree=$(df --block-size=1 --output=avail {ETCD_DIR} | tail -n 1)\n\
          own=$(du --summarize --block-size=1 {DATA_DIR} 2>/dev/null | cut -f 1) || true\necho \"room $((free + ${{own:-0}}))\"\n"
@@ -142,7 +142,7 @@ pub fn cut(ruleset: &str) -> String {
     format!("nft -f - <<'RULES'\n{ruleset}RULES\n")
 }
 
-pub fn uncut() -> String {
+pub fn remove_partition() -> String {
     cut(&format!("table {TABLE}\ndelete table {TABLE}\n"))
 }
 
@@ -151,7 +151,7 @@ pub fn slow(delay_ms: u32, jitter_ms: u32, loss_percent: u8) -> String {
     format!("tc qdisc replace dev eth0 root netem limit 20000 delay {delay_ms}ms {jitter_ms}ms loss {loss_percent}%\n")
 }
 
-pub fn unslow() -> String {
+pub fn remove_netem() -> String {
     "if tc qdisc show dev eth0 root | grep -q netem; then tc qdisc del dev eth0 root; fi\n".to_owned()
 }
 
@@ -210,8 +210,8 @@ pub fn undo_in_guest(act: &Act, node: &NodeName) -> Option<String> {
     match act {
         Act::Start { node: of, process } if of == node => Some(start(*process)),
         Act::Continue { node: of, process } if of == node => Some(resume(*process)),
-        Act::Uncut { node: of } if of == node => Some(uncut()),
-        Act::Unslow { node: of } if of == node => Some(unslow()),
+        Act::Uncut { node: of } if of == node => Some(remove_partition()),
+        Act::Unslow { node: of } if of == node => Some(remove_netem()),
         Act::UnstallDisk { node: of } if of == node => Some(unstall_disk()),
         Act::SetClock { node: of } if of == node => Some(unskew()),
         Act::RenewCert { node: of } if of == node => Some(restore_cert("/etc/etcd/pki/server")),
@@ -254,11 +254,11 @@ pub fn log_cursor() -> String {
 /// cannot be read.
 pub fn alarming_logs(cursor: &str) -> String {
     // The count proves that the whole journal was read.
-    let sift = r#"/"level":"(panic|fatal)"|^panic: |^fatal error: / { if (n++ < 20) print substr($0, 1, 400) } END { print "read " NR }"#;
+    let awk_filter = r#"/"level":"(panic|fatal)"|^panic: |^fatal error: / { if (n++ < 20) print substr($0, 1, 400) } END { print "read " NR }"#;
     format!(
         "set -o pipefail\njournalctl --quiet --no-pager --output=cat --unit=etcd.service --after-cursor={} | awk {}\n",
         quote(cursor),
-        quote(sift)
+        quote(awk_filter)
     )
 }
 
@@ -289,11 +289,11 @@ mod tests {
             quota(Some(16)),
             quota(None),
             wipe(),
-            room(),
+            restore_space(),
             cut("table inet x {\n}\n"),
-            uncut(),
+            remove_partition(),
             slow(200, 20, 0),
-            unslow(),
+            remove_netem(),
             stall_disk(),
             unstall_disk(),
             restore_cert("/etc/etcd/pki/server"),
@@ -415,7 +415,7 @@ mod tests {
                 std::fs::set_permissions(&tool, std::os::unix::fs::PermissionsExt::from_mode(0o700)).expect("mode");
             }
             let path = format!("{}:{}", dir.path().display(), std::env::var("PATH").expect("a path"));
-            let out = std::process::Command::new("bash").env("PATH", path).args(["-c", &room()]).output().expect("bash");
+            let out = std::process::Command::new("bash").env("PATH", path).args(["-c", &restore_space()]).output().expect("bash");
             out.status.success().then(|| String::from_utf8_lossy(&out.stdout).into_owned())
         };
         let (df, du) = ("printf '     Avail\\n1000000\\n'", "printf '4096\\t/var/lib/etcd/data\\n'");

@@ -9,7 +9,7 @@ use crate::model::drill::Process;
 use crate::model::injector::{Environment, FaultLog, Injector, MemoryLog, Pending};
 use crate::model::script_actions::{Act, Claim};
 use crate::model::time_bounds::Timing;
-use crate::run::etcd::Site;
+use crate::run::etcd::EtcdCluster;
 use crate::run::repair::repair;
 use jiff::Timestamp;
 use ktcw_clients::libvirt::fake::FakeHost;
@@ -69,7 +69,7 @@ fn machines(guests: FakeGuests) -> (Machines, Arc<FakeHost>) {
     (machines, host)
 }
 
-fn site(plan: &Plan) -> Site {
+fn etcd_cluster(plan: &Plan) -> EtcdCluster {
     let environment = Environment {
         cluster: plan.cluster.to_string(),
         acceleration: "kvm".to_owned(),
@@ -78,7 +78,7 @@ fn site(plan: &Plan) -> Site {
         host_load: 0.0,
         host_cpus: 1,
     };
-    Site { members: vec![], tls: None, quota_mib: plan.etcd_quota_mib(), environment }
+    EtcdCluster { members: vec![], tls: None, quota_mib: plan.etcd_quota_mib(), environment }
 }
 
 /// Guests where `node` has packet rules and a stopped scheduler until they are undone.
@@ -113,13 +113,13 @@ async fn a_repair_undoes_all_leftovers_and_a_second_one_does_nothing() {
     let expected = ["a suspended VM on controller-0", "packet rules on controller-1", "a stopped kube-scheduler on controller-1"];
     assert_eq!(found, expected);
 
-    let done = repair(&site(&machines.plan), &machines, &MemoryLog::default()).await.expect("repaired");
+    let done = repair(&etcd_cluster(&machines.plan), &machines, &MemoryLog::default()).await.expect("repaired");
     assert_eq!(done, expected);
     assert!(left.lock().expect("left").is_empty());
     let seen = host.observe().expect("seen");
     assert!(seen.domains.iter().all(|domain| domain.state == DomainState::Running));
     assert_eq!(
-        repair(&site(&machines.plan), &machines, &MemoryLog::default()).await.expect("repaired again"),
+        repair(&etcd_cluster(&machines.plan), &machines, &MemoryLog::default()).await.expect("repaired again"),
         Vec::<String>::new()
     );
 }
@@ -154,7 +154,7 @@ async fn a_powered_off_machine_is_started_and_its_clock_set() {
     let (machines, host) = machines(guests);
     let domain = &machines.plan.node(&NodeName::worker(1)).expect("planned").domain.name;
     host.set_state(domain, DomainState::ShutOff).expect("off");
-    let done = repair(&site(&machines.plan), &machines, &MemoryLog::default()).await.expect("repaired");
+    let done = repair(&etcd_cluster(&machines.plan), &machines, &MemoryLog::default()).await.expect("repaired");
     // The clocks of the others are also 0.4 s ahead, but within the normal tolerance.
     assert_eq!(done, ["a powered-off VM on worker-1", "a clock that is off by +0.4 s on worker-1"]);
     assert_eq!(*ahead_ms.lock().expect("clock"), 0);
@@ -164,7 +164,8 @@ async fn a_powered_off_machine_is_started_and_its_clock_set() {
 async fn a_failed_undo_is_an_error_that_names_the_leftover() {
     let stubborn = FakeGuests::new().on("echo end", "rules\nend\n").on("nft", "").on("systemctl", "");
     let (machines, _) = machines(stubborn);
-    let error = repair(&site(&machines.plan), &machines, &MemoryLog::default()).await.expect_err("still there").to_string();
+    let error =
+        repair(&etcd_cluster(&machines.plan), &machines, &MemoryLog::default()).await.expect_err("still there").to_string();
     assert!(error.contains("packet rules on controller-0 is still present"), "{error}");
 }
 
@@ -291,7 +292,7 @@ async fn machines_are_started_before_the_repair_script_needs_ssh() {
         host.set_state(&node.domain.name, DomainState::ShutOff).expect("off");
     }
     log.record(&pending("r", vec![Act::Uncut { node: hit.clone() }])).expect("recorded");
-    let done = repair(&site(&machines.plan), &machines, &log).await.expect("repaired");
+    let done = repair(&etcd_cluster(&machines.plan), &machines, &log).await.expect("repaired");
     assert!(done.contains(&"a powered-off VM on controller-1".to_owned()), "{done:?}");
     assert_eq!(done.last().map(String::as_str), Some("isolate-leader (run r)"));
     assert!(log.pending().expect("a list").is_empty());
@@ -299,7 +300,7 @@ async fn machines_are_started_before_the_repair_script_needs_ssh() {
     // A suspended machine that has gone off since cannot be resumed, and must not be.
     host.set_state(&machines.plan.node(&hit).expect("planned").domain.name, DomainState::ShutOff).expect("off");
     log.record(&pending("s", vec![Act::Resume { node: hit.clone() }, Act::SetClock { node: hit }])).expect("recorded");
-    repair(&site(&machines.plan), &machines, &log).await.expect("repaired");
+    repair(&etcd_cluster(&machines.plan), &machines, &log).await.expect("repaired");
     assert!(log.pending().expect("a list").is_empty());
 }
 
@@ -314,7 +315,7 @@ async fn an_open_fault_is_repaired_after_a_reboot_of_the_host() {
     host.reboot();
     let lost = &machines.plan.node(&NodeName::worker(0)).expect("planned").domain;
     host.remove_domain(&lost.name, lost.uuid, &machines.mark).expect("undefined");
-    let done = repair(&site(&machines.plan), &machines, &log).await.expect("repaired");
+    let done = repair(&etcd_cluster(&machines.plan), &machines, &log).await.expect("repaired");
     assert!(done.contains(&"a VM missing in libvirt on worker-0".to_owned()), "{done:?}");
     assert!(log.pending().expect("a list").is_empty());
     let seen = host.observe().expect("seen");
@@ -346,7 +347,7 @@ async fn a_fault_that_cannot_be_repaired_does_not_block_others() {
     let log = MemoryLog::default();
     log.record(&pending("bad", vec![Act::Uncut { node: stubborn }])).expect("recorded");
     log.record(&pending("good", vec![Act::Uncut { node: easy.clone() }])).expect("recorded");
-    let error = repair(&site(&machines.plan), &machines, &log).await.expect_err("one is left").to_string();
+    let error = repair(&etcd_cluster(&machines.plan), &machines, &log).await.expect_err("one is left").to_string();
     assert!(error.contains("controller-0") && error.contains("not permitted"), "{error}");
     assert!(!*present.lock().expect("free"), "the rules on {easy} are gone");
     assert!(log.pending().expect("a list").iter().any(|fault| fault.run == "bad"));

@@ -1,12 +1,12 @@
 //! Availability of the Kubernetes API during a run, and the checks of a drill that concern the API, nodes and pods.
 //! A check without data is `unknown`, never `pass`.
 
-use crate::judge::invariants::{Check, changed_pods, examples, not_counting};
+use crate::judge::invariants::{Check, changed_pods, examples, unchecked_pods_suffix};
 use crate::judge::limit::Limit;
 use crate::judge::quorum::without_quorum;
 use crate::judge::windows::{longest_gap, percentile};
 use crate::model::clock::{At, Gap, human, micros};
-use crate::model::drill::{PodFate, Target};
+use crate::model::drill::{PodExpectation, Target};
 use crate::model::kube::{ApiEndpoint, ApiProbe};
 use crate::model::record::{Marks, Record};
 use ktcw_model::event::Verdict;
@@ -181,21 +181,21 @@ fn not_ready(record: &Record, from: Duration, to: Duration) -> Check {
     Check::new("not-ready", title, verdict, lost.map_or("never".to_owned(), human))
 }
 
-fn pods(record: &Record, fate: PodFate) -> Check {
+fn pods(record: &Record, fate: PodExpectation) -> Check {
     let targets: BTreeSet<String> = record.chosen.nodes.iter().map(|node| node.to_string()).collect();
     let (title, expected) = match fate {
-        PodFate::Stay => ("pods on the affected nodes keep running", "same pods, not restarted"),
-        PodFate::Restart => ("pods on the affected nodes are restarted", "same pods, each restarted"),
+        PodExpectation::Stay => ("pods on the affected nodes keep running", "same pods, not restarted"),
+        PodExpectation::Restart => ("pods on the affected nodes are restarted", "same pods, each restarted"),
     };
     let lists = record.kube.as_ref().map(|kube| (kube.pods_before.clone(), kube.pods_after.clone()));
     let check = match lists {
         Some((Some(Ok(before)), Some(Ok(after)))) => {
             let before = before.into_iter().filter(|pod| targets.contains(&pod.node));
             let (unhealthy, before): (Vec<_>, Vec<_>) = before.partition(|pod| pod.ailing);
-            let suffix = not_counting(&unhealthy);
+            let suffix = unchecked_pods_suffix(&unhealthy);
             let wrong = match fate {
-                PodFate::Stay => changed_pods(&before, &after),
-                PodFate::Restart => {
+                PodExpectation::Stay => changed_pods(&before, &after),
+                PodExpectation::Restart => {
                     let again = |uid: &str, restarts| after.iter().any(|now| now.uid == uid && now.restarts > restarts);
                     let dead = before.iter().filter(|pod| !again(&pod.uid, pod.restarts));
                     dead.map(|pod| format!("pod {} was not restarted", pod.name)).collect()

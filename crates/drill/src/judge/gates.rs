@@ -7,7 +7,7 @@ use crate::judge::invariants::{Check, examples};
 use crate::judge::limit::{Limit, TOO_SLOW};
 use crate::judge::windows::{leaderships, longest_gap_without_stalls, overlap};
 use crate::model::clock::{At, Gap, human};
-use crate::model::drill::{LeaderFate, Where};
+use crate::model::drill::{LeaderExpectation, MemberScope};
 use crate::model::history::{Member, Session};
 use crate::model::record::Record;
 use crate::model::script_actions::Claim;
@@ -46,7 +46,7 @@ pub fn gates(record: &Record, figures: &Figures, silence: Duration) -> Vec<Check
     checks.extend(api_windows::gates(record));
     checks.extend(expect.failed_writes.map(|most| failed_writes(record, figures, most as usize)));
     if let Some(fate) = expect.leader {
-        checks.push(leader_fate(record, fate, silence));
+        checks.push(leader_expectation(record, fate, silence));
     }
     if let Some(scope) = expect.serial_reads {
         checks.push(serial_reads(record, scope));
@@ -68,7 +68,7 @@ fn failed_writes(record: &Record, figures: &Figures, most: usize) -> Check {
     let targets = record.target_members();
     let elsewhere = client_failures(record).filter(|op| !targets.contains(&op.member)).count();
     let seen = figures.client_failures;
-    let switched_by_slow_host = record.drill.expect.leader == Some(LeaderFate::Stays) && elsewhere <= most;
+    let switched_by_slow_host = record.drill.expect.leader == Some(LeaderExpectation::Stays) && elsewhere <= most;
     let (verdict, seen) = match seen <= most {
         true => (Verdict::Pass, seen.to_string()),
         false if switched_by_slow_host => {
@@ -106,7 +106,7 @@ fn write_gap(record: &Record, gap: Gap, bound: &Bound) -> Check {
     Check { expected: limit.expected(), ..check }
 }
 
-fn leader_fate(record: &Record, fate: LeaderFate, silence: Duration) -> Check {
+fn leader_expectation(record: &Record, fate: LeaderExpectation, silence: Duration) -> Check {
     let marks = record.marks;
     let old = old_leader(record);
     let led = leaderships(&record.samples, silence);
@@ -119,12 +119,12 @@ fn leader_fate(record: &Record, fate: LeaderFate, silence: Duration) -> Check {
         None => "no other leader".to_owned(),
     };
     let (title, expected, verdict, seen) = match fate {
-        LeaderFate::Changes => {
+        LeaderExpectation::Changes => {
             let found = another(marks.repair.plus(silence));
             let verdict = if found.is_some() { Verdict::Pass } else { Verdict::Fail };
             ("another member becomes leader before the repair", "another leader", verdict, shown(found))
         }
-        LeaderFate::Stays => {
+        LeaderExpectation::Stays => {
             let found = another(marks.end);
             let (verdict, seen) = match (old, found) {
                 (None, _) => (Verdict::Unknown, "the leader before the fault is unknown".to_owned()),
@@ -133,7 +133,7 @@ fn leader_fate(record: &Record, fate: LeaderFate, silence: Duration) -> Check {
             };
             ("the leader does not change", "same leader, same term", verdict, seen)
         }
-        LeaderFate::Lost => {
+        LeaderExpectation::Lost => {
             // The last status of each member before the repair. Members that have not responded recently cannot lead.
             let late = marks.repair.minus(silence);
             let leads = |sample: &&crate::model::record::Sample| {
@@ -153,12 +153,12 @@ fn leader_fate(record: &Record, fate: LeaderFate, silence: Duration) -> Check {
 }
 
 /// Checks that the expected members answered serializable reads while the fault was active.
-fn serial_reads(record: &Record, scope: Where) -> Check {
+fn serial_reads(record: &Record, scope: MemberScope) -> Check {
     let title = "serializable reads still work (they may return old data)";
     let marks = record.marks;
     let targets = record.target_members();
     let members: Vec<Member> =
-        (0..record.members.len()).filter(|member| scope == Where::Everywhere || !targets.contains(member)).collect();
+        (0..record.members.len()).filter(|member| scope == MemberScope::Everywhere || !targets.contains(member)).collect();
     // Connections that the fault broke are reestablished within an election timeout.
     let settling = record.environment.timing.election().max(silence(record));
     let from = marks.injected.plus(settling);

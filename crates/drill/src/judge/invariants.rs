@@ -6,7 +6,7 @@ use crate::judge::windows::{leaderships, overlap};
 use crate::model::clock::{At, Gap};
 use crate::model::drill::{Fault, NoAcks};
 use crate::model::history::{Change, Kind, Member, Op};
-use crate::model::kube::PodSeen;
+use crate::model::kube::ObservedPod;
 use crate::model::record::{LogSource, Record};
 use crate::model::script_actions::Act;
 use ktcw_clients::etcd::Id;
@@ -418,11 +418,12 @@ pub fn i11_bystanders(record: &Record) -> Option<Check> {
         match (&kube.pods_before, &kube.pods_after) {
             (Some(Ok(before)), Some(Ok(after))) => {
                 let elsewhere =
-                    |pods: &[PodSeen]| pods.iter().filter(|pod| !affected.contains(&pod.node)).cloned().collect::<Vec<_>>();
+                    |pods: &[ObservedPod]| pods.iter().filter(|pod| !affected.contains(&pod.node)).cloned().collect::<Vec<_>>();
                 let (unhealthy, healthy): (Vec<_>, Vec<_>) = elsewhere(before).into_iter().partition(|pod| pod.ailing);
                 wrong.extend(changed_pods(&healthy, after));
                 // A pod that was already being deleted may have been replaced by one with the same name.
-                let known = |pod: &PodSeen| before.iter().any(|old| old.uid == pod.uid || (old.ailing && old.name == pod.name));
+                let known =
+                    |pod: &ObservedPod| before.iter().any(|old| old.uid == pod.uid || (old.ailing && old.name == pod.name));
                 wrong.extend(elsewhere(after).iter().filter(|pod| !known(pod)).map(|new| format!("pod {} is new", new.name)));
                 // Workers always run some pods, so an empty list means that listing them did not work.
                 if before.is_empty() && !record.before.workers.is_empty() {
@@ -430,7 +431,7 @@ pub fn i11_bystanders(record: &Record) -> Option<Check> {
                 }
                 // If all nodes were affected, there are no pods to check here.
                 if !healthy.is_empty() {
-                    seen.push(format!("{} pods{}", healthy.len(), not_counting(&unhealthy)));
+                    seen.push(format!("{} pods{}", healthy.len(), unchecked_pods_suffix(&unhealthy)));
                 }
             }
             (Some(Err(error)), _) | (_, Some(Err(error))) => unknown.push(error.clone()),
@@ -446,7 +447,7 @@ pub fn i11_bystanders(record: &Record) -> Option<Check> {
 }
 
 /// Suffix for a message that lists the pods that were not checked; empty if there are none.
-pub fn not_counting(unhealthy: &[PodSeen]) -> String {
+pub fn unchecked_pods_suffix(unhealthy: &[ObservedPod]) -> String {
     let names: Vec<&str> = unhealthy.iter().map(|pod| pod.name.as_str()).collect();
     if names.is_empty() {
         String::new()
@@ -456,8 +457,8 @@ pub fn not_counting(unhealthy: &[PodSeen]) -> String {
 }
 
 /// Lists pods that are gone or were restarted.
-pub fn changed_pods(before: &[PodSeen], after: &[PodSeen]) -> Vec<String> {
-    let changed = |pod: &PodSeen| match after.iter().find(|now| now.uid == pod.uid) {
+pub fn changed_pods(before: &[ObservedPod], after: &[ObservedPod]) -> Vec<String> {
+    let changed = |pod: &ObservedPod| match after.iter().find(|now| now.uid == pod.uid) {
         None => Some(format!("pod {} is gone", pod.name)),
         Some(now) if now.restarts > pod.restarts => {
             Some(format!("pod {} restarted {} times", pod.name, now.restarts - pod.restarts))

@@ -3,16 +3,16 @@
 use crate::judge::DrillOutcome;
 use crate::judge::tests::{assert_outcome, judged, not_passed};
 use crate::model::clock::At;
-use crate::model::drill::{PodFate, Target};
-use crate::model::kube::{ApiEndpoint, ApiProbe, KubeRecord, KubeSample, Lease, PodSeen};
+use crate::model::drill::{PodExpectation, Target};
+use crate::model::kube::{ApiEndpoint, ApiProbe, KubeRecord, KubeSample, Lease, ObservedPod};
 use crate::model::record::Record;
 use crate::model::target::WorkerView;
 use ktcw_model::event::Verdict;
 use ktcw_model::spec::NodeName;
 use std::time::Duration;
 
-fn pod(name: &str, node: &str, restarts: u64) -> PodSeen {
-    PodSeen { uid: format!("uid-{name}"), name: format!("default/{name}"), node: node.to_owned(), restarts, ailing: false }
+fn pod(name: &str, node: &str, restarts: u64) -> ObservedPod {
+    ObservedPod { uid: format!("uid-{name}"), name: format!("default/{name}"), node: node.to_owned(), restarts, ailing: false }
 }
 
 /// Adds two workers to the sample with one pod each, and an unscheduled pod.
@@ -23,7 +23,7 @@ fn with_pods(r: &mut Record) -> &mut KubeRecord {
     r.kube.insert(KubeRecord { pods_before: Some(Ok(pods.clone())), pods_after: Some(Ok(pods)), ..KubeRecord::default() })
 }
 
-fn after(kube: &mut KubeRecord) -> &mut Vec<PodSeen> {
+fn after(kube: &mut KubeRecord) -> &mut Vec<ObservedPod> {
     kube.pods_after.as_mut().expect("listed").as_mut().expect("a list")
 }
 
@@ -73,23 +73,23 @@ fn restarts_outside_the_fault_are_a_failure() {
 /// Such pods crash or are being deleted for other reasons.
 #[test]
 fn pods_that_were_unhealthy_before_the_fault_are_listed_but_not_checked() {
-    let ailing = |name: &str| PodSeen { ailing: true, ..pod(name, "worker-0", 5) };
-    let seen = |fate: PodFate| {
+    let ailing = |name: &str| ObservedPod { ailing: true, ..pod(name, "worker-0", 5) };
+    let seen = |fate: PodExpectation| {
         let judged = judged(|r| {
             let kube = with_api(r);
             let before = kube.pods_before.as_mut().expect("listed").as_mut().expect("a list");
-            before.extend([ailing("crashes"), ailing("leaves"), PodSeen { node: "worker-1".to_owned(), ..ailing("db-0") }]);
+            before.extend([ailing("crashes"), ailing("leaves"), ObservedPod { node: "worker-1".to_owned(), ..ailing("db-0") }]);
             let now = after(kube);
-            now[0].restarts = u64::from(fate == PodFate::Restart);
-            now.extend([pod("crashes", "worker-0", if fate == PodFate::Restart { 5 } else { 9 })]);
-            now.push(PodSeen { uid: "of another".to_owned(), ..pod("db-0", "worker-1", 0) });
+            now[0].restarts = u64::from(fate == PodExpectation::Restart);
+            now.extend([pod("crashes", "worker-0", if fate == PodExpectation::Restart { 5 } else { 9 })]);
+            now.push(ObservedPod { uid: "of another".to_owned(), ..pod("db-0", "worker-1", 0) });
             r.drill.expect.pods = Some(fate);
         });
         assert_eq!(judged.result, DrillOutcome::Pass, "{:?}", judged.reasons);
         let of = |id: &str| judged.checks.iter().find(|check| check.id == id).map(|check| check.seen.clone()).unwrap_or_default();
         (of("pods"), of("I11"))
     };
-    for fate in [PodFate::Stay, PodFate::Restart] {
+    for fate in [PodExpectation::Stay, PodExpectation::Restart] {
         let (on_targets, elsewhere) = seen(fate);
         assert_eq!(on_targets, "1 pods, not counting pods that were unhealthy before the fault: default/crashes; default/leaves");
         assert!(
@@ -127,7 +127,7 @@ pub(super) fn expect_all_of_the_api(r: &mut Record) {
     r.drill.expect.api_gap = bound("3 s");
     r.drill.expect.takeover = bound("2 s");
     r.drill.expect.not_ready = Some(("1 s".parse().expect("a bound"), "2 s".parse().expect("a bound")));
-    r.drill.expect.pods = Some(PodFate::Stay);
+    r.drill.expect.pods = Some(PodExpectation::Stay);
     if r.before.workers.is_empty() {
         r.before.workers = vec![WorkerView { node: NodeName::worker(0), ready: true, pods: 1 }];
     }
@@ -256,12 +256,12 @@ fn expectations_for_the_api_are_checked() {
     });
     assert_outcome(Fail, "pods", Verdict::Fail, |r| {
         with_api(r);
-        r.drill.expect.pods = Some(PodFate::Restart);
+        r.drill.expect.pods = Some(PodExpectation::Restart);
     });
     let without_workers = judged(|r| {
         with_api(r);
         r.before.workers.clear();
-        r.drill.expect.pods = Some(PodFate::Restart);
+        r.drill.expect.pods = Some(PodExpectation::Restart);
     });
     assert_eq!(without_workers.result, DrillOutcome::Pass, "{:?}", without_workers.reasons);
     // If all workers are targets, there are no other pods to check.
@@ -277,7 +277,7 @@ fn expectations_for_the_api_are_checked() {
     assert!(elsewhere.as_ref().is_some_and(|seen| !seen.contains("pods")), "{elsewhere:?}");
     let restarted = judged(|r| {
         after(with_api(r))[0].restarts = 1;
-        r.drill.expect.pods = Some(PodFate::Restart);
+        r.drill.expect.pods = Some(PodExpectation::Restart);
     });
     assert_eq!(restarted.result, DrillOutcome::Pass, "{:?}", restarted.reasons);
 }

@@ -3,7 +3,7 @@
 use crate::judge::{DrillOutcome, judge};
 use crate::model::clock::At;
 use crate::model::drill::Target;
-use crate::model::injector::ProcessSeen;
+use crate::model::injector::ObservedProcess;
 use crate::model::record::Record;
 use crate::model::sample_record::leader_kill;
 use crate::model::script_actions::Claim;
@@ -200,8 +200,11 @@ fn a_new_boot_id_proves_a_reboot() {
 #[test]
 fn the_kubelet_proves_the_reboot_of_a_worker() {
     let worker = NodeName::worker(0);
-    let kubelet =
-        |incarnation: &str| ProcessSeen { node: worker.clone(), name: "kubelet".to_owned(), incarnation: incarnation.to_owned() };
+    let kubelet = |incarnation: &str| ObservedProcess {
+        node: worker.clone(),
+        name: "kubelet".to_owned(),
+        incarnation: incarnation.to_owned(),
+    };
     let set = |r: &mut Record, before: &str, after: &str| {
         r.chosen.nodes.push(worker.clone());
         r.drill.target = Target::Worker;

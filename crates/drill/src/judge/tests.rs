@@ -3,7 +3,7 @@
 use crate::judge::kube_tests::expect_all_of_the_api;
 use crate::judge::{DrillOutcome, Judgement, judge};
 use crate::model::clock::{At, Gap};
-use crate::model::drill::{LeaderFate, Where};
+use crate::model::drill::{LeaderExpectation, MemberScope};
 use crate::model::history::{Change, Outcome, Session};
 use crate::model::record::{LogSource, Record};
 use crate::model::sample_record::leader_kill;
@@ -470,10 +470,10 @@ fn failures_after_switching_to_a_target_are_unknown_if_the_leader_stays() {
         });
         judgement.checks.into_iter().find(|check| check.id == "failed-writes").expect("it is judged").verdict
     };
-    assert_eq!(failed(LeaderFate::Stays, 0), Verdict::Unknown);
-    assert_eq!(failed(LeaderFate::Stays, 1), Verdict::Fail);
+    assert_eq!(failed(LeaderExpectation::Stays, 0), Verdict::Unknown);
+    assert_eq!(failed(LeaderExpectation::Stays, 1), Verdict::Fail);
     // If the leader changes, the client has to switch.
-    assert_eq!(failed(LeaderFate::Changes, 0), Verdict::Fail);
+    assert_eq!(failed(LeaderExpectation::Changes, 0), Verdict::Fail);
 }
 
 #[test]
@@ -486,7 +486,7 @@ fn limits_are_checked_and_waived_invariants_are_ignored() {
     assert_eq!(allowed.result, DrillOutcome::Pass, "{:?}", allowed.reasons);
     assert_outcome(Fail, "new-leader", Verdict::Fail, |r| r.drill.expect.new_leader = "1.1 s".parse().ok());
     assert_outcome(Fail, "membership", Verdict::Fail, |r| r.drill.expect.full_membership = "200 ms".parse().ok());
-    assert_outcome(Fail, "leader", Verdict::Fail, |r| r.drill.expect.leader = Some(LeaderFate::Stays));
+    assert_outcome(Fail, "leader", Verdict::Fail, |r| r.drill.expect.leader = Some(LeaderExpectation::Stays));
     assert_outcome(Fail, "alarm", Verdict::Fail, |r| r.drill.expect.alarm = Some("NOSPACE".to_owned()));
     assert_outcome(Fail, "failed-writes", Verdict::Fail, |r| r.drill.expect.failed_writes = Some(0));
     for gate in ["api-gap", "takeover", "not-ready", "pods"] {
@@ -555,7 +555,7 @@ fn lost_data_is_a_failure_even_if_the_fault_is_not_proven() {
 
 /// Adds serializable reads on members 1 and 2, which are not targets, every 100 ms.
 fn with_serial_reads(r: &mut Record) {
-    r.drill.expect.serial_reads = Some(Where::Others);
+    r.drill.expect.serial_reads = Some(MemberScope::Others);
     let model = r.ops[0].clone();
     for at in (100..7000u64).step_by(100) {
         for member in 1..3 {
@@ -583,7 +583,7 @@ fn unanswered_serializable_reads_are_a_failure() {
     };
     assert_eq!(verdict(&|_| ()), Some(Verdict::Pass));
     assert_eq!(
-        verdict(&|r| r.drill.expect.serial_reads = Some(Where::Everywhere)),
+        verdict(&|r| r.drill.expect.serial_reads = Some(MemberScope::Everywhere)),
         Some(Verdict::Fail),
         "member 0 was not asked"
     );

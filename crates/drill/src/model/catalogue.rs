@@ -47,8 +47,8 @@ pub fn find(name: &str) -> Result<Drill, CatalogueError> {
     if near.is_empty() {
         // Suggest drills that have a word of the name in common.
         let words: Vec<&str> = name.split('-').filter(|word| word.len() > 3).collect();
-        let alike: Vec<&str> = known().filter(|known| words.iter().any(|word| known.contains(word))).collect();
-        near = if alike.is_empty() { String::new() } else { format!("; similar drills: {}", alike.join(", ")) };
+        let similar: Vec<&str> = known().filter(|known| words.iter().any(|word| known.contains(word))).collect();
+        near = if similar.is_empty() { String::new() } else { format!("; similar drills: {}", similar.join(", ")) };
     }
     Err(CatalogueError::Unknown { name: name.to_owned(), near })
 }

@@ -316,7 +316,7 @@ pub struct Expect {
     /// Longest time from the fault to a new leader.
     pub new_leader: Option<Bound>,
     /// What happens to the leader during the fault.
-    pub leader: Option<LeaderFate>,
+    pub leader: Option<LeaderExpectation>,
     /// Longest time from the repair until every member follows one leader.
     pub full_membership: Option<Bound>,
     /// Longest time from the repair to the first acknowledged write.
@@ -333,16 +333,16 @@ pub struct Expect {
     /// Earliest and latest time after the fault at which Kubernetes reports the node as not Ready.
     pub not_ready: Option<(Bound, Bound)>,
     /// Which members must answer serializable reads during the fault. The data may be old.
-    pub serial_reads: Option<Where>,
+    pub serial_reads: Option<MemberScope>,
     /// What happens to the pods on the targets.
-    pub pods: Option<PodFate>,
+    pub pods: Option<PodExpectation>,
     /// Ids of the invariants that this drill violates by design.
     pub waive: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum LeaderFate {
+#[serde(rename = "LeaderFate", rename_all = "kebab-case")]
+pub enum LeaderExpectation {
     /// Another member becomes leader before the repair.
     Changes,
     /// The same member leads, in the same term.
@@ -361,8 +361,8 @@ pub enum NoAcks {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum Where {
+#[serde(rename = "Where", rename_all = "kebab-case")]
+pub enum MemberScope {
     /// On every member.
     Everywhere,
     /// On the members that are not targets.
@@ -370,8 +370,8 @@ pub enum Where {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum PodFate {
+#[serde(rename = "PodFate", rename_all = "kebab-case")]
+pub enum PodExpectation {
     /// They keep running.
     Stay,
     /// They die and are restarted, without being replaced.

@@ -50,7 +50,8 @@ impl fmt::Display for Leftover {
 
 /// A process that must not restart during a drill, with its identity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ProcessSeen {
+#[serde(rename = "ProcessSeen")]
+pub struct ObservedProcess {
     #[schemars(with = "String")]
     pub node: NodeName,
     pub name: String,
@@ -65,7 +66,7 @@ pub trait Injector: Send + Sync {
     /// Checks whether a claim is true now.
     fn prove<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Proof, InjectError>>;
     /// For tests only: skip the injection, but do everything else. Such a run must be invalid.
-    fn leaves_out_the_fault(&self) -> bool {
+    fn skips_injection(&self) -> bool {
         false
     }
     /// Starts timers on the targets that perform `undo` after a while, in case ktcw-vm dies. Acts that need the host are skipped.
@@ -79,11 +80,11 @@ pub trait Injector: Send + Sync {
         async { Ok(()) }.boxed()
     }
     /// Processes other than etcd that must not restart, except on nodes that the fault affects.
-    fn processes(&self) -> BoxFuture<'_, Result<Vec<ProcessSeen>, InjectError>> {
+    fn processes(&self) -> BoxFuture<'_, Result<Vec<ObservedProcess>, InjectError>> {
         async { Ok(vec![]) }.boxed()
     }
     /// Bytes available for etcd data on the fullest disk of `nodes`: free space plus current etcd data. `None`: unknown.
-    fn store_room<'a>(&'a self, _nodes: &'a [NodeName]) -> BoxFuture<'a, Result<Option<u64>, InjectError>> {
+    fn restore_space<'a>(&'a self, _nodes: &'a [NodeName]) -> BoxFuture<'a, Result<Option<u64>, InjectError>> {
         async { Ok(None) }.boxed()
     }
     /// Lines in etcd's logs since the start of the run that report panics, fatal errors or data loss.

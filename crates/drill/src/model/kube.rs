@@ -5,7 +5,7 @@ use crate::model::clock::{At, Clock, micros};
 use crate::model::target::WorkerView;
 use futures::future::BoxFuture;
 use ktcw_model::spec::NodeName;
-use ktcw_model::wait::{self, Seen};
+use ktcw_model::wait::{self, Readiness};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,7 +61,8 @@ pub struct Lease {
 
 /// The parts of a pod that invariant I11 checks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct PodSeen {
+#[serde(rename = "PodSeen")]
+pub struct ObservedPod {
     pub uid: String,
     pub name: String,
     pub node: String,
@@ -89,8 +90,8 @@ pub struct KubeRecord {
     pub probes: Vec<ApiProbe>,
     pub samples: Vec<KubeSample>,
     /// `Err`: listing the pods failed. `None`: not attempted.
-    pub pods_before: Option<Result<Vec<PodSeen>, String>>,
-    pub pods_after: Option<Result<Vec<PodSeen>, String>>,
+    pub pods_before: Option<Result<Vec<ObservedPod>, String>>,
+    pub pods_after: Option<Result<Vec<ObservedPod>, String>>,
     /// Interval between two probes of one kind through the virtual address, in microseconds; 0 if there were no probes.
     #[serde(default)]
     pub every_us: u64,
@@ -105,7 +106,7 @@ pub trait Kube: Send + Sync {
     fn probe<'a>(&'a self, endpoint: &'a ApiEndpoint, fresh: bool, write: bool) -> BoxFuture<'a, Result<(), String>>;
     fn sample(&self) -> BoxFuture<'_, Result<KubeSample, String>>;
     /// Pods that are meant to run permanently.
-    fn pods(&self) -> BoxFuture<'_, Result<Vec<PodSeen>, String>>;
+    fn pods(&self) -> BoxFuture<'_, Result<Vec<ObservedPod>, String>>;
     /// Deletes all objects that write probes created, in this run or earlier ones.
     fn forget(&self) -> BoxFuture<'_, Result<(), String>>;
 }
@@ -140,14 +141,14 @@ async fn median_response_time(kube: &dyn Kube, endpoint: &ApiEndpoint, write: bo
 }
 
 /// Lists the pods. Retries until `patience` has passed, because API servers need a while to reconnect to etcd after a fault.
-async fn list_pods(kube: &dyn Kube, timeout: Duration) -> Result<Vec<PodSeen>, String> {
+async fn list_pods(kube: &dyn Kube, timeout: Duration) -> Result<Vec<ObservedPod>, String> {
     if timeout.is_zero() {
         return kube.pods().await;
     }
     let attempt = || async {
         match kube.pods().await {
-            Ok(pods) => Seen::Ready(pods),
-            Err(why) => Seen::NotYet(why),
+            Ok(pods) => Readiness::Ready(pods),
+            Err(why) => Readiness::NotYet(why),
         }
     };
     let listed = wait::until("pods listed", timeout, RETRY_INTERVAL, |_| (), attempt).await;
@@ -196,9 +197,9 @@ impl KubeLoad {
             lock(&record).every_us = micros(reads);
             for endpoint in &endpoints {
                 // Clients use the virtual address. Fewer probes are enough to find out which server failed.
-                let seldom = if *endpoint == ApiEndpoint::Vip { 1 } else { READS_PER_RARE_PROBE };
+                let stride = if *endpoint == ApiEndpoint::Vip { 1 } else { READS_PER_RARE_PROBE };
                 for (fresh, write) in KINDS {
-                    let every = if write { writes } else { reads } * seldom;
+                    let every = if write { writes } else { reads } * stride;
                     let (kube, endpoint, record) = (kube.clone(), endpoint.clone(), record.clone());
                     let channels = (of_beats.clone(), stopped.clone());
                     tasks.spawn(probes(kube, clock, every, endpoint, fresh, write, record, channels));
@@ -229,7 +230,7 @@ impl KubeLoad {
     }
 
     /// Pods that were healthy before the fault.
-    pub fn pods_before(&self) -> Vec<PodSeen> {
+    pub fn pods_before(&self) -> Vec<ObservedPod> {
         let mut all = lock(&self.record).pods_before.clone().and_then(Result::ok).unwrap_or_default();
         all.retain(|pod| !pod.ailing);
         all

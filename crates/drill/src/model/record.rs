@@ -3,7 +3,7 @@
 use crate::model::clock::{At, Gap};
 use crate::model::drill::Drill;
 use crate::model::history::{Change, Member, Op, Restored};
-use crate::model::injector::{Environment, Leftover, ProcessSeen, Proof};
+use crate::model::injector::{Environment, Leftover, ObservedProcess, Proof};
 use crate::model::kube::KubeRecord;
 use crate::model::script::Script;
 use crate::model::script_actions::Claim;
@@ -135,7 +135,8 @@ pub struct Hashed {
 
 /// Readings after the load has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct After {
+#[serde(rename = "After")]
+pub struct FinalState {
     /// Revision of `hashes`.
     pub hash_revision: i64,
     pub hashes: Vec<Hashed>,
@@ -153,13 +154,13 @@ pub struct After {
     /// Member IDs and process identities after the run; empty if unknown.
     pub ids: Vec<Option<Id>>,
     pub incarnations: Vec<Option<String>>,
-    pub processes: Result<Vec<ProcessSeen>, String>,
+    pub processes: Result<Vec<ObservedProcess>, String>,
 }
 
-impl Default for After {
-    fn default() -> After {
+impl Default for FinalState {
+    fn default() -> FinalState {
         let not = || "not checked".to_owned();
-        After {
+        FinalState {
             hash_revision: 0,
             hashes: vec![],
             lists: vec![],
@@ -194,7 +195,7 @@ pub struct Record {
     pub before: ClusterView,
     pub incarnations: Vec<Option<String>>,
     /// Processes other than etcd; `Err` if listing them failed.
-    pub processes: Result<Vec<ProcessSeen>, String>,
+    pub processes: Result<Vec<ObservedProcess>, String>,
     pub baseline: Baseline,
     pub marks: Marks,
     pub notes: Vec<Note>,
@@ -207,7 +208,7 @@ pub struct Record {
     /// Whether Kubernetes recovered in time after the repair. `None`: not checked.
     #[serde(default)]
     pub kube_back: Option<Result<(), String>>,
-    pub after: After,
+    pub after: FinalState,
     /// When ktcw-vm itself was paused because the host was busy or suspended. Gaps at these times are not caused by the cluster.
     pub stalls: Vec<Gap>,
     /// What the cluster did not do in time between two steps of the fault. The repair then started immediately.
@@ -250,7 +251,7 @@ fn boot<'a>(
     node: &NodeName,
     member: Option<Member>,
     members: &'a [Option<String>],
-    processes: &'a Result<Vec<ProcessSeen>, String>,
+    processes: &'a Result<Vec<ObservedProcess>, String>,
 ) -> Option<&'a str> {
     let seen = match member {
         Some(member) => members.get(member)?.as_ref()?,

@@ -12,28 +12,33 @@ const MIB: u64 = 1 << 20;
 /// There is not enough disk space to restore the database. All sizes in MiB.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "restoring an etcd database of {store} MiB needs {needs} MiB of disk space, but a member has only {room} MiB; accepted: up to {most} MiB"
+    "restoring an etcd database of {database} MiB needs {needed} MiB of disk space, but a member has only {available} MiB; accepted: up to {max_database} MiB"
 )]
-pub struct NoRoom {
-    pub store: u64,
-    pub needs: u64,
-    pub room: u64,
-    pub most: u64,
+pub struct InsufficientSpace {
+    pub database: u64,
+    pub needed: u64,
+    pub available: u64,
+    pub max_database: u64,
 }
 
-/// Checks whether a database of `store` bytes can be restored on a disk with `room` available bytes.
-pub fn restorable(store: u64, room: u64) -> Result<(), NoRoom> {
-    let needs = store.saturating_mul(2).saturating_add(EXTRA_BYTES);
-    if needs <= room {
+/// Checks whether a database of `database` bytes can be restored on a disk with `available` free bytes.
+pub fn restorable(database: u64, available: u64) -> Result<(), InsufficientSpace> {
+    let needed = database.saturating_mul(2).saturating_add(EXTRA_BYTES);
+    if needed <= available {
         return Ok(());
     }
-    let most = room.saturating_sub(EXTRA_BYTES) / 2 / MIB;
-    Err(NoRoom { store: store.div_ceil(MIB), needs: needs.div_ceil(MIB), room: room / MIB, most })
+    let max_database = available.saturating_sub(EXTRA_BYTES) / 2 / MIB;
+    Err(InsufficientSpace {
+        database: database.div_ceil(MIB),
+        needed: needed.div_ceil(MIB),
+        available: available / MIB,
+        max_database,
+    })
 }
 
-/// Timeout for an operation that transfers `bytes`, if it may take `least` for a few bytes.
-pub fn restore_timeout(least: Duration, bytes: u64) -> Duration {
-    least + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND)
+/// Timeout for an operation that transfers `bytes`, if it may take `base` for a few bytes.
+pub fn restore_timeout(base: Duration, bytes: u64) -> Duration {
+    base + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND)
 }
 
 #[cfg(test)]
@@ -43,7 +48,8 @@ mod tests {
 
     #[test]
     fn a_restore_needs_twice_the_database_size_and_space_for_the_log() {
-        let check = |store: u64, room: u64| restorable(store * MIB, room * MIB).map_err(|error| error.to_string());
+        let check =
+            |database: u64, available: u64| restorable(database * MIB, available * MIB).map_err(|error| error.to_string());
         // 1900 MiB are free on the default disk of 2 GiB.
         assert_eq!(check(20, 1900), Ok(()));
         assert_eq!(check(854, 1900), Ok(()));
@@ -66,8 +72,8 @@ mod tests {
 
     #[test]
     fn the_timeout_grows_with_the_size() {
-        let least = Duration::from_secs(30);
-        assert_eq!(restore_timeout(least, 7), least);
-        assert_eq!(restore_timeout(least, 800 << 20), Duration::from_secs(230));
+        let base = Duration::from_secs(30);
+        assert_eq!(restore_timeout(base, 7), base);
+        assert_eq!(restore_timeout(base, 800 << 20), Duration::from_secs(230));
     }
 }

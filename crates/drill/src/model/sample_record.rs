@@ -6,8 +6,8 @@ use crate::model::catalogue::find;
 use crate::model::clock::At;
 use crate::model::drill::Process;
 use crate::model::history::{Answer, Change, Kind, Member, Op, Outcome, Session};
-use crate::model::injector::{Environment, ProcessSeen, Proof};
-use crate::model::record::{After, Baseline, ClaimCheck, Hashed, LogSource, Marks, Note, Record, Sample, WatchLog};
+use crate::model::injector::{Environment, ObservedProcess, Proof};
+use crate::model::record::{Baseline, ClaimCheck, FinalState, Hashed, LogSource, Marks, Note, Record, Sample, WatchLog};
 use crate::model::script::script;
 use crate::model::script_actions::Claim;
 use crate::model::target::{Chosen, ClusterView, MemberView};
@@ -101,7 +101,7 @@ pub fn leader_kill() -> Record {
         restored: None,
         kube: None,
         kube_back: None,
-        after: After {
+        after: FinalState {
             hash_revision: 99,
             hashes: (0..3).map(|member| Hashed { member, hash: Ok((0xfeed, 1)) }).collect(),
             lists: vec![Ok(list.clone()), Ok(list.clone()), Ok(list)],
@@ -123,8 +123,8 @@ pub fn leader_kill() -> Record {
     }
 }
 
-fn servers() -> Vec<ProcessSeen> {
-    let server = |i| ProcessSeen {
+fn servers() -> Vec<ObservedProcess> {
+    let server = |i| ObservedProcess {
         node: NodeName::controller(i),
         name: "kube-apiserver".to_owned(),
         incarnation: format!("boot start-{i}"),

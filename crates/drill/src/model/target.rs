@@ -1,7 +1,7 @@
 //! Chooses the targets of a drill from the observed cluster. The same observation and random seed give the same targets.
 
 use crate::model::drill::{Drill, LOAD_BALANCER, Process, Target};
-use crate::model::restore_limits::{NoRoom, restorable};
+use crate::model::restore_limits::{InsufficientSpace, restorable};
 use ktcw_clients::etcd::Id;
 use ktcw_model::spec::{NodeName, failure_tolerance};
 use rand::rngs::StdRng;
@@ -72,23 +72,23 @@ pub enum NoTarget {
     #[error("{drill} needs {needs} worker{}, the cluster has {has}", if *needs == 1 { "" } else { "s" })]
     Workers { drill: String, needs: u8, has: usize },
     #[error("{drill} needs {wanted}, but {seen}")]
-    Nobody { drill: String, wanted: &'static str, seen: String },
-    #[error("{drill} targets {process} on {node}, but it does not run there; it runs on {there}")]
-    NotThere { drill: String, process: Process, node: NodeName, there: String },
-    #[error("{drill} adds {room} MiB to an etcd database of {held} MiB, which is too much for the members' disks; {}", accepted(*most))]
-    NoRoom {
+    NoMatch { drill: String, wanted: &'static str, seen: String },
+    #[error("{drill} targets {process} on {node}, but it does not run there; it runs on {available_on}")]
+    ProcessNotOnNode { drill: String, process: Process, node: NodeName, available_on: String },
+    #[error("{drill} adds {room} MiB to an etcd database of {held} MiB, which is too much for the members' disks; {}", accepted(*max_addable))]
+    InsufficientSpace {
         drill: String,
         room: u32,
         held: u32,
         /// Maximum that could be added now.
-        most: u32,
+        max_addable: u32,
     },
     #[error("{drill}: {why}")]
-    NoWayBack { drill: String, why: NoRoom },
+    NotRestorable { drill: String, why: InsufficientSpace },
 }
 
-fn accepted(most: u32) -> String {
-    if most == 0 { "there is not enough space for this drill".to_owned() } else { format!("accepted: 1 to {most}") }
+fn accepted(max_addable: u32) -> String {
+    if max_addable == 0 { "there is not enough space for this drill".to_owned() } else { format!("accepted: 1 to {max_addable}") }
 }
 
 /// Chooses the targets. Fails if the cluster does not meet the requirements of the drill.
@@ -105,7 +105,7 @@ pub fn choose(drill: &Drill, view: &ClusterView, seed: u64) -> Result<Chosen, No
         let (needs, has) = (drill.min_control_planes, view.control_planes.len());
         return Err(NoTarget::ControlPlanes { drill: drill.name.clone(), needs, has });
     }
-    let missing = |wanted, seen: &str| NoTarget::Nobody { drill: drill.name.clone(), wanted, seen: seen.to_owned() };
+    let missing = |wanted, seen: &str| NoTarget::NoMatch { drill: drill.name.clone(), wanted, seen: seen.to_owned() };
     let mut rng = StdRng::seed_from_u64(seed);
     let leader = view.members.iter().find(|m| m.leader).map(|m| m.node.clone());
     let leader = || leader.clone().ok_or_else(|| missing("the etcd leader", "etcd has no leader"));
@@ -193,11 +193,11 @@ pub fn choose(drill: &Drill, view: &ClusterView, seed: u64) -> Result<Chosen, No
     };
     // Otherwise the injection and the repair would both fail, because systemd does not know the process there.
     if let (Some(process), Some(node)) = (process, nodes.iter().find(|node| !runs_there(node))) {
-        let there = match view.control_planes.as_slice() {
+        let available_on = match view.control_planes.as_slice() {
             [] => "no node of this cluster".to_owned(),
             all => all.iter().map(|node| node.to_string()).collect::<Vec<_>>().join(", "),
         };
-        return Err(NoTarget::NotThere { drill: drill.name.clone(), process, node: node.clone(), there });
+        return Err(NoTarget::ProcessNotOnNode { drill: drill.name.clone(), process, node: node.clone(), available_on });
     }
     Ok(Chosen { nodes, why })
 }
@@ -220,7 +220,7 @@ pub fn etcd_problem(view: &ClusterView) -> Option<String> {
 pub fn ensure_restorable(drill: &str, database: i64, room: Option<u64>) -> Result<(), NoTarget> {
     let database = u64::try_from(database).unwrap_or(0);
     let judged = room.map_or(Ok(()), |room| restorable(database, room));
-    judged.map_err(|why| NoTarget::NoWayBack { drill: drill.to_owned(), why })
+    judged.map_err(|why| NoTarget::NotRestorable { drill: drill.to_owned(), why })
 }
 
 #[cfg(test)]
@@ -340,7 +340,7 @@ mod tests {
             "apiserver-kill targets kube-apiserver on controller-1, but it does not run there; it runs on controller-0"
         );
         kill.target = Target::AllMembers;
-        assert!(matches!(choose(&kill, &one, 1), Err(NoTarget::NotThere { .. })));
+        assert!(matches!(choose(&kill, &one, 1), Err(NoTarget::ProcessNotOnNode { .. })));
         let bare = ClusterView { control_planes: vec![], ..view(3) };
         kill.min_control_planes = 0;
         assert!(choose(&kill, &bare, 1).expect_err("no Kubernetes").to_string().contains("no node of this cluster"));

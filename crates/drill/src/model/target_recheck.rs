@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// The property of the targets that may change before the fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum About {
+pub enum TargetRole {
     /// Which etcd member leads, and which ones follow.
     Leadership,
     /// Which node holds the lease with this name.
@@ -22,29 +22,29 @@ pub enum About {
     Nothing,
 }
 
-pub fn about(target: Target) -> About {
+pub fn target_role(target: Target) -> TargetRole {
     match target {
-        Target::Leader | Target::Follower | Target::LeaderAndFollower | Target::TwoFollowers => About::Leadership,
+        Target::Leader | Target::Follower | Target::LeaderAndFollower | Target::TwoFollowers => TargetRole::Leadership,
         Target::ControllerManagerHolder | Target::SchedulerHolder | Target::LoadBalancerHolder => {
-            target.lease().map_or(About::Nothing, About::Lease)
+            target.lease().map_or(TargetRole::Nothing, TargetRole::Lease)
         }
-        Target::VipHolder => About::VirtualAddress,
+        Target::VipHolder => TargetRole::VirtualAddress,
         Target::Minority
         | Target::Majority
         | Target::AllMembers
         | Target::Worker
         | Target::BusiestWorker
-        | Target::Everything => About::Nothing,
+        | Target::Everything => TargetRole::Nothing,
     }
 }
 
 /// Describes what has changed. `None`: the targets still match the rule.
 pub fn target_changed(target: Target, nodes: &[NodeName], view: &ClusterView) -> Option<String> {
-    match about(target) {
-        About::Nothing => None,
-        About::Leadership => leadership(target, nodes, &view.members),
-        About::Lease(lease) => elsewhere(nodes, view.lease_holders.get(lease), &format!("holds the lease {lease}")),
-        About::VirtualAddress => elsewhere(nodes, view.vip_holder.as_ref(), "holds the virtual address"),
+    match target_role(target) {
+        TargetRole::Nothing => None,
+        TargetRole::Leadership => leadership(target, nodes, &view.members),
+        TargetRole::Lease(lease) => holder_changed(nodes, view.lease_holders.get(lease), &format!("holds the lease {lease}")),
+        TargetRole::VirtualAddress => holder_changed(nodes, view.vip_holder.as_ref(), "holds the virtual address"),
     }
 }
 
@@ -70,7 +70,7 @@ fn leadership(target: Target, nodes: &[NodeName], members: &[MemberView]) -> Opt
     following.iter().find(silent).map(|node| format!("etcd on {node} no longer responds"))
 }
 
-fn elsewhere(nodes: &[NodeName], holder: Option<&NodeName>, does: &str) -> Option<String> {
+fn holder_changed(nodes: &[NodeName], holder: Option<&NodeName>, does: &str) -> Option<String> {
     let chosen = nodes.first()?;
     match holder {
         Some(holder) if holder == chosen => None,
@@ -100,7 +100,7 @@ pub fn cluster_at_fault(record: &Record, period: Duration) -> ClusterView {
     let inject = record.marks.inject;
     let members = members_between(&record.before.members, &record.samples, inject.minus(period), inject);
     let mut view = ClusterView { members, ..record.before.clone() };
-    if let About::Lease(lease) = about(record.drill.target) {
+    if let TargetRole::Lease(lease) = target_role(record.drill.target) {
         let samples = record.kube.as_ref().map(|kube| kube.samples.as_slice()).unwrap_or_default();
         let held = samples.iter().rev().filter(|sample| sample.at <= inject).find_map(|sample| sample.leases.get(lease));
         match held.map(|held| NodeName::parse(lease_holder(&held.holder))) {

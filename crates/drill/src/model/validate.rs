@@ -143,7 +143,7 @@ pub fn ensure_fill_fits(name: &str, fault: &Fault, bytes: i64, quota_mib: u32) -
         return Ok(());
     }
     let held = raised.saturating_sub(room);
-    Err(NoTarget::NoRoom { drill: name.to_owned(), room, held, most: available.saturating_sub(held) })
+    Err(NoTarget::InsufficientSpace { drill: name.to_owned(), room, held, max_addable: available.saturating_sub(held) })
 }
 
 /// Targets that a fault cannot have. For example, restoring only one member from a snapshot would create a second cluster.

@@ -22,11 +22,11 @@ pub fn compare(a: &Report, b: &Report) -> String {
     out.push_str(&count("acknowledged writes", &|r| r.judgement.figures.acked_writes));
     out.push_str(&count("writes without response", &|r| r.judgement.figures.unknown_writes));
     // Checks of A, then those that only B has.
-    let in_of = |report: &Report, id: &str| report.judgement.checks.iter().find(|check| check.id == id).cloned();
-    let only_b = b.judgement.checks.iter().filter(|check| in_of(a, &check.id).is_none());
+    let find_check = |report: &Report, id: &str| report.judgement.checks.iter().find(|check| check.id == id).cloned();
+    let only_b = b.judgement.checks.iter().filter(|check| find_check(a, &check.id).is_none());
     let describe = |check: Option<&Check>| check.map_or(" (no such check)".to_owned(), |c| format!(" {}: {}", c.verdict, c.seen));
     for check in a.judgement.checks.iter().chain(only_b) {
-        let (left, right) = (in_of(a, &check.id), in_of(b, &check.id));
+        let (left, right) = (find_check(a, &check.id), find_check(b, &check.id));
         if left.as_ref().map(|check| check.verdict) != right.as_ref().map(|check| check.verdict) {
             let (left, right) = (describe(left.as_ref()), describe(right.as_ref()));
             let _ = writeln!(out, "\n  {} {}\n    A{left}\n    B{right}", check.id, check.title);

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Format version of the file. Changes with every incompatible change.
-pub const FORM: &str = "ktcw-vm/drill/1";
+pub const FORMAT: &str = "ktcw-vm/drill/1";
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Report {
@@ -27,7 +27,7 @@ pub enum ReportError {
 
 impl Report {
     pub fn new(record: Record) -> Report {
-        Report { form: FORM.to_owned(), judgement: judge(&record), record }
+        Report { form: FORMAT.to_owned(), judgement: judge(&record), record }
     }
 
     pub fn to_json(&self) -> Result<String, ReportError> {
@@ -38,10 +38,10 @@ impl Report {
     pub fn from_json(what: &str, text: &str) -> Result<Report, ReportError> {
         let malformed = |reason: String| ReportError::Malformed { what: what.to_owned(), reason };
         let report: Report = serde_json::from_str(text).map_err(|error| malformed(error.to_string()))?;
-        if report.form == FORM {
+        if report.form == FORMAT {
             Ok(report)
         } else {
-            Err(malformed(format!("its format is {:?}, but this version of ktcw-vm reads {FORM:?}", report.form)))
+            Err(malformed(format!("its format is {:?}, but this version of ktcw-vm reads {FORMAT:?}", report.form)))
         }
     }
 }

@@ -10,10 +10,10 @@ mod text;
 mod truncate;
 
 pub use compare::compare;
-pub use data::{FORM, Report, ReportError};
+pub use data::{FORMAT, Report, ReportError};
 pub use hint::hint;
 pub use html::html;
-pub use series::{Ran, Runs, SERIES_FORM, Series, Spread};
+pub use series::{RunSummary, Runs, SERIES_FORMAT, Series, Spread};
 pub use text::{text, timeline};
 pub use truncate::{MAX_REPORT_BYTES, Shortened, shortened};
 

@@ -10,13 +10,13 @@ use std::fmt;
 use std::time::Duration;
 
 /// Format version of the JSON output. Changes with every incompatible change.
-pub const SERIES_FORM: &str = "ktcw-vm/drill-series/1";
+pub const SERIES_FORMAT: &str = "ktcw-vm/drill-series/1";
 
 /// The JSON output of `drill run all` and `drill run --repeat`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Runs {
     pub form: String,
-    pub runs: Vec<Ran>,
+    pub runs: Vec<RunSummary>,
     pub series: Vec<Series>,
     /// Why there are fewer runs than requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -25,8 +25,8 @@ pub struct Runs {
 
 /// The result of one run, or the reason why the drill cannot run on this cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(untagged)]
-pub enum Ran {
+#[serde(rename = "Ran", untagged)]
+pub enum RunSummary {
     Judged {
         drill: String,
         run: String,
@@ -38,10 +38,11 @@ pub enum Ran {
         /// Path of the full report. `None`: it could not be saved.
         report: Option<String>,
     },
-    NotHere {
+    Skipped {
         drill: String,
         /// What the cluster lacks for this drill.
-        not_here: String,
+        #[serde(rename = "not_here")]
+        reason: String,
     },
 }
 

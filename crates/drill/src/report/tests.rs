@@ -19,7 +19,7 @@ fn a_saved_report_can_be_read_again_and_matches_its_schema() {
     assert_eq!(errors, Vec::<String>::new());
     // Judging the saved record again gives what was saved.
     assert_eq!(Report::new(Report::from_json("file", &json).expect("reads").record), report);
-    let other = json.replace(FORM, "ktcw-vm/drill/0");
+    let other = json.replace(FORMAT, "ktcw-vm/drill/0");
     assert!(Report::from_json("old.json", &other).expect_err("another form").to_string().contains("old.json"));
 }
 
@@ -144,7 +144,7 @@ fn a_run_that_ended_early_can_be_shown() {
     record.ops.clear();
     record.samples.clear();
     record.watches.clear();
-    record.after = crate::model::record::After::default();
+    record.after = crate::model::record::FinalState::default();
     record.marks = crate::model::record::Marks::default();
     record.aborted = Some("no member answered".to_owned());
     let report = Report::new(record);
@@ -170,7 +170,7 @@ fn the_axis_has_few_ticks_for_any_length() {
         let mut record = leader_kill();
         record.marks.end = crate::model::clock::At(end);
         let judgement = sample().judgement;
-        let page = html(&Report { form: FORM.to_owned(), judgement, record }).expect("renders");
+        let page = html(&Report { form: FORMAT.to_owned(), judgement, record }).expect("renders");
         let ticks = page.matches("class=\"tick\"").count();
         assert!((4..=26).contains(&ticks), "{ticks} on two axes of {end} µs");
     }

@@ -5,12 +5,12 @@ use crate::model::clock::sleep;
 use crate::model::drill::Process;
 use crate::model::injector::{InjectError, Injector};
 use crate::model::script_actions::Act;
-use crate::run::etcd::{Site, disagreement, statuses};
+use crate::run::etcd::{EtcdCluster, disagreement, statuses};
 use etcd_client::{AlarmAction, AlarmType, DeleteOptions, MemberAddOptions};
 use ktcw_clients::etcd::link::{EtcdError, Link};
 use ktcw_clients::etcd::{Id, Member};
 use ktcw_model::spec::NodeName;
-use ktcw_model::wait::{self, Seen};
+use ktcw_model::wait::{self, Readiness};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,18 +25,18 @@ const FILL_BYTES: usize = 1 << 20;
 const MAX_FILLS: usize = 8192;
 
 /// Performs one act.
-pub async fn perform(site: &Site, injector: &dyn Injector, act: &Act) -> Result<(), InjectError> {
+pub async fn perform(etcd_cluster: &EtcdCluster, injector: &dyn Injector, act: &Act) -> Result<(), InjectError> {
     let failed = |reason: String| InjectError::Act { act: act.to_string(), reason };
     let cluster = |reason: String| InjectError::Cluster { act: act.to_string(), reason };
     match act {
-        Act::MoveLeader { from, to } => move_leader(site, from, to).await.map_err(failed),
-        Act::RemoveMember { node } => remove_member(site, node).await.map_err(failed),
-        Act::Rejoin { node } => rejoin(site, injector, node).await.map_err(failed),
-        Act::Fill => fill(site).await.map_err(failed),
-        Act::FreeSpace => free_space(site).await.map_err(failed),
-        Act::SaveSnapshot { snapshot } => save_snapshot(site, snapshot).await.map_err(failed),
-        Act::Flap { times } => flap(site, injector, *times, cluster).await,
-        Act::AwaitHealthy => await_healthy(site, recovery_timeout(site)).await.map_err(cluster),
+        Act::MoveLeader { from, to } => move_leader(etcd_cluster, from, to).await.map_err(failed),
+        Act::RemoveMember { node } => remove_member(etcd_cluster, node).await.map_err(failed),
+        Act::Rejoin { node } => rejoin(etcd_cluster, injector, node).await.map_err(failed),
+        Act::Fill => fill(etcd_cluster).await.map_err(failed),
+        Act::FreeSpace => free_space(etcd_cluster).await.map_err(failed),
+        Act::SaveSnapshot { snapshot } => save_snapshot(etcd_cluster, snapshot).await.map_err(failed),
+        Act::Flap { times } => flap(etcd_cluster, injector, *times, cluster).await,
+        Act::AwaitHealthy => await_healthy(etcd_cluster, recovery_timeout(etcd_cluster)).await.map_err(cluster),
         Act::Rest { ms } => {
             sleep(Duration::from_millis(u64::from(*ms))).await;
             Ok(())
@@ -46,17 +46,17 @@ pub async fn perform(site: &Site, injector: &dyn Injector, act: &Act) -> Result<
 }
 
 /// How long a member may take to recover: a boot, or 20 election timeouts if that is longer.
-pub fn recovery_timeout(site: &Site) -> Duration {
-    let timing = &site.environment.timing;
+pub fn recovery_timeout(etcd_cluster: &EtcdCluster) -> Duration {
+    let timing = &etcd_cluster.environment.timing;
     Duration::from_millis(timing.boot_ms).max(timing.election() * 20)
 }
 
 /// Waits until every member follows one leader.
-pub async fn await_healthy(site: &Site, deadline: Duration) -> Result<(), String> {
+pub async fn await_healthy(etcd_cluster: &EtcdCluster, deadline: Duration) -> Result<(), String> {
     let probe = || async {
-        match disagreement(site, &statuses(site).await) {
-            None => Seen::Ready(()),
-            Some(why) => Seen::NotYet(why),
+        match disagreement(etcd_cluster, &statuses(etcd_cluster).await) {
+            None => Readiness::Ready(()),
+            Some(why) => Readiness::NotYet(why),
         }
     };
     wait::until("one leader followed by all members", deadline, Duration::from_millis(100), |_| (), probe)
@@ -64,27 +64,27 @@ pub async fn await_healthy(site: &Site, deadline: Duration) -> Result<(), String
         .map_err(|error| error.to_string())
 }
 
-fn index(site: &Site, node: &NodeName) -> Result<usize, String> {
-    site.members.iter().position(|member| member.node == *node).ok_or_else(|| format!("{node} is not an etcd member"))
+fn index(etcd_cluster: &EtcdCluster, node: &NodeName) -> Result<usize, String> {
+    etcd_cluster.members.iter().position(|member| member.node == *node).ok_or_else(|| format!("{node} is not an etcd member"))
 }
 
-fn link(site: &Site, member: usize) -> Result<Arc<Link>, String> {
-    site.link(member).ok_or_else(|| format!("there is no member {member}"))
+fn link(etcd_cluster: &EtcdCluster, member: usize) -> Result<Arc<Link>, String> {
+    etcd_cluster.link(member).ok_or_else(|| format!("there is no member {member}"))
 }
 
-async fn move_leader(site: &Site, from: &NodeName, to: &NodeName) -> Result<(), String> {
-    let (from, to) = (link(site, index(site, from)?)?, link(site, index(site, to)?)?);
-    let to = to.status(site.ask_timeout()).await.map_err(|error| error.to_string())?.id;
-    let asked = from.ask(site.ask_timeout(), |mut client| async move { client.move_leader(to.0).await }).await;
+async fn move_leader(etcd_cluster: &EtcdCluster, from: &NodeName, to: &NodeName) -> Result<(), String> {
+    let (from, to) = (link(etcd_cluster, index(etcd_cluster, from)?)?, link(etcd_cluster, index(etcd_cluster, to)?)?);
+    let to = to.status(etcd_cluster.ask_timeout()).await.map_err(|error| error.to_string())?.id;
+    let asked = from.ask(etcd_cluster.ask_timeout(), |mut client| async move { client.move_leader(to.0).await }).await;
     asked.map(|_| ()).map_err(|error| error.to_string())
 }
 
 /// Connects to a member other than `node` that has a leader.
-async fn healthy_peer(site: &Site, node: &NodeName) -> Result<Arc<Link>, String> {
+async fn healthy_peer(etcd_cluster: &EtcdCluster, node: &NodeName) -> Result<Arc<Link>, String> {
     let mut last = "there is no other member".to_owned();
-    for (i, member) in site.members.iter().enumerate().filter(|(_, member)| member.node != *node) {
-        let link = link(site, i)?;
-        match link.status(site.ask_timeout()).await {
+    for (i, member) in etcd_cluster.members.iter().enumerate().filter(|(_, member)| member.node != *node) {
+        let link = link(etcd_cluster, i)?;
+        match link.status(etcd_cluster.ask_timeout()).await {
             Ok(status) if status.leader != Id(0) => return Ok(link),
             Ok(_) => last = format!("{} has no leader", member.node),
             Err(error) => last = format!("{}: {error}", member.node),
@@ -94,59 +94,65 @@ async fn healthy_peer(site: &Site, node: &NodeName) -> Result<Arc<Link>, String>
 }
 
 /// The entry of a node in the member list. Matches the peer URL, because the name is empty before a member's first start.
-async fn find_member(site: &Site, link: &Link, node: &NodeName) -> Result<Option<Member>, String> {
-    let url = &site.members.get(index(site, node)?).ok_or("no such member")?.peer_url;
-    let list = link.members(site.ask_timeout()).await.map_err(|error| error.to_string())?;
+async fn find_member(etcd_cluster: &EtcdCluster, link: &Link, node: &NodeName) -> Result<Option<Member>, String> {
+    let url = &etcd_cluster.members.get(index(etcd_cluster, node)?).ok_or("no such member")?.peer_url;
+    let list = link.members(etcd_cluster.ask_timeout()).await.map_err(|error| error.to_string())?;
     Ok(list.into_iter().find(|member| member.peer_urls.contains(url)))
 }
 
-async fn remove_member(site: &Site, node: &NodeName) -> Result<(), String> {
+async fn remove_member(etcd_cluster: &EtcdCluster, node: &NodeName) -> Result<(), String> {
     // With one of three members down, etcd refuses the removal until the others have been connected for 5 s.
     let probe = || async {
         let removed = async {
-            let healthy_peer = healthy_peer(site, node).await?;
-            let Some(member) = find_member(site, &healthy_peer, node).await? else { return Ok(()) };
-            let asked =
-                healthy_peer.ask(site.ask_timeout(), |mut client| async move { client.member_remove(member.id.0).await }).await;
+            let healthy_peer = healthy_peer(etcd_cluster, node).await?;
+            let Some(member) = find_member(etcd_cluster, &healthy_peer, node).await? else { return Ok(()) };
+            let asked = healthy_peer
+                .ask(etcd_cluster.ask_timeout(), |mut client| async move { client.member_remove(member.id.0).await })
+                .await;
             asked.map(|_| ()).map_err(|error| error.to_string())
         };
         match removed.await {
-            Ok(()) => Seen::Ready(()),
-            Err::<(), String>(why) => Seen::NotYet(why),
+            Ok(()) => Readiness::Ready(()),
+            Err::<(), String>(why) => Readiness::NotYet(why),
         }
     };
-    until("removed", recovery_timeout(site), probe).await
+    until("removed", recovery_timeout(etcd_cluster), probe).await
 }
 
 async fn until<F, Fut>(what: &str, deadline: Duration, probe: F) -> Result<(), String>
 where
     F: FnMut() -> Fut,
-    Fut: Future<Output = Seen<()>>,
+    Fut: Future<Output = Readiness<()>>,
 {
     wait::until(what, deadline, Duration::from_millis(200), |_| (), probe).await.map_err(|error| error.to_string())
 }
 
 /// Brings a node back as a voting member, whether it is absent, added, started or a learner.
-async fn rejoin(site: &Site, injector: &dyn Injector, node: &NodeName) -> Result<(), String> {
-    let url = site.members.get(index(site, node)?).ok_or("no such member")?.peer_url.clone();
+async fn rejoin(etcd_cluster: &EtcdCluster, injector: &dyn Injector, node: &NodeName) -> Result<(), String> {
+    let url = etcd_cluster.members.get(index(etcd_cluster, node)?).ok_or("no such member")?.peer_url.clone();
     let probe = || async {
-        match rejoin_once(site, injector, node, &url).await {
-            Ok(None) => Seen::Ready(()),
-            Ok(Some(now)) | Err(now) => Seen::NotYet(now),
+        match rejoin_once(etcd_cluster, injector, node, &url).await {
+            Ok(None) => Readiness::Ready(()),
+            Ok(Some(now)) | Err(now) => Readiness::NotYet(now),
         }
     };
-    until("a voting member", recovery_timeout(site), probe).await
+    until("a voting member", recovery_timeout(etcd_cluster), probe).await
 }
 
 /// Performs the next step and returns its name, or `None` when finished.
-async fn rejoin_once(site: &Site, injector: &dyn Injector, node: &NodeName, url: &str) -> Result<Option<String>, String> {
+async fn rejoin_once(
+    etcd_cluster: &EtcdCluster,
+    injector: &dyn Injector,
+    node: &NodeName,
+    url: &str,
+) -> Result<Option<String>, String> {
     let inject = |error: InjectError| error.to_string();
     let ask = |error: EtcdError| error.to_string();
-    let healthy_peer = healthy_peer(site, node).await?;
-    match find_member(site, &healthy_peer, node).await? {
+    let healthy_peer = healthy_peer(etcd_cluster, node).await?;
+    match find_member(etcd_cluster, &healthy_peer, node).await? {
         None => {
             let options = MemberAddOptions::new().with_is_learner();
-            let deadline = site.ask_timeout();
+            let deadline = etcd_cluster.ask_timeout();
             healthy_peer
                 .ask(deadline, |mut client| async move { client.member_add([url], Some(options)).await })
                 .await
@@ -158,18 +164,18 @@ async fn rejoin_once(site: &Site, injector: &dyn Injector, node: &NodeName, url:
             injector.perform(&Act::Down { node: node.clone(), process: Process::Etcd, graceful: false }).await.map_err(inject)?;
             injector.perform(&Act::Wipe { node: node.clone() }).await.map_err(inject)?;
             injector.perform(&Act::StartJoining { node: node.clone() }).await.map_err(inject)?;
-            let own = link(site, index(site, node)?)?;
-            let started = until("responding", recovery_timeout(site) / 2, || async {
-                match own.status(site.ask_timeout()).await {
-                    Ok(_) => Seen::Ready(()),
-                    Err(error) => Seen::NotYet(error.to_string()),
+            let own = link(etcd_cluster, index(etcd_cluster, node)?)?;
+            let started = until("responding", recovery_timeout(etcd_cluster) / 2, || async {
+                match own.status(etcd_cluster.ask_timeout()).await {
+                    Ok(_) => Readiness::Ready(()),
+                    Err(error) => Readiness::NotYet(error.to_string()),
                 }
             });
             started.await?;
             Ok(Some("started".to_owned()))
         }
         Some(member) if member.learner => {
-            let deadline = site.ask_timeout();
+            let deadline = etcd_cluster.ask_timeout();
             healthy_peer
                 .ask(deadline, |mut client| async move { client.member_promote(member.id.0).await })
                 .await
@@ -184,13 +190,13 @@ async fn rejoin_once(site: &Site, injector: &dyn Injector, node: &NodeName, url:
 }
 
 /// Writes until etcd refuses, and waits until all members report the alarm.
-async fn fill(site: &Site) -> Result<(), String> {
-    let link = link(site, 0)?;
+async fn fill(etcd_cluster: &EtcdCluster) -> Result<(), String> {
+    let link = link(etcd_cluster, 0)?;
     let value = vec![b'x'; FILL_BYTES];
     let mut refused = None;
     for i in 0..MAX_FILLS {
         let (key, value) = (format!("{FILL_KEYS}{i}"), value.clone());
-        match link.ask(site.ask_timeout() * 5, |mut client| async move { client.put(key, value, None).await }).await {
+        match link.ask(etcd_cluster.ask_timeout() * 5, |mut client| async move { client.put(key, value, None).await }).await {
             Ok(_) => (),
             Err(error) if error.to_string().contains("database space exceeded") => {
                 refused = Some(i);
@@ -203,10 +209,15 @@ async fn fill(site: &Site) -> Result<(), String> {
         return Err(format!("etcd accepted {MAX_FILLS} MiB without reaching its quota"));
     }
     let probe = || async {
-        let alarmed = statuses(site).await.iter().filter(|s| s.as_ref().is_ok_and(|s| has_alarm(&s.errors, "NOSPACE"))).count();
-        if alarmed == site.members.len() { Seen::Ready(()) } else { Seen::NotYet(format!("{alarmed} members report it")) }
+        let alarmed =
+            statuses(etcd_cluster).await.iter().filter(|s| s.as_ref().is_ok_and(|s| has_alarm(&s.errors, "NOSPACE"))).count();
+        if alarmed == etcd_cluster.members.len() {
+            Readiness::Ready(())
+        } else {
+            Readiness::NotYet(format!("{alarmed} members report it"))
+        }
     };
-    until("every member reporting the NOSPACE alarm", recovery_timeout(site), probe).await
+    until("every member reporting the NOSPACE alarm", recovery_timeout(etcd_cluster), probe).await
 }
 
 /// Whether a member's status reports an alarm.
@@ -214,12 +225,12 @@ pub fn has_alarm(errors: &[String], alarm: &str) -> bool {
     errors.iter().any(|error| error.contains(alarm))
 }
 
-async fn free_space(site: &Site) -> Result<(), String> {
+async fn free_space(etcd_cluster: &EtcdCluster) -> Result<(), String> {
     let ask = |error: EtcdError| error.to_string();
     // After an interrupted run a member may still be starting.
-    await_healthy(site, recovery_timeout(site)).await?;
-    let first = link(site, 0)?;
-    let deadline = site.ask_timeout() * 5;
+    await_healthy(etcd_cluster, recovery_timeout(etcd_cluster)).await?;
+    let first = link(etcd_cluster, 0)?;
+    let deadline = etcd_cluster.ask_timeout() * 5;
     let deleted = first
         .ask(deadline, |mut client| async move { client.delete(FILL_KEYS, Some(DeleteOptions::new().with_prefix())).await })
         .await
@@ -232,11 +243,11 @@ async fn free_space(site: &Site) -> Result<(), String> {
         Err(error) if error.to_string().contains("has been compacted") => (),
         Err(error) => return Err(error.to_string()),
     }
-    for i in 0..site.members.len() {
-        let link = link(site, i)?;
+    for i in 0..etcd_cluster.members.len() {
+        let link = link(etcd_cluster, i)?;
         link.ask(deadline * 2, |mut client| async move { client.defragment().await }).await.map_err(ask)?;
     }
-    for alarm in list_alarms(site).await? {
+    for alarm in list_alarms(etcd_cluster).await? {
         first
             .ask(deadline, |mut client| async move {
                 let mut options = etcd_client::AlarmOptions::new();
@@ -250,12 +261,14 @@ async fn free_space(site: &Site) -> Result<(), String> {
 }
 
 /// All active alarms: member ID and kind.
-pub async fn list_alarms(site: &Site) -> Result<Vec<(Id, String)>, String> {
+pub async fn list_alarms(etcd_cluster: &EtcdCluster) -> Result<Vec<(Id, String)>, String> {
     let mut last = "no member".to_owned();
-    for i in 0..site.members.len() {
-        let link = link(site, i)?;
-        let asked = link
-            .ask(site.ask_timeout(), |mut client| async move { client.alarm(AlarmAction::Get, AlarmType::None, None).await })
+    for i in 0..etcd_cluster.members.len() {
+        let link = link(etcd_cluster, i)?;
+        let asked =
+            link.ask(etcd_cluster.ask_timeout(), |mut client| async move {
+                client.alarm(AlarmAction::Get, AlarmType::None, None).await
+            })
             .await;
         match asked {
             Ok(answer) => {
@@ -280,11 +293,11 @@ pub fn partial(path: &Path) -> PathBuf {
 }
 
 /// Saves a snapshot of the leader to a file. Leaves no partial file on failure.
-pub async fn save_snapshot(site: &Site, path: &str) -> Result<(), String> {
-    let views = crate::run::etcd::views(site, &statuses(site).await);
+pub async fn save_snapshot(etcd_cluster: &EtcdCluster, path: &str) -> Result<(), String> {
+    let views = crate::run::etcd::views(etcd_cluster, &statuses(etcd_cluster).await);
     let leader = views.iter().position(|view| view.leader).ok_or("no member leads")?;
-    let link = link(site, leader)?;
-    write_atomically(Path::new(path), recovery_timeout(site), |mut out| async move {
+    let link = link(etcd_cluster, leader)?;
+    write_atomically(Path::new(path), recovery_timeout(etcd_cluster), |mut out| async move {
         let mut client = link.client().await.map_err(|error| error.to_string())?;
         let mut stream = client.snapshot().await.map_err(|error| error.to_string())?;
         while let Some(part) = stream.message().await.map_err(|error| error.to_string())? {
@@ -329,27 +342,27 @@ where
 
 /// Kills the current leader `times` times. `cluster` builds the error for a cluster that does not recover.
 async fn flap(
-    site: &Site,
+    etcd_cluster: &EtcdCluster,
     injector: &dyn Injector,
     times: u8,
     cluster: impl Fn(String) -> InjectError,
 ) -> Result<(), InjectError> {
     for i in 0..times {
-        let views = crate::run::etcd::views(site, &statuses(site).await);
+        let views = crate::run::etcd::views(etcd_cluster, &statuses(etcd_cluster).await);
         let no_leader = || cluster(format!("no leader before kill {}", i + 1));
         let (leader, view) = views.iter().enumerate().find(|(_, view)| view.leader).ok_or_else(no_leader)?;
         let node = view.node.clone();
         injector.perform(&Act::Down { node: node.clone(), process: Process::Etcd, graceful: false }).await?;
         let probe = || async {
-            let views = crate::run::etcd::views(site, &statuses(site).await);
+            let views = crate::run::etcd::views(etcd_cluster, &statuses(etcd_cluster).await);
             match views.iter().position(|view| view.leader) {
-                Some(next) if next != leader => Seen::Ready(()),
-                _ => Seen::NotYet("no leader".to_owned()),
+                Some(next) if next != leader => Readiness::Ready(()),
+                _ => Readiness::NotYet("no leader".to_owned()),
             }
         };
-        until("led by another member", recovery_timeout(site), probe).await.map_err(&cluster)?;
+        until("led by another member", recovery_timeout(etcd_cluster), probe).await.map_err(&cluster)?;
         injector.perform(&Act::Start { node, process: Process::Etcd }).await?;
-        await_healthy(site, recovery_timeout(site)).await.map_err(&cluster)?;
+        await_healthy(etcd_cluster, recovery_timeout(etcd_cluster)).await.map_err(&cluster)?;
     }
     Ok(())
 }

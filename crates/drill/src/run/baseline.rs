@@ -35,7 +35,7 @@ fn next(baseline: &Baseline, election: Duration, retries_left: u32) -> Next {
 
 impl Phases<'_> {
     pub(super) async fn baseline(&mut self) -> Result<(), String> {
-        let election = self.site.environment.timing.election();
+        let election = self.etcd_cluster.environment.timing.election();
         let mut retries_left = MAX_RETRIES;
         loop {
             // Skip the first moments, which include connection setup or requests queued at the previous pace.
@@ -47,12 +47,14 @@ impl Phases<'_> {
                 Next::SlowDown(slower) => {
                     load.set_interval(slower);
                     let (now, before) = (human(slower), human(baseline.interval));
-                    self.say(&format!("etcd is overloaded; each client now writes every {now} instead of every {before}"));
+                    self.report_progress(&format!(
+                        "etcd is overloaded; each client now writes every {now} instead of every {before}"
+                    ));
                     self.record.baseline.interval = slower;
                 }
                 Next::Retry => {
                     retries_left -= 1;
-                    self.say("etcd is so slow that elections may happen without a fault; measuring again");
+                    self.report_progress("etcd is so slow that elections may happen without a fault; measuring again");
                 }
                 Next::Accept => {
                     load.set_failover_baseline(self.untargeted_member(), baseline.p99);
@@ -64,14 +66,14 @@ impl Phases<'_> {
 
     async fn take_baseline(&mut self) -> Result<(), String> {
         self.record.marks.baseline = self.clock.now();
-        let duration = self.record.drill.load.baseline.of(&self.site.environment.timing);
+        let duration = self.record.drill.load.baseline.of(&self.etcd_cluster.environment.timing);
         sleep(duration.max(self.record.baseline.interval * MIN_BASELINE_WRITES)).await;
         let now = self.clock.now();
         let running = self.running.as_ref().ok_or("there is no load")?;
         let from = self.record.marks.baseline;
         // Ignore the newest requests, which may still be waiting for a normal response.
         let recent = (self.median * 20).max(Duration::from_millis(100)).min(duration / 2);
-        let ops = running.load.recorder.so_far(now);
+        let ops = running.load.recorder.recorded(now);
         let (writes, acked, mut latencies) = load::write_stats(&ops, from, now.minus(recent));
         let baseline = &mut self.record.baseline;
         baseline.writes = writes;
@@ -89,7 +91,7 @@ impl Phases<'_> {
             human(baseline.p50),
             human(baseline.p99)
         );
-        self.say(&line);
+        self.report_progress(&line);
         Ok(())
     }
 }

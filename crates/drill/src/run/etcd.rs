@@ -26,7 +26,7 @@ pub struct Endpoint {
 
 /// The cluster being drilled, as reached from the host.
 #[derive(Clone)]
-pub struct Site {
+pub struct EtcdCluster {
     pub members: Vec<Endpoint>,
     pub tls: Option<Tls>,
     /// The members' configured quota. Their disks are sized for it.
@@ -34,7 +34,7 @@ pub struct Site {
     pub environment: Environment,
 }
 
-impl Site {
+impl EtcdCluster {
     pub fn nodes(&self) -> Vec<NodeName> {
         self.members.iter().map(|member| member.node.clone()).collect()
     }
@@ -54,16 +54,16 @@ impl Site {
 }
 
 /// Status of all members, requested in parallel.
-pub async fn statuses(site: &Site) -> Vec<Result<Status, EtcdError>> {
-    join_all((0..site.members.len()).map(|i| async move {
-        let link = site.link(i).ok_or_else(|| EtcdError::Other("no such member".to_owned()))?;
-        link.status(site.ask_timeout()).await
+pub async fn statuses(etcd_cluster: &EtcdCluster) -> Vec<Result<Status, EtcdError>> {
+    join_all((0..etcd_cluster.members.len()).map(|i| async move {
+        let link = etcd_cluster.link(i).ok_or_else(|| EtcdError::Other("no such member".to_owned()))?;
+        link.status(etcd_cluster.ask_timeout()).await
     }))
     .await
 }
 
 /// Converts statuses to the form that `target` expects.
-pub fn views(site: &Site, statuses: &[Result<Status, EtcdError>]) -> Vec<MemberView> {
+pub fn views(etcd_cluster: &EtcdCluster, statuses: &[Result<Status, EtcdError>]) -> Vec<MemberView> {
     let view = |(endpoint, status): (&Endpoint, &Result<Status, EtcdError>)| match status {
         Ok(status) => MemberView {
             node: endpoint.node.clone(),
@@ -75,13 +75,13 @@ pub fn views(site: &Site, statuses: &[Result<Status, EtcdError>]) -> Vec<MemberV
         },
         Err(_) => MemberView { node: endpoint.node.clone(), id: Id::NONE, leader: false, term: 0, reachable: false, db_bytes: 0 },
     };
-    site.members.iter().zip(statuses).map(view).collect()
+    etcd_cluster.members.iter().zip(statuses).map(view).collect()
 }
 
 /// Why the members do not all follow one leader, or `None` if they do.
-pub fn disagreement(site: &Site, statuses: &[Result<Status, EtcdError>]) -> Option<String> {
+pub fn disagreement(etcd_cluster: &EtcdCluster, statuses: &[Result<Status, EtcdError>]) -> Option<String> {
     let mut leaders = Vec::new();
-    for (endpoint, status) in site.members.iter().zip(statuses) {
+    for (endpoint, status) in etcd_cluster.members.iter().zip(statuses) {
         match status {
             Err(error) => return Some(format!("{}: {error}", endpoint.node)),
             Ok(status) if status.learner => return Some(format!("{} is a learner", endpoint.node)),
@@ -91,7 +91,7 @@ pub fn disagreement(site: &Site, statuses: &[Result<Status, EtcdError>]) -> Opti
     }
     leaders.dedup();
     // An empty list of members is in agreement.
-    (leaders.len() > 1 || (leaders.is_empty() && !site.members.is_empty()))
+    (leaders.len() > 1 || (leaders.is_empty() && !etcd_cluster.members.is_empty()))
         .then(|| format!("members follow {} different leaders", leaders.len()))
 }
 

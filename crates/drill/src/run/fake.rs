@@ -3,10 +3,10 @@
 
 use crate::model::clock::sleep;
 use crate::model::injector::{Environment, InjectError, Injector, Leftover, Proof};
-use crate::model::kube::{ApiEndpoint, Kube, KubeSample, KubeView, PodSeen};
+use crate::model::kube::{ApiEndpoint, Kube, KubeSample, KubeView, ObservedPod};
 use crate::model::script_actions::{Act, Claim};
 use crate::model::time_bounds::Timing;
-use crate::run::etcd::{Endpoint, Site};
+use crate::run::etcd::{Endpoint, EtcdCluster};
 use crate::run::options::Options;
 use bytes::Bytes;
 use futures::FutureExt as _;
@@ -126,13 +126,13 @@ pub async fn unused_address() -> SocketAddr {
     TcpListener::bind("127.0.0.1:0").await.expect("a port").local_addr().expect("an address")
 }
 
-pub fn site(members: &[SocketAddr]) -> Site {
+pub fn etcd_cluster(members: &[SocketAddr]) -> EtcdCluster {
     let endpoint = |(node, address): (NodeName, &SocketAddr)| Endpoint {
         node,
         client_url: format!("http://{address}"),
         peer_url: format!("http://{address}"),
     };
-    Site {
+    EtcdCluster {
         members: (0..).map(NodeName::controller).zip(members).map(endpoint).collect(),
         tls: None,
         quota_mib: 1638,
@@ -210,7 +210,7 @@ impl Injector for Machines {
     fn leftovers(&self) -> BoxFuture<'_, Result<Vec<Leftover>, InjectError>> {
         if self.silent { futures::future::pending().boxed() } else { async { Ok(vec![]) }.boxed() }
     }
-    fn store_room<'a>(&'a self, _: &'a [NodeName]) -> BoxFuture<'a, Result<Option<u64>, InjectError>> {
+    fn restore_space<'a>(&'a self, _: &'a [NodeName]) -> BoxFuture<'a, Result<Option<u64>, InjectError>> {
         async { Ok(self.room) }.boxed()
     }
     fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, InjectError>> {
@@ -243,7 +243,7 @@ impl Kube for Kubernetes {
     fn sample(&self) -> BoxFuture<'_, Result<KubeSample, String>> {
         async { Err("not asked".to_owned()) }.boxed()
     }
-    fn pods(&self) -> BoxFuture<'_, Result<Vec<PodSeen>, String>> {
+    fn pods(&self) -> BoxFuture<'_, Result<Vec<ObservedPod>, String>> {
         let mut refusals = self.refusals.lock().expect("refusals left");
         let answer = if *refusals == 0 { Ok(vec![]) } else { Err("connection timed out".to_owned()) };
         *refusals = refusals.saturating_sub(1);

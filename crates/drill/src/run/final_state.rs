@@ -4,13 +4,13 @@ use crate::model::clock::sleep;
 use crate::model::drill::Keys;
 use crate::model::history::Change;
 use crate::model::injector::Injector;
-use crate::model::record::{After, Hashed, LogSource, Record, WatchLog};
+use crate::model::record::{FinalState, Hashed, LogSource, Record, WatchLog};
 use crate::run::admin::list_alarms;
-use crate::run::etcd::{self, Replay, Site, read_prefix, statuses};
+use crate::run::etcd::{self, EtcdCluster, Replay, read_prefix, statuses};
 use crate::run::telemetry::Telemetry;
 use futures::future::join_all;
 use ktcw_clients::etcd::link::{EtcdError, Link};
-use ktcw_model::wait::{self, Seen};
+use ktcw_model::wait::{self, Readiness};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,24 +26,29 @@ pub struct FinalLog {
 }
 
 /// Reads the final log: finds the last revision with a linearizable read, then replays the history up to it.
-pub async fn read_log(site: &Site, prefix: &str, record: &Record, telemetry: &Telemetry) -> FinalLog {
-    match try_read_log(site, prefix, record, telemetry).await {
+pub async fn read_log(etcd_cluster: &EtcdCluster, prefix: &str, record: &Record, telemetry: &Telemetry) -> FinalLog {
+    match try_read_log(etcd_cluster, prefix, record, telemetry).await {
         Ok(reading) => reading,
         Err(why) => FinalLog { log: vec![], source: LogSource::Missing(why), revision: 0 },
     }
 }
 
-async fn try_read_log(site: &Site, prefix: &str, record: &Record, telemetry: &Telemetry) -> Result<FinalLog, String> {
-    let deadline = site.ask_timeout() * 5;
-    let (revision, held) = first_answer(site, |link| async move { read_prefix(&link, prefix, deadline).await }).await?;
+async fn try_read_log(
+    etcd_cluster: &EtcdCluster,
+    prefix: &str,
+    record: &Record,
+    telemetry: &Telemetry,
+) -> Result<FinalLog, String> {
+    let deadline = etcd_cluster.ask_timeout() * 5;
+    let (revision, held) = first_answer(etcd_cluster, |link| async move { read_prefix(&link, prefix, deadline).await }).await?;
     let last = held.iter().map(|change| change.revision).max().unwrap_or(0);
     // Give the watches time to catch up. Changes that they miss after this count as failures.
     let caught_up = || async {
-        let behind = telemetry.watched_to().into_iter().filter(|to| *to < last).count();
-        if behind == 0 { Seen::Ready(()) } else { Seen::NotYet(format!("{behind} watches are behind")) }
+        let behind = telemetry.watched_revisions().into_iter().filter(|to| *to < last).count();
+        if behind == 0 { Readiness::Ready(()) } else { Readiness::NotYet(format!("{behind} watches are behind")) }
     };
     if !record.drill.expect.waive.iter().any(|id| id == "I10") {
-        let _ = wait::until("caught up", site.ask_timeout() * 2, Duration::from_millis(50), |_| (), caught_up).await;
+        let _ = wait::until("caught up", etcd_cluster.ask_timeout() * 2, Duration::from_millis(50), |_| (), caught_up).await;
     }
     if record.drill.load.keys == Keys::Append {
         return Ok(FinalLog { log: held, source: LogSource::Keys, revision });
@@ -53,13 +58,13 @@ async fn try_read_log(site: &Site, prefix: &str, record: &Record, telemetry: &Te
         return Ok(FinalLog { log: vec![], source: LogSource::Replay, revision });
     };
     let replay = |link: Arc<Link>| async move { etcd::replay(&link, prefix, from, last, deadline).await };
-    match first_answer(site, replay).await? {
+    match first_answer(etcd_cluster, replay).await? {
         Replay::Complete(log) => {
             let log = log.into_iter().filter(|change| change.revision <= last).collect();
             Ok(FinalLog { log, source: LogSource::Replay, revision })
         }
         // A watch that delivered the last change has seen the complete history.
-        Replay::Compacted if telemetry.watched_to().into_iter().any(|to| to >= last) => {
+        Replay::Compacted if telemetry.watched_revisions().into_iter().any(|to| to >= last) => {
             Ok(FinalLog { log: held, source: LogSource::Watches, revision })
         }
         Replay::Compacted => Err("history was compacted, and no watch delivered the last change".to_owned()),
@@ -73,13 +78,13 @@ fn replay_start(shown: Option<i64>, last: i64) -> Option<i64> {
 }
 
 /// Asks the members one after the other and returns the first successful response. The error lists all failures.
-async fn first_answer<T, Asked>(site: &Site, ask: impl Fn(Arc<Link>) -> Asked) -> Result<T, String>
+async fn first_answer<T, Asked>(etcd_cluster: &EtcdCluster, ask: impl Fn(Arc<Link>) -> Asked) -> Result<T, String>
 where
     Asked: Future<Output = Result<T, EtcdError>>,
 {
     let mut refused = Vec::new();
-    for (i, member) in site.members.iter().enumerate() {
-        let Some(link) = site.link(i) else { continue };
+    for (i, member) in etcd_cluster.members.iter().enumerate() {
+        let Some(link) = etcd_cluster.link(i) else { continue };
         match ask(link).await {
             Ok(answer) => return Ok(answer),
             Err(error) => refused.push(format!("{}: {error}", member.node)),
@@ -104,16 +109,16 @@ pub fn surviving_changes(delivered: Vec<Change>, held: &[Change], revision: i64)
 }
 
 /// Reads hashes, IDs, member lists, alarms, logs and process identities of all members.
-pub async fn read_members(site: &Site, injector: &dyn Injector, after: &mut After) {
-    let deadline = site.ask_timeout();
+pub async fn read_members(etcd_cluster: &EtcdCluster, injector: &dyn Injector, after: &mut FinalState) {
+    let deadline = etcd_cluster.ask_timeout();
     for round in 0..HASH_ROUNDS {
         if round > 0 {
             sleep(Duration::from_secs(1)).await;
         }
-        let statuses = statuses(site).await;
+        let statuses = statuses(etcd_cluster).await;
         let revision = statuses.iter().filter_map(|s| s.as_ref().ok()).map(|s| s.revision).min().unwrap_or(0);
-        let hashes = (0..site.members.len()).map(|member| async move {
-            let hash = match site.link(member) {
+        let hashes = (0..etcd_cluster.members.len()).map(|member| async move {
+            let hash = match etcd_cluster.link(member) {
                 Some(link) => {
                     let hash = link.hash(revision, deadline * 2).await.map_err(|error| error.to_string());
                     hash.map(|hash| (hash.hash, hash.compact_revision))
@@ -132,19 +137,19 @@ pub async fn read_members(site: &Site, injector: &dyn Injector, after: &mut Afte
             break;
         }
     }
-    let lists = (0..site.members.len()).map(|member| async move {
-        let link = site.link(member).ok_or("no such member")?;
+    let lists = (0..etcd_cluster.members.len()).map(|member| async move {
+        let link = etcd_cluster.link(member).ok_or("no such member")?;
         link.members(deadline).await.map_err(|error| error.to_string())
     });
     after.lists = join_all(lists).await;
-    after.alarms = list_alarms(site).await;
+    after.alarms = list_alarms(etcd_cluster).await;
     after.alarming_logs = injector.alarming_logs().await.map_err(|error| error.to_string());
-    after.incarnations = incarnations(site, injector).await;
+    after.incarnations = incarnations(etcd_cluster, injector).await;
     after.processes = injector.processes().await.map_err(|error| error.to_string());
 }
 
-pub async fn incarnations(site: &Site, injector: &dyn Injector) -> Vec<Option<String>> {
-    join_all(site.members.iter().map(|member| async { injector.incarnation(&member.node).await.ok() })).await
+pub async fn incarnations(etcd_cluster: &EtcdCluster, injector: &dyn Injector) -> Vec<Option<String>> {
+    join_all(etcd_cluster.members.iter().map(|member| async { injector.incarnation(&member.node).await.ok() })).await
 }
 
 /// Prefix of the keys that the load writes, followed by the name of the run.
@@ -154,14 +159,14 @@ pub const WARM_KEYS: &str = "/ktcw/warm/";
 
 /// Deletes all keys with these prefixes and returns their number. Tries each member. If all refuse, the keys (a few hundred
 /// kilobytes) stay until the next repair.
-pub async fn delete_keys(site: &Site, prefixes: &[String]) -> i64 {
+pub async fn delete_keys(etcd_cluster: &EtcdCluster, prefixes: &[String]) -> i64 {
     let mut removed = 0;
     for prefix in prefixes {
         let mut answered = false;
-        for link in (0..site.members.len()).filter_map(|member| site.link(member)) {
+        for link in (0..etcd_cluster.members.len()).filter_map(|member| etcd_cluster.link(member)) {
             let options = etcd_client::DeleteOptions::new().with_prefix();
-            let asked =
-                link.ask(site.ask_timeout(), |mut client| async move { client.delete(prefix.as_str(), Some(options)).await });
+            let asked = link
+                .ask(etcd_cluster.ask_timeout(), |mut client| async move { client.delete(prefix.as_str(), Some(options)).await });
             if let Ok(answer) = asked.await {
                 removed += answer.deleted();
                 answered = true;
@@ -185,9 +190,9 @@ mod tests {
     /// The result when the first `silent` members do not respond, and how many members were asked.
     async fn asked(silent: usize) -> (Result<usize, String>, usize) {
         let record = leader_kill();
-        let site = Site { members: record.members, tls: None, quota_mib: 0, environment: record.environment };
+        let etcd_cluster = EtcdCluster { members: record.members, tls: None, quota_mib: 0, environment: record.environment };
         let asked = Cell::new(0);
-        let answer = first_answer(&site, |_| {
+        let answer = first_answer(&etcd_cluster, |_| {
             let turn = asked.replace(asked.get() + 1);
             async move { if turn < silent { Err(EtcdError::Silent(Duration::from_secs(2))) } else { Ok(turn) } }
         });

@@ -5,7 +5,7 @@
 use crate::model::clock::{At, Clock, micros};
 use crate::model::drill::Keys;
 use crate::model::history::{Answer, Code, Kind, Member, Op, Outcome, Session, classify};
-use crate::run::etcd::Site;
+use crate::run::etcd::EtcdCluster;
 use etcd_client::GetOptions;
 use ktcw_clients::etcd::link::{EtcdError, Link};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -79,7 +79,7 @@ impl Recorder {
         (0..members).filter(|member| !heard(member)).collect()
     }
     /// A copy of all requests so far. Open ones get the result unknown, ending `now`.
-    pub fn so_far(&self, now: At) -> Vec<Op> {
+    pub fn recorded(&self, now: At) -> Vec<Op> {
         let mut ops = self.lock().clone();
         for op in ops.iter_mut().filter(|op| op.ret == At(u64::MAX)) {
             op.ret = now;
@@ -99,7 +99,7 @@ pub struct Load {
 }
 
 struct Shared {
-    site: Site,
+    etcd_cluster: EtcdCluster,
     plan: Plan,
     clock: Clock,
     recorder: Arc<Recorder>,
@@ -118,23 +118,23 @@ struct Shared {
 impl Load {
     /// Starts one failover writer, and a pinned writer and two readers per member. Each has its own connections, so that a member
     /// that hangs does not block other clients.
-    pub fn start(site: &Site, plan: Plan, clock: Clock) -> Load {
+    pub fn start(etcd_cluster: &EtcdCluster, plan: Plan, clock: Clock) -> Load {
         let recorder = Arc::new(Recorder::default());
         let (stop, stopped) = watch::channel(false);
         let (interval, pace) = watch::channel(plan.interval);
         let shared = Arc::new(Shared {
-            site: site.clone(),
+            etcd_cluster: etcd_cluster.clone(),
             current: AtomicUsize::new(plan.first),
             failover_after: AtomicU64::new(micros(plan.failover_after)),
             plan,
             clock,
             recorder: recorder.clone(),
             next_value: AtomicU64::new(1),
-            failing: site.members.iter().map(|_| AtomicBool::new(false)).collect(),
+            failing: etcd_cluster.members.iter().map(|_| AtomicBool::new(false)).collect(),
             acked: AtomicU64::new(0),
         });
         let mut sessions = vec![Session::Failover];
-        for member in 0..site.members.len() {
+        for member in 0..etcd_cluster.members.len() {
             sessions.extend([Session::Pinned(member), Session::Reader(member), Session::Serial(member)]);
         }
         let mut tasks = JoinSet::new();
@@ -174,7 +174,7 @@ impl Load {
         let all = async { while self.tasks.join_next().await.is_some() {} };
         let _ = tokio::time::timeout(grace, all).await;
         self.tasks.abort_all();
-        self.recorder.so_far(clock.now())
+        self.recorder.recorded(clock.now())
     }
 }
 
@@ -185,7 +185,7 @@ async fn session_loop(
     mut pace: watch::Receiver<Duration>,
     mut stopped: watch::Receiver<bool>,
 ) {
-    let links: Vec<Arc<Link>> = (0..shared.site.members.len()).filter_map(|i| shared.site.link(i)).collect();
+    let links: Vec<Arc<Link>> = (0..shared.etcd_cluster.members.len()).filter_map(|i| shared.etcd_cluster.link(i)).collect();
     let beat = |interval: Duration| match session {
         Session::Failover | Session::Pinned(_) => interval,
         Session::Reader(_) | Session::Serial(_) => interval * READ_EVERY,
@@ -330,12 +330,12 @@ pub fn grace_period(election: Duration) -> Duration {
 }
 
 /// Median latency of a few consecutive writes.
-pub async fn measure(site: &Site, key: &str) -> Result<Duration, EtcdError> {
-    let link = site.link(0).ok_or_else(|| EtcdError::Other("there is no member".to_owned()))?;
+pub async fn measure(etcd_cluster: &EtcdCluster, key: &str) -> Result<Duration, EtcdError> {
+    let link = etcd_cluster.link(0).ok_or_else(|| EtcdError::Other("there is no member".to_owned()))?;
     let mut taken = Vec::new();
     for i in 0..6u8 {
         let start = std::time::Instant::now();
-        link.ask(site.ask_timeout() * 5, |mut client| async move { client.put(key, [b'0' + i], None).await }).await?;
+        link.ask(etcd_cluster.ask_timeout() * 5, |mut client| async move { client.put(key, [b'0' + i], None).await }).await?;
         taken.push(start.elapsed());
     }
     // The first write included the connection setup.
@@ -438,7 +438,7 @@ mod tests {
         }
         recorder.end(0, At(7), Ok((Answer { revision: 3, mod_revision: 3, term: 1 }, Some(1))));
         recorder.end(1, At(11), Err(EtcdError::Other("refused".to_owned())));
-        let mut ops = recorder.so_far(At(100));
+        let mut ops = recorder.recorded(At(100));
         let us = Duration::from_micros;
         assert_eq!(write_stats(&ops, At(5), At(90)), (4, 1, vec![us(2), us(1), us(85), us(80)]));
         ops[1].outcome = Outcome::Fail;
@@ -460,7 +460,7 @@ mod tests {
         let op = open(5);
         let (first, _) = (recorder.begin(op.clone()), recorder.begin(op));
         recorder.end(first, At(7), Ok((Answer { revision: 3, mod_revision: 3, term: 1 }, Some(1))));
-        let ops = recorder.so_far(At(9));
+        let ops = recorder.recorded(At(9));
         assert_eq!((ops[0].outcome, ops[0].ret), (Outcome::Ok, At(7)));
         assert_eq!((ops[1].outcome, ops[1].ret), (Outcome::Unknown, At(9)));
         assert!(ops[1].error.is_some());

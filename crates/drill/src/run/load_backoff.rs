@@ -15,14 +15,14 @@ const BACKOFF_ELECTIONS: u32 = 20;
 impl Phases<'_> {
     /// Awaits `work`, and halves the load each time it takes too long.
     pub(super) async fn with_load_backoff<T>(&self, work: impl Future<Output = T>) -> T {
-        let interval = self.site.environment.timing.election() * BACKOFF_ELECTIONS;
+        let interval = self.etcd_cluster.environment.timing.election() * BACKOFF_ELECTIONS;
         call_while_waiting(interval, work, || self.reduce_load()).await
     }
 
     fn reduce_load(&self) {
         let Some(running) = &self.running else { return };
-        let Some(slower) = load::slower(running.load.interval(), self.site.environment.timing.election()) else { return };
-        self.say(&format!("recovery is slow; reducing the load: each client now writes every {}", human(slower)));
+        let Some(slower) = load::slower(running.load.interval(), self.etcd_cluster.environment.timing.election()) else { return };
+        self.report_progress(&format!("recovery is slow; reducing the load: each client now writes every {}", human(slower)));
         running.load.set_interval(slower);
         if let Some(kube) = &running.kube {
             kube.halve();

@@ -4,9 +4,9 @@ use crate::model::clock::Clock;
 use crate::model::drill::Drill;
 use crate::model::injector::{FaultLog, Injector, Pending};
 use crate::model::kube::KubeLoad;
-use crate::model::record::{After, Baseline, Marks, Note, Record};
+use crate::model::record::{Baseline, FinalState, Marks, Note, Record};
 use crate::model::target::Chosen;
-use crate::run::etcd::Site;
+use crate::run::etcd::EtcdCluster;
 use crate::run::final_state::{PROBE_KEYS, WARM_KEYS};
 use crate::run::load::Load;
 use crate::run::options::Options;
@@ -28,7 +28,7 @@ pub struct Running {
 }
 
 pub struct Phases<'a> {
-    pub site: Site,
+    pub etcd_cluster: EtcdCluster,
     pub injector: &'a dyn Injector,
     pub log: &'a dyn FaultLog,
     pub options: &'a Options,
@@ -47,7 +47,7 @@ pub struct Phases<'a> {
 impl<'a> Phases<'a> {
     pub fn new(
         drill: &Drill,
-        site: &Site,
+        etcd_cluster: &EtcdCluster,
         injector: &'a dyn Injector,
         log: &'a dyn FaultLog,
         options: &'a Options,
@@ -62,8 +62,8 @@ impl<'a> Phases<'a> {
             seed: options.seed,
             chosen,
             script,
-            environment: site.environment.clone(),
-            members: site.members.clone(),
+            environment: etcd_cluster.environment.clone(),
+            members: etcd_cluster.members.clone(),
             before: view,
             incarnations: vec![],
             processes: Err("not read".to_owned()),
@@ -77,13 +77,13 @@ impl<'a> Phases<'a> {
             restored: None,
             kube: None,
             kube_back: None,
-            after: After::default(),
+            after: FinalState::default(),
             stalls: vec![],
             unmet: None,
             aborted: None,
         };
         Phases {
-            site: site.clone(),
+            etcd_cluster: etcd_cluster.clone(),
             injector,
             log,
             options,
@@ -99,7 +99,7 @@ impl<'a> Phases<'a> {
     }
 
     /// Reports progress to the user and notes it in the record.
-    pub fn say(&self, text: &str) {
+    pub fn report_progress(&self, text: &str) {
         (self.options.progress)(text);
         let note = Note { at: self.clock.now(), text: text.to_owned() };
         self.notes.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).push(note);

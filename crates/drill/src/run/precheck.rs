@@ -7,12 +7,12 @@ use crate::model::injector::Injector;
 use crate::model::kube::{Kube, KubeView};
 use crate::model::script::{Script, script};
 use crate::model::target::{Chosen, ClusterView, MemberView, choose, ensure_restorable, etcd_problem};
-use crate::model::target_recheck::{About, about};
+use crate::model::target_recheck::{TargetRole, target_role};
 use crate::model::validate::ensure_fill_fits;
 use crate::run::admin::list_alarms;
-use crate::run::etcd::{Site, disagreement, statuses, views};
+use crate::run::etcd::{EtcdCluster, disagreement, statuses, views};
 use crate::run::options::{Options, RunError, SNAPSHOT};
-use ktcw_model::wait::{self, Seen};
+use ktcw_model::wait::{self, Readiness};
 use std::time::Duration;
 
 /// Election timeouts that a cluster which has just started gets to become healthy: 10 s with KVM.
@@ -26,31 +26,42 @@ pub struct Prechecked {
 }
 
 /// Checks for leftovers, health, targets and disk space. The error says why the drill cannot run.
-pub async fn precheck(drill: &Drill, site: &Site, injector: &dyn Injector, options: &Options) -> Result<Prechecked, RunError> {
+pub async fn precheck(
+    drill: &Drill,
+    etcd_cluster: &EtcdCluster,
+    injector: &dyn Injector,
+    options: &Options,
+) -> Result<Prechecked, RunError> {
     // This waits up to a boot timeout for machines that do not respond.
     (options.progress)("checking for leftovers of earlier drills");
     if let Some(left) = injector.leftovers().await?.first() {
         return Err(RunError::Leftovers(left.to_string()));
     }
-    let view = healthy_view(site, options).await?;
+    let view = healthy_view(etcd_cluster, options).await?;
     let chosen = choose(drill, &view, options.seed)?;
-    ensure_fill_fits(&drill.name, &drill.fault, view.database_size(), site.quota_mib)?;
+    ensure_fill_fits(&drill.name, &drill.fault, view.database_size(), etcd_cluster.quota_mib)?;
     if matches!(drill.fault, Fault::Restore {}) {
-        ensure_restorable(&drill.name, view.database_size(), injector.store_room(&chosen.nodes).await?)?;
+        ensure_restorable(&drill.name, view.database_size(), injector.restore_space(&chosen.nodes).await?)?;
     }
-    let script = compile_script(drill, &view, &chosen, site, options);
+    let script = compile_script(drill, &view, &chosen, etcd_cluster, options);
     injector.begin().await?;
     Ok(Prechecked { view, chosen, script })
 }
 
 /// Compiles the drill's script for the chosen targets.
-pub fn compile_script(drill: &Drill, view: &ClusterView, chosen: &Chosen, site: &Site, options: &Options) -> Script {
+pub fn compile_script(
+    drill: &Drill,
+    view: &ClusterView,
+    chosen: &Chosen,
+    etcd_cluster: &EtcdCluster,
+    options: &Options,
+) -> Script {
     let snapshot = options.directory.join(SNAPSHOT).display().to_string();
     script(
         &drill.fault.for_database_size(view.database_size()),
         &chosen.nodes,
-        &site.nodes(),
-        &site.environment.timing,
+        &etcd_cluster.nodes(),
+        &etcd_cluster.environment.timing,
         &snapshot,
     )
 }
@@ -59,32 +70,32 @@ pub fn compile_script(drill: &Drill, view: &ClusterView, chosen: &Chosen, site: 
 /// Kubernetes. Waits for elections in progress; the error has the last status.
 pub async fn recheck(
     drill: &Drill,
-    site: &Site,
+    etcd_cluster: &EtcdCluster,
     kube: Option<&dyn Kube>,
     view: &ClusterView,
     members: impl Fn() -> Vec<MemberView>,
 ) -> Result<ClusterView, String> {
-    let timeout = site.environment.timing.election() * HEALTH_ELECTIONS;
+    let timeout = etcd_cluster.environment.timing.election() * HEALTH_ELECTIONS;
     let mut now = view.clone();
-    let holders = |seen: &KubeView| match about(drill.target) {
-        About::Lease(lease) if !seen.lease_holders.contains_key(lease) => Some(format!("the lease {lease} has no holder")),
-        About::VirtualAddress if seen.vip_holder.is_none() => Some("no node holds the VIP".to_owned()),
+    let holders = |seen: &KubeView| match target_role(drill.target) {
+        TargetRole::Lease(lease) if !seen.lease_holders.contains_key(lease) => Some(format!("the lease {lease} has no holder")),
+        TargetRole::VirtualAddress if seen.vip_holder.is_none() => Some("no node holds the VIP".to_owned()),
         _ => None,
     };
-    match (about(drill.target), kube) {
-        (About::Leadership, _) => {
+    match (target_role(drill.target), kube) {
+        (TargetRole::Leadership, _) => {
             let look = || {
                 let seen = ClusterView { members: members(), ..ClusterView::default() };
-                async move { etcd_problem(&seen).map_or_else(|| Seen::Ready(seen.members), Seen::NotYet) }
+                async move { etcd_problem(&seen).map_or_else(|| Readiness::Ready(seen.members), Readiness::NotYet) }
             };
             let waited = wait::until("settled on one etcd leader", timeout, Duration::from_millis(50), |_| (), look);
             now.members = waited.await.map_err(|error| error.to_string())?;
         }
-        (About::Lease(_) | About::VirtualAddress, Some(kube)) => {
+        (TargetRole::Lease(_) | TargetRole::VirtualAddress, Some(kube)) => {
             let look = || async {
                 match kube.view().await {
-                    Ok(seen) => holders(&seen).map_or_else(|| Seen::Ready(seen), Seen::NotYet),
-                    Err(error) => Seen::NotYet(error),
+                    Ok(seen) => holders(&seen).map_or_else(|| Readiness::Ready(seen), Readiness::NotYet),
+                    Err(error) => Readiness::NotYet(error),
                 }
             };
             let waited = wait::until("settled on one holder", timeout, Duration::from_secs(1), |_| (), look);
@@ -97,18 +108,18 @@ pub async fn recheck(
 }
 
 /// Reads the state of the cluster. Fails if it is not healthy.
-async fn healthy_view(site: &Site, options: &Options) -> Result<ClusterView, RunError> {
-    let statuses = statuses(site).await;
-    let mut view = ClusterView { members: views(site, &statuses), ..ClusterView::default() };
-    if let Some(why) = etcd_problem(&view).or_else(|| disagreement(site, &statuses)) {
+async fn healthy_view(etcd_cluster: &EtcdCluster, options: &Options) -> Result<ClusterView, RunError> {
+    let statuses = statuses(etcd_cluster).await;
+    let mut view = ClusterView { members: views(etcd_cluster, &statuses), ..ClusterView::default() };
+    if let Some(why) = etcd_problem(&view).or_else(|| disagreement(etcd_cluster, &statuses)) {
         return Err(RunError::Unhealthy(why));
     }
-    let alarms = list_alarms(site).await.map_err(RunError::Unhealthy)?;
+    let alarms = list_alarms(etcd_cluster).await.map_err(RunError::Unhealthy)?;
     if let Some((id, alarm)) = alarms.first() {
         return Err(RunError::Unhealthy(format!("etcd member {id} has raised the alarm {alarm}")));
     }
     if let Some(kube) = &options.kube {
-        let timeout = site.environment.timing.election() * HEALTH_ELECTIONS;
+        let timeout = etcd_cluster.environment.timing.election() * HEALTH_ELECTIONS;
         let seen = healthy_kubernetes(kube.as_ref(), timeout).await.map_err(RunError::Unhealthy)?;
         view.control_planes = seen.control_planes;
         view.workers = seen.workers;
@@ -122,9 +133,9 @@ async fn healthy_view(site: &Site, options: &Options) -> Result<ClusterView, Run
 async fn healthy_kubernetes(kube: &dyn Kube, timeout: Duration) -> Result<KubeView, String> {
     let look = || async {
         match kube.view().await {
-            Ok(view) if view.unready.is_empty() => Seen::Ready(view),
-            Ok(view) => Seen::NotYet(view.unready.join("; ")),
-            Err(error) => Seen::NotYet(error),
+            Ok(view) if view.unready.is_empty() => Readiness::Ready(view),
+            Ok(view) => Readiness::NotYet(view.unready.join("; ")),
+            Err(error) => Readiness::NotYet(error),
         }
     };
     let waited = wait::until("every API server and node ready", timeout, Duration::from_secs(1), |_| (), look);
@@ -135,7 +146,7 @@ async fn healthy_kubernetes(kube: &dyn Kube, timeout: Duration) -> Result<KubeVi
 mod tests {
     use super::*;
     use crate::model::catalogue::find;
-    use crate::run::fake::{Kubernetes, site};
+    use crate::run::fake::{Kubernetes, etcd_cluster};
     use ktcw_model::spec::NodeName;
 
     #[tokio::test(start_paused = true)]
@@ -159,7 +170,7 @@ mod tests {
             async move {
                 let view = KubeView { vip_holder: holder, ..KubeView::default() };
                 let kube = Kubernetes { late: Duration::from_secs(1), view, ..Kubernetes::default() };
-                recheck(&drill, &site(&[]), Some(&kube), &found, Vec::new).await
+                recheck(&drill, &etcd_cluster(&[]), Some(&kube), &found, Vec::new).await
             }
         };
         let holder = Some(NodeName::controller(2));
@@ -175,20 +186,20 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_recheck_waits_for_an_election_until_the_timeout() {
-        let (drill, site, found) =
-            (find("leader-kill").expect("there"), site(&[]), crate::model::sample_record::leader_kill().before);
+        let (drill, etcd_cluster, found) =
+            (find("leader-kill").expect("there"), etcd_cluster(&[]), crate::model::sample_record::leader_kill().before);
         let mut leaderless = found.members.clone();
         leaderless[0].leader = false;
         let mut elected = leaderless.clone();
         elected[1].leader = true;
-        let looks = std::cell::Cell::new(0);
+        let polls = std::cell::Cell::new(0);
         let members = || {
-            looks.set(looks.get() + 1);
-            if looks.get() < 20 { leaderless.clone() } else { elected.clone() }
+            polls.set(polls.get() + 1);
+            if polls.get() < 20 { leaderless.clone() } else { elected.clone() }
         };
-        let seen = recheck(&drill, &site, None, &found, members).await.expect("a leader");
+        let seen = recheck(&drill, &etcd_cluster, None, &found, members).await.expect("a leader");
         assert_eq!(seen.members, elected);
-        let error = recheck(&drill, &site, None, &found, || leaderless.clone()).await.expect_err("no leader");
+        let error = recheck(&drill, &etcd_cluster, None, &found, || leaderless.clone()).await.expect_err("no leader");
         assert!(error.starts_with("not settled on one etcd leader after ") && error.ends_with(": etcd has no leader"), "{error}");
     }
 }

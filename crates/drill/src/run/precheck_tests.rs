@@ -2,7 +2,7 @@
 
 use crate::model::catalogue::find;
 use crate::model::injector::{FaultLog as _, MemoryLog};
-use crate::run::fake::{Machines, Reply, member, message, number, options, site, unused_address};
+use crate::run::fake::{Machines, Reply, etcd_cluster, member, message, number, options, unused_address};
 use crate::run::options::RunError;
 use crate::run::run;
 use std::net::SocketAddr;
@@ -49,7 +49,7 @@ async fn refused(drill: &str, members: &[SocketAddr]) -> String {
 async fn refused_on(machines: Machines, drill: &str, members: &[SocketAddr]) -> String {
     let log = MemoryLog::default();
     let drill = find(drill).expect("there");
-    let error = run(&drill, &site(members), &machines, &log, &options(|_| ())).await.expect_err("refused").to_string();
+    let error = run(&drill, &etcd_cluster(members), &machines, &log, &options(|_| ())).await.expect_err("refused").to_string();
     assert!(error.starts_with("no fault was injected: "), "{error}");
     assert_eq!(machines.done(), Vec::<String>::new(), "{error}");
     assert!(log.pending().expect("a list").is_empty(), "{error}");
@@ -110,14 +110,14 @@ async fn ctrl_c_works_while_machines_do_not_respond() {
     let heard = Arc::new(Mutex::new(Vec::new()));
     let lines = heard.clone();
     let options = options(move |line| lines.lock().expect("lines").push(line.to_owned()));
-    let (drill, site) = (find("leader-kill").expect("there"), site(&[]));
+    let (drill, etcd_cluster) = (find("leader-kill").expect("there"), etcd_cluster(&[]));
     let interrupter = async {
         while heard.lock().expect("lines").is_empty() {
             tokio::task::yield_now().await;
         }
         options.cancel.cancel();
     };
-    let both = async { tokio::join!(run(&drill, &site, &machines, &log, &options), interrupter).0 };
+    let both = async { tokio::join!(run(&drill, &etcd_cluster, &machines, &log, &options), interrupter).0 };
     let ended = tokio::time::timeout(Duration::from_secs(10), both).await.expect("heard in time");
     assert!(matches!(ended, Err(RunError::NotStarted)), "{:?}", ended.map(|_| ()));
     assert_eq!(*heard.lock().expect("lines"), ["checking for leftovers of earlier drills"]);

@@ -6,7 +6,7 @@ use crate::model::clock::sleep;
 use crate::model::injector::{FaultLog, InjectError, Injector, Leftover, Pending};
 use crate::model::script_actions::Act;
 use crate::run::admin::{FILL_KEYS, await_healthy, perform, recovery_timeout};
-use crate::run::etcd::Site;
+use crate::run::etcd::EtcdCluster;
 use crate::run::final_state::{PROBE_KEYS, WARM_KEYS, delete_keys};
 use crate::run::options::RunError;
 use std::time::Duration;
@@ -15,34 +15,34 @@ use std::time::Duration;
 const ROUNDS: usize = 3;
 
 /// Writes of a killed run may still arrive: etcd keeps a silent stream open for 5 s, and TCP retransmits lost packets within 3.5
-/// s. Cleanup is complete when no new key has appeared for this long, in `QUIET_LOOKS` checks.
+/// s. Cleanup is complete when no new key has appeared for this long, in `QUIET_POLLS` checks.
 const QUIET: Duration = Duration::from_millis(3500);
-const QUIET_LOOKS: u32 = 7;
-const MAX_LOOKS: u32 = QUIET_LOOKS * 4;
+const QUIET_POLLS: u32 = 7;
+const MAX_POLLS: u32 = QUIET_POLLS * 4;
 
 /// Called before each act.
-pub type Begin<'a> = &'a (dyn Fn(&Act) + Send + Sync);
+pub type BeforeAct<'a> = &'a (dyn Fn(&Act) + Send + Sync);
 
 /// Undoes everything that drills have left behind, and returns descriptions of what was undone.
 ///
 /// First undoes leftovers that are not in the journal (a machine must be on before anything else can be undone in it), then runs
 /// the repair scripts from the journal, then undoes what is still found. The error names what is left.
-pub async fn repair(site: &Site, injector: &dyn Injector, log: &dyn FaultLog) -> Result<Vec<String>, RunError> {
+pub async fn repair(etcd_cluster: &EtcdCluster, injector: &dyn Injector, log: &dyn FaultLog) -> Result<Vec<String>, RunError> {
     let pending = log.pending()?;
     // Leave these to their scripts, which undo things in the right order.
     let known: Vec<Act> = pending.iter().flat_map(|fault| fault.repair.iter().chain(&fault.tidy)).cloned().collect();
     let mut done = Vec::new();
-    let mut failed = undo_leftovers(site, injector, &known, &mut done).await.err().map(|error| error.to_string());
+    let mut failed = undo_leftovers(etcd_cluster, injector, &known, &mut done).await.err().map(|error| error.to_string());
     if pending.is_empty() {
         finish(injector, failed).await?;
-        delete_keys_of_drills(site, &mut done).await;
+        delete_keys_of_drills(etcd_cluster, &mut done).await;
         return Ok(done);
     }
     // That error may be solved by the scripts below; the last check decides.
     failed = None;
     let mut finished = Vec::new();
     for fault in &pending {
-        match finish_one(site, injector, fault, &mut done).await {
+        match finish_one(etcd_cluster, injector, fault, &mut done).await {
             Ok(()) => {
                 finished.push(&fault.run);
                 done.push(format!("{} (run {})", fault.drill, fault.run));
@@ -53,7 +53,7 @@ pub async fn repair(site: &Site, injector: &dyn Injector, log: &dyn FaultLog) ->
             }
         }
     }
-    if let Err(error) = undo_leftovers(site, injector, &[], &mut done).await {
+    if let Err(error) = undo_leftovers(etcd_cluster, injector, &[], &mut done).await {
         failed.get_or_insert(error.to_string());
     }
     let ended = finish(injector, failed).await;
@@ -69,16 +69,16 @@ pub async fn repair(site: &Site, injector: &dyn Injector, log: &dyn FaultLog) ->
 }
 
 /// Deletes the keys written by interrupted runs, if etcd responds. A failure does not fail the repair.
-async fn delete_keys_of_drills(site: &Site, done: &mut Vec<String>) {
+async fn delete_keys_of_drills(etcd_cluster: &EtcdCluster, done: &mut Vec<String>) {
     let prefixes = [PROBE_KEYS.to_owned(), WARM_KEYS.to_owned(), FILL_KEYS.to_owned()];
-    let mut keys = delete_keys(site, &prefixes).await;
+    let mut keys = delete_keys(etcd_cluster, &prefixes).await;
     let mut quiet = 0;
-    for _ in 0..MAX_LOOKS {
-        if keys == 0 || quiet == QUIET_LOOKS {
+    for _ in 0..MAX_POLLS {
+        if keys == 0 || quiet == QUIET_POLLS {
             break;
         }
-        sleep(QUIET / QUIET_LOOKS).await;
-        let late = delete_keys(site, &prefixes).await;
+        sleep(QUIET / QUIET_POLLS).await;
+        let late = delete_keys(etcd_cluster, &prefixes).await;
         quiet = if late == 0 { quiet + 1 } else { 0 };
         keys += late;
     }
@@ -100,41 +100,46 @@ pub async fn disarm_if_repaired(injector: &dyn Injector, undone: Result<(), Stri
 }
 
 /// Repairs one fault from the journal, however far it got.
-async fn finish_one(site: &Site, injector: &dyn Injector, fault: &Pending, done: &mut Vec<String>) -> Result<(), String> {
-    undo(site, injector, &fault.repair, &fault.tidy, done, &|_| ()).await?;
-    await_healthy(site, recovery_timeout(site)).await?;
-    perform_each(site, injector, &fault.tidy, &|_| ()).await.map_err(|(_, error)| error.to_string())?;
-    delete_keys_of_drills(site, done).await;
+async fn finish_one(
+    etcd_cluster: &EtcdCluster,
+    injector: &dyn Injector,
+    fault: &Pending,
+    done: &mut Vec<String>,
+) -> Result<(), String> {
+    undo(etcd_cluster, injector, &fault.repair, &fault.tidy, done, &|_| ()).await?;
+    await_healthy(etcd_cluster, recovery_timeout(etcd_cluster)).await?;
+    perform_each(etcd_cluster, injector, &fault.tidy, &|_| ()).await.map_err(|(_, error)| error.to_string())?;
+    delete_keys_of_drills(etcd_cluster, done).await;
     Ok(())
 }
 
 /// Performs `acts`, undoes all leftovers except those that `tidy` undoes later, then retries the acts that failed.
 pub async fn undo(
-    site: &Site,
+    etcd_cluster: &EtcdCluster,
     injector: &dyn Injector,
     acts: &[Act],
     tidy: &[Act],
     done: &mut Vec<String>,
-    begin: Begin<'_>,
+    begin: BeforeAct<'_>,
 ) -> Result<(), String> {
-    let first = perform_each(site, injector, acts, begin).await;
-    let seen = undo_leftovers(site, injector, tidy, done).await;
+    let first = perform_each(etcd_cluster, injector, acts, begin).await;
+    let seen = undo_leftovers(etcd_cluster, injector, tidy, done).await;
     let Err((again, _)) = first else { return seen.map_err(|error| error.to_string()) };
-    perform_each(site, injector, &again, begin).await.map_err(|(_, error)| error.to_string())?;
-    undo_leftovers(site, injector, tidy, done).await.map_err(|error| error.to_string())
+    perform_each(etcd_cluster, injector, &again, begin).await.map_err(|(_, error)| error.to_string())?;
+    undo_leftovers(etcd_cluster, injector, tidy, done).await.map_err(|error| error.to_string())
 }
 
 /// Performs all acts in order, even after a failure. The error has the failed acts and the first error.
 pub async fn perform_each(
-    site: &Site,
+    etcd_cluster: &EtcdCluster,
     injector: &dyn Injector,
     acts: &[Act],
-    begin: Begin<'_>,
+    begin: BeforeAct<'_>,
 ) -> Result<(), (Vec<Act>, InjectError)> {
     let mut failed: Option<(Vec<Act>, InjectError)> = None;
     for act in acts {
         begin(act);
-        if let Err(error) = perform(site, injector, act).await {
+        if let Err(error) = perform(etcd_cluster, injector, act).await {
             failed.get_or_insert_with(|| (vec![], error)).0.push(act.clone());
         }
     }
@@ -150,7 +155,7 @@ pub async fn leftovers(injector: &dyn Injector, later: &[Act]) -> Result<Vec<Lef
 
 /// Undoes leftovers in several rounds, even if some cannot be undone.
 pub async fn undo_leftovers(
-    site: &Site,
+    etcd_cluster: &EtcdCluster,
     injector: &dyn Injector,
     later: &[Act],
     done: &mut Vec<String>,
@@ -163,7 +168,7 @@ pub async fn undo_leftovers(
             return Ok(());
         }
         for left in found {
-            match perform(site, injector, &left.undo).await {
+            match perform(etcd_cluster, injector, &left.undo).await {
                 Ok(()) => {
                     let description = left.to_string();
                     if !done.contains(&description) {

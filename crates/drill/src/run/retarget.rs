@@ -34,9 +34,9 @@ impl Phases<'_> {
         let (clock, heard, before) = (self.clock, silence(&self.record), &self.record.before);
         let members = || {
             let now = clock.now();
-            members_between(&before.members, &running.telemetry.so_far(), now.minus(heard), now)
+            members_between(&before.members, &running.telemetry.recorded(), now.minus(heard), now)
         };
-        let seen = recheck(&self.record.drill, &self.site, self.options.kube.as_deref(), before, members).await?;
+        let seen = recheck(&self.record.drill, &self.etcd_cluster, self.options.kube.as_deref(), before, members).await?;
         self.record.before = seen;
         Ok(target_changed(self.record.drill.target, &self.record.chosen.nodes, &self.record.before))
     }
@@ -45,11 +45,11 @@ impl Phases<'_> {
     fn choose_new_target(&mut self, why: &str) -> Result<(), String> {
         let record = &mut self.record;
         let chosen = choose(&record.drill, &record.before, record.seed).map_err(|error| error.to_string())?;
-        record.script = compile_script(&record.drill, &record.before, &chosen, &self.site, self.options);
+        record.script = compile_script(&record.drill, &record.before, &chosen, &self.etcd_cluster, self.options);
         record.chosen = chosen;
         self.log.record(&self.pending()).map_err(|error| error.to_string())?;
         let chosen = &self.record.chosen;
-        self.say(&format!("{why}; {} now targets {} ({})", self.record.drill.name, names(chosen), chosen.why));
+        self.report_progress(&format!("{why}; {} now targets {} ({})", self.record.drill.name, names(chosen), chosen.why));
         if let Some(running) = &self.running {
             running.load.prefer_member(self.untargeted_member());
         }

@@ -5,8 +5,8 @@ use crate::model::catalogue::find;
 use crate::model::clock::{At, human};
 use crate::model::drill::Drill;
 use crate::model::injector::{FaultLog, FaultLogError, MemoryLog, Pending};
-use crate::run::etcd::Site;
-use crate::run::fake::{Handler, Machines, Reply, first_field, member, message, number, options, site};
+use crate::run::etcd::EtcdCluster;
+use crate::run::fake::{Handler, Machines, Reply, etcd_cluster, first_field, member, message, number, options};
 use crate::run::options::RunError;
 use crate::run::{dead_man_timeout, run};
 use ktcw_model::spec::NodeName;
@@ -66,14 +66,14 @@ impl Cluster {
         }
     }
 
-    async fn site(self: &Arc<Cluster>) -> Site {
+    async fn etcd_cluster(self: &Arc<Cluster>) -> EtcdCluster {
         let mut members = Vec::new();
         for id in 1..=3 {
             let cluster = self.clone();
             let handler: Handler = Arc::new(move |path: &str, question: &[u8]| cluster.reply(id, path, question));
             members.push(member(handler).await);
         }
-        site(&members)
+        etcd_cluster(&members)
     }
 }
 
@@ -91,7 +91,7 @@ fn leader_kill() -> Drill {
 #[tokio::test]
 async fn the_fault_hits_the_leader_of_that_moment() {
     let (cluster, machines, log) = (Cluster::new(Some(PUT)), Machines::default(), Arc::new(MemoryLog::default()));
-    let site = cluster.site().await;
+    let etcd_cluster = cluster.etcd_cluster().await;
     let written = Arc::new(Mutex::new(Vec::new()));
     let (moved, journal, seen) = (cluster.clone(), log.clone(), written.clone());
     let options = options(move |line| {
@@ -103,7 +103,7 @@ async fn the_fault_hits_the_leader_of_that_moment() {
             seen.lock().expect("free").extend(open.iter().flat_map(|fault| &fault.repair).map(ToString::to_string));
         }
     });
-    let record = run(&leader_kill(), &site, &machines, &*log, &options).await.expect("a record");
+    let record = run(&leader_kill(), &etcd_cluster, &machines, &*log, &options).await.expect("a record");
     assert_eq!((record.aborted.as_deref(), &record.chosen.nodes[..]), (None, &[NodeName::controller(1)][..]));
     assert_eq!(machines.done(), ["arm", "kill etcd on controller-1", "start etcd on controller-1", "disarm"]);
     assert_eq!(
@@ -128,14 +128,14 @@ async fn the_fault_hits_the_leader_of_that_moment() {
 #[tokio::test]
 async fn no_fault_is_injected_if_the_leader_keeps_changing() {
     let (cluster, machines, log) = (Cluster::new(Some(PUT)), Machines::default(), MemoryLog::default());
-    let site = cluster.site().await;
+    let etcd_cluster = cluster.etcd_cluster().await;
     let moved = cluster.clone();
     let options = options(move |line| {
         if line.contains("targets") {
             moved.elect();
         }
     });
-    let record = run(&leader_kill(), &site, &machines, &log, &options).await.expect("a record");
+    let record = run(&leader_kill(), &etcd_cluster, &machines, &log, &options).await.expect("a record");
     let why = "no fault was injected: controller-2 is no longer the leader, controller-0 is";
     assert_eq!((record.aborted.as_deref(), record.marks.inject), (Some(why), At::ZERO));
     assert_eq!(machines.done(), ["start etcd on controller-2", "disarm"], "no timer was armed and no process killed");
@@ -146,10 +146,10 @@ async fn no_fault_is_injected_if_the_leader_keeps_changing() {
 #[tokio::test]
 async fn a_fault_is_held_as_long_as_the_limits_of_its_checks() {
     let (cluster, machines, log) = (Cluster::new(Some(Duration::from_millis(30))), Machines::default(), MemoryLog::default());
-    let (site, options) = (cluster.site().await, options(|_| ()));
-    let record = run(&leader_kill(), &site, &machines, &log, &options).await.expect("a record");
+    let (etcd_cluster, options) = (cluster.etcd_cluster().await, options(|_| ()));
+    let record = run(&leader_kill(), &etcd_cluster, &machines, &log, &options).await.expect("a record");
     let timing = &record.environment.timing;
-    assert!(timing.latency_ms >= 30 && timing.latency_ms > site.environment.timing.latency_ms, "{timing:?}");
+    assert!(timing.latency_ms >= 30 && timing.latency_ms > etcd_cluster.environment.timing.latency_ms, "{timing:?}");
     let hold = record.drill.hold.of(timing);
     let reported: Vec<&str> =
         record.notes.iter().map(|note| note.text.as_str()).filter(|text| text.contains("keeping")).collect();
@@ -179,8 +179,8 @@ impl FaultLog for Full {
 #[tokio::test]
 async fn the_record_survives_a_fault_log_that_cannot_be_cleared() {
     let (cluster, machines, log) = (Cluster::new(Some(PUT)), Machines::default(), Full(MemoryLog::default()));
-    let (site, options) = (cluster.site().await, options(|_| ()));
-    let ended = run(&leader_kill(), &site, &machines, &log, &options).await.map(|_| ());
+    let (etcd_cluster, options) = (cluster.etcd_cluster().await, options(|_| ()));
+    let ended = run(&leader_kill(), &etcd_cluster, &machines, &log, &options).await.map(|_| ());
     let Err(RunError::NotCleared { record: Some(record), .. }) = &ended else { panic!("{ended:?}") };
     assert!(record.marks.repaired > record.marks.inject && !record.ops.is_empty());
     assert_eq!(log.pending().expect("a list").len(), 1);
@@ -190,7 +190,7 @@ async fn the_record_survives_a_fault_log_that_cannot_be_cleared() {
 #[tokio::test]
 async fn a_run_interrupted_before_the_load_leaves_no_keys() {
     let (cluster, machines, log) = (Cluster::new(None), Machines::default(), MemoryLog::default());
-    let (site, options) = (cluster.site().await, options(|_| ()));
+    let (etcd_cluster, options) = (cluster.etcd_cluster().await, options(|_| ()));
     let asked = || cluster.asked.lock().expect("free").clone();
     let interrupter = async {
         while !asked().contains(&"put /ktcw/warm/a-run".to_owned()) {
@@ -199,7 +199,7 @@ async fn a_run_interrupted_before_the_load_leaves_no_keys() {
         options.cancel.cancel();
     };
     let drill = leader_kill();
-    let (ended, ()) = tokio::join!(run(&drill, &site, &machines, &log, &options), interrupter);
+    let (ended, ()) = tokio::join!(run(&drill, &etcd_cluster, &machines, &log, &options), interrupter);
     assert!(matches!(ended, Err(RunError::Interrupted)), "{:?}", ended.map(|_| ()));
     assert_eq!(asked(), ["put /ktcw/warm/a-run", "delete /ktcw/probe/a-run/", "delete /ktcw/warm/a-run"]);
     assert!(log.pending().expect("a list").is_empty());

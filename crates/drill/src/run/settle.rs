@@ -3,22 +3,22 @@
 //! A timeout is recorded and does not end the run: a cluster that does not recover is a result of the drill.
 
 use crate::model::clock::{At, sleep};
-use crate::model::drill::PodFate;
-use crate::model::kube::PodSeen;
+use crate::model::drill::PodExpectation;
+use crate::model::kube::ObservedPod;
 use crate::run::admin::{await_healthy, recovery_timeout};
-use crate::run::etcd::Site;
+use crate::run::etcd::EtcdCluster;
 use crate::run::phases::Phases;
-use ktcw_model::wait::{self, Seen};
+use ktcw_model::wait::{self, Readiness};
 use std::time::Duration;
 
 /// How long the load continues after the cluster has recovered.
-const AFTERWARDS: Duration = Duration::from_millis(1200);
+const LOAD_AFTER_RECOVERY: Duration = Duration::from_millis(1200);
 /// Least time for Kubernetes nodes and pods to recover. A kubelet reports its status every ten seconds.
 const MIN_KUBE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// How long Kubernetes may take to recover.
-pub(super) fn kube_timeout(site: &Site) -> Duration {
-    recovery_timeout(site).max(MIN_KUBE_TIMEOUT)
+pub(super) fn kube_timeout(etcd_cluster: &EtcdCluster) -> Duration {
+    recovery_timeout(etcd_cluster).max(MIN_KUBE_TIMEOUT)
 }
 
 impl Phases<'_> {
@@ -27,33 +27,34 @@ impl Phases<'_> {
     pub(super) fn final_kube_timeout(&self) -> Duration {
         let repaired = self.record.after.leftovers.as_ref().is_ok_and(Vec::is_empty);
         let recovered = self.record.marks.settled != At::ZERO && !matches!(self.record.kube_back, Some(Err(_)));
-        if repaired && recovered { kube_timeout(&self.site) } else { Duration::ZERO }
+        if repaired && recovered { kube_timeout(&self.etcd_cluster) } else { Duration::ZERO }
     }
 
     /// Waits until the cluster has recovered, then lets the load continue for a moment. `brief`: for a run that is being
     /// abandoned.
     pub(super) async fn settle(&mut self, brief: bool) {
-        let deadline = if brief { self.site.ask_timeout() * 2 } else { recovery_timeout(&self.site) };
-        match self.with_load_backoff(await_healthy(&self.site, deadline)).await {
+        let deadline = if brief { self.etcd_cluster.ask_timeout() * 2 } else { recovery_timeout(&self.etcd_cluster) };
+        match self.with_load_backoff(await_healthy(&self.etcd_cluster, deadline)).await {
             Ok(()) if self.record.marks.repaired != At::ZERO => {
                 if let Err(why) = self.with_load_backoff(self.await_writes(deadline)).await {
-                    self.say(&why);
+                    self.report_progress(&why);
                 }
                 self.record.marks.settled = self.clock.now();
-                self.say("all etcd members follow one leader restarted");
-                if !brief && let Some(recovered) = self.with_load_backoff(self.await_kube(kube_timeout(&self.site))).await {
+                self.report_progress("all etcd members follow one leader restarted");
+                if !brief && let Some(recovered) = self.with_load_backoff(self.await_kube(kube_timeout(&self.etcd_cluster))).await
+                {
                     if let Err(why) = &recovered {
-                        self.say(why);
+                        self.report_progress(why);
                     }
                     self.record.kube_back = Some(recovered);
                 }
                 if !brief {
-                    sleep(AFTERWARDS.max(self.record.baseline.interval * 12)).await;
+                    sleep(LOAD_AFTER_RECOVERY.max(self.record.baseline.interval * 12)).await;
                 }
             }
             Ok(()) => (),
             // Continue: a cluster that does not recover is a result of the drill.
-            Err(why) => self.say(&why),
+            Err(why) => self.report_progress(&why),
         }
         self.record.marks.end = self.clock.now();
     }
@@ -65,14 +66,14 @@ impl Phases<'_> {
         let (recorder, repair) = (&running.load.recorder, self.record.marks.repair);
         let probe = || async {
             let silent: Vec<String> = recorder
-                .silent(repair, self.site.members.len())
+                .silent(repair, self.etcd_cluster.members.len())
                 .into_iter()
                 .map(|member| self.record.member_name(member))
                 .collect();
             if silent.is_empty() {
-                Seen::Ready(())
+                Readiness::Ready(())
             } else {
-                Seen::NotYet(format!("no successful write through {}", silent.join(", ")))
+                Readiness::NotYet(format!("no successful write through {}", silent.join(", ")))
             }
         };
         let ended = wait::until("every etcd member accepting writes", deadline, Duration::from_millis(50), |_| (), probe).await;
@@ -87,24 +88,24 @@ impl Phases<'_> {
         let repair = self.record.marks.repair;
         let hit: Vec<String> = self.record.chosen.nodes.iter().map(|node| node.to_string()).collect();
         let killed_pods: Vec<_> = match self.record.drill.expect.pods {
-            Some(PodFate::Restart) => load.pods_before().into_iter().filter(|pod| hit.contains(&pod.node)).collect(),
+            Some(PodExpectation::Restart) => load.pods_before().into_iter().filter(|pod| hit.contains(&pod.node)).collect(),
             _ => vec![],
         };
         let probe = || async {
             let silent: Vec<String> = load.silent(repair).iter().map(|endpoint| endpoint.to_string()).collect();
             if !silent.is_empty() {
-                return Seen::NotYet(format!("no response from {}", silent.join(", ")));
+                return Readiness::NotYet(format!("no response from {}", silent.join(", ")));
             }
             match kube.view().await {
                 Ok(view) if view.unready.is_empty() => (),
-                Ok(view) => return Seen::NotYet(view.unready.join("; ")),
-                Err(error) => return Seen::NotYet(error),
+                Ok(view) => return Readiness::NotYet(view.unready.join("; ")),
+                Err(error) => return Readiness::NotYet(error),
             }
             let now = if killed_pods.is_empty() { vec![] } else { kube.pods().await.unwrap_or_default() };
-            let restarted = |pod: &&PodSeen| now.iter().any(|n| n.uid == pod.uid && n.restarts > pod.restarts);
+            let restarted = |pod: &&ObservedPod| now.iter().any(|n| n.uid == pod.uid && n.restarts > pod.restarts);
             match killed_pods.iter().find(|pod| !restarted(pod)) {
-                None => Seen::Ready(()),
-                Some(pod) => Seen::NotYet(format!("{} has not restarted yet", pod.name)),
+                None => Readiness::Ready(()),
+                Some(pod) => Readiness::NotYet(format!("{} has not restarted yet", pod.name)),
             }
         };
         let ended = wait::until("recovered: Kubernetes", deadline, Duration::from_millis(500), |_| (), probe).await;

@@ -5,7 +5,7 @@
 use crate::model::clock::{Clock, Gap, sleep};
 use crate::model::history::Member;
 use crate::model::record::{Sample, WatchLog};
-use crate::run::etcd::{Site, puts};
+use crate::run::etcd::{EtcdCluster, puts};
 use etcd_client::WatchOptions;
 use ktcw_clients::etcd::link::{EtcdError, Link};
 use std::sync::{Arc, Mutex};
@@ -40,14 +40,14 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 
 impl Telemetry {
     /// `from`: first revision that the watches deliver. `every`: time between two status requests to one member.
-    pub fn start(site: &Site, prefix: &str, from: i64, every: Duration, clock: Clock) -> Telemetry {
+    pub fn start(etcd_cluster: &EtcdCluster, prefix: &str, from: i64, every: Duration, clock: Clock) -> Telemetry {
         let samples = Arc::new(Mutex::new(Vec::new()));
         let (stop, stopped) = watch::channel(false);
         let mut tasks = JoinSet::new();
         let mut logs = Vec::new();
-        for member in 0..site.members.len() {
-            let (Some(asked), Some(watched)) = (site.link(member), site.link(member)) else { continue };
-            tasks.spawn(sample_loop(asked, member, every, site.ask_timeout(), clock, samples.clone(), stopped.clone()));
+        for member in 0..etcd_cluster.members.len() {
+            let (Some(asked), Some(watched)) = (etcd_cluster.link(member), etcd_cluster.link(member)) else { continue };
+            tasks.spawn(sample_loop(asked, member, every, etcd_cluster.ask_timeout(), clock, samples.clone(), stopped.clone()));
             let log = Arc::new(Mutex::new(WatchLog { member, from, ..WatchLog::default() }));
             tasks.spawn(watch_loop(watched, prefix.to_owned(), from, log.clone(), stopped.clone()));
             logs.push(log);
@@ -58,12 +58,12 @@ impl Telemetry {
     }
 
     /// A copy of the samples so far, ordered by response time.
-    pub fn so_far(&self) -> Vec<Sample> {
+    pub fn recorded(&self) -> Vec<Sample> {
         lock(&self.samples).clone()
     }
 
     /// Highest revision that each watch has delivered.
-    pub fn watched_to(&self) -> Vec<i64> {
+    pub fn watched_revisions(&self) -> Vec<i64> {
         self.logs.iter().map(|log| lock(log).changes.last().map_or(0, |change| change.revision)).collect()
     }
 

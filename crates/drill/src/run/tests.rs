@@ -68,7 +68,7 @@ impl Injector for Node {
 }
 
 /// A cluster without etcd members.
-fn site() -> Site {
+fn etcd_cluster() -> EtcdCluster {
     let environment = Environment {
         cluster: "lab".to_owned(),
         acceleration: "kvm".to_owned(),
@@ -77,7 +77,7 @@ fn site() -> Site {
         host_load: 0.0,
         host_cpus: 1,
     };
-    Site { members: vec![], tls: None, environment, quota_mib: 1024 }
+    EtcdCluster { members: vec![], tls: None, environment, quota_mib: 1024 }
 }
 
 fn options() -> Options {
@@ -106,13 +106,13 @@ fn before(chosen: Chosen, script: Script) -> Prechecked {
 #[tokio::test]
 async fn timers_stay_armed_until_the_fault_is_repaired() {
     let injector = Node { cut: true.into(), armed: true.into(), silent: true.into() };
-    let (site, options, log) = (site(), options(), MemoryLog::default());
+    let (etcd_cluster, options, log) = (etcd_cluster(), options(), MemoryLog::default());
     let (drill, chosen, script) = cut();
     let pending =
         Pending { run: options.run.clone(), drill: drill.name.clone(), repair: script.repair.clone(), tidy: script.tidy.clone() };
     log.record(&pending).expect("recorded");
 
-    let mut phases = Phases::new(&drill, &site, &injector, &log, &options, before(chosen, script));
+    let mut phases = Phases::new(&drill, &etcd_cluster, &injector, &log, &options, before(chosen, script));
     phases.prepared = true;
     phases.record.marks.inject = At(1);
     let why = phases.repair().await.expect_err("the node is silent");
@@ -120,13 +120,13 @@ async fn timers_stay_armed_until_the_fault_is_repaired() {
     assert!(is(&injector.armed), "only the node's own timer can still undo the fault");
     assert_eq!(phases.record.after.leftovers.as_ref().map(Vec::len), Ok(1));
 
-    let error = repair(&site, &injector, &log).await.expect_err("still silent").to_string();
+    let error = repair(&etcd_cluster, &injector, &log).await.expect_err("still silent").to_string();
     assert!(error.contains("could not be repaired"), "{error}");
     assert!(is(&injector.armed));
     assert_eq!(log.pending().expect("a list").len(), 1);
 
     injector.silent.store(false, Ordering::SeqCst);
-    repair(&site, &injector, &log).await.expect("repaired");
+    repair(&etcd_cluster, &injector, &log).await.expect("repaired");
     assert!(!is(&injector.cut) && !is(&injector.armed), "no leftovers and no timers");
     assert!(log.pending().expect("a list").is_empty());
 }
@@ -134,9 +134,9 @@ async fn timers_stay_armed_until_the_fault_is_repaired() {
 #[tokio::test]
 async fn a_successful_repair_disarms_the_timers() {
     let injector = Node { cut: true.into(), armed: true.into(), silent: false.into() };
-    let (site, options, log) = (site(), options(), MemoryLog::default());
+    let (etcd_cluster, options, log) = (etcd_cluster(), options(), MemoryLog::default());
     let (drill, chosen, script) = cut();
-    let mut phases = Phases::new(&drill, &site, &injector, &log, &options, before(chosen, script));
+    let mut phases = Phases::new(&drill, &etcd_cluster, &injector, &log, &options, before(chosen, script));
     phases.prepared = true;
     phases.repair().await.expect("repaired");
     assert!(!is(&injector.cut) && !is(&injector.armed));
@@ -146,15 +146,15 @@ async fn a_successful_repair_disarms_the_timers() {
 #[tokio::test]
 async fn an_interrupted_run_does_not_read_the_final_state() {
     let injector = Node::default();
-    let (site, options, log) = (site(), options(), MemoryLog::default());
+    let (etcd_cluster, options, log) = (etcd_cluster(), options(), MemoryLog::default());
     for unwanted in [true, false] {
         let (drill, chosen, script) = cut();
-        let mut phases = Phases::new(&drill, &site, &injector, &log, &options, before(chosen, script));
+        let mut phases = Phases::new(&drill, &etcd_cluster, &injector, &log, &options, before(chosen, script));
         let (clock, beat) = (phases.clock, Duration::from_millis(50));
         let keys = drill.load.keys;
         let plan = load::Plan { prefix: "/p/".to_owned(), interval: beat, keys, timeout: beat, failover_after: beat, first: 0 };
-        let telemetry = Telemetry::start(&site, "/p/", 1, beat, clock);
-        phases.running = Some(Running { load: Load::start(&site, plan, clock), telemetry, kube: None });
+        let telemetry = Telemetry::start(&etcd_cluster, "/p/", 1, beat, clock);
+        phases.running = Some(Running { load: Load::start(&etcd_cluster, plan, clock), telemetry, kube: None });
         let (record, tidied) = phases.finish(unwanted).await;
         assert_eq!((record.after.alarming_logs.is_err(), tidied), (unwanted, Ok(())));
     }
@@ -163,15 +163,15 @@ async fn an_interrupted_run_does_not_read_the_final_state() {
 /// Ctrl-C is ignored at this point, and the cluster has already had its time to recover.
 #[test]
 fn a_cluster_that_did_not_recover_gets_no_second_timeout() {
-    let (injector, site, options, log) = (Node::default(), site(), options(), MemoryLog::default());
+    let (injector, etcd_cluster, options, log) = (Node::default(), etcd_cluster(), options(), MemoryLog::default());
     let timeout = |change: fn(&mut Record)| {
         let (drill, chosen, script) = cut();
-        let mut phases = Phases::new(&drill, &site, &injector, &log, &options, before(chosen, script));
+        let mut phases = Phases::new(&drill, &etcd_cluster, &injector, &log, &options, before(chosen, script));
         (phases.record.marks.settled, phases.record.after.leftovers) = (At(1), Ok(vec![]));
         change(&mut phases.record);
         phases.final_kube_timeout()
     };
-    assert_eq!(timeout(|_| ()), kube_timeout(&site));
+    assert_eq!(timeout(|_| ()), kube_timeout(&etcd_cluster));
     assert_eq!(timeout(|record| record.marks.settled = At::ZERO), Duration::ZERO);
     assert_eq!(timeout(|record| record.after.leftovers = Err("silent".to_owned())), Duration::ZERO);
     assert_eq!(timeout(|record| record.kube_back = Some(Err("no answer".to_owned()))), Duration::ZERO);

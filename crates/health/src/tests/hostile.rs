@@ -38,7 +38,7 @@ fn report(cluster: &Cluster) -> Report {
     // `pki::check` has its own tests with invalid certificates.
     let judge = |_: &CertPlan, _: &str, _: &str| Vec::new();
     let trust = Trust { judge: &judge, ca: &|ca| Some(super::pem(ca.common_name())) };
-    runtime.block_on(verify(&cluster.plan, cluster, cluster, &move || now, Since::default(), trust, &Events::nowhere()))
+    runtime.block_on(verify(&cluster.plan, cluster, cluster, &move || now, Since::default(), trust, &Events::discard()))
 }
 
 /// A valid answer of a source. Over HTTPS, the first reply.
@@ -222,7 +222,7 @@ impl OverSsh {
         let judge = |_: &CertPlan, _: &str, _: &str| Vec::new();
         let trust = Trust { judge: &judge, ca: &|ca| Some(super::pem(ca.common_name())) };
         let report =
-            verify(&self.cluster.plan, self, &self.cluster, &move || now, Since::default(), trust, &Events::nowhere()).await;
+            verify(&self.cluster.plan, self, &self.cluster, &move || now, Since::default(), trust, &Events::discard()).await;
         assert_eq!(report.verdict(), Verdict::Pass, "{:?}", report.problems().next());
         self.cluster.requests.lock().expect("lock").clear();
     }

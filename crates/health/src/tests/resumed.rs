@@ -33,7 +33,7 @@ async fn problems(after: usize) -> (Vec<String>, usize) {
     let (cluster, now) = (&web.cluster, web.cluster.now);
     let trust = Trust { judge: &|_, _, _| vec![], ca: &|ca| Some(pem(ca.common_name())) };
     let resumed_at = now + jiff::SignedDuration::from_secs(5);
-    let report = verify(&cluster.plan, cluster, &web, &move || now, Since::resumed(resumed_at), trust, &Events::nowhere()).await;
+    let report = verify(&cluster.plan, cluster, &web, &move || now, Since::resumed(resumed_at), trust, &Events::discard()).await;
     let problems = report.problems().map(|check| format!("{} {}: {}", check.verdict, check.id, check.summary)).collect();
     (problems, web.requests.load(Ordering::Relaxed))
 }
@@ -64,7 +64,7 @@ async fn reseeded(record: Option<&str>) -> Option<(Verdict, String)> {
     let now = cluster.now;
     let trust = Trust { judge: &|_, _, _| vec![], ca: &|ca| Some(pem(ca.common_name())) };
     let since = Since { leases: None, restored: Some(now - jiff::SignedDuration::from_secs(100)) };
-    let report = verify(&cluster.plan, &cluster, &cluster, &move || now, since, trust, &Events::nowhere()).await;
+    let report = verify(&cluster.plan, &cluster, &cluster, &move || now, since, trust, &Events::discard()).await;
     let of = |name: &str| {
         let node = node(name);
         report.checks.iter().find(|check| check.id == "random.reseeded" && check.node.as_ref() == Some(&node)).cloned()

@@ -94,7 +94,7 @@ struct CaRow {
 
 #[derive(Deserialize, Clone, Copy, PartialEq)]
 #[serde(rename_all = "kebab-case")]
-enum Per {
+enum Scope {
     Etcd,
     ControlPlane,
     Worker,
@@ -114,7 +114,7 @@ enum San {
 struct CertRow {
     id: String,
     ca: Ca,
-    per: Per,
+    per: Scope,
     cn: String,
     #[serde(default)]
     o: Vec<String>,
@@ -182,17 +182,17 @@ pub fn certs_stored_on(workers: bool) -> Vec<String> {
     let Table { cert, kubeconfig, .. } = table();
     let in_config = |row: &CertRow| kubeconfig.iter().any(|config| config.cert == row.id && config.at.is_some());
     let stored =
-        |row: &CertRow| row.per != Per::Host && (row.per == Per::Worker) == workers && (row.at.is_some() || in_config(row));
+        |row: &CertRow| row.per != Scope::Host && (row.per == Scope::Worker) == workers && (row.at.is_some() || in_config(row));
     cert.iter().filter(|row| stored(row)).map(|row| row.id.clone()).collect()
 }
 
-fn recipients(per: Per, spec: &ClusterSpec) -> Vec<Option<NodeName>> {
+fn recipients(per: Scope, spec: &ClusterSpec) -> Vec<Option<NodeName>> {
     let some = |nodes: Vec<NodeName>| nodes.into_iter().map(Some).collect();
     match per {
-        Per::Etcd => some(spec.controllers()),
-        Per::ControlPlane => some(spec.control_plane_nodes()),
-        Per::Worker => some(spec.nodes_of(Role::Worker)),
-        Per::Host => vec![None],
+        Scope::Etcd => some(spec.controllers()),
+        Scope::ControlPlane => some(spec.control_plane_nodes()),
+        Scope::Worker => some(spec.nodes_of(Role::Worker)),
+        Scope::Host => vec![None],
     }
 }
 

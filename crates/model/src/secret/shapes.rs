@@ -8,7 +8,7 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 
 /// The secret bytes themselves, without headers and public keys: the private scalar or seed of a PEM key, and the decoded base64
 /// strings of at least 40 characters in other files.
-pub fn cores(secret: &Secret) -> Vec<Vec<u8>> {
+pub fn key_material(secret: &Secret) -> Vec<Vec<u8>> {
     let text = secret.expose();
     if text.contains("-----BEGIN") {
         let body: String = text.lines().filter(|line| !line.contains("-----")).collect();
@@ -24,7 +24,7 @@ pub fn cores(secret: &Secret) -> Vec<Vec<u8>> {
             let text = String::from_utf8_lossy(&inner).into_owned();
             match (text.contains("CERTIFICATE"), text.contains("PRIVATE KEY")) {
                 (true, _) => Vec::new(),
-                (_, true) => cores(&Secret::new(text)),
+                (_, true) => key_material(&Secret::new(text)),
                 _ => vec![inner],
             }
         })
@@ -46,7 +46,7 @@ pub fn words(secret: &Secret) -> Vec<String> {
     let text = secret.expose();
     let width = text.lines().filter(|line| !line.contains("-----")).map(str::len).max().unwrap_or(64);
     let mut all = Vec::new();
-    for core in cores(secret) {
+    for core in key_material(secret) {
         let body: String = text.lines().filter(|line| !line.contains("-----")).collect();
         for shape in shapes(&core).into_iter().filter_map(|shape| String::from_utf8(shape).ok()) {
             if let Some(at) = body.find(&shape).filter(|_| text.contains("-----BEGIN")) {

@@ -104,8 +104,8 @@ impl NodeName {
     pub fn parse(text: &str) -> Result<Self, String> {
         let wrong = || {
             let shown: String = text.chars().take(40).collect();
-            let meant = Self::closest(text).map_or_else(String::new, |name| format!("; did you mean {name}?"));
-            format!("{shown:?} is not a node name; accepted: controller-<n> or worker-<n>{meant}")
+            let suggestion = Self::closest(text).map_or_else(String::new, |name| format!("; did you mean {name}?"));
+            format!("{shown:?} is not a node name; accepted: controller-<n> or worker-<n>{suggestion}")
         };
         let (role, index) = text.split_once('-').ok_or_else(wrong)?;
         let role = match role {
@@ -186,8 +186,8 @@ mod tests {
     #[test]
     fn a_mistyped_node_name_gets_a_suggestion() {
         let error = |text: &str| NodeName::parse(text).expect_err(text);
-        for (text, meant) in [("controler-0", "controller-0"), ("wroker-12", "worker-12"), ("controller1", "controller-1")] {
-            assert!(error(text).ends_with(&format!("; did you mean {meant}?")), "{}", error(text));
+        for (text, suggestion) in [("controler-0", "controller-0"), ("wroker-12", "worker-12"), ("controller1", "controller-1")] {
+            assert!(error(text).ends_with(&format!("; did you mean {suggestion}?")), "{}", error(text));
         }
         for text in ["node-1", "master-0", "controller-01", "worker-256", "controller-0;reboot", "controller-", "é-1", "7", ""] {
             assert!(error(text).ends_with("accepted: controller-<n> or worker-<n>"), "{}", error(text));

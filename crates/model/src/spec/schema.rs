@@ -1,7 +1,7 @@
 //! The JSON schema of `cluster.toml`, for editors. It uses the limits from `validate`.
 //! JSON Schema cannot express that address ranges overlap or have host bits set; only `validate` finds those problems.
 
-use super::validate::{Bound, CPUS, ETCD_DISK, MEMORY_OF_A_CONTROLLER, MEMORY_OF_A_WORKER, ROOT_DISK};
+use super::validate::{Bound, CONTROLLER_MEMORY, CPUS, ETCD_DISK, ROOT_DISK, WORKER_MEMORY};
 use super::{MAX_ETCD, MAX_WORKERS, RawSpec};
 use crate::plan::addons;
 use serde_json::{Map, Value, json};
@@ -37,15 +37,15 @@ fn remove_null(property: &mut Map<String, Value>) {
 /// Constraints on the value of one key.
 fn constraints(key: &str) -> Map<String, Value> {
     const OCTET: &str = "(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])";
-    const OF_172: &str = "172\\.(1[6-9]|2[0-9]|3[01])";
+    const PRIVATE_172_PREFIX: &str = "172\\.(1[6-9]|2[0-9]|3[01])";
     let within = |bound: &Bound| json!({ "minimum": bound.low, "maximum": bound.high });
     let constraints = match key {
         "cluster" => json!({ "pattern": "^[a-z]([a-z0-9-]{0,29}[a-z0-9])?$", "maxLength": 31 }),
         "etcd" => json!({ "enum": (1..=MAX_ETCD).step_by(2).collect::<Vec<_>>() }),
         "control-planes" => json!({ "minimum": 1, "maximum": MAX_ETCD }),
         "workers" => json!({ "minimum": 0, "maximum": MAX_WORKERS }),
-        "controller-mem" => within(&MEMORY_OF_A_CONTROLLER),
-        "worker-mem" => within(&MEMORY_OF_A_WORKER),
+        "controller-mem" => within(&CONTROLLER_MEMORY),
+        "worker-mem" => within(&WORKER_MEMORY),
         "cpus" => within(&CPUS),
         "etcd-disk" => within(&ETCD_DISK),
         "root-disk" => within(&ROOT_DISK),
@@ -53,10 +53,10 @@ fn constraints(key: &str) -> Map<String, Value> {
             let names: Vec<&str> = addons::optional().map(|addon| addon.name).chain(["none"]).collect();
             json!({ "items": { "enum": names } })
         }
-        "subnet" => json!({ "pattern": format!("^(10\\.{OCTET}|{OF_172}|192\\.168)\\.{OCTET}\\.0/24$") }),
-        "pod-cidr" => json!({ "pattern": format!("^(10\\.{OCTET}|{OF_172}|192\\.168)\\.0\\.0/16$") }),
+        "subnet" => json!({ "pattern": format!("^(10\\.{OCTET}|{PRIVATE_172_PREFIX}|192\\.168)\\.{OCTET}\\.0/24$") }),
+        "pod-cidr" => json!({ "pattern": format!("^(10\\.{OCTET}|{PRIVATE_172_PREFIX}|192\\.168)\\.0\\.0/16$") }),
         "service-cidr" => json!({
-            "pattern": format!("^((10\\.{OCTET}|{OF_172})\\.{OCTET}\\.0/(1[2-9]|2[0-4])|192\\.168\\.{OCTET}\\.0/(1[6-9]|2[0-4]))$"),
+            "pattern": format!("^((10\\.{OCTET}|{PRIVATE_172_PREFIX})\\.{OCTET}\\.0/(1[2-9]|2[0-4])|192\\.168\\.{OCTET}\\.0/(1[6-9]|2[0-4]))$"),
         }),
         "kernel-args" => json!({ "pattern": "^[ -~]*$", "maxLength": 1024 }),
         _ => json!({}),

@@ -96,9 +96,9 @@ impl Component {
     fn needs(self, arg: &str) -> bool {
         const FREE: [&str; 5] = ["allow-privileged", "enable-admission-plugins", "feature-gates", "profiling", "v"];
         // Health checks ask without credentials, at the default ports.
-        const ASKED: [&str; 4] = ["anonymous-auth", "secure-port", "healthz-port", "healthz-bind-address"];
+        const USED_BY_HEALTH_CHECKS: [&str; 4] = ["anonymous-auth", "secure-port", "healthz-port", "healthz-bind-address"];
         let is_set = || [" ", "="].iter().any(|end| self.unit().contains(&format!(" --{arg}{end}")));
-        ASKED.contains(&arg) || !FREE.contains(&arg) && is_set()
+        USED_BY_HEALTH_CHECKS.contains(&arg) || !FREE.contains(&arg) && is_set()
     }
 }
 
@@ -205,8 +205,8 @@ pub(super) fn addons(names: &[String], existing: &[String], problems: &mut Vec<P
     let known: Vec<&str> = addons::optional().map(|addon| addon.name).collect();
     let wanted: Vec<&str> = names.iter().map(String::as_str).filter(|name| *name != "none").collect();
     for name in wanted.iter().filter(|name| !known.contains(name)) {
-        let meant = did_you_mean(name, known.iter().copied());
-        reject(format!("there is no add-on {name:?}{meant}; accepted: none, {}", known.join(", ")));
+        let suggestion = did_you_mean(name, known.iter().copied());
+        reject(format!("there is no add-on {name:?}{suggestion}; accepted: none, {}", known.join(", ")));
     }
     let stays = |name: &str| existing.iter().any(|existing| existing == name);
     known.into_iter().filter(|name| wanted.contains(name) || stays(name)).map(str::to_owned).collect()

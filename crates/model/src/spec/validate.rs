@@ -45,12 +45,12 @@ const fn bound(field: &'static str, default: u64, low: u64, high: u64, unit: &'s
 
 // Also used for the JSON schema of the config file.
 const WORKERS: Bound = bound("workers", 2, 0, MAX_WORKERS as u64, "");
-pub(super) const MEMORY_OF_A_CONTROLLER: Bound = bound("controller-mem", 2048, 768, 65536, " MiB");
-pub(super) const MEMORY_OF_A_WORKER: Bound = bound("worker-mem", 1024, 512, 65536, " MiB");
+pub(super) const CONTROLLER_MEMORY: Bound = bound("controller-mem", 2048, 768, 65536, " MiB");
+pub(super) const WORKER_MEMORY: Bound = bound("worker-mem", 1024, 512, 65536, " MiB");
 pub(super) const CPUS: Bound = bound("cpus", 1, 1, 16, "");
 pub(super) const ETCD_DISK: Bound = bound("etcd-disk", 2, 1, 64, " GiB");
 pub(super) const ROOT_DISK: Bound = bound("root-disk", BASE_DISK_GIB, BASE_DISK_GIB, 512, " GiB");
-const BOUNDS: [&Bound; 6] = [&WORKERS, &MEMORY_OF_A_CONTROLLER, &MEMORY_OF_A_WORKER, &CPUS, &ETCD_DISK, &ROOT_DISK];
+const BOUNDS: [&Bound; 6] = [&WORKERS, &CONTROLLER_MEMORY, &WORKER_MEMORY, &CPUS, &ETCD_DISK, &ROOT_DISK];
 const ETCD_SIZES: &str = "1, 3, 5 or 7";
 
 /// Describes the valid numbers for a flag or config key. Also used in errors about values that are not numbers.
@@ -99,8 +99,8 @@ pub fn validate_existing(raw: &RawSpec, existing: Option<&ClusterSpec>) -> Resul
         value
     };
     let workers = within(&WORKERS, raw.workers);
-    let controller_mem = within(&MEMORY_OF_A_CONTROLLER, raw.controller_mem);
-    let worker_mem = within(&MEMORY_OF_A_WORKER, raw.worker_mem);
+    let controller_mem = within(&CONTROLLER_MEMORY, raw.controller_mem);
+    let worker_mem = within(&WORKER_MEMORY, raw.worker_mem);
     let cpus = within(&CPUS, raw.cpus);
     let etcd_disk = within(&ETCD_DISK, raw.etcd_disk);
     let root_disk = within(&ROOT_DISK, raw.root_disk);
@@ -230,21 +230,21 @@ fn cidr(field: &'static str, text: &str, low: u8, high: u8, problems: &mut Vec<P
         None
     };
     let Ok(net) = text.parse::<Ipv4Net>() else { return reject(format!("{shown:?} is not an IPv4 network")) };
-    let meant = net.trunc();
+    let suggestion = net.trunc();
     // Checked before any suggestion: a suggested network must be valid.
     if !(low..=high).contains(&net.prefix_len()) {
         return reject(format!("{net} has the wrong prefix length"));
     }
     let private = [(Ipv4Addr::new(10, 0, 0, 0), 8), (Ipv4Addr::new(172, 16, 0, 0), 12), (Ipv4Addr::new(192, 168, 0, 0), 16)];
-    if !private.iter().any(|(base, len)| Ipv4Net::new_assert(*base, *len).contains(&meant)) {
+    if !private.iter().any(|(base, len)| Ipv4Net::new_assert(*base, *len).contains(&suggestion)) {
         return reject(format!("{net} is not a private range"));
     }
     // Some programs read leading zeros as octal.
     if net.to_string() != text {
-        return reject(format!("{shown:?} is not in canonical form (did you mean {meant}?)")).or(Some(meant));
+        return reject(format!("{shown:?} is not in canonical form (did you mean {suggestion}?)")).or(Some(suggestion));
     }
-    if meant != net {
-        return reject(format!("{net} has host bits set (did you mean {meant}?)")).or(Some(meant));
+    if suggestion != net {
+        return reject(format!("{net} has host bits set (did you mean {suggestion}?)")).or(Some(suggestion));
     }
     Some(net)
 }

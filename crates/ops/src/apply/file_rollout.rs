@@ -1,7 +1,7 @@
 //! Finds outdated files on running nodes, and the restarts that new versions of them require.
 //! The required restarts are stored on the node before its files change, so that a crash cannot lose one.
 
-use crate::apply::inventory::{Inventory, NodeObserved};
+use crate::apply::inventory::{Inventory, ObservedNode};
 use futures::future::join_all;
 use ktcw_clients::ssh::{Cmd, Guest, quote};
 use ktcw_model::plan::{Content, FilePlan, NodePlan, PkiItem, Plan, QUADLETS};
@@ -48,7 +48,7 @@ fn inspection_script(node: &NodePlan) -> String {
 }
 
 /// Reads the output of `inspection_script`. Returns `false` if it is truncated.
-fn parse_inspection(answer: &str, node: &NodePlan, keyring: &Keyring, into: &mut NodeObserved) -> bool {
+fn parse_inspection(answer: &str, node: &NodePlan, keyring: &Keyring, into: &mut ObservedNode) -> bool {
     let lines: Vec<&str> = answer.lines().collect();
     if lines.last() != Some(&"end") {
         return false;
@@ -88,7 +88,7 @@ pub async fn observe_files(plan: &Plan, guest: &dyn Guest, keyring: &Keyring, in
 
 /// Files that differ from the plan, by node. Nodes that do not answer are left out.
 pub async fn edited_files(plan: &Plan, guest: &dyn Guest, keyring: &Keyring) -> BTreeMap<NodeName, BTreeSet<String>> {
-    let running = NodeObserved { ssh: true, ..NodeObserved::default() };
+    let running = ObservedNode { ssh: true, ..ObservedNode::default() };
     let nodes = plan.nodes.iter().map(|node| (node.name.clone(), running.clone())).collect();
     let mut inventory = Inventory { nodes, ..Inventory::default() };
     let answered = observe_files(plan, guest, keyring, &mut inventory).await;
@@ -167,8 +167,8 @@ pub(super) fn store_restarts(restarts: &Restarts) -> String {
 /// Restart the API server first. Move the VIP away beforehand if another node can take it.
 pub(super) fn restart_apiserver(restarts: &Restarts, others: bool) -> Option<String> {
     restarts.contains("restart kube-apiserver.service").then(|| {
-        let away = if others { "systemctl stop keepalived.service\n" } else { "" };
-        format!("set -e\nsystemctl daemon-reload\n{away}systemctl restart kube-apiserver.service\n")
+        let release_vip = if others { "systemctl stop keepalived.service\n" } else { "" };
+        format!("set -e\nsystemctl daemon-reload\n{release_vip}systemctl restart kube-apiserver.service\n")
     })
 }
 

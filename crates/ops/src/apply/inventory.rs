@@ -18,18 +18,18 @@ pub struct Inventory {
     pub image_volumes: BTreeSet<String>,
     /// Volumes of the cluster's own pool.
     pub volumes: BTreeSet<String>,
-    pub nodes: BTreeMap<NodeName, NodeObserved>,
+    pub nodes: BTreeMap<NodeName, ObservedNode>,
     pub vip_ready: bool,
     /// The controller manager and the scheduler have elected leaders.
     pub leaders_elected: bool,
     pub addons_applied: bool,
     pub workloads_ready: bool,
     /// State of the node that is being removed.
-    pub leaving: Option<LeavingObserved>,
+    pub leaving: Option<ObservedLeavingNode>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct LeavingObserved {
+pub struct ObservedLeavingNode {
     pub domain: Option<DomainState>,
     /// Its existing disks.
     pub volumes: Vec<String>,
@@ -38,7 +38,7 @@ pub struct LeavingObserved {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct NodeObserved {
+pub struct ObservedNode {
     /// `None`: not defined.
     pub domain: Option<DomainState>,
     pub ssh: bool,
@@ -60,7 +60,7 @@ pub struct NodeObserved {
 }
 
 impl Inventory {
-    pub fn node(&self, name: &NodeName) -> NodeObserved {
+    pub fn node(&self, name: &NodeName) -> ObservedNode {
         self.nodes.get(name).cloned().unwrap_or_default()
     }
 
@@ -77,9 +77,9 @@ impl Inventory {
             nodes: plan
                 .nodes
                 .iter()
-                .map(|node| (node.name.clone(), NodeObserved { domain: domain(&node.domain.name), ..NodeObserved::default() }))
+                .map(|node| (node.name.clone(), ObservedNode { domain: domain(&node.domain.name), ..ObservedNode::default() }))
                 .collect(),
-            leaving: plan.leaving.as_ref().map(|node| LeavingObserved {
+            leaving: plan.leaving.as_ref().map(|node| ObservedLeavingNode {
                 domain: domain(&node.domain.name),
                 volumes: node.domain.disks.iter().map(|disk| disk.volume.clone()).filter(|name| volumes.contains(name)).collect(),
                 registered: node.role == Role::Worker,
@@ -176,7 +176,7 @@ pub(super) fn cloud_init_errors(report: &[u8]) -> Result<(), String> {
     }
 }
 
-fn read_inspection(text: &str, units: &[String], into: &mut NodeObserved) {
+fn read_inspection(text: &str, units: &[String], into: &mut ObservedNode) {
     let mut lines = text.lines();
     let Some(boot_id) = lines.next() else { return };
     into.ssh = true;
@@ -194,20 +194,20 @@ mod tests {
     #[test]
     fn a_truncated_inspection_does_not_count_as_booted() {
         let units = ["etcd.service".to_owned(), "keepalived.service".to_owned()];
-        let mut node = NodeObserved::default();
+        let mut node = ObservedNode::default();
         read_inspection("4b3c\nfinished\nactive inactive\n{ \"v1\": { \"errors\": [] } }", &units, &mut node);
         assert!(node.ssh && node.booted && node.active_units.contains("etcd.service"));
         assert_eq!(node.active_units.len(), 1);
-        let mut cut = NodeObserved::default();
+        let mut cut = ObservedNode::default();
         read_inspection("4b3c\n", &units, &mut cut);
         assert!(cut.ssh && !cut.booted && cut.active_units.is_empty());
         for report in ["", "{}", r#"{"v1": {"errors": ["write_files"]}}"#] {
-            let mut failed = NodeObserved::default();
+            let mut failed = ObservedNode::default();
             read_inspection(&format!("4b3c\nfinished\nactive active\n{report}"), &units, &mut failed);
             assert!(failed.ssh && !failed.booted && failed.active_units.len() == 2, "{report}");
         }
-        let mut empty = NodeObserved::default();
+        let mut empty = ObservedNode::default();
         read_inspection("", &units, &mut empty);
-        assert_eq!(empty, NodeObserved::default());
+        assert_eq!(empty, ObservedNode::default());
     }
 }

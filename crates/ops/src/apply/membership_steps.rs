@@ -158,7 +158,7 @@ pub(super) fn leaving_steps(plan: &Plan, seen: &Inventory, rolled: &[StepId], li
 mod tests {
     use super::*;
     use crate::apply::step::applied;
-    use crate::apply::{LeavingObserved, steps};
+    use crate::apply::{ObservedLeavingNode, steps};
     use ktcw_clients::libvirt::{PoolSeen, VolumeSeen};
     use ktcw_model::plan::plan;
     use ktcw_model::plan::samples::{self, kvm};
@@ -292,7 +292,7 @@ mod tests {
         let mut seen = applied(&four);
         seen.nodes.get_mut(&NodeName::controller(0)).expect("there").stale.insert("/etc/keepalived/keepalived.conf".to_owned());
         let volumes = vec!["controller-2-root.qcow2".to_owned()];
-        seen.leaving = Some(LeavingObserved { domain: Some(DomainState::Running), volumes, registered: false });
+        seen.leaving = Some(ObservedLeavingNode { domain: Some(DomainState::Running), volumes, registered: false });
         let list = steps(&plan, &seen);
         comes_before(&list, "roll controller-0", "leave controller-2");
         comes_before(&list, "leave controller-2", "remove controller-2");
@@ -302,13 +302,13 @@ mod tests {
         comes_before(&list, "address controller-2", &first.id.to_string());
         comes_before(&list, "address controller-2", "leave controller-2");
         let worker = plan_without_worker(&four);
-        seen.leaving = Some(LeavingObserved { domain: Some(DomainState::ShutOff), volumes: Vec::new(), registered: true });
+        seen.leaving = Some(ObservedLeavingNode { domain: Some(DomainState::ShutOff), volumes: Vec::new(), registered: true });
         let list = steps(&worker, &seen);
         comes_before(&list, "drain worker-0", "remove worker-0");
         comes_before(&list, "remove worker-0", "unregister worker-0");
         let drain = list.iter().find(|step| step.id.to_string() == "drain worker-0").expect("there");
         assert_eq!(drain.action, Action::Drain { awaited: false, force: false, pods: Pods::All }, "the VM is off");
-        seen.leaving = Some(LeavingObserved::default());
+        seen.leaving = Some(ObservedLeavingNode::default());
         assert_eq!(
             steps(&worker, &seen).iter().filter(|step| step.id.to_string().ends_with("worker-0")).count(),
             0,

@@ -18,7 +18,7 @@ mod world;
 
 pub use action::{Action, Step};
 pub use file_rollout::{edited_files, observe_files};
-pub use inventory::{Inventory, LeavingObserved, NodeObserved, observe};
+pub use inventory::{Inventory, ObservedLeavingNode, ObservedNode, observe};
 pub use membership_steps::{etcd_data_lost, seed_steps, steps_before_change};
 pub use remove::{Kept, Removed, remove};
 pub use rollout_effects::ensure_registered;

@@ -10,7 +10,7 @@ use ktcw_clients::ssh::{Cmd, GuestError, clock};
 use ktcw_model::event::{Event, Events};
 use ktcw_model::plan::{DiskKind, NodePlan, Plan};
 use ktcw_model::sanitize::one_line;
-use ktcw_model::wait::Seen;
+use ktcw_model::wait::Readiness;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -90,8 +90,8 @@ async fn on_node(
             let wrong_key = WrongHostKey::default();
             let answered = wait(step, events, format!("reachable over SSH: {}", node.name), deadline, || async {
                 match world.guest.run(&node.name, Cmd::new("true", timers.probe_deadline())).await {
-                    Ok(output) if output.ok() => Seen::Ready(()),
-                    Ok(output) => Seen::NotYet(output.stderr_text()),
+                    Ok(output) if output.ok() => Readiness::Ready(()),
+                    Ok(output) => Readiness::NotYet(output.stderr_text()),
                     Err(error) => wrong_key.record(error),
                 }
             })
@@ -134,7 +134,7 @@ async fn on_node(
         Action::PromoteMember => {
             let deadline = timers.etcd_deadline();
             wait(step, events, format!("promoted: etcd learner {}", node.name), deadline, || async {
-                rollout_effects::seen_by(etcd_member::promote(plan, node, world).await)
+                rollout_effects::to_readiness(etcd_member::promote(plan, node, world).await)
             })
             .await
         }
@@ -151,7 +151,7 @@ async fn on_node(
             }
             let deadline = timers.etcd_deadline();
             wait(step, events, format!("removed: etcd member {}", node.name), deadline, || async {
-                rollout_effects::seen_by(etcd_member::remove(plan, node, world).await)
+                rollout_effects::to_readiness(etcd_member::remove(plan, node, world).await)
             })
             .await
         }
@@ -248,18 +248,18 @@ struct WrongHostKey(Mutex<Option<(tokio::time::Instant, Option<GuestError>)>>);
 const TEMPORARY_KEY: Duration = Duration::from_secs(30);
 
 impl WrongHostKey {
-    fn record(&self, error: GuestError) -> Seen<()> {
+    fn record(&self, error: GuestError) -> Readiness<()> {
         let mut since = self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         if !matches!(error, GuestError::HostKey { .. }) {
             *since = None;
-            return Seen::NotYet(short(&error));
+            return Readiness::NotYet(short(&error));
         }
         let begun = since.get_or_insert_with(|| (tokio::time::Instant::now(), None));
         if begun.0.elapsed() < TEMPORARY_KEY {
-            return Seen::NotYet(short(&error));
+            return Readiness::NotYet(short(&error));
         }
         begun.1 = Some(error);
-        Seen::Ready(())
+        Readiness::Ready(())
     }
 
     fn check(self) -> Result<(), StepError> {
@@ -280,9 +280,9 @@ async fn boot(plan: &Plan, node: &NodePlan, step: &Step, world: &World, events: 
     let probe = plan.timers.probe_deadline();
     wait(step, events, format!("booted: {}", node.name), plan.timers.boot_deadline(), || async {
         match world.guest.run(&node.name, Cmd::script(INSPECT, probe)).await {
-            Ok(output) if output.stdout_text().lines().nth(1) == Some("finished") => Seen::Ready(()),
-            Ok(_) => Seen::NotYet("cloud-init is running".to_owned()),
-            Err(error) => Seen::NotYet(short(&error)),
+            Ok(output) if output.stdout_text().lines().nth(1) == Some("finished") => Readiness::Ready(()),
+            Ok(_) => Readiness::NotYet("cloud-init is running".to_owned()),
+            Err(error) => Readiness::NotYet(short(&error)),
         }
     })
     .await?;

@@ -10,17 +10,17 @@ use ktcw_clients::ssh::{Cmd, Guest, put, run_ok};
 use ktcw_model::event::{Event, Events};
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::sanitize::one_line;
-use ktcw_model::wait::{Seen, until};
+use ktcw_model::wait::{Readiness, until};
 use std::time::Duration;
 
 /// In the order in which they are stopped: clients before the API server.
 pub(super) const CONTROL_PLANE: [&str; 3] =
     ["kube-scheduler.service", "kube-controller-manager.service", "kube-apiserver.service"];
 
-pub(super) fn seen_by(result: Result<(), String>) -> Seen<()> {
+pub(super) fn to_readiness(result: Result<(), String>) -> Readiness<()> {
     match result {
-        Ok(()) => Seen::Ready(()),
-        Err(why) => Seen::NotYet(why),
+        Ok(()) => Readiness::Ready(()),
+        Err(why) => Readiness::NotYet(why),
     }
 }
 
@@ -96,8 +96,8 @@ async fn await_unit(unit: &str, plan: &Plan, node: &NodePlan, world: &World) -> 
 pub async fn ensure_registered(plan: &Plan, node: &NodePlan, api: &dyn ApiServers, guest: &dyn Guest) -> Result<bool, StepError> {
     let registered = || async {
         match api.registered(plan.network.vip, &node.name, timeout(plan)).await {
-            Ok(known) => Seen::Ready(known),
-            Err(error) => Seen::NotYet(error.to_string()),
+            Ok(known) => Readiness::Ready(known),
+            Err(error) => Readiness::NotYet(error.to_string()),
         }
     };
     let answering = plan.timers.apiserver_deadline();
@@ -140,9 +140,9 @@ pub(super) async fn drain(
     let deadline = plan.timers.node_ready_deadline();
     let drained = wait(step, events, format!("drained: {}", node.name), deadline, || async {
         match world.api.evict(vip, &node.name, pods, timeout).await {
-            Ok(left) if left.is_empty() => Seen::Ready(()),
-            Ok(left) => Seen::NotYet(left.join("; ")),
-            Err(error) => Seen::NotYet(error.to_string()),
+            Ok(left) if left.is_empty() => Readiness::Ready(()),
+            Ok(left) => Readiness::NotYet(left.join("; ")),
+            Err(error) => Readiness::NotYet(error.to_string()),
         }
     });
     match drained.await {

@@ -270,7 +270,7 @@ pub(super) use tests::applied;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::apply::inventory::NodeObserved;
+    use crate::apply::inventory::ObservedNode;
     use ktcw_model::plan::Accel;
     use ktcw_model::plan::samples::{self, kvm};
 
@@ -290,7 +290,7 @@ mod tests {
                 .nodes
                 .iter()
                 .map(|node| {
-                    let observed = NodeObserved {
+                    let observed = ObservedNode {
                         domain: Some(DomainState::Running),
                         ssh: true,
                         booted: true,
@@ -299,7 +299,7 @@ mod tests {
                         active_units: node.units.iter().cloned().collect(),
                         apiserver_ready: node.control_plane,
                         ready: node.role == Role::Worker,
-                        ..NodeObserved::default()
+                        ..ObservedNode::default()
                     };
                     (node.name.clone(), observed)
                 })
@@ -393,7 +393,7 @@ mod tests {
     fn a_vm_that_is_off_is_started_and_keeps_its_disks() {
         let plan = samples::plan("ktcw", 3, 2, kvm());
         let mut seen = applied(&plan);
-        let off = NodeObserved { domain: Some(DomainState::ShutOff), ..NodeObserved::default() };
+        let off = ObservedNode { domain: Some(DomainState::ShutOff), ..ObservedNode::default() };
         seen.nodes.insert(NodeName::controller(2), off);
         let ids: Vec<String> = steps(&plan, &seen).into_iter().map(|s| s.id.to_string()).collect();
         let expected = ["seed", "start", "ssh", "clock", "boot", "etcd", "apiserver", "apiserver ready", "control plane"];
@@ -403,7 +403,7 @@ mod tests {
     #[test]
     fn starting_one_node_starts_its_services_only_if_there_is_quorum() {
         let plan = samples::plan("ktcw", 3, 2, kvm());
-        let off = || NodeObserved { domain: Some(DomainState::ShutOff), ..NodeObserved::default() };
+        let off = || ObservedNode { domain: Some(DomainState::ShutOff), ..ObservedNode::default() };
         let ids = |seen: &Inventory, node: NodeName| -> Vec<String> {
             only(&plan, seen, steps(&plan, seen), &node).into_iter().map(|step| step.id.to_string()).collect()
         };

@@ -2,12 +2,12 @@
 //! After each failure, the error names the step, no further step was started, a second `up` completes the cluster, and `down`
 //! deletes everything.
 
+mod foreign_objects;
 mod full;
 mod grown;
 mod killed;
 mod lab;
 mod secrets;
-mod strangers;
 
 use super::{Applied, ApplyError, World, mark_finished_steps, observe, remove, run, steps};
 use ktcw_clients::libvirt::fake::FailurePoint;

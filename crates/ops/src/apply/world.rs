@@ -11,7 +11,7 @@ use ktcw_model::plan::user_data::{self, SshKeys as SeedKeys};
 use ktcw_model::plan::{NodePlan, PkiItem, Plan};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
-use ktcw_model::wait::{Seen, TimedOut, until};
+use ktcw_model::wait::{Readiness, TimedOut, until};
 use ktcw_pki::Keyring;
 use ktcw_state::SshKeys;
 use std::fmt::Display;
@@ -96,10 +96,10 @@ impl StepError {
 }
 
 /// Polling interval for cheap checks.
-pub const OFTEN: Duration = Duration::from_millis(250);
+pub const FAST_POLL: Duration = Duration::from_millis(250);
 
 /// Polling interval for checks that start processes in the guest.
-pub const SELDOM: Duration = Duration::from_secs(1);
+pub const SLOW_POLL: Duration = Duration::from_secs(1);
 
 /// Waits for a condition and sends its status as events. Always returns `true`, because a met condition counts as a change.
 /// A status may contain output of a node, so it is reduced to one line without control characters.
@@ -112,7 +112,7 @@ pub(super) async fn wait<F, Fut>(
 ) -> Result<bool, StepError>
 where
     F: FnMut() -> Fut,
-    Fut: Future<Output = Seen<()>>,
+    Fut: Future<Output = Readiness<()>>,
 {
     let on_progress = |status: &str| {
         events.send(Event::StepStatus {
@@ -122,14 +122,15 @@ where
             status: status.to_owned(),
         });
     };
-    let seldom = matches!(step.action, Action::AwaitBoot | Action::PromoteMember | Action::RemoveMember | Action::Drain { .. });
-    let every = if seldom { SELDOM } else { OFTEN };
+    let is_expensive =
+        matches!(step.action, Action::AwaitBoot | Action::PromoteMember | Action::RemoveMember | Action::Drain { .. });
+    let every = if is_expensive { SLOW_POLL } else { FAST_POLL };
     let probe = || {
         let result = probe();
         async move {
             match result.await {
-                Seen::NotYet(status) => Seen::NotYet(one_line(&status)),
-                ready @ Seen::Ready(()) => ready,
+                Readiness::NotYet(status) => Readiness::NotYet(one_line(&status)),
+                ready @ Readiness::Ready(()) => ready,
             }
         }
     };
@@ -137,10 +138,10 @@ where
     Ok(true)
 }
 
-pub(super) fn seen(result: Result<(), ApiError>) -> Seen<()> {
+pub(super) fn seen(result: Result<(), ApiError>) -> Readiness<()> {
     match result {
-        Ok(()) => Seen::Ready(()),
-        Err(error) => Seen::NotYet(error.to_string()),
+        Ok(()) => Readiness::Ready(()),
+        Err(error) => Readiness::NotYet(error.to_string()),
     }
 }
 

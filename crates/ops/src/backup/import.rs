@@ -107,7 +107,7 @@ async fn begin(env: &Env, spec: &ClusterSpec, manifest: &Manifest) -> Result<(Cl
             .hint(format!("choose another name with -c NAME, or delete the cluster: ktcw-vm down -c {name}")));
     }
     let files = SettingsFiles::default();
-    create_or_update(env, &UpRequest { preflight_only: true, ..request(spec, &files) }, None, &Events::nowhere()).await?;
+    create_or_update(env, &UpRequest { preflight_only: true, ..request(spec, &files) }, None, &Events::discard()).await?;
     let (dir, lock) = ClusterDir::create(&env.state_dir, spec, command, env.systems.now())?;
     dir.journal(&lock, ktcw_state::random_id(), command)?.0.begin_with(ClusterStep::Import, None, backup)?;
     Ok((dir, lock))

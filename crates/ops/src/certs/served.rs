@@ -5,32 +5,32 @@ use crate::error::OpError;
 use ktcw_clients::kube;
 use ktcw_model::plan::{Ca, PkiItem, Plan};
 use ktcw_model::secret::Secret;
-use ktcw_model::wait::{self, Seen};
+use ktcw_model::wait::{self, Readiness};
 use ktcw_pki::Keyring;
 use std::time::Duration;
 
 /// Servers whose certificates are checked: certificate, port and CA.
-pub const SHOWN: [(&str, u16, Ca); 3] =
+pub const SERVERS: [(&str, u16, Ca); 3] =
     [("etcd-server", 2379, Ca::Etcd), ("kube-apiserver", 6443, Ca::Kubernetes), ("kubelet-server", 10250, Ca::Kubernetes)];
 
 /// Waits until every server presents its certificate from the cluster directory in a TLS handshake. Checking the files on the nodes would
 /// not show that they are in use.
 pub async fn in_use(plan: &Plan, keyring: &Keyring) -> Result<(), OpError> {
     let deadline = plan.timers.probe_deadline() * 4;
-    let looked = wait::until(
+    let result = wait::until(
         "every renewed certificate to be in use",
         deadline,
         Duration::from_secs(1),
         |_| (),
         || async {
-            match not_shown(plan, keyring).await {
-                Ok(wrong) if wrong.is_empty() => Seen::Ready(Ok(())),
-                Ok(wrong) => Seen::NotYet(wrong.join("; ")),
-                Err(error) => Seen::Ready(Err(error)),
+            match not_served(plan, keyring).await {
+                Ok(wrong) if wrong.is_empty() => Readiness::Ready(Ok(())),
+                Ok(wrong) => Readiness::NotYet(wrong.join("; ")),
+                Err(error) => Readiness::Ready(Err(error)),
             }
         },
     );
-    match looked.await {
+    match result.await {
         Ok(answer) => answer,
         Err(late) => Err(OpError::failed(late)
             .left("All certificates are renewed, also on the nodes, but some servers may still use the old ones.")
@@ -38,12 +38,12 @@ pub async fn in_use(plan: &Plan, keyring: &Keyring) -> Result<(), OpError> {
     }
 }
 
-pub async fn not_shown(plan: &Plan, keyring: &Keyring) -> Result<Vec<String>, OpError> {
+pub async fn not_served(plan: &Plan, keyring: &Keyring) -> Result<Vec<String>, OpError> {
     let timeout = plan.timers.probe_deadline();
     let mut wrong = Vec::new();
     for cert in &plan.certs {
         let row = cert.id.split('@').next().unwrap_or_default();
-        let Some((_, port, ca)) = SHOWN.iter().find(|(of, ..)| *of == row) else { continue };
+        let Some((_, port, ca)) = SERVERS.iter().find(|(of, ..)| *of == row) else { continue };
         let Some(ip) = cert.node.as_ref().and_then(|node| plan.node(node)).map(|node| node.ip) else { continue };
         let kept = item(keyring, &PkiItem::Cert { id: cert.id.clone() })?;
         let trusted = item(keyring, &PkiItem::CaCert { ca: *ca })?;

@@ -12,7 +12,7 @@ use std::fmt;
 use std::time::Duration;
 
 /// Polling interval with `--watch`.
-const EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Attempts for a request that another client changes at the same time.
 const ATTEMPTS: usize = 3;
@@ -48,7 +48,7 @@ impl fmt::Display for Answered {
 /// Signs until Ctrl-C. Reports once if the API does not answer, and keeps retrying.
 pub async fn keep_signing(env: &Env, session: &Session, report: impl Fn(Answered)) -> Result<(), OpError> {
     let mut stop = env.frontend.interrupted();
-    let mut tick = tokio::time::interval(EVERY);
+    let mut tick = tokio::time::interval(POLL_INTERVAL);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut last_error = None;
     loop {

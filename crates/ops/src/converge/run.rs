@@ -5,7 +5,7 @@ use crate::env::Env;
 use crate::error::{Kind, OpError};
 use crate::power::state::Power;
 use crate::{network, resolve, session};
-use ktcw_clients::libvirt::route::Detour;
+use ktcw_clients::libvirt::route::RouteConflict;
 use ktcw_clients::libvirt::{DomainState, Host, blocking};
 use ktcw_clients::ssh::client::keys;
 use ktcw_model::event::{Event, Events, Stage};
@@ -140,8 +140,8 @@ impl Run {
             Ok(more) => self.applied.changed += more.changed,
             Err(error) => {
                 // A route past the cluster's bridge explains why VMs do not answer.
-                let detour = network::route_of(Some(self.host.uri().to_owned()), plan.clone()).await;
-                return Err(prepend_detour(detour, explain_with_host(plan, world.host.clone(), error).await));
+                let conflict = network::route_of(Some(self.host.uri().to_owned()), plan.clone()).await;
+                return Err(prepend_route_conflict(conflict, explain_with_host(plan, world.host.clone(), error).await));
             }
         }
         Ok(())
@@ -164,8 +164,8 @@ async fn explain_with_host(plan: &Plan, host: Arc<dyn Host>, error: ApplyError) 
 }
 
 /// Puts a route that leads past the cluster's bridge before the error.
-fn prepend_detour(detour: Option<Detour>, mut error: OpError) -> OpError {
-    if let Some(Detour { message, hint, .. }) = detour {
+fn prepend_route_conflict(conflict: Option<RouteConflict>, mut error: OpError) -> OpError {
+    if let Some(RouteConflict { message, hint, .. }) = conflict {
         error.message = format!("{message}\n{}", error.message);
         error.hint = Some(error.hint.map_or_else(|| hint.clone(), |next| format!("{hint}; {next}")));
     }

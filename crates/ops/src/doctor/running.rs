@@ -47,7 +47,7 @@ async fn facts(env: &Env, session: &Session) -> Result<Facts, OpError> {
         let obstacles = network::obstacles(&facts_of_host, &networks, &local_plan);
         (obstacles, network::route(Some(&facts_of_host.uri), &local_plan))
     };
-    let (obstacles, detour) = tokio::task::spawn_blocking(looking).await.map_err(OpError::failed)?;
+    let (obstacles, route_conflict) = tokio::task::spawn_blocking(looking).await.map_err(OpError::failed)?;
     let compared = apply::observe_files(plan, &*guests, &session.keyring, &mut inventory).await;
     for node in &plan.nodes {
         let certificates =
@@ -60,13 +60,13 @@ async fn facts(env: &Env, session: &Session) -> Result<Facts, OpError> {
         nodes,
         certs: session.keyring.list(&plan.certs, jiff::Timestamp::now()),
         history: session.dir.history()?,
-        labs: lab::record::book(&session.dir)?,
+        labs: lab::record::load_lab_records(&session.dir)?,
         host: about,
         free_disk_mib: host.free_disk_mib(),
         pool: seen.pools.into_iter().find(|pool| pool.name == plan.storage.pool),
         snapshots: session.dir.load_snapshots::<Record>()?.into_iter().filter_map(|(_, record)| record.ok()).collect(),
         obstacles,
-        detour,
+        route_conflict,
     })
 }
 
@@ -81,7 +81,7 @@ async fn of_node(session: &Session, node: &NodePlan, state: Option<DomainState>,
         Ok(seen) => seen.ok().map(|seen| (seen.ahead_s, seen.uncertain_s)),
         Err(error) => return silent(error.to_string()),
     };
-    match guest.run(&node.name, Cmd::script(question(node), timeout)).await {
+    match guest.run(&node.name, Cmd::script(probe_script(node), timeout)).await {
         Ok(output) => {
             let mut facts = read(&output.stdout_text(), node);
             facts.clock = clock;
@@ -91,7 +91,7 @@ async fn of_node(session: &Session, node: &NodePlan, state: Option<DomainState>,
     }
 }
 
-fn question(node: &NodePlan) -> String {
+fn probe_script(node: &NodePlan) -> String {
     let etcd = match node.role {
         Role::Worker => String::new(),
         Role::Controller => format!(

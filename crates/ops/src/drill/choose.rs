@@ -13,7 +13,7 @@ pub fn drills(name: &str) -> Result<Vec<Drill>, OpError> {
 /// Applies `key=value` gates and another target to a drill.
 pub fn adjusted(mut drill: Drill, gates: &[String], target: Option<&str>) -> Result<Drill, OpError> {
     for gate in gates {
-        gated(&mut drill, gate)?;
+        apply_gate(&mut drill, gate)?;
     }
     if let Some(rule) = target {
         let target = serde_json::from_value::<Target>(rule.into())
@@ -82,7 +82,7 @@ fn key_of(word: &str) -> String {
     }
 }
 
-fn gated(drill: &mut Drill, gate: &str) -> Result<(), OpError> {
+fn apply_gate(drill: &mut Drill, gate: &str) -> Result<(), OpError> {
     let wrong = |why: String| OpError::usage(format!("--gate {gate}: {why}")).hint(format!("ktcw-vm drill list {}", drill.name));
     let (key, text) = gate.split_once('=').ok_or_else(|| wrong("accepted: KEY=VALUE".to_owned()))?;
     let mut expect = serde_json::to_value(&drill.expect).map_err(OpError::failed)?;
@@ -133,7 +133,7 @@ fn accepted_format(key: &str, message: String) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_drill::model::drill::LeaderFate;
+    use ktcw_drill::model::drill::LeaderExpectation;
     use ktcw_drill::model::drill::NoAcks;
 
     fn gated_kill(gate: &str) -> Result<Drill, String> {
@@ -147,7 +147,7 @@ mod tests {
         assert_eq!(gated_kill("write_gap=none").expect("fits").expect.write_gap, None);
         assert_eq!(gated_kill("write-gap=none").expect("as reports call it").expect.write_gap, None);
         assert_eq!(gated_kill("membership=none").expect("as reports call it").expect.full_membership, None);
-        assert_eq!(gated_kill("leader=stays").expect("fits").expect.leader, Some(LeaderFate::Stays));
+        assert_eq!(gated_kill("leader=stays").expect("fits").expect.leader, Some(LeaderExpectation::Stays));
         assert_eq!(gated_kill("no_acks=targets").expect("fits").expect.no_acks, Some(NoAcks::Targets));
         assert_eq!(gated_kill("failed_writes=7").expect("fits").expect.failed_writes, Some(7));
         let kubelet = |gate: &str| adjusted(find("kubelet-stop").expect("there"), &[gate.to_owned()], None).expect("fits");
@@ -211,7 +211,7 @@ mod tests {
         assert!(follower.expect.write_gap.is_some(), "other gates stay");
         assert_eq!(with("quorum-loss", &[], "minority").expect.no_acks, None);
         let asked = with("leader-kill", &["leader=stays".to_owned()], "follower");
-        assert_eq!(asked.expect.leader, Some(LeaderFate::Stays));
+        assert_eq!(asked.expect.leader, Some(LeaderExpectation::Stays));
         assert_eq!(with("leader-kill", &[], "leader"), find("leader-kill").expect("there"));
     }
 

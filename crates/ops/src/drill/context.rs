@@ -9,18 +9,18 @@ use crate::session::Session;
 use jiff::Timestamp;
 use ktcw_clients::libvirt::{Host, blocking};
 use ktcw_clients::ssh::Guest;
+use ktcw_drill::inject::etcd_cluster::etcd_cluster;
 use ktcw_drill::inject::kube::ApiProbes;
 use ktcw_drill::inject::log::JournalLog;
-use ktcw_drill::inject::site::site;
 use ktcw_drill::inject::{self, Machines};
 use ktcw_drill::model::injector::FaultLog as _;
 use ktcw_drill::model::kube::Kube as _;
 use ktcw_drill::run::admin::{await_healthy, partial};
-use ktcw_drill::run::etcd::Site;
+use ktcw_drill::run::etcd::EtcdCluster;
 use ktcw_drill::run::options::{RunError, SNAPSHOT};
 use ktcw_drill::run::repair::repair;
 use ktcw_model::plan::Plan;
-use ktcw_model::wait::{self, Seen};
+use ktcw_model::wait::{self, Readiness};
 use ktcw_state::{ClusterDir, Lock};
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,7 @@ pub struct DrillContext {
     pub dir: ClusterDir,
     pub plan: Arc<Plan>,
     pub machines: Machines,
-    pub site: Site,
+    pub etcd_cluster: EtcdCluster,
     pub log: JournalLog,
     pub kube: Arc<ApiProbes>,
 }
@@ -51,8 +51,8 @@ impl DrillContext {
         let guest: Arc<dyn Guest> = session.guests()?;
         let (plan, mark) = (session.plan.clone(), session.mark());
         let (kept, fresh) = (session.api()?, env::unpooled_api(&plan, &session.keyring)?);
-        let (load, cpus) = host_now();
-        let site = site(&plan, &session.keyring, load, cpus).ok_or_else(|| {
+        let (load, cpus) = host_load_and_cpus();
+        let etcd_cluster = etcd_cluster(&plan, &session.keyring, load, cpus).ok_or_else(|| {
             OpError::failed("etcd's CA or the host's client certificate is not in the key store")
                 .hint(format!("ktcw-vm up -c {} creates missing keys and certificates", plan.cluster))
         })?;
@@ -71,7 +71,7 @@ impl DrillContext {
             domain_locks: std::sync::Mutex::default(),
         };
         let kube = Arc::new(ApiProbes { plan: plan.clone(), kept, fresh, guest, clock, load_balancer: None });
-        Ok(DrillContext { env: session.env, dir: session.dir, plan, machines, site, log, kube })
+        Ok(DrillContext { env: session.env, dir: session.dir, plan, machines, etcd_cluster, log, kube })
     }
 
     /// For other commands: repairs the fault of an interrupted drill. If the journal has none, does nothing else.
@@ -86,13 +86,13 @@ impl DrillContext {
         if open.is_empty() {
             return Ok(());
         }
-        DrillContext::new(Session::open(&env.of(dir.name()))?, lock, host, verb)?.repair_what_is_open().await
+        DrillContext::new(Session::open(&env.of(dir.name()))?, lock, host, verb)?.repair_active_fault().await
     }
 
     /// Removes the faults and files that drills left behind. Returns what was repaired.
     pub async fn repair(&self) -> Result<Vec<String>, OpError> {
         let open = !self.log.pending().map_err(OpError::failed)?.is_empty();
-        let done = repair(&self.site, &self.machines, &self.log).await.map_err(|error| explain(&self.plan, error))?;
+        let done = repair(&self.etcd_cluster, &self.machines, &self.log).await.map_err(|error| explain(&self.plan, error))?;
         self.forget_snapshot()?;
         self.forget_probes(open).await;
         Ok(done)
@@ -104,8 +104,8 @@ impl DrillContext {
         if gone.is_err() && after_a_fault {
             let again = || async {
                 match self.kube.forget().await {
-                    Ok(()) => Seen::Ready(()),
-                    Err(why) => Seen::NotYet(why),
+                    Ok(()) => Readiness::Ready(()),
+                    Err(why) => Readiness::NotYet(why),
                 }
             };
             let timeout = self.plan.timers.apiserver_deadline() / 3;
@@ -133,7 +133,7 @@ impl DrillContext {
     }
 
     /// Repairs the fault of an interrupted run. Does nothing if the journal has none.
-    pub async fn repair_what_is_open(&self) -> Result<(), OpError> {
+    pub async fn repair_active_fault(&self) -> Result<(), OpError> {
         let open = self.log.pending().map_err(OpError::failed)?;
         for fault in &open {
             self.env.status(&format!("drill {} (run {}) was interrupted; removing its fault first", fault.drill, fault.run));
@@ -161,22 +161,22 @@ impl DrillContext {
     /// Waits until etcd members, API servers and nodes are healthy.
     pub async fn settle(&self) -> Result<(), OpError> {
         let timeout = self.plan.timers.node_ready_deadline();
-        await_healthy(&self.site, timeout).await.map_err(OpError::failed)?;
+        await_healthy(&self.etcd_cluster, timeout).await.map_err(OpError::failed)?;
         let ask = || async {
             let deadline = self.plan.timers.probe_deadline();
             for node in self.plan.control_planes() {
                 if let Err(error) = self.kube.fresh.ready(node.ip, deadline).await {
-                    return Seen::NotYet(format!("{}: {error}", node.name));
+                    return Readiness::NotYet(format!("{}: {error}", node.name));
                 }
             }
             for node in self.plan.workers() {
                 if let Err(error) = self.kube.fresh.node_ready(self.plan.network.vip, &node.name, deadline).await {
-                    return Seen::NotYet(format!("{}: {error}", node.name));
+                    return Readiness::NotYet(format!("{}: {error}", node.name));
                 }
             }
             match self.kube.fresh.leaders_elected(self.plan.network.vip, deadline).await {
-                Ok(()) => Seen::Ready(()),
-                Err(error) => Seen::NotYet(error.to_string()),
+                Ok(()) => Readiness::Ready(()),
+                Err(error) => Readiness::NotYet(error.to_string()),
             }
         };
         let waited = wait::until("all API servers and nodes to be ready", timeout, Duration::from_secs(1), |_| (), ask);
@@ -185,11 +185,11 @@ impl DrillContext {
 }
 
 impl DrillContext {
-    /// The site for the next run, with the present load of the host.
-    pub fn site_now(&self) -> Site {
-        let mut site = self.site.clone();
-        (site.environment.host_load, site.environment.host_cpus) = host_now();
-        site
+    /// The etcd cluster for the next run, with the current load of the host.
+    pub fn current_etcd_cluster(&self) -> EtcdCluster {
+        let mut etcd_cluster = self.etcd_cluster.clone();
+        (etcd_cluster.environment.host_load, etcd_cluster.environment.host_cpus) = host_load_and_cpus();
+        etcd_cluster
     }
 
     /// `forget_snapshot`, unless an active fault needs the copy.
@@ -199,7 +199,7 @@ impl DrillContext {
 }
 
 /// The host's load average over one minute and its number of processors; 0 if unknown.
-fn host_now() -> (f64, usize) {
+fn host_load_and_cpus() -> (f64, usize) {
     let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     let load = text.split_whitespace().next().and_then(|first| first.parse().ok()).unwrap_or(0.0);
     (load, std::thread::available_parallelism().map_or(0, |n| n.get()))

@@ -68,7 +68,7 @@ fn saved(reports: &Path, run: &str) -> Result<PathBuf, OpError> {
         _ => {
             let newest = |fits: &dyn Fn(&str) -> bool| all.iter().rev().find(|name| fits(name));
             // `bridge-followers-…` and `bridge-2-…` are runs of other drills than `bridge`.
-            let of_drill = |name: &str| name.strip_prefix(run).and_then(|rest| rest.strip_prefix('-')).is_some_and(is_moment);
+            let of_drill = |name: &str| name.strip_prefix(run).and_then(|rest| rest.strip_prefix('-')).is_some_and(is_timestamp);
             newest(&|name| name == run).or_else(|| newest(&of_drill)).or_else(|| newest(&|name| name.starts_with(run)))
         }
     };
@@ -81,7 +81,7 @@ fn saved(reports: &Path, run: &str) -> Result<PathBuf, OpError> {
 }
 
 /// Whether the text is the time in the name of a run: `20260102-030405`.
-fn is_moment(text: &str) -> bool {
+fn is_timestamp(text: &str) -> bool {
     let digits = |part: &str, count| part.len() == count && part.chars().all(|c| c.is_ascii_digit());
     text.split_once('-').is_some_and(|(day, time)| digits(day, 8) && digits(time, 6))
 }

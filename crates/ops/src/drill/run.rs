@@ -2,14 +2,14 @@
 //! The series goes on after a failed drill, but ends if the cluster does not become healthy again.
 
 use super::context::{DrillContext, explain};
-use super::watch::Watched;
+use super::watch::WatchdogLog;
 use crate::env::Env;
 use crate::error::{Kind, OpError};
 use crate::preconditions::{self, Command};
 use crate::session::Session;
 use jiff::Timestamp;
 use ktcw_drill::model::drill::{Drill, Target};
-use ktcw_drill::report::{MAX_REPORT_BYTES, Ran, Report, Shortened, hint, shortened};
+use ktcw_drill::report::{MAX_REPORT_BYTES, Report, RunSummary, Shortened, hint, shortened};
 use ktcw_drill::run::options::{Options, RunError};
 use ktcw_state::ClusterDir;
 use std::sync::{Arc, Mutex};
@@ -27,7 +27,7 @@ pub struct RunRequest {
 }
 
 /// Receives each result as soon as it is known.
-pub trait Audience {
+pub trait RunObserver {
     fn judged(&mut self, report: &Report);
     /// The report as it is about to be saved.
     fn json(&mut self, json: &str);
@@ -37,17 +37,17 @@ pub trait Audience {
 
 /// All results, and the error that ended the series, if any.
 pub struct Series {
-    pub runs: Vec<Ran>,
+    pub runs: Vec<RunSummary>,
     pub ended: Result<(), OpError>,
 }
 
-pub async fn run(env: &Env, request: &RunRequest, audience: &mut dyn Audience) -> Result<Series, OpError> {
+pub async fn run(env: &Env, request: &RunRequest, observer: &mut dyn RunObserver) -> Result<Series, OpError> {
     // Not beside a lab: repairing the drill would also remove the lab's faults.
-    let fits = |session: &Session| preconditions::check(Command::RunDrill, &session.dir);
-    let (session, lock) = Session::open(env)?.lock(&format!("drill run {}", request.name), fits)?;
+    let precheck = |session: &Session| preconditions::check(Command::RunDrill, &session.dir);
+    let (session, lock) = Session::open(env)?.lock(&format!("drill run {}", request.name), precheck)?;
     let host = env.connect_to(&session.dir)?;
     let context = DrillContext::new(session, &lock, host, "drill run")?;
-    context.repair_what_is_open().await?;
+    context.repair_active_fault().await?;
     context.ensure_not_stopped().await?;
 
     let cancel = CancellationToken::new();
@@ -61,15 +61,15 @@ pub async fn run(env: &Env, request: &RunRequest, audience: &mut dyn Audience) -
     });
 
     let mut runs = Vec::new();
-    let ended = every(env, request, &context, &cancel, audience, &mut runs).await;
+    let ended = run_all(env, request, &context, &cancel, observer, &mut runs).await;
     Ok(Series { runs, ended })
 }
 
 /// Removes the faults that drills left behind. Returns what was repaired.
 pub async fn repair(env: &Env) -> Result<Vec<String>, OpError> {
     // Not beside a lab: it would also remove the lab's faults.
-    let fits = |session: &Session| preconditions::check(Command::RepairDrill, &session.dir);
-    let (session, lock) = Session::open(env)?.lock(Command::RepairDrill.words(), fits)?;
+    let precheck = |session: &Session| preconditions::check(Command::RepairDrill, &session.dir);
+    let (session, lock) = Session::open(env)?.lock(Command::RepairDrill.words(), precheck)?;
     let host = env.connect_to(&session.dir)?;
     let context = DrillContext::new(session, &lock, host, Command::RepairDrill.words())?;
     context.ensure_not_stopped().await?;
@@ -77,13 +77,13 @@ pub async fn repair(env: &Env) -> Result<Vec<String>, OpError> {
 }
 
 /// Runs all drills in order. An error ends the series.
-async fn every(
+async fn run_all(
     env: &Env,
     request: &RunRequest,
     context: &DrillContext,
     cancel: &CancellationToken,
-    audience: &mut dyn Audience,
-    all: &mut Vec<Ran>,
+    observer: &mut dyn RunObserver,
+    all: &mut Vec<RunSummary>,
 ) -> Result<(), OpError> {
     let mut seed = request.seed.unwrap_or_else(|| Timestamp::now().as_millisecond().unsigned_abs() % 1_000_000);
     for drill in &request.drills {
@@ -94,7 +94,7 @@ async fn every(
                     () = cancel.cancelled() => return Err(OpError::new(Kind::Interrupted, "interrupted between two drills")),
                 }
             }
-            let ended = once(env, context, drill, seed, cancel).await;
+            let ended = run_one(env, context, drill, seed, cancel).await;
             // The service exists even if the run was refused.
             if drill.target == Target::LoadBalancerHolder {
                 context.forget_probes(false).await;
@@ -102,11 +102,11 @@ async fn every(
             // Report the result before returning an error of the cleanup.
             let forgotten = context.forget_snapshot_unless_needed();
             seed = seed.wrapping_add(1);
-            let mut judged = |report| judged(env, audience, &context.dir, report);
+            let mut judged = |report| judged(env, observer, &context.dir, report);
             match ended {
                 Ok(report) => all.push(judged(report)),
                 Err(RunError::NoTarget(why)) if request.drills.len() > 1 => {
-                    all.push(Ran::NotHere { drill: drill.name.clone(), not_here: why.to_string() });
+                    all.push(RunSummary::Skipped { drill: drill.name.clone(), reason: why.to_string() });
                     forgotten?;
                     break;
                 }
@@ -129,7 +129,7 @@ async fn every(
     Ok(())
 }
 
-async fn once(
+async fn run_one(
     env: &Env,
     context: &DrillContext,
     drill: &Drill,
@@ -156,44 +156,49 @@ async fn once(
             Arc::new(move |text| env.status(&format!("  · {text}")))
         },
     };
-    let log = Watched { env, log: &context.log, dir: &context.dir, child: Mutex::default() };
-    let ended = ktcw_drill::run::run(drill, &context.site_now(), &context.machines, &log, &options).await;
+    let log = WatchdogLog { env, log: &context.log, dir: &context.dir, child: Mutex::default() };
+    let ended = ktcw_drill::run::run(drill, &context.current_etcd_cluster(), &context.machines, &log, &options).await;
     // If a fault is still active, keep the watchdog: it repairs when this process ends.
-    if over(&ended) {
+    if left_no_fault(&ended) {
         log.dismiss();
     }
     Ok(Report::new(ended?))
 }
 
 /// Whether a run left no fault.
-fn over<T>(ended: &Result<T, RunError>) -> bool {
+fn left_no_fault<T>(ended: &Result<T, RunError>) -> bool {
     !matches!(ended, Err(RunError::NotRepaired { .. } | RunError::NotCleared { .. } | RunError::Log(_)))
 }
 
 /// Shows the result of a run, then saves its report. A failure to save does not change the verdict.
-fn judged(env: &Env, audience: &mut dyn Audience, dir: &ClusterDir, report: Report) -> Ran {
-    audience.judged(&report);
+fn judged(env: &Env, observer: &mut dyn RunObserver, dir: &ClusterDir, report: Report) -> RunSummary {
+    observer.judged(&report);
     let Report { judgement, record, .. } = &report;
     let (drill, run, seed) = (record.drill.name.clone(), record.run.clone(), record.seed);
     let (result, reasons, figures) = (judgement.result, judgement.reasons.clone(), Box::new(judgement.figures.clone()));
-    let report = match kept(env, dir, report, |json| audience.json(json)) {
+    let report = match save_report(env, dir, report, |json| observer.json(json)) {
         Ok((path, hint)) => {
-            audience.saved(&run, hint);
+            observer.saved(&run, hint);
             Some(path)
         }
         Err(why) => {
-            audience.save_failed(&why);
+            observer.save_failed(&why);
             None
         }
     };
-    Ran::Judged { drill, run, seed, result, reasons, figures, report }
+    RunSummary::Judged { drill, run, seed, result, reasons, figures, report }
 }
 
-/// Saves a report. Calls `aloud` with the JSON before writing it. Returns the path and a hint for the user.
+/// Saves a report. Calls `on_json` with the JSON before writing it. Returns the path and a hint for the user.
 ///
 /// # Errors
 /// The report could not be saved. The message names the run.
-fn kept(env: &Env, dir: &ClusterDir, report: Report, aloud: impl FnOnce(&str)) -> Result<(String, Option<String>), OpError> {
+fn save_report(
+    env: &Env,
+    dir: &ClusterDir,
+    report: Report,
+    on_json: impl FnOnce(&str),
+) -> Result<(String, Option<String>), OpError> {
     let run = report.record.run.clone();
     let not_saved =
         |error: OpError| OpError { message: format!("could not save the report of {run}: {}", error.message), ..error };
@@ -202,7 +207,7 @@ fn kept(env: &Env, dir: &ClusterDir, report: Report, aloud: impl FnOnce(&str)) -
     if let Some(left_out) = left_out {
         env.status(&left_out);
     }
-    aloud(&json);
+    on_json(&json);
     let path = dir.save_report(&format!("{run}.json"), json.as_bytes()).map_err(|error| not_saved(error.into()))?;
     let path = path.display().to_string();
     let hint = hint(&report, &path);
@@ -224,7 +229,7 @@ mod tests {
         unsaved: Vec<String>,
     }
 
-    impl Audience for Notes {
+    impl RunObserver for Notes {
         fn judged(&mut self, _: &Report) {}
         fn json(&mut self, json: &str) {
             json.clone_into(&mut self.json);
@@ -243,8 +248,8 @@ mod tests {
         let env = crate::samples::env(parent.path(), &spec.name);
         let mut notes = Notes::default();
         let mut judge = |record| match judged(&env, &mut notes, &dir, Report::new(record)) {
-            Ran::Judged { result, report, .. } => (result, report.is_some()),
-            Ran::NotHere { .. } => panic!("it was run"),
+            RunSummary::Judged { result, report, .. } => (result, report.is_some()),
+            RunSummary::Skipped { .. } => panic!("it was run"),
         };
         let failed = || {
             let mut record = leader_kill();
@@ -267,9 +272,9 @@ mod tests {
     fn the_watchdog_stays_while_a_fault_is_active() {
         let not_repaired = RunError::NotRepaired { why: "controller-0 does not answer".to_owned(), record: None };
         let unwritten = FaultLogError { path: "journal.jsonl".to_owned(), reason: "no space left".to_owned() };
-        assert!(!over::<()>(&Err(not_repaired)));
-        assert!(!over::<()>(&Err(RunError::Log(unwritten))));
-        assert!(over::<()>(&Err(RunError::Interrupted)));
-        assert!(over(&Ok(())));
+        assert!(!left_no_fault::<()>(&Err(not_repaired)));
+        assert!(!left_no_fault::<()>(&Err(RunError::Log(unwritten))));
+        assert!(left_no_fault::<()>(&Err(RunError::Interrupted)));
+        assert!(left_no_fault(&Ok(())));
     }
 }

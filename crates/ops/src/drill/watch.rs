@@ -8,7 +8,7 @@ use crate::session::Session;
 use ktcw_drill::inject::log::{JournalLog, open};
 use ktcw_drill::model::injector::{FaultLog, FaultLogError, Pending};
 use ktcw_drill::model::script_actions::Act;
-use ktcw_model::wait::{self, Seen};
+use ktcw_model::wait::{self, Readiness};
 use ktcw_state::{ClusterDir, Lock, StoreError, WATCH};
 use std::io::{Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -31,14 +31,14 @@ const BUSY: Duration = Duration::from_secs(1800);
 const LOG: &str = "drill-watch.log";
 
 /// Fault log that starts a watchdog before the first fault that needs one.
-pub struct Watched<'a> {
+pub struct WatchdogLog<'a> {
     pub env: &'a Env,
     pub log: &'a JournalLog,
     pub dir: &'a ClusterDir,
     pub child: Mutex<Option<Child>>,
 }
 
-impl Watched<'_> {
+impl WatchdogLog<'_> {
     fn error(&self, reason: impl ToString) -> FaultLogError {
         FaultLogError { path: self.dir.path().display().to_string(), reason: reason.to_string() }
     }
@@ -81,13 +81,13 @@ impl Watched<'_> {
     }
 }
 
-impl FaultLog for Watched<'_> {
+impl FaultLog for WatchdogLog<'_> {
     fn record(&self, fault: &Pending) -> Result<(), FaultLogError> {
         self.log.record(fault)?;
         let cluster = self.dir.name();
         self.env
             .frontend
-            .set_last_words(Some(format!("a fault may still be active; to remove it: ktcw-vm drill repair -c {cluster}")));
+            .set_abort_message(Some(format!("a fault may still be active; to remove it: ktcw-vm drill repair -c {cluster}")));
         // A running watchdog repairs all faults of the run.
         let watched = self.child.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).is_some();
         if watched || !fault.repair.iter().chain(&fault.tidy).any(Act::needs_the_host) {
@@ -107,7 +107,7 @@ impl FaultLog for Watched<'_> {
 
     fn clear(&self, run: &str) -> Result<(), FaultLogError> {
         self.log.clear(run)?;
-        self.env.frontend.set_last_words(None);
+        self.env.frontend.set_abort_message(None);
         Ok(())
     }
 
@@ -157,10 +157,10 @@ pub async fn watch(env: &Env, run: &str, after: u64) -> Result<(), OpError> {
 async fn locked(parent: &Path, name: &ktcw_model::spec::ClusterName) -> Result<Option<(ClusterDir, Lock)>, OpError> {
     let take = || async {
         match ClusterDir::open_locked(parent, name, WATCH) {
-            Ok(both) => Seen::Ready(Ok(Some(both))),
-            Err(error @ StoreError::Busy { .. }) => Seen::NotYet(error.to_string()),
-            Err(StoreError::NoCluster { .. } | StoreError::Vanished { .. }) => Seen::Ready(Ok(None)),
-            Err(error) => Seen::Ready(Err(error)),
+            Ok(both) => Readiness::Ready(Ok(Some(both))),
+            Err(error @ StoreError::Busy { .. }) => Readiness::NotYet(error.to_string()),
+            Err(StoreError::NoCluster { .. } | StoreError::Vanished { .. }) => Readiness::Ready(Ok(None)),
+            Err(error) => Readiness::Ready(Err(error)),
         }
     };
     let waited = wait::until("the cluster's lock", BUSY, Duration::from_secs(2), |_| (), take).await;

@@ -99,8 +99,8 @@ impl Needs {
 
 /// Where a script runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum On {
+#[serde(rename = "On", rename_all = "kebab-case")]
+pub enum RunOn {
     /// On the host, with the cluster's `kubectl` and `etcdctl` in PATH.
     #[default]
     Here,
@@ -123,7 +123,7 @@ pub struct Step {
     /// Description for readers of the file.
     pub does: String,
     #[serde(default)]
-    pub on: On,
+    pub on: RunOn,
     /// A bash script. It must be idempotent and must end by itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<String>,
@@ -148,7 +148,7 @@ pub struct Check {
     /// Points, 1 to 100. If it runs on several machines, each of them gives an equal share.
     pub points: u16,
     #[serde(default)]
-    pub on: On,
+    pub on: RunOn,
     pub run: String,
     /// Expected output, without leading and trailing white space.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -171,7 +171,7 @@ pub struct Solved {
     pub run: Vec<String>,
     /// Repeat the commands for each of these machines, as `{node}` and `{ip}`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub each: Option<On>,
+    pub each: Option<RunOn>,
 }
 
 fn minute() -> u16 {
@@ -279,10 +279,10 @@ pub fn problems(lab: &Lab) -> Vec<String> {
     }
     let texts = [("title", &lab.title), ("story", &lab.story)].map(|(field, text)| (field.to_owned(), text));
     let hints = lab.hints.iter().enumerate().map(|(i, hint)| (format!("hint {}", i + 1), hint));
-    let whys = lab.solution.iter().enumerate().map(|(i, step)| (format!("solution {}: why", i + 1), &step.why));
+    let explanations = lab.solution.iter().enumerate().map(|(i, step)| (format!("solution {}: why", i + 1), &step.why));
     let runs = lab.checks.iter().enumerate().map(|(i, check)| (format!("check {}: run", i + 1), &check.run));
-    let whats = lab.checks.iter().enumerate().map(|(i, check)| (format!("check {}: what", i + 1), &check.what));
-    for (field, text) in texts.into_iter().chain(hints).chain(whys).chain(runs).chain(whats) {
+    let descriptions = lab.checks.iter().enumerate().map(|(i, check)| (format!("check {}: what", i + 1), &check.what));
+    for (field, text) in texts.into_iter().chain(hints).chain(explanations).chain(runs).chain(descriptions) {
         if text.trim().is_empty() {
             problems.push(format!("{field}: must not be empty"));
         }
@@ -299,7 +299,7 @@ pub fn problems(lab: &Lab) -> Vec<String> {
     }
     problems.extend(hit_problems(lab));
     for (i, check) in lab.checks.iter().enumerate() {
-        problems.extend(nobody(lab, check.on).map(|problem| format!("check {}: {problem}", i + 1)));
+        problems.extend(empty_selection_problem(lab, check.on).map(|problem| format!("check {}: {problem}", i + 1)));
     }
     for (i, step) in lab.faults.iter().enumerate() {
         problems.extend(step_problems(lab, step).into_iter().map(|problem| format!("fault {}: {problem}", i + 1)));
@@ -312,15 +312,17 @@ fn hit_problems(lab: &Lab) -> Vec<String> {
     if lab.hit == Target::LoadBalancerHolder {
         return vec!["hit: only drills can target load-balancer-holder; use worker".to_owned()];
     }
-    let (members, workers) = least(lab.hit);
+    let (members, workers) = min_cluster_size(lab.hit);
     let needs = [("members", lab.needs.members, members, 7), ("workers", lab.needs.workers, workers, 50)];
     let short = needs.into_iter().filter(|(_, has, least, _)| has < least);
-    let whom = lab.hit.as_str();
-    short.map(|(of, has, least, most)| format!("needs.{of}: {has}; accepted with hit = \"{whom}\": {least} to {most}")).collect()
+    let target = lab.hit.as_str();
+    short
+        .map(|(of, has, least, most)| format!("needs.{of}: {has}; accepted with hit = \"{target}\": {least} to {most}"))
+        .collect()
 }
 
 /// Minimum number of etcd members and workers for a target rule.
-fn least(hit: Target) -> (u8, u8) {
+fn min_cluster_size(hit: Target) -> (u8, u8) {
     match hit {
         Target::Follower | Target::LeaderAndFollower => (2, 0),
         Target::TwoFollowers | Target::Minority => (3, 0),
@@ -336,13 +338,13 @@ fn least(hit: Target) -> (u8, u8) {
 }
 
 /// Error if `on` selects no machine on the smallest allowed cluster.
-fn nobody(lab: &Lab, on: On) -> Option<String> {
+fn empty_selection_problem(lab: &Lab, on: RunOn) -> Option<String> {
     let Needs { members, workers } = lab.needs;
     match on {
-        On::Workers if workers == 0 => Some("on: needs.workers is 0; accepted with on = \"workers\": 1 to 50".to_owned()),
-        On::Others if controllers_hit(lab.hit, members) >= members => {
-            let whom = lab.hit.as_str();
-            Some(format!("on: hit = \"{whom}\" leaves no others where needs.members is {members}"))
+        RunOn::Workers if workers == 0 => Some("on: needs.workers is 0; accepted with on = \"workers\": 1 to 50".to_owned()),
+        RunOn::Others if controllers_hit(lab.hit, members) >= members => {
+            let target = lab.hit.as_str();
+            Some(format!("on: hit = \"{target}\" leaves no others where needs.members is {members}"))
         }
         _ => None,
     }
@@ -362,10 +364,10 @@ fn controllers_hit(hit: Target, members: u8) -> u8 {
 
 fn step_problems(lab: &Lab, step: &Step) -> Vec<String> {
     let kinds = [step.run.is_some(), step.drill.is_some(), step.expire.is_some()];
-    if kinds.iter().filter(|there| **there).count() != 1 {
+    if kinds.iter().filter(|exists| **exists).count() != 1 {
         return vec!["accepted: one of run, drill and expire".to_owned()];
     }
-    if step.run.is_none() && step.on != On::Here {
+    if step.run.is_none() && step.on != RunOn::Here {
         return vec!["on: not allowed with drill and expire, which always apply to the targets".to_owned()];
     }
     if let Some(row) = &step.expire {
@@ -374,17 +376,18 @@ fn step_problems(lab: &Lab, step: &Step) -> Vec<String> {
     match &step.drill {
         // The name is judged as a lab's.
         Some(fault) => drill_problems(&Drill { name: "lab".to_owned(), ..as_drill(lab, fault.clone()) }),
-        None => nobody(lab, step.on).into_iter().collect(),
+        None => empty_selection_problem(lab, step.on).into_iter().collect(),
     }
 }
 
 /// Error if the targets do not have the certificate.
 fn certificate_problem(lab: &Lab, row: &str) -> Option<String> {
     let known = certs_stored_on(lab.hit.is_worker());
-    let there = known.iter().any(|known| known == row);
-    let whom = lab.hit.as_str();
-    (!there)
-        .then(|| format!("expire: the targets have no certificate {row:?}; accepted with hit = \"{whom}\": {}", known.join(", ")))
+    let exists = known.iter().any(|known| known == row);
+    let target = lab.hit.as_str();
+    (!exists).then(|| {
+        format!("expire: the targets have no certificate {row:?}; accepted with hit = \"{target}\": {}", known.join(", "))
+    })
 }
 
 /// Placeholders in solutions.

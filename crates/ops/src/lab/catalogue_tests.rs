@@ -78,14 +78,14 @@ fn every_script_is_shell() {
 fn passes(lab: &str, what: &str, change: impl Fn(&str) -> String) -> bool {
     let lab = named(lab);
     let check = lab.checks.iter().find(|check| check.what.contains(what)).expect("a check");
-    ends_well(&change(&check.run))
+    script_succeeds(&change(&check.run))
 }
 
 fn named(lab: &str) -> Lab {
     built_in().into_iter().find(|known| known.name == lab).expect("built in")
 }
 
-fn ends_well(body: &str) -> bool {
+fn script_succeeds(body: &str) -> bool {
     let plan = samples::plan("ktcw", 3, 1, Accel::Tcg);
     let placeholders = Placeholders { plan: &plan, hit: &[NodeName::worker(0)] };
     let script = placeholders.script(plan.node(&NodeName::worker(0)), jiff::Timestamp::now(), body);
@@ -131,7 +131,7 @@ fn a_cluster_that_was_founded_anew_is_not_the_one_that_was_lost() {
     };
     let (old, new) = ("8d2f4f5e-1f0c-4d7a-9a3b-0123456789ab", "0d2f4f5e-1f0c-4d7a-9a3b-0123456789ab");
     let fault = named("restore-from-backup").faults[0].run.clone().expect("a script");
-    assert!(ends_well(&with(old, &fault)));
+    assert!(script_succeeds(&with(old, &fault)));
     let judged = |what: &str, uid: &str| passes("restore-from-backup", what, |run| with(uid, run));
     assert!(judged("that of the backup", old) && judged("objects", old) && !judged("objects", new));
     std::fs::write(place.path().join("put"), "by hand").expect("written");
@@ -182,7 +182,7 @@ fn all_that_is_wrong_is_said_at_once() {
 fn certificates_and_words_that_there_are_not_are_refused() {
     let expired = |lab: &mut Lab, row: &str| {
         lab.faults.truncate(1);
-        lab.faults[0] = Step { run: None, drill: None, expire: Some(row.to_owned()), on: On::Here, ..lab.faults[0].clone() };
+        lab.faults[0] = Step { run: None, drill: None, expire: Some(row.to_owned()), on: RunOn::Here, ..lab.faults[0].clone() };
     };
     let message = wrong(|lab| expired(lab, "nonsense"));
     assert!(
@@ -230,7 +230,7 @@ fn what_a_lab_needs_is_enough_for_whom_it_hits() {
     let of_members = [Leader, Follower, LeaderAndFollower, TwoFollowers, Minority, Majority, AllMembers];
     let of_others = [ControllerManagerHolder, SchedulerHolder, VipHolder, Worker, BusiestWorker, Everything];
     for hit in of_members.into_iter().chain(of_others) {
-        let (members, workers) = least(hit);
+        let (members, workers) = min_cluster_size(hit);
         // No fault: some fit only whom their own lab hits.
         let of = |members, workers| Lab {
             hit,
@@ -263,19 +263,24 @@ fn what_is_asked_of_nobody_is_no_check() {
             lab.checks[0].on = on;
         })
     };
-    assert_eq!(on(On::Workers, Target::Leader, 3, 0), "check 1: on: needs.workers is 0; accepted with on = \"workers\": 1 to 50");
     assert_eq!(
-        on(On::Others, Target::AllMembers, 3, 0),
+        on(RunOn::Workers, Target::Leader, 3, 0),
+        "check 1: on: needs.workers is 0; accepted with on = \"workers\": 1 to 50"
+    );
+    assert_eq!(
+        on(RunOn::Others, Target::AllMembers, 3, 0),
         "check 1: on: hit = \"all-members\" leaves no others where needs.members is 3"
     );
-    assert!(on(On::Others, Target::Leader, 1, 0).contains("leaves no others"));
-    for fine in
-        [on(On::Workers, Target::Leader, 1, 1), on(On::Others, Target::Majority, 3, 0), on(On::Others, Target::Worker, 1, 1)]
-    {
+    assert!(on(RunOn::Others, Target::Leader, 1, 0).contains("leaves no others"));
+    for fine in [
+        on(RunOn::Workers, Target::Leader, 1, 1),
+        on(RunOn::Others, Target::Majority, 3, 0),
+        on(RunOn::Others, Target::Worker, 1, 1),
+    ] {
         assert_eq!(fine, "");
     }
     let message = wrong(|lab| {
-        let step = Step { on: On::Workers, run: Some("true".to_owned()), ..lab.faults[0].clone() };
+        let step = Step { on: RunOn::Workers, run: Some("true".to_owned()), ..lab.faults[0].clone() };
         lab.faults.push(Step { drill: None, expire: None, ..step });
     });
     assert!(message.starts_with("fault ") && message.contains("needs.workers is 0"), "{message}");
@@ -287,8 +292,8 @@ fn who_is_asked_for_its_api_server_has_one() {
     for lab in built_in() {
         let scripts = lab.checks.iter().map(|check| (check.on, &check.run));
         let faults = lab.faults.iter().filter_map(|step| Some((step.on, step.run.as_ref()?)));
-        let of_hit = |(on, run): &(On, &String)| {
-            *on == On::Hit && (run.contains("kube-apiserver.service") || run.contains("127.0.0.1:6443"))
+        let of_hit = |(on, run): &(RunOn, &String)| {
+            *on == RunOn::Hit && (run.contains("kube-apiserver.service") || run.contains("127.0.0.1:6443"))
         };
         assert!(lab.hit == Target::VipHolder || !scripts.chain(faults).any(|script| of_hit(&script)), "{}", lab.name);
     }
@@ -302,7 +307,7 @@ fn a_member_that_was_told_to_join_does_so_after_the_next_boot_too() {
     std::fs::write(&file, "Exec=etcd \\\n  --initial-cluster-state=new \\\n").expect("written");
     let fault = named("wrong-peer-url").faults.last().and_then(|step| step.run.clone()).expect("a script");
     let here = fault.replace("/run/containers/systemd", &format!("{at}/run")).replace("/etc/containers/systemd", &at);
-    assert!(ends_well(&format!("systemctl() {{ :; }}\n{}", here.replace("/var/lib/etcd", &at))));
+    assert!(script_succeeds(&format!("systemctl() {{ :; }}\n{}", here.replace("/var/lib/etcd", &at))));
     let kept = std::fs::read_to_string(&file).expect("there");
     assert_eq!(kept, "Exec=etcd \\\n  --initial-cluster-state=existing \\\n");
 }

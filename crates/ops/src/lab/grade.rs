@@ -93,7 +93,7 @@ mod tests {
         let check = |points| Check {
             what: "x".to_owned(),
             points,
-            on: super::super::On::Hit,
+            on: super::super::RunOn::Hit,
             run: "true".to_owned(),
             prints: None,
             stays: false,

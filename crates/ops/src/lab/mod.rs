@@ -10,6 +10,6 @@ pub mod start;
 pub mod words;
 pub mod work;
 
-pub use catalogue::{Check, Lab, Level, On};
+pub use catalogue::{Check, Lab, Level, RunOn};
 pub use grade::{Graded, Outcome, Score};
-pub use record::{Again, LabRecords, Open, Phase, Refused, Rewind};
+pub use record::{LabRecords, Open, Phase, Refused, ResetAction, StartFrom};

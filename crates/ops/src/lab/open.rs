@@ -4,9 +4,9 @@ use crate::env::Env;
 use crate::error::{Kind, OpError};
 use crate::lab::catalogue::{self, Lab};
 use crate::lab::grade::Score;
-use crate::lab::record::{LabRecords, Open, Refused, book};
+use crate::lab::record::{LabRecords, Open, Refused, load_lab_records};
 use crate::lab::words::Placeholders;
-use crate::lab::work::Stage;
+use crate::lab::work::ScriptRunner;
 use crate::preconditions::{self, Command};
 use crate::session::Session;
 use crate::snapshot::Name;
@@ -25,8 +25,8 @@ pub fn found(labs: Option<&Path>, name: &str) -> Result<Lab, OpError> {
     let all = all(labs)?;
     let known: Vec<&str> = all.iter().map(|lab| lab.name.as_str()).collect();
     all.iter().find(|lab| lab.name == name).cloned().ok_or_else(|| {
-        let meant = did_you_mean(name, known.iter().copied());
-        OpError::usage(format!("there is no lab {name:?}; existing: {}{meant}", known.join(", "))).hint("ktcw-vm lab list")
+        let suggestion = did_you_mean(name, known.iter().copied());
+        OpError::usage(format!("there is no lab {name:?}; existing: {}{suggestion}", known.join(", "))).hint("ktcw-vm lab list")
     })
 }
 
@@ -36,7 +36,7 @@ pub fn open_or_found(env: &Env, labs: Option<&Path>, name: &str) -> Result<Lab, 
         if !ClusterDir::exists(&env.state_dir, &env.cluster) {
             return Err(error);
         }
-        let open = book(&ClusterDir::open(&env.state_dir, &env.cluster)?)?.open;
+        let open = load_lab_records(&ClusterDir::open(&env.state_dir, &env.cluster)?)?.open;
         open.map(|open| open.lab).filter(|lab| lab.name == name).ok_or(error)
     })
 }
@@ -52,7 +52,9 @@ pub fn refused(dir: &ClusterDir) -> impl Fn(Refused) -> OpError {
 
 /// Adds to an error that an open lab may be the cause, before the error's own hint.
 pub fn blame_open_lab(dir: &ClusterDir, mut error: OpError) -> OpError {
-    if let (true, Ok(Some(why))) = (error.kind != Kind::Interrupted, book(dir).map(|book| book.blocking_lab())) {
+    if let (true, Ok(Some(why))) =
+        (error.kind != Kind::Interrupted, load_lab_records(dir).map(|lab_records| lab_records.blocking_lab()))
+    {
         let then = error.hint.map_or_else(String::new, |hint| format!("; {hint}"));
         error.hint = Some(format!("{why}, which may be the cause: {}{then}", why.hint(dir.name().as_str())));
     }
@@ -61,15 +63,15 @@ pub fn blame_open_lab(dir: &ClusterDir, mut error: OpError) -> OpError {
 
 /// Whether it is the snapshot that `lab reset` restores.
 pub fn needs(dir: &ClusterDir, snapshot: &Name) -> Result<bool, OpError> {
-    Ok(book(dir)?.goes_back_to(snapshot.as_str()))
+    Ok(load_lab_records(dir)?.is_reset_snapshot(snapshot.as_str()))
 }
 
 /// Closes the open lab, if any, of a cluster that is deleted or shut down to its golden snapshot.
 pub fn close_with_its_cluster(dir: &ClusterDir, lock: &Lock) -> Result<(), OpError> {
-    let mut book = book(dir)?;
-    if book.open.is_some() {
-        book.close(Timestamp::now());
-        dir.save_labs(lock, &book)?;
+    let mut lab_records = load_lab_records(dir)?;
+    if lab_records.open.is_some() {
+        lab_records.close(Timestamp::now());
+        dir.save_labs(lock, &lab_records)?;
     }
     Ok(())
 }
@@ -80,9 +82,13 @@ pub fn snapshot_of(lab: &Lab) -> Result<Name, OpError> {
 }
 
 /// Runner for the scripts of the open lab.
-pub fn stage<'a>(session: &'a Session, open: &'a Open, guest: &'a dyn ktcw_clients::ssh::Guest) -> Result<Stage<'a>, OpError> {
+pub fn script_runner<'a>(
+    session: &'a Session,
+    open: &'a Open,
+    guest: &'a dyn ktcw_clients::ssh::Guest,
+) -> Result<ScriptRunner<'a>, OpError> {
     let placeholders = Placeholders { plan: &session.plan, hit: &open.hit };
-    Ok(Stage { placeholders, guest, tools: tools::environment(session)?, clock: Timestamp::now })
+    Ok(ScriptRunner { placeholders, guest, tools: tools::environment(session)?, clock: Timestamp::now })
 }
 
 /// The lab records, and how many etcd members and workers the cluster has. `None` without a cluster, so that labs can be listed anyway.
@@ -91,40 +97,40 @@ pub fn known(env: &Env) -> Result<(LabRecords, Option<(usize, usize)>), OpError>
         return Ok((LabRecords::default(), None));
     }
     let dir = ClusterDir::open(&env.state_dir, &env.cluster)?;
-    Ok((book(&dir)?, Some((usize::from(dir.spec().etcd), usize::from(dir.spec().workers)))))
+    Ok((load_lab_records(&dir)?, Some((usize::from(dir.spec().etcd), usize::from(dir.spec().workers)))))
 }
 
 /// Runs the checks of the open lab and records the score.
 pub async fn check(env: &Env) -> Result<(Session, Open, Score), OpError> {
     let (session, lock) = Session::open(env)?.lock(Command::CheckLab.words(), |session| {
-        book(&session.dir)?.running().map_err(refused(&session.dir))?;
+        load_lab_records(&session.dir)?.running().map_err(refused(&session.dir))?;
         preconditions::check(Command::CheckLab, &session.dir)
     })?;
-    let mut book = book(&session.dir)?;
+    let mut lab_records = load_lab_records(&session.dir)?;
     let guests = session.guests()?;
-    let open = book.running().map_err(refused(&session.dir))?.clone();
+    let open = lab_records.running().map_err(refused(&session.dir))?.clone();
     env.status("checking the VMs; this can take a minute if something does not answer");
-    let outcomes = stage(&session, &open, &*guests)?.run_checks(&open.lab).await;
+    let outcomes = script_runner(&session, &open, &*guests)?.run_checks(&open.lab).await;
     let score = crate::lab::grade::score(&open.lab, outcomes);
-    let now = book.running_mut().map_err(refused(&session.dir))?;
+    let now = lab_records.running_mut().map_err(refused(&session.dir))?;
     now.record_score(&score, Timestamp::now());
     let now = now.clone();
-    session.dir.save_labs(&lock, &book)?;
+    session.dir.save_labs(&lock, &lab_records)?;
     Ok((session, now, score))
 }
 
 /// The next hint with its number, and the number of all hints. `None`: all were shown. Records that it was shown.
 pub fn hint(env: &Env) -> Result<(Option<(usize, String)>, usize), OpError> {
-    let open = |session: &Session| book(&session.dir)?.running().map(drop).map_err(refused(&session.dir));
+    let open = |session: &Session| load_lab_records(&session.dir)?.running().map(drop).map_err(refused(&session.dir));
     let (session, lock) = Session::open(env)?.lock("lab hint", open)?;
-    let mut book = book(&session.dir)?;
-    let open = book.running_mut().map_err(refused(&session.dir))?;
+    let mut lab_records = load_lab_records(&session.dir)?;
+    let open = lab_records.running_mut().map_err(refused(&session.dir))?;
     let (of, hit) = (open.lab.hints.len(), open.hit.clone());
     let placeholders = Placeholders { plan: &session.plan, hit: &hit };
     let next = open.next_hint().map(|(number, hint)| (number, placeholders.fill_in(hint)));
     if next.is_some() {
         // Save first: a hint that is not recorded must not be shown.
-        session.dir.save_labs(&lock, &book)?;
+        session.dir.save_labs(&lock, &lab_records)?;
     }
     Ok((next, of))
 }

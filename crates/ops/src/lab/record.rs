@@ -64,7 +64,7 @@ pub struct LabRecords {
 
 /// Where `lab start` must begin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Again {
+pub enum StartFrom {
     /// The lab was not started yet.
     Fresh,
     /// Interrupted during the save: machines may be paused, and the snapshot may be incomplete.
@@ -75,7 +75,7 @@ pub enum Again {
 
 /// How `lab reset` ends a lab.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Rewind {
+pub enum ResetAction {
     /// There are no faults, or the snapshot is already restored: only delete the snapshot.
     Nothing { may_be_paused: bool },
     /// Restore the snapshot.
@@ -93,9 +93,9 @@ pub enum Refused {
     #[error("lab {0} could not be closed, or closing it was interrupted")]
     Closing(String),
     #[error("the start of lab {0} was interrupted")]
-    NotBegun(String),
+    StartInterrupted(String),
     #[error("the snapshot of lab {0} is missing, so the cluster cannot be restored")]
-    Gone(String),
+    SnapshotMissing(String),
 }
 
 impl Refused {
@@ -105,25 +105,27 @@ impl Refused {
             Refused::None => format!("ktcw-vm lab list -c {cluster}; ktcw-vm lab start NAME -c {cluster}"),
             Refused::Open(_) => format!("ktcw-vm lab status -c {cluster}; ktcw-vm lab reset -c {cluster} restores the cluster"),
             Refused::Closing(_) => format!("ktcw-vm lab reset -c {cluster} finishes it"),
-            Refused::NotBegun(name) => {
+            Refused::StartInterrupted(name) => {
                 format!(
                     "ktcw-vm lab start {name} -c {cluster} starts it again; ktcw-vm lab reset -c {cluster} restores the cluster"
                 )
             }
-            Refused::Gone(_) => format!("ktcw-vm lab reset --keep -c {cluster} closes the lab without restoring the cluster"),
+            Refused::SnapshotMissing(_) => {
+                format!("ktcw-vm lab reset --keep -c {cluster} closes the lab without restoring the cluster")
+            }
         }
     }
 }
 
 impl LabRecords {
     /// Whether a lab can be started, and where the start must begin.
-    pub fn may_start(&self, name: &str) -> Result<Again, Refused> {
+    pub fn may_start(&self, name: &str) -> Result<StartFrom, Refused> {
         match &self.open {
-            None => Ok(Again::Fresh),
+            None => Ok(StartFrom::Fresh),
             Some(open) if matches!(open.phase, Phase::Rewinding | Phase::Closing) => Err(Refused::Closing(open.lab.name.clone())),
             Some(open) if open.lab.name != name || open.phase == Phase::Open => Err(Refused::Open(open.lab.name.clone())),
-            Some(open) if open.phase == Phase::Saving => Ok(Again::Saving),
-            Some(_) => Ok(Again::Breaking),
+            Some(open) if open.phase == Phase::Saving => Ok(StartFrom::Saving),
+            Some(_) => Ok(StartFrom::Breaking),
         }
     }
 
@@ -142,7 +144,7 @@ impl LabRecords {
             None => Err(Refused::None),
             Some(open) => match open.phase {
                 Phase::Open => Ok(open),
-                Phase::Saving | Phase::Breaking => Err(Refused::NotBegun(open.lab.name.clone())),
+                Phase::Saving | Phase::Breaking => Err(Refused::StartInterrupted(open.lab.name.clone())),
                 Phase::Rewinding | Phase::Closing => Err(Refused::Closing(open.lab.name.clone())),
             },
         }
@@ -153,22 +155,22 @@ impl LabRecords {
         self.open.as_mut().ok_or(Refused::None)
     }
 
-    /// How to end the open lab. `whole`: its snapshot is complete. `mixed`: a restore was interrupted, and machines may be at different
-    /// snapshot states.
-    pub fn may_reset(&self, whole: bool, keep: bool, mixed: bool) -> Result<Rewind, Refused> {
+    /// How to end the open lab. `snapshot_complete`: its snapshot is complete. `mixed`: a restore was interrupted, and machines may be
+    /// at different snapshot states.
+    pub fn may_reset(&self, snapshot_complete: bool, keep: bool, mixed: bool) -> Result<ResetAction, Refused> {
         let open = self.open.as_ref().ok_or(Refused::None)?;
         match open.phase {
-            Phase::Saving => Ok(Rewind::Nothing { may_be_paused: true }),
-            Phase::Closing => Ok(Rewind::Nothing { may_be_paused: false }),
+            Phase::Saving => Ok(ResetAction::Nothing { may_be_paused: true }),
+            Phase::Closing => Ok(ResetAction::Nothing { may_be_paused: false }),
             // Machines at different snapshot states cannot be kept: finish the restore, if the snapshot exists.
-            Phase::Breaking | Phase::Open | Phase::Rewinding if whole && (mixed || !keep) => Ok(Rewind::Restore),
-            Phase::Breaking | Phase::Open | Phase::Rewinding if keep => Ok(Rewind::Keep),
-            _ => Err(Refused::Gone(open.lab.name.clone())),
+            Phase::Breaking | Phase::Open | Phase::Rewinding if snapshot_complete && (mixed || !keep) => Ok(ResetAction::Restore),
+            Phase::Breaking | Phase::Open | Phase::Rewinding if keep => Ok(ResetAction::Keep),
+            _ => Err(Refused::SnapshotMissing(open.lab.name.clone())),
         }
     }
 
     /// Whether it is the snapshot that `lab reset` restores.
-    pub fn goes_back_to(&self, snapshot: &str) -> bool {
+    pub fn is_reset_snapshot(&self, snapshot: &str) -> bool {
         self.open.as_ref().is_some_and(|open| open.lab.snapshot() == snapshot)
     }
 
@@ -186,8 +188,8 @@ impl LabRecords {
 
 impl Open {
     /// Sets the phase after the restore. If the cluster is not healthy, the next reset restores the snapshot again.
-    pub fn rewound(&mut self, well: bool) {
-        self.phase = if well { Phase::Closing } else { Phase::Rewinding };
+    pub fn rewound(&mut self, healthy: bool) {
+        self.phase = if healthy { Phase::Closing } else { Phase::Rewinding };
     }
 
     /// Records the score of a check.
@@ -212,6 +214,6 @@ impl Open {
 mod tests;
 
 /// The lab records of a cluster.
-pub fn book(dir: &ClusterDir) -> Result<LabRecords, OpError> {
+pub fn load_lab_records(dir: &ClusterDir) -> Result<LabRecords, OpError> {
     Ok(dir.load_labs()?.unwrap_or_default())
 }

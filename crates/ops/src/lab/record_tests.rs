@@ -7,7 +7,7 @@ fn at() -> Timestamp {
     Timestamp::from_second(1_795_000_000).expect("a time")
 }
 
-fn book(phase: Phase) -> LabRecords {
+fn sample_records(phase: Phase) -> LabRecords {
     let lab = labs(None).expect("built in").swap_remove(0);
     let open =
         Open { lab, phase, seed: 1, hit: vec![NodeName::controller(1)], begun: at(), hints: 0, looks: 0, best: 0, solved: None };
@@ -15,72 +15,72 @@ fn book(phase: Phase) -> LabRecords {
 }
 
 fn name() -> String {
-    book(Phase::Open).open.expect("open").lab.name
+    sample_records(Phase::Open).open.expect("open").lab.name
 }
 
 #[test]
 fn one_lab_at_a_time_and_a_start_that_was_cut_off_is_begun_again() {
-    assert_eq!(LabRecords::default().may_start("nospace"), Ok(Again::Fresh));
-    assert_eq!(book(Phase::Saving).may_start(&name()), Ok(Again::Saving));
-    assert_eq!(book(Phase::Breaking).may_start(&name()), Ok(Again::Breaking));
-    assert_eq!(book(Phase::Open).may_start(&name()), Err(Refused::Open(name())));
+    assert_eq!(LabRecords::default().may_start("nospace"), Ok(StartFrom::Fresh));
+    assert_eq!(sample_records(Phase::Saving).may_start(&name()), Ok(StartFrom::Saving));
+    assert_eq!(sample_records(Phase::Breaking).may_start(&name()), Ok(StartFrom::Breaking));
+    assert_eq!(sample_records(Phase::Open).may_start(&name()), Err(Refused::Open(name())));
     for phase in [Phase::Saving, Phase::Breaking, Phase::Open] {
-        assert_eq!(book(phase).may_start("another"), Err(Refused::Open(name())), "{phase:?}");
+        assert_eq!(sample_records(phase).may_start("another"), Err(Refused::Open(name())), "{phase:?}");
     }
     for phase in [Phase::Rewinding, Phase::Closing] {
-        assert_eq!(book(phase).may_start(&name()), Err(Refused::Closing(name())), "{phase:?}");
-        assert_eq!(book(phase).may_start("another"), Err(Refused::Closing(name())), "{phase:?}");
+        assert_eq!(sample_records(phase).may_start(&name()), Err(Refused::Closing(name())), "{phase:?}");
+        assert_eq!(sample_records(phase).may_start("another"), Err(Refused::Closing(name())), "{phase:?}");
     }
 }
 
 #[test]
 fn a_reset_does_what_the_phase_wants_and_never_goes_back_to_what_is_not_there() {
-    let nothing = |may_be_paused| Ok(Rewind::Nothing { may_be_paused });
+    let nothing = |may_be_paused| Ok(ResetAction::Nothing { may_be_paused });
     for (phase, whole, keep, wanted) in [
         (Phase::Saving, false, false, nothing(true)),
         (Phase::Saving, true, false, nothing(true)),
         (Phase::Saving, true, true, nothing(true)),
-        (Phase::Breaking, true, false, Ok(Rewind::Restore)),
-        (Phase::Breaking, false, false, Err(Refused::Gone(name()))),
-        (Phase::Breaking, true, true, Ok(Rewind::Keep)),
-        (Phase::Open, true, false, Ok(Rewind::Restore)),
-        (Phase::Open, false, false, Err(Refused::Gone(name()))),
-        (Phase::Open, false, true, Ok(Rewind::Keep)),
-        (Phase::Rewinding, true, true, Ok(Rewind::Keep)),
-        (Phase::Rewinding, false, true, Ok(Rewind::Keep)),
-        (Phase::Rewinding, true, false, Ok(Rewind::Restore)),
-        (Phase::Rewinding, false, false, Err(Refused::Gone(name()))),
+        (Phase::Breaking, true, false, Ok(ResetAction::Restore)),
+        (Phase::Breaking, false, false, Err(Refused::SnapshotMissing(name()))),
+        (Phase::Breaking, true, true, Ok(ResetAction::Keep)),
+        (Phase::Open, true, false, Ok(ResetAction::Restore)),
+        (Phase::Open, false, false, Err(Refused::SnapshotMissing(name()))),
+        (Phase::Open, false, true, Ok(ResetAction::Keep)),
+        (Phase::Rewinding, true, true, Ok(ResetAction::Keep)),
+        (Phase::Rewinding, false, true, Ok(ResetAction::Keep)),
+        (Phase::Rewinding, true, false, Ok(ResetAction::Restore)),
+        (Phase::Rewinding, false, false, Err(Refused::SnapshotMissing(name()))),
         (Phase::Closing, false, false, nothing(false)),
         (Phase::Closing, true, true, nothing(false)),
     ] {
-        assert_eq!(book(phase).may_reset(whole, keep, false), wanted, "{phase:?} {whole} {keep}");
+        assert_eq!(sample_records(phase).may_reset(whole, keep, false), wanted, "{phase:?} {whole} {keep}");
     }
     assert_eq!(LabRecords::default().may_reset(true, false, false), Err(Refused::None));
     // Machines of two moments are never kept so, unless there is nothing left that they could go back to.
     for phase in [Phase::Breaking, Phase::Open, Phase::Rewinding] {
         for keep in [false, true] {
-            assert_eq!(book(phase).may_reset(true, keep, true), Ok(Rewind::Restore), "{phase:?} {keep}");
+            assert_eq!(sample_records(phase).may_reset(true, keep, true), Ok(ResetAction::Restore), "{phase:?} {keep}");
         }
-        assert_eq!(book(phase).may_reset(false, true, true), Ok(Rewind::Keep), "{phase:?}");
+        assert_eq!(sample_records(phase).may_reset(false, true, true), Ok(ResetAction::Keep), "{phase:?}");
     }
 }
 
 /// After a rewind with which not all is well the snapshot is there, and so is each way out.
 #[test]
 fn a_rewind_after_which_not_all_is_well_is_done_again_or_given_up() {
-    for (well, next) in [(true, Ok(Rewind::Nothing { may_be_paused: false })), (false, Ok(Rewind::Restore))] {
-        let mut book = book(Phase::Rewinding);
-        book.open.as_mut().expect("open").rewound(well);
-        assert_eq!(book.may_reset(true, false, false), next, "{well}");
+    for (healthy, next) in [(true, Ok(ResetAction::Nothing { may_be_paused: false })), (false, Ok(ResetAction::Restore))] {
+        let mut lab_records = sample_records(Phase::Rewinding);
+        lab_records.open.as_mut().expect("open").rewound(healthy);
+        assert_eq!(lab_records.may_reset(true, false, false), next, "{healthy}");
     }
-    assert_eq!(book(Phase::Rewinding).may_reset(true, true, false), Ok(Rewind::Keep));
+    assert_eq!(sample_records(Phase::Rewinding).may_reset(true, true, false), Ok(ResetAction::Keep));
 }
 
 #[test]
 fn only_what_is_open_is_checked_and_hinted_at() {
-    assert!(book(Phase::Open).running().is_ok());
-    assert_eq!(book(Phase::Breaking).running(), Err(Refused::NotBegun(name())));
-    assert_eq!(book(Phase::Closing).running(), Err(Refused::Closing(name())));
+    assert!(sample_records(Phase::Open).running().is_ok());
+    assert_eq!(sample_records(Phase::Breaking).running(), Err(Refused::StartInterrupted(name())));
+    assert_eq!(sample_records(Phase::Closing).running(), Err(Refused::Closing(name())));
     assert_eq!(LabRecords::default().running(), Err(Refused::None));
 }
 
@@ -88,51 +88,54 @@ fn only_what_is_open_is_checked_and_hinted_at() {
 #[test]
 fn what_is_in_the_way_is_named_by_its_phase() {
     assert_eq!(LabRecords::default().blocking_lab(), None);
-    assert_eq!(book(Phase::Open).blocking_lab(), Some(Refused::Open(name())));
+    assert_eq!(sample_records(Phase::Open).blocking_lab(), Some(Refused::Open(name())));
     for phase in [Phase::Saving, Phase::Breaking] {
-        assert_eq!(book(phase).blocking_lab(), Some(Refused::NotBegun(name())));
+        assert_eq!(sample_records(phase).blocking_lab(), Some(Refused::StartInterrupted(name())));
     }
     for phase in [Phase::Rewinding, Phase::Closing] {
-        assert_eq!(book(phase).blocking_lab(), Some(Refused::Closing(name())));
-        assert!(book(phase).goes_back_to(&format!("lab-{}", name())) && !book(phase).goes_back_to("one"));
+        assert_eq!(sample_records(phase).blocking_lab(), Some(Refused::Closing(name())));
+        assert!(
+            sample_records(phase).is_reset_snapshot(&format!("lab-{}", name()))
+                && !sample_records(phase).is_reset_snapshot("one")
+        );
     }
-    assert!(!LabRecords::default().goes_back_to(&format!("lab-{}", name())));
+    assert!(!LabRecords::default().is_reset_snapshot(&format!("lab-{}", name())));
 }
 
 #[test]
 fn hints_come_in_order_and_are_remembered() {
-    let mut book = book(Phase::Open);
-    let hints = book.open.as_ref().expect("open").lab.hints.clone();
+    let mut lab_records = sample_records(Phase::Open);
+    let hints = lab_records.open.as_ref().expect("open").lab.hints.clone();
     for (i, wanted) in hints.iter().enumerate() {
-        let shown = book.running_mut().expect("open").next_hint().map(|(n, hint)| (n, hint.to_owned()));
+        let shown = lab_records.running_mut().expect("open").next_hint().map(|(n, hint)| (n, hint.to_owned()));
         assert_eq!(shown, Some((i + 1, wanted.clone())));
         // As the next process finds it.
-        book = serde_json::from_str(&serde_json::to_string(&book).expect("prints")).expect("reads");
+        lab_records = serde_json::from_str(&serde_json::to_string(&lab_records).expect("prints")).expect("reads");
     }
-    assert_eq!(book.running_mut().expect("open").next_hint(), None);
-    assert_eq!(book.open.expect("open").hints, hints.len());
+    assert_eq!(lab_records.running_mut().expect("open").next_hint(), None);
+    assert_eq!(lab_records.open.expect("open").hints, hints.len());
 }
 
 #[test]
 fn what_came_of_it_is_kept_when_it_closes() {
     let score = |got, done| Score { got, of: 12, done, checks: vec![] };
-    let mut book = book(Phase::Open);
-    let open = book.running_mut().expect("open");
+    let mut lab_records = sample_records(Phase::Open);
+    let open = lab_records.running_mut().expect("open");
     open.record_score(&score(3, false), at());
     open.record_score(&score(12, true), at());
     open.record_score(&score(5, false), at());
-    book.close(at());
-    assert_eq!(book.open, None);
-    let done = &book.done[&name()];
+    lab_records.close(at());
+    assert_eq!(lab_records.open, None);
+    let done = &lab_records.done[&name()];
     assert_eq!((done.best, done.looks, done.solved), (12, 3, true));
-    book.close(at());
-    assert_eq!(book.done.len(), 1);
+    lab_records.close(at());
+    assert_eq!(lab_records.done.len(), 1);
 }
 
 /// Who begins and rewinds at once has done nothing worth telling.
 #[test]
 fn a_lab_that_nobody_looked_at_leaves_no_trace() {
-    let mut book = book(Phase::Saving);
-    book.close(at());
-    assert_eq!(book, LabRecords::default());
+    let mut lab_records = sample_records(Phase::Saving);
+    lab_records.close(at());
+    assert_eq!(lab_records, LabRecords::default());
 }

@@ -6,12 +6,12 @@ use crate::env::Env;
 use crate::error::{Kind, OpError};
 use crate::lab::catalogue::Lab;
 use crate::lab::open::{refused, snapshot_of};
-use crate::lab::record::{LabRecords, Open, Phase, Rewind, book};
+use crate::lab::record::{LabRecords, Open, Phase, ResetAction, load_lab_records};
 use crate::lab::start::{has_snapshot, resume_after_save};
 use crate::preconditions::{self, Command};
 use crate::session::Session;
 use crate::snapshot::lookup::context;
-use crate::snapshot::rewind::{Restored, go_back, may_restore};
+use crate::snapshot::rewind::{Restored, may_restore, restore_record};
 use crate::snapshot::{Name, open_restore};
 use jiff::Timestamp;
 use ktcw_model::spec::ClusterName;
@@ -22,7 +22,7 @@ use ktcw_state::journal::{Entry, History, Journal, JournalError, Record};
 pub struct Closed {
     pub cluster: ClusterName,
     pub lab: String,
-    pub rewind: Rewind,
+    pub rewind: ResetAction,
     /// Result of the restore, if there was one.
     pub restored: Option<Restored>,
 }
@@ -33,47 +33,49 @@ pub async fn reset(env: &Env, keep: bool, verify: bool) -> Result<Closed, OpErro
     let mut mixed = false;
     let ours = |session: &Session| {
         mixed = false;
-        let book = book(&session.dir)?;
-        let open =
-            book.running().map(|open| open.lab.clone()).or_else(|error| book.open.clone().map(|open| open.lab).ok_or(error));
+        let lab_records = load_lab_records(&session.dir)?;
+        let open = lab_records
+            .running()
+            .map(|open| open.lab.clone())
+            .or_else(|error| lab_records.open.clone().map(|open| open.lab).ok_or(error));
         let own = snapshot_of(&open.map_err(refused(&session.dir))?)?;
         mixed = open_restore(&session.dir.history()?).is_some_and(|open| open.etcd_only || open.snapshot == own.as_str());
         preconditions::check(Command::ResetLab, &session.dir)
     };
     let opened = LockedCluster::new(env, "lab reset", ours)?;
     let dir = &opened.session.dir;
-    let mut book: LabRecords = book(dir)?;
-    let Some(lab) = book.open.as_ref().map(|open| open.lab.clone()) else {
+    let mut lab_records: LabRecords = load_lab_records(dir)?;
+    let Some(lab) = lab_records.open.as_ref().map(|open| open.lab.clone()) else {
         return Err(refused(dir)(crate::lab::Refused::None));
     };
     let mut has_snapshot = has_snapshot(&opened, &lab)?;
-    let rewind = book.may_reset(has_snapshot, keep, mixed).map_err(refused(dir))?;
+    let rewind = lab_records.may_reset(has_snapshot, keep, mixed).map_err(refused(dir))?;
     let name = snapshot_of(&lab)?;
     let mut back = None;
-    let enter = |book: &mut LabRecords, change: &dyn Fn(&mut Open)| {
-        book.open.as_mut().map(change);
-        dir.save_labs(&opened.lock, book)
+    let enter = |lab_records: &mut LabRecords, change: &dyn Fn(&mut Open)| {
+        lab_records.open.as_mut().map(change);
+        dir.save_labs(&opened.lock, lab_records)
     };
     match rewind {
-        Rewind::Nothing { may_be_paused: true } => has_snapshot = resume_after_save(&opened, &lab).await?,
-        Rewind::Nothing { may_be_paused: false } | Rewind::Keep => {}
-        Rewind::Restore => {
+        ResetAction::Nothing { may_be_paused: true } => has_snapshot = resume_after_save(&opened, &lab).await?,
+        ResetAction::Nothing { may_be_paused: false } | ResetAction::Keep => {}
+        ResetAction::Restore => {
             // Check first: if the restore is refused, the lab stays open.
             let record = may_restore(&opened, &name).await.map_err(|error| suggest_keep(error, dir, mixed))?;
-            enter(&mut book, &|open| open.phase = Phase::Rewinding)?;
-            let restored = go_back(&opened, record, verify).await.map_err(|error| {
+            enter(&mut lab_records, &|open| open.phase = Phase::Rewinding)?;
+            let restored = restore_record(&opened, record, verify).await.map_err(|error| {
                 error.hint(format!("retry: ktcw-vm lab reset -c {}; or delete the cluster: ktcw-vm down -c {0}", dir.name()))
             })?;
-            let well = restored.is_well();
-            enter(&mut book, &|open| open.rewound(well))?;
-            if !well {
+            let healthy = restored.is_healthy();
+            enter(&mut lab_records, &|open| open.rewound(healthy))?;
+            if !healthy {
                 restored.lines().iter().for_each(|line| env.status(line));
-                return Err(not_well(&lab.name, &name, dir));
+                return Err(unhealthy_after_restore(&lab.name, &name, dir));
             }
             back = Some(restored);
         }
     }
-    enter(&mut book, &|open| open.phase = Phase::Closing)?;
+    enter(&mut lab_records, &|open| open.phase = Phase::Closing)?;
     let (journal, history) = opened.journal("lab")?;
     if has_snapshot {
         let removed = crate::snapshot::remove(&context(&opened, &journal, &|text| env.status(text)), &name).await;
@@ -84,8 +86,8 @@ pub async fn reset(env: &Env, keep: bool, verify: bool) -> Result<Closed, OpErro
         })?;
     }
     close_fault_step(&journal, &history, &lab)?;
-    book.close(Timestamp::now());
-    dir.save_labs(&opened.lock, &book)?;
+    lab_records.close(Timestamp::now());
+    dir.save_labs(&opened.lock, &lab_records)?;
     Ok(Closed { cluster: dir.name().clone(), lab: lab.name, rewind, restored: back })
 }
 
@@ -109,7 +111,7 @@ fn suggest_keep(error: OpError, dir: &ClusterDir, mixed: bool) -> OpError {
 }
 
 /// The snapshot is restored, but a check failed.
-fn not_well(lab: &str, name: &Name, dir: &ClusterDir) -> OpError {
+fn unhealthy_after_restore(lab: &str, name: &Name, dir: &ClusterDir) -> OpError {
     let cluster = dir.name();
     OpError::new(Kind::CheckFailed, format!("snapshot {name} is restored, but the cluster is not healthy: lab {lab} stays open"))
         .left(format!("Snapshot {name} is kept."))

@@ -5,16 +5,16 @@ use crate::context::{LockedCluster, or_interrupted};
 use crate::drill::context::DrillContext;
 use crate::env::Env;
 use crate::error::OpError;
-use crate::lab::catalogue::{Lab, On, Step, as_drill};
+use crate::lab::catalogue::{Lab, RunOn, Step, as_drill};
 use crate::lab::grade;
 use crate::lab::open::{refused, snapshot_of};
-use crate::lab::record::{Again, LabRecords, Open, Phase, book};
+use crate::lab::record::{LabRecords, Open, Phase, StartFrom, load_lab_records};
 use crate::lab::words::Placeholders;
-use crate::lab::work::{ScriptOutput, Stage};
+use crate::lab::work::{ScriptOutput, ScriptRunner};
 use crate::preconditions::{self, Command};
 use crate::session::Session;
 use crate::snapshot::lookup::context;
-use crate::snapshot::rewind::{go_back, may_restore};
+use crate::snapshot::rewind::{may_restore, restore_record};
 use crate::snapshot::save::{SaveRequest, Saved, save_opened};
 use crate::snapshot::{Record, State};
 use crate::{power, tools};
@@ -40,71 +40,71 @@ use std::time::Duration;
 pub async fn start(env: &Env, lab: &Lab) -> Result<(Session, Open), OpError> {
     let name = &lab.name;
     let snapshot = snapshot_of(lab)?;
-    let fits = |session: &Session| {
+    let precheck = |session: &Session| {
         preconditions::check(Command::StartLab, &session.dir)?;
         let plan = &session.plan;
         match lab.needs.missing(plan.controllers().count(), plan.workers().count()) {
             Some(missing) => {
                 Err(OpError::usage(format!("lab {name} needs {missing}")).hint(format!("ktcw-vm lab list -c {}", plan.cluster)))
             }
-            None => book(&session.dir)?.may_start(name).map(|_| ()).map_err(refused(&session.dir)),
+            None => load_lab_records(&session.dir)?.may_start(name).map(|_| ()).map_err(refused(&session.dir)),
         }
     };
-    let opened = LockedCluster::new(env, &format!("lab start {name}"), fits)?;
+    let opened = LockedCluster::new(env, &format!("lab start {name}"), precheck)?;
     let dir = &opened.session.dir;
     let cluster = dir.name().clone();
-    let mut book: LabRecords = book(dir)?;
-    let again = book.may_start(name).map_err(refused(dir))?;
-    if again == Again::Fresh && dir.load_snapshots::<Record>()?.iter().any(|(known, _)| known == snapshot.as_str()) {
+    let mut lab_records: LabRecords = load_lab_records(dir)?;
+    let start_from = lab_records.may_start(name).map_err(refused(dir))?;
+    if start_from == StartFrom::Fresh && dir.load_snapshots::<Record>()?.iter().any(|(known, _)| known == snapshot.as_str()) {
         return Err(OpError::usage(format!("snapshot {snapshot} already exists, but lab {name} is not open"))
             .hint(format!("ktcw-vm snapshot delete {snapshot} -c {cluster}")));
     }
     let hint = || {
         format!("ktcw-vm lab reset -c {cluster} restores the cluster; ktcw-vm lab start {name} -c {cluster} starts the lab again")
     };
-    let whole = match again {
-        Again::Fresh => false,
-        Again::Saving => resume_after_save(&opened, lab).await?,
-        Again::Breaking => {
+    let snapshot_complete = match start_from {
+        StartFrom::Fresh => false,
+        StartFrom::Saving => resume_after_save(&opened, lab).await?,
+        StartFrom::Breaking => {
             env.status("an earlier start was interrupted; restoring the snapshot first");
             let record = may_restore(&opened, &snapshot).await?;
-            let restored = go_back(&opened, record, false).await.map_err(|error| error.hint(hint()))?;
+            let restored = restore_record(&opened, record, false).await.map_err(|error| error.hint(hint()))?;
             env.status(&restored.line());
             true
         }
     };
-    if !whole {
-        let saved = saved(env, &opened, &mut book, lab).await;
-        let saved = saved.map_err(|error| after_failed_save(dir, &opened.lock, &mut book, error))?;
+    if !snapshot_complete {
+        let saved = saved(env, &opened, &mut lab_records, lab).await;
+        let saved = saved.map_err(|error| after_failed_save(dir, &opened.lock, &mut lab_records, error))?;
         env.status(&saved.line());
     }
-    let broken = or_interrupted(&opened.stop, "The lab is partly started.", inject_faults(env, &opened, &mut book)).await;
-    let phase = book.open.as_ref().map_or(Phase::Saving, |open| open.phase);
-    let left = || left_in(phase, lab);
+    let broken = or_interrupted(&opened.stop, "The lab is partly started.", inject_faults(env, &opened, &mut lab_records)).await;
+    let phase = lab_records.open.as_ref().map_or(Phase::Saving, |open| open.phase);
+    let left = || failed_start_leftovers(phase, lab);
     broken.map_err(|error| error.left(left()).hint(hint()))?.map_err(|error| match error.left {
         None => error.left(left()).hint(hint()),
         Some(_) => error,
     })?;
-    let open = book.running().map_err(refused(dir))?.clone();
+    let open = lab_records.running().map_err(refused(dir))?.clone();
     Ok((opened.session, open))
 }
 
 /// Saves the snapshot, after checking that the lab's faults are possible. Records the lab as open.
-async fn saved(env: &Env, opened: &LockedCluster, book: &mut LabRecords, lab: &Lab) -> Result<Saved, OpError> {
+async fn saved(env: &Env, opened: &LockedCluster, lab_records: &mut LabRecords, lab: &Lab) -> Result<Saved, OpError> {
     const LEFT: &str = "No changes were made.";
     let now = Timestamp::now();
-    let seed = book.open.as_ref().map_or(now.as_millisecond().unsigned_abs() % 1_000_000, |open| open.seed);
+    let seed = lab_records.open.as_ref().map_or(now.as_millisecond().unsigned_abs() % 1_000_000, |open| open.seed);
     opened.check_machines(Command::StartLab, &opened.machines.power().await?)?;
     let check_targets = async {
         let context = drill_context(env, opened).await?;
-        drawn(&context, lab, seed).await.map(drop)
+        choose_targets(&context, lab, seed).await.map(drop)
     };
     or_interrupted(&opened.stop, LEFT, check_targets).await?.map_err(|error| error.left(LEFT))?;
-    if book.open.is_none() {
+    if lab_records.open.is_none() {
         let lab = lab.clone();
         let (begun, phase, hit) = (now, Phase::Saving, vec![]);
-        book.open = Some(Open { lab, phase, seed, hit, begun, hints: 0, looks: 0, best: 0, solved: None });
-        opened.session.dir.save_labs(&opened.lock, book)?;
+        lab_records.open = Some(Open { lab, phase, seed, hit, begun, hints: 0, looks: 0, best: 0, solved: None });
+        opened.session.dir.save_labs(&opened.lock, lab_records)?;
     }
     let note = Some(format!("before lab {}", lab.name));
     let args = SaveRequest { name: snapshot_of(lab)?, note, force: false };
@@ -113,8 +113,8 @@ async fn saved(env: &Env, opened: &LockedCluster, book: &mut LabRecords, lab: &L
 
 /// Handles a failed save. Closes the lab if no snapshot exists. Otherwise the lab stays open in its phase, so that the next start can
 /// continue: the snapshot may be complete if only resuming the machines failed.
-fn after_failed_save(dir: &ClusterDir, lock: &Lock, book: &mut LabRecords, error: OpError) -> OpError {
-    let Some(Open { lab, .. }) = &book.open else { return error };
+fn after_failed_save(dir: &ClusterDir, lock: &Lock, lab_records: &mut LabRecords, error: OpError) -> OpError {
+    let Some(Open { lab, .. }) = &lab_records.open else { return error };
     let (name, snapshot, cluster) = (&lab.name, lab.snapshot(), dir.name());
     // If the snapshots cannot be listed, assume that it exists.
     if dir.load_snapshots::<Record>().map_or(true, |all| all.iter().any(|(known, _)| *known == snapshot)) {
@@ -124,15 +124,15 @@ fn after_failed_save(dir: &ClusterDir, lock: &Lock, book: &mut LabRecords, error
              closes the lab"
         ));
     }
-    book.open = None;
-    match dir.save_labs(lock, book) {
+    lab_records.open = None;
+    match dir.save_labs(lock, lab_records) {
         Ok(()) => error,
         Err(error) => error.into(),
     }
 }
 
 /// What a failed start left behind.
-fn left_in(phase: Phase, lab: &Lab) -> String {
+fn failed_start_leftovers(phase: Phase, lab: &Lab) -> String {
     match phase {
         Phase::Saving => {
             format!("Lab {} is open, with no faults injected yet; its snapshot is {}.", lab.name, lab.snapshot())
@@ -146,14 +146,14 @@ pub async fn resume_after_save(opened: &LockedCluster, lab: &Lab) -> Result<bool
     let (journal, history) = opened.journal("lab")?;
     let late = !power::pending_clock_sync(&history).is_empty();
     let power = opened.machines.power().await?;
-    let asleep = |state| matches!(state, Some(DomainState::Paused | DomainState::PausedIoError));
-    let sleeping: Vec<_> = opened.machines.nodes(None).into_iter().filter(|node| asleep(power.get(&node.name))).collect();
+    let is_paused = |state| matches!(state, Some(DomainState::Paused | DomainState::PausedIoError));
+    let sleeping: Vec<_> = opened.machines.nodes(None).into_iter().filter(|node| is_paused(power.get(&node.name))).collect();
     if !sleeping.is_empty() || late {
         let env = &opened.session.env;
         env.status("a save was interrupted; resuming the VMs");
         journal.begin(ClusterStep::Clocks, None)?;
-        let (woken, _) = opened.machines.resume(sleeping).await?;
-        let names = power::nodes_to_sync(late, &woken, &opened.machines.power().await?);
+        let (resumed, _) = opened.machines.resume(sleeping).await?;
+        let names = power::nodes_to_sync(late, &resumed, &opened.machines.power().await?);
         let guests = opened.session.guests()?;
         let clocks = power::sync_clocks(&opened.session.plan, &*guests, Timestamp::now, &names).await;
         if clocks.iter().all(|(_, shift)| shift.is_ok()) {
@@ -162,7 +162,7 @@ pub async fn resume_after_save(opened: &LockedCluster, lab: &Lab) -> Result<bool
         }
     }
     let on_progress = |text: &str| opened.session.env.status(text);
-    crate::snapshot::tidy(&context(opened, &journal, &on_progress)).await?;
+    crate::snapshot::remove_incomplete(&context(opened, &journal, &on_progress)).await?;
     has_snapshot(opened, lab)
 }
 
@@ -184,9 +184,9 @@ async fn drill_context(env: &Env, opened: &LockedCluster) -> Result<DrillContext
 }
 
 /// Chooses the targets from the cluster's present state.
-async fn drawn(context: &DrillContext, lab: &Lab, seed: u64) -> Result<(Vec<NodeName>, ClusterView), OpError> {
+async fn choose_targets(context: &DrillContext, lab: &Lab, seed: u64) -> Result<(Vec<NodeName>, ClusterView), OpError> {
     let view = view(context).await?;
-    Ok((draw(lab, &view, seed, context.site.quota_mib)?, view))
+    Ok((draw(lab, &view, seed, context.etcd_cluster.quota_mib)?, view))
 }
 
 /// Chooses the targets by the rules of drills. `Fault::Freeze` stands for any fault, because every node can be frozen.
@@ -202,22 +202,22 @@ fn draw(lab: &Lab, view: &ClusterView, seed: u64, quota_mib: u32) -> Result<Vec<
 }
 
 /// Chooses the targets, records them and injects every fault.
-async fn inject_faults(env: &Env, opened: &LockedCluster, book: &mut LabRecords) -> Result<(), OpError> {
+async fn inject_faults(env: &Env, opened: &LockedCluster, lab_records: &mut LabRecords) -> Result<(), OpError> {
     let dir = &opened.session.dir;
-    let Some(open) = book.open.clone() else { return Err(OpError::failed("no lab is being started")) };
+    let Some(open) = lab_records.open.clone() else { return Err(OpError::failed("no lab is being started")) };
     // After the save the members must reconnect, and the leader may have changed.
     let context = drill_context(env, opened).await?;
-    let (hit, view) = drawn(&context, &open.lab, open.seed).await?;
+    let (hit, view) = choose_targets(&context, &open.lab, open.seed).await?;
     let lab = open.lab.clone();
-    let breaking = LabRecords { open: Some(Open { hit: hit.clone(), phase: Phase::Breaking, ..open }), ..book.clone() };
+    let breaking = LabRecords { open: Some(Open { hit: hit.clone(), phase: Phase::Breaking, ..open }), ..lab_records.clone() };
     dir.save_labs(&opened.lock, &breaking)?;
     // Only after it is saved, because error messages depend on the phase.
-    *book = breaking;
+    *lab_records = breaking;
     let guest: &dyn Guest = &*context.machines.guest;
     let journal = &context.log.journal;
     let step = lab.step();
     journal.begin_with(&step, None, json!({ "hit": hit }))?;
-    let stage = Stage {
+    let runner = ScriptRunner {
         placeholders: Placeholders { plan: &opened.session.plan, hit: &hit },
         guest,
         tools: tools::environment(&opened.session)?,
@@ -226,20 +226,20 @@ async fn inject_faults(env: &Env, opened: &LockedCluster, book: &mut LabRecords)
     for (i, fault) in lab.faults.iter().enumerate() {
         env.status(&format!("  · setting up: step {} of {}", i + 1, lab.faults.len()));
         let failed = |why: String| OpError::failed(format!("lab {}: fault {} ({}): {why}", lab.name, i + 1, fault.does));
-        if let Err(why) = make(&context, &stage, fault, &view).await {
+        if let Err(why) = make(&context, &runner, fault, &view).await {
             journal.failed(&step, None, &why)?;
             return Err(failed(why));
         }
     }
     journal.done(&step, None)?;
-    if let Some(open) = &mut book.open {
+    if let Some(open) = &mut lab_records.open {
         open.phase = Phase::Open;
     }
-    Ok(dir.save_labs(&opened.lock, book)?)
+    Ok(dir.save_labs(&opened.lock, lab_records)?)
 }
 
 async fn view(context: &DrillContext) -> Result<ClusterView, OpError> {
-    let members = views(&context.site, &statuses(&context.site).await);
+    let members = views(&context.etcd_cluster, &statuses(&context.etcd_cluster).await);
     let seen = context.kube.view().await.map_err(|why| {
         OpError::failed(format!("the API server did not return nodes and leases: {why}"))
             .hint(format!("ktcw-vm verify -c {}", context.plan.cluster))
@@ -253,21 +253,21 @@ async fn view(context: &DrillContext) -> Result<ClusterView, OpError> {
     })
 }
 
-async fn make(context: &DrillContext, stage: &Stage<'_>, fault: &Step, view: &ClusterView) -> Result<(), String> {
+async fn make(context: &DrillContext, runner: &ScriptRunner<'_>, fault: &Step, view: &ClusterView) -> Result<(), String> {
     if let Some(run) = &fault.run {
-        return all_well(stage.run(fault.on, run, fault.seconds).await);
+        return ensure_all_succeeded(runner.run(fault.on, run, fault.seconds).await);
     }
     if let Some(drill) = &fault.drill {
-        let (fault, members) = (drill.for_database_size(view.database_size()), context.site.nodes());
+        let (fault, members) = (drill.for_database_size(view.database_size()), context.etcd_cluster.nodes());
         let kept = context.dir.path().join(ktcw_drill::run::options::SNAPSHOT).display().to_string();
-        let script = script(&fault, stage.placeholders.hit, &members, &context.site.environment.timing, &kept);
+        let script = script(&fault, runner.placeholders.hit, &members, &context.etcd_cluster.environment.timing, &kept);
         for act in script.prepare.iter().chain(&script.inject) {
-            admin::perform(&context.site, &context.machines, act).await.map_err(|error| error.to_string())?;
+            admin::perform(&context.etcd_cluster, &context.machines, act).await.map_err(|error| error.to_string())?;
         }
         return Ok(());
     }
     let row = fault.expire.as_deref().unwrap_or_default();
-    for node in stage.placeholders.machines(On::Hit) {
+    for node in runner.placeholders.machines(RunOn::Hit) {
         let id = format!("{row}@{}", node.name);
         let plan =
             context.plan.certs.iter().find(|cert| cert.id == id).ok_or_else(|| format!("certificate {id} does not exist"))?;
@@ -276,7 +276,7 @@ async fn make(context: &DrillContext, stage: &Stage<'_>, fault: &Step, view: &Cl
     Ok(())
 }
 
-fn all_well(answers: Vec<(Option<NodeName>, Result<ScriptOutput, String>)>) -> Result<(), String> {
+fn ensure_all_succeeded(answers: Vec<(Option<NodeName>, Result<ScriptOutput, String>)>) -> Result<(), String> {
     let mut wrong = Vec::new();
     for (node, answer) in answers {
         let node = node.map_or_else(|| "host".to_owned(), |node| node.to_string());
@@ -355,7 +355,7 @@ mod tests {
     fn a_lab_stays_open_if_its_snapshot_was_saved_but_the_machines_did_not_resume() {
         let place = tempfile::tempdir().expect("a directory");
         let (dir, lock) = crate::lab::open::tests::with_open_lab(place.path());
-        let mut saving = book(&dir).expect("readable");
+        let mut saving = load_lab_records(&dir).expect("readable");
         let open = saving.open.as_mut().expect("open");
         open.phase = Phase::Saving;
         let (name, snapshot) = (open.lab.name.clone(), open.lab.snapshot());
@@ -366,20 +366,20 @@ mod tests {
         let message = after_failed_save(&dir, &lock, &mut saving, failed());
         assert_eq!(message.left, Some(format!("VMs may be paused. Lab {name} is open.")));
         assert!(message.hint.is_some_and(|hint| hint.starts_with(&format!("ktcw-vm lab start {name} -c ktcw"))));
-        assert_eq!(book(&dir).expect("readable").may_start(&name), Ok(Again::Saving));
+        assert_eq!(load_lab_records(&dir).expect("readable").may_start(&name), Ok(StartFrom::Saving));
 
         dir.remove_snapshot(&lock, &snapshot).expect("removed");
         let message = after_failed_save(&dir, &lock, &mut saving, failed());
         assert_eq!((message.left.as_deref(), message.hint), (Some("VMs may be paused."), None));
-        assert_eq!(book(&dir).expect("readable").may_start(&name), Ok(Again::Fresh));
+        assert_eq!(load_lab_records(&dir).expect("readable").may_start(&name), Ok(StartFrom::Fresh));
     }
 
     #[test]
     fn errors_mention_faults_only_after_the_injection_began() {
         let lab = of("nospace");
-        assert!(left_in(Phase::Saving, &lab).contains("no faults injected yet; its snapshot is lab-nospace."));
+        assert!(failed_start_leftovers(Phase::Saving, &lab).contains("no faults injected yet; its snapshot is lab-nospace."));
         for phase in [Phase::Breaking, Phase::Open] {
-            assert!(left_in(phase, &lab).starts_with("Some faults are injected; snapshot lab-nospace has"));
+            assert!(failed_start_leftovers(phase, &lab).starts_with("Some faults are injected; snapshot lab-nospace has"));
         }
     }
 }

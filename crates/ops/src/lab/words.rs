@@ -1,6 +1,6 @@
 //! Applies a lab to a particular cluster: selects machines, and fills names and addresses into scripts, hints and solutions.
 
-use crate::lab::catalogue::{On, Solved};
+use crate::lab::catalogue::{RunOn, Solved};
 use jiff::Timestamp;
 use ktcw_clients::ssh::quote;
 use ktcw_model::plan::{NodePlan, Plan};
@@ -15,16 +15,16 @@ pub struct Placeholders<'a> {
 
 impl<'a> Placeholders<'a> {
     /// The machines that `on` selects, in the plan's order; none for `Here`.
-    pub fn machines(&self, on: On) -> Vec<&'a NodePlan> {
+    pub fn machines(&self, on: RunOn) -> Vec<&'a NodePlan> {
         let hit = |node: &&NodePlan| self.hit.contains(&node.name);
         match on {
-            On::Here => vec![],
-            On::Hit => self.plan.nodes.iter().filter(hit).collect(),
-            On::First => self.plan.nodes.iter().filter(hit).take(1).collect(),
-            On::Others => self.plan.controllers().filter(|node| !hit(node)).collect(),
-            On::Members => self.plan.controllers().collect(),
-            On::ControlPlanes => self.plan.control_planes().collect(),
-            On::Workers => self.plan.workers().collect(),
+            RunOn::Here => vec![],
+            RunOn::Hit => self.plan.nodes.iter().filter(hit).collect(),
+            RunOn::First => self.plan.nodes.iter().filter(hit).take(1).collect(),
+            RunOn::Others => self.plan.controllers().filter(|node| !hit(node)).collect(),
+            RunOn::Members => self.plan.controllers().collect(),
+            RunOn::ControlPlanes => self.plan.control_planes().collect(),
+            RunOn::Workers => self.plan.workers().collect(),
         }
     }
 
@@ -48,11 +48,11 @@ impl<'a> Placeholders<'a> {
             ("NOW", now.as_second().to_string()),
         ];
         for (stem, stem_ip, on) in [
-            ("HIT", "HIT_IP", On::Hit),
-            ("OTHERS", "OTHERS_IP", On::Others),
-            ("MEMBERS", "MEMBERS_IP", On::Members),
-            ("CONTROL_PLANES", "CONTROL_PLANES_IP", On::ControlPlanes),
-            ("WORKERS", "WORKERS_IP", On::Workers),
+            ("HIT", "HIT_IP", RunOn::Hit),
+            ("OTHERS", "OTHERS_IP", RunOn::Others),
+            ("MEMBERS", "MEMBERS_IP", RunOn::Members),
+            ("CONTROL_PLANES", "CONTROL_PLANES_IP", RunOn::ControlPlanes),
+            ("WORKERS", "WORKERS_IP", RunOn::Workers),
         ] {
             let nodes = self.machines(on);
             variables.push((stem, nodes.iter().map(|node| name(node)).collect::<Vec<_>>().join(" ")));
@@ -88,7 +88,9 @@ impl<'a> Placeholders<'a> {
             .replace("{vip}", &self.plan.network.vip.to_string())
             .replace("{initial_cluster}", &members.join(","));
         let first = |on| self.machines(on).into_iter().next();
-        for (word, node) in [("node", node), ("hit", first(On::Hit)), ("first", first(On::First)), ("other", first(On::Others))] {
+        for (word, node) in
+            [("node", node), ("hit", first(RunOn::Hit)), ("first", first(RunOn::First)), ("other", first(RunOn::Others))]
+        {
             let Some(node) = node else { continue };
             let ip = if word == "node" { "{ip}".to_owned() } else { format!("{{{word}_ip}}") };
             text = text.replace(&format!("{{{word}}}"), node.name.to_string().as_str()).replace(&ip, &node.ip.to_string());
@@ -106,7 +108,7 @@ mod tests {
     use crate::lab::catalogue::labs;
     use ktcw_model::plan::{Accel, samples};
 
-    fn step(run: &str, each: Option<On>) -> Solved {
+    fn step(run: &str, each: Option<RunOn>) -> Solved {
         Solved { why: "why".to_owned(), run: vec![run.to_owned()], each }
     }
 
@@ -116,12 +118,12 @@ mod tests {
         let hit = [NodeName::controller(2), NodeName::controller(1)];
         let placeholders = Placeholders { plan: &plan, hit: &hit };
         let names = |on| placeholders.machines(on).iter().map(|node| node.name.to_string()).collect::<Vec<_>>();
-        assert_eq!(names(On::Hit), ["controller-1", "controller-2"]);
-        assert_eq!(names(On::First), ["controller-1"]);
-        assert_eq!(names(On::Others), ["controller-0"]);
-        assert_eq!(names(On::Members), ["controller-0", "controller-1", "controller-2"]);
-        assert_eq!(names(On::Workers), ["worker-0"]);
-        assert!(names(On::Here).is_empty());
+        assert_eq!(names(RunOn::Hit), ["controller-1", "controller-2"]);
+        assert_eq!(names(RunOn::First), ["controller-1"]);
+        assert_eq!(names(RunOn::Others), ["controller-0"]);
+        assert_eq!(names(RunOn::Members), ["controller-0", "controller-1", "controller-2"]);
+        assert_eq!(names(RunOn::Workers), ["worker-0"]);
+        assert!(names(RunOn::Here).is_empty());
     }
 
     #[test]
@@ -132,7 +134,7 @@ mod tests {
         let one = placeholders.commands(&step("ktcw-vm ssh {hit} -- \"ping {other_ip}; awk '{ print $1 }' {node}\"", None));
         let other = plan.node(&NodeName::controller(0)).expect("there").ip;
         assert_eq!(one, [format!("ktcw-vm ssh controller-1 -- \"ping {other}; awk '{{ print $1 }}' {{node}}\"")]);
-        let all = placeholders.commands(&step("ktcw-vm ssh {node} -- echo {ip}", Some(On::Members)));
+        let all = placeholders.commands(&step("ktcw-vm ssh {node} -- echo {ip}", Some(RunOn::Members)));
         assert_eq!(all.len(), 3);
         assert!(all[2].contains("controller-2 -- echo 192."), "{all:?}");
         let mut plan = plan.clone();

@@ -1,7 +1,7 @@
 //! Runs the scripts of a lab, on machines over SSH or on the host with the cluster's tools.
 //! Every script has a timeout, on the machine and on the host.
 
-use crate::lab::catalogue::{Check, Lab, On};
+use crate::lab::catalogue::{Check, Lab, RunOn};
 use crate::lab::grade::{Outcome, judge, one_line};
 use crate::lab::words::Placeholders;
 use futures::future::join_all;
@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 
 /// Maximum output of a script that is kept.
-const MOST_BYTES: usize = 256 << 10;
+const MAX_BYTES: usize = 256 << 10;
 /// Additional time before the host stops waiting for a script that should have timed out.
 const GRACE: Duration = Duration::from_secs(10);
 
@@ -29,7 +29,7 @@ pub struct ScriptOutput {
 }
 
 /// Runs scripts.
-pub struct Stage<'a> {
+pub struct ScriptRunner<'a> {
     pub placeholders: Placeholders<'a>,
     pub guest: &'a dyn Guest,
     /// Environment variables of scripts on the host: paths of the tools and their keys.
@@ -37,33 +37,33 @@ pub struct Stage<'a> {
     pub clock: fn() -> Timestamp,
 }
 
-impl Stage<'_> {
+impl ScriptRunner<'_> {
     /// Runs a script on all machines that `on` selects, in parallel. `Err`: it could not be run, or timed out.
-    pub async fn run(&self, on: On, body: &str, seconds: u16) -> Vec<(Option<NodeName>, Result<ScriptOutput, String>)> {
+    pub async fn run(&self, on: RunOn, body: &str, seconds: u16) -> Vec<(Option<NodeName>, Result<ScriptOutput, String>)> {
         match on {
-            On::Here => vec![(None, self.here(body, seconds).await)],
+            RunOn::Here => vec![(None, self.run_on_host(body, seconds).await)],
             on => {
                 join_all(
                     self.placeholders
                         .machines(on)
                         .into_iter()
-                        .map(|node| async move { (Some(node.name.clone()), self.there(node, body, seconds).await) }),
+                        .map(|node| async move { (Some(node.name.clone()), self.run_on_node(node, body, seconds).await) }),
                 )
                 .await
             }
         }
     }
 
-    async fn there(&self, node: &NodePlan, body: &str, seconds: u16) -> Result<ScriptOutput, String> {
+    async fn run_on_node(&self, node: &NodePlan, body: &str, seconds: u16) -> Result<ScriptOutput, String> {
         let script = self.placeholders.script(Some(node), (self.clock)(), body);
         let deadline = Duration::from_secs(seconds.into()) + GRACE;
-        let cmd = Cmd { line: bounded(seconds), stdin: Some(script.into_bytes()), deadline, limit: MOST_BYTES };
+        let cmd = Cmd { line: bounded(seconds), stdin: Some(script.into_bytes()), deadline, limit: MAX_BYTES };
         let output = self.guest.run(&node.name, cmd).await.map_err(|error| one_line(&error.to_string()))?;
         let message = ScriptOutput { ok: output.ok(), stdout: output.stdout_text(), stderr: output.stderr_text() };
-        ended(message, output.exit == ktcw_clients::ssh::Exit::Code(124), seconds)
+        unless_timed_out(message, output.exit == ktcw_clients::ssh::Exit::Code(124), seconds)
     }
 
-    async fn here(&self, body: &str, seconds: u16) -> Result<ScriptOutput, String> {
+    async fn run_on_host(&self, body: &str, seconds: u16) -> Result<ScriptOutput, String> {
         let script = self.placeholders.script(None, (self.clock)(), body);
         let failed = |error: std::io::Error| format!("bash: {error}");
         let mut child = tokio::process::Command::new("bash")
@@ -80,12 +80,12 @@ impl Stage<'_> {
             let _ = stdin.write_all(script.as_bytes()).await;
         }
         let (out, error) = (child.stdout.take(), child.stderr.take());
-        let whole = async { tokio::try_join!(beginning(out), beginning(error), child.wait()) };
-        let (stdout, stderr, status) = tokio::time::timeout(Duration::from_secs(seconds.into()) + GRACE, whole)
+        let completion = async { tokio::try_join!(read_limited(out), read_limited(error), child.wait()) };
+        let (stdout, stderr, status) = tokio::time::timeout(Duration::from_secs(seconds.into()) + GRACE, completion)
             .await
             .map_err(|_| format!("timed out after {seconds} s"))?
             .map_err(failed)?;
-        ended(ScriptOutput { ok: status.success(), stdout, stderr }, status.code() == Some(124), seconds)
+        unless_timed_out(ScriptOutput { ok: status.success(), stdout, stderr }, status.code() == Some(124), seconds)
     }
 
     /// Runs all checks, one after the other to spare machines with a single CPU.
@@ -104,17 +104,17 @@ fn bounded(seconds: u16) -> String {
     format!("timeout -k 2 {seconds} bash -s")
 }
 
-/// Returns the first `MOST_BYTES`. Reads the rest too, so that the writer does not block or get a broken pipe.
-async fn beginning(pipe: Option<impl AsyncRead + Unpin>) -> std::io::Result<String> {
+/// Returns the first `MAX_BYTES`. Reads the rest too, so that the writer does not block or get a broken pipe.
+async fn read_limited(pipe: Option<impl AsyncRead + Unpin>) -> std::io::Result<String> {
     let Some(mut pipe) = pipe else { return Ok(String::new()) };
     let mut kept = Vec::new();
-    (&mut pipe).take(MOST_BYTES as u64).read_to_end(&mut kept).await?;
+    (&mut pipe).take(MAX_BYTES as u64).read_to_end(&mut kept).await?;
     tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await?;
     Ok(String::from_utf8_lossy(&kept).into_owned())
 }
 
-fn ended(message: ScriptOutput, late: bool, seconds: u16) -> Result<ScriptOutput, String> {
-    if late { Err(format!("timed out after {seconds} s")) } else { Ok(message) }
+fn unless_timed_out(message: ScriptOutput, timed_out: bool, seconds: u16) -> Result<ScriptOutput, String> {
+    if timed_out { Err(format!("timed out after {seconds} s")) } else { Ok(message) }
 }
 
 fn outcome(check: &Check, node: Option<NodeName>, answer: Result<ScriptOutput, String>) -> Outcome {
@@ -131,21 +131,21 @@ mod tests {
     use ktcw_clients::ssh::fake::{FakeGuests, Reply};
     use ktcw_model::plan::{Accel, samples};
 
-    fn stage<'a>(placeholders: Placeholders<'a>, guest: &'a dyn Guest) -> Stage<'a> {
-        Stage { placeholders, guest, tools: vec![("KTCW_TEST".into(), "yes".into())], clock: || Timestamp::UNIX_EPOCH }
+    fn script_runner<'a>(placeholders: Placeholders<'a>, guest: &'a dyn Guest) -> ScriptRunner<'a> {
+        ScriptRunner { placeholders, guest, tools: vec![("KTCW_TEST".into(), "yes".into())], clock: || Timestamp::UNIX_EPOCH }
     }
 
     #[tokio::test]
     async fn scripts_on_the_host_have_the_tools_and_a_timeout() {
         let plan = samples::plan("ktcw", 1, 0, Accel::Tcg);
         let guest = FakeGuests::new();
-        let stage = stage(Placeholders { plan: &plan, hit: &[] }, &guest);
-        let ran = stage.run(On::Here, "echo \"$KTCW_TEST $CLUSTER\"", 5).await;
+        let runner = script_runner(Placeholders { plan: &plan, hit: &[] }, &guest);
+        let ran = runner.run(RunOn::Here, "echo \"$KTCW_TEST $CLUSTER\"", 5).await;
         assert_eq!(ran[0].1.as_ref().map(|message| (message.ok, message.stdout.as_str())), Ok((true, "yes ktcw\n")));
-        assert_eq!(stage.run(On::Here, "false; echo on", 5).await[0].1.as_ref().map(|message| message.ok), Ok(false));
+        assert_eq!(runner.run(RunOn::Here, "false; echo on", 5).await[0].1.as_ref().map(|message| message.ok), Ok(false));
         let begin = std::time::Instant::now();
-        let late = stage.run(On::Here, "sleep 60 & sleep 60", 1).await;
-        assert_eq!(late[0].1, Err("timed out after 1 s".to_owned()));
+        let timed_out = runner.run(RunOn::Here, "sleep 60 & sleep 60", 1).await;
+        assert_eq!(timed_out[0].1, Err("timed out after 1 s".to_owned()));
         assert!(begin.elapsed() < Duration::from_secs(8), "{:?}", begin.elapsed());
     }
 
@@ -153,13 +153,13 @@ mod tests {
     async fn long_output_is_read_to_the_end_but_only_its_beginning_is_kept() {
         let plan = samples::plan("ktcw", 1, 0, Accel::Tcg);
         let guest = FakeGuests::new();
-        let ran = stage(Placeholders { plan: &plan, hit: &[] }, &guest)
-            .run(On::Here, "head -c 50000000 /dev/zero | tr '\\0' x; exit 3", 60)
+        let ran = script_runner(Placeholders { plan: &plan, hit: &[] }, &guest)
+            .run(RunOn::Here, "head -c 50000000 /dev/zero | tr '\\0' x; exit 3", 60)
             .await;
         let message = ran[0].1.as_ref().expect("it ended");
-        assert_eq!((message.ok, message.stdout.len(), message.stderr.as_str()), (false, MOST_BYTES, ""));
+        assert_eq!((message.ok, message.stdout.len(), message.stderr.as_str()), (false, MAX_BYTES, ""));
         let pipe = tokio::io::repeat(b'x').take(100 << 20);
-        assert_eq!(beginning(Some(pipe)).await.expect("read").capacity() / MOST_BYTES, 1, "the rest is not kept in memory");
+        assert_eq!(read_limited(Some(pipe)).await.expect("read").capacity() / MAX_BYTES, 1, "the rest is not kept in memory");
     }
 
     #[tokio::test]
@@ -171,8 +171,8 @@ mod tests {
             .on_node(&NodeName::controller(1), "bash", "kept\n");
         let mut lab = crate::lab::catalogue::labs(None).expect("built in").swap_remove(0);
         lab.checks.truncate(1);
-        lab.checks[0] = Check { on: On::Hit, run: "true".to_owned(), prints: None, ..lab.checks[0].clone() };
-        let seen = stage(Placeholders { plan: &plan, hit: &hit }, &guest).run_checks(&lab).await;
+        lab.checks[0] = Check { on: RunOn::Hit, run: "true".to_owned(), prints: None, ..lab.checks[0].clone() };
+        let seen = script_runner(Placeholders { plan: &plan, hit: &hit }, &guest).run_checks(&lab).await;
         let verdicts: Vec<Verdict> = seen[0].iter().map(|outcome| outcome.verdict).collect();
         assert_eq!(verdicts, [Verdict::Unknown, Verdict::Pass], "{seen:?}");
         assert_eq!(seen[0][1].evidence, "kept");

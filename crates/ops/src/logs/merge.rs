@@ -16,20 +16,20 @@ use tokio::time::{Instant, sleep_until};
 const WINDOW: Duration = Duration::from_millis(300);
 
 /// How long the first lines are held while other nodes are still connecting.
-const BEGINNING: Duration = Duration::from_secs(2);
+const STARTUP_WINDOW: Duration = Duration::from_secs(2);
 
 /// Maximum memory for held lines. If it is exceeded, all of them are printed at once.
-const MOST: usize = 32 << 20;
+const MAX_BUFFERED_BYTES: usize = 32 << 20;
 
 /// Maximum length of a line in bytes. journalctl omits fields of more than 4 KiB, so its lines are shorter.
-const LONGEST: u64 = 64 << 10;
+const MAX_LINE_BYTES: u64 = 64 << 10;
 
 /// Maximum bytes of standard error that are kept.
-const TOLD: usize = 4 << 10;
+const MAX_STDERR_BYTES: usize = 4 << 10;
 
 /// Event from a node's reader.
 #[derive(Debug)]
-pub enum Reading {
+pub enum ReaderEvent {
     Line(Line),
     /// A message for the user.
     Note(String),
@@ -41,45 +41,45 @@ pub enum Reading {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
     /// The reader closed the pipe, for example `grep -m1`. Not an error.
-    Unread,
+    OutputClosed,
     Stopped,
     /// All journals ended, at least one without an error.
-    Over,
+    Finished,
     /// All journals ended with an error.
     Failed,
 }
 
 /// Reads one node's journal until it ends. `command` runs journalctl with these streams as standard output and error.
-pub async fn reader<F>(node: NodeName, command: impl FnOnce(DuplexStream, DuplexStream) -> F, to: mpsc::Sender<Reading>)
+pub async fn reader<F>(node: NodeName, command: impl FnOnce(DuplexStream, DuplexStream) -> F, to: mpsc::Sender<ReaderEvent>)
 where
     F: Future<Output = Result<Exit, GuestError>>,
 {
     let (out, stdout) = duplex(64 << 10);
     let (err, stderr) = duplex(4 << 10);
-    let (ended, (), message) = tokio::join!(command(stdout, stderr), lines(&node, out, &to), complaint(err));
+    let (ended, (), message) = tokio::join!(command(stdout, stderr), lines(&node, out, &to), read_stderr(err));
     let how = match ended {
         Ok(Exit::Code(0)) => Ok(()),
         Ok(other) => Err(failed(&node, other, &message)),
         Err(error) => Err(error.to_string()),
     };
-    let _ = to.send(Reading::Ended(node, how)).await;
+    let _ = to.send(ReaderEvent::Ended(node, how)).await;
 }
 
 /// Sends the entries of a journal. Omits lines that are too long, and reports that once.
-async fn lines(node: &NodeName, from: DuplexStream, to: &mpsc::Sender<Reading>) {
+async fn lines(node: &NodeName, from: DuplexStream, to: &mpsc::Sender<ReaderEvent>) {
     let mut from = BufReader::new(from);
     let mut bytes = Vec::new();
     let (mut within, mut message) = (false, false);
     loop {
-        let mut piece = AsyncReadExt::take(&mut from, LONGEST);
+        let mut piece = AsyncReadExt::take(&mut from, MAX_LINE_BYTES);
         let Ok(1..) = piece.read_until(b'\n', &mut bytes).await else { return };
         // A full piece without a line end is followed by more of the same line.
-        let cut = bytes.last() != Some(&b'\n') && bytes.len() as u64 == LONGEST;
+        let cut = bytes.last() != Some(&b'\n') && bytes.len() as u64 == MAX_LINE_BYTES;
         let reading = match (std::mem::replace(&mut within, cut), cut) {
-            (false, false) => parse(node, &String::from_utf8_lossy(&bytes)).map(Reading::Line),
+            (false, false) => parse(node, &String::from_utf8_lossy(&bytes)).map(ReaderEvent::Line),
             (false, true) if !message => {
                 message = true;
-                Some(Reading::Note(format!("{node}: omitted a line of more than {} KiB", LONGEST >> 10)))
+                Some(ReaderEvent::Note(format!("{node}: omitted a line of more than {} KiB", MAX_LINE_BYTES >> 10)))
             }
             _ => None,
         };
@@ -93,60 +93,60 @@ async fn lines(node: &NodeName, from: DuplexStream, to: &mpsc::Sender<Reading>) 
 }
 
 /// The beginning of standard error, on one line. Reads and drops the rest.
-async fn complaint(mut from: impl AsyncRead + Unpin) -> String {
+async fn read_stderr(mut from: impl AsyncRead + Unpin) -> String {
     let mut kept = Vec::new();
     let mut buffer = [0; 1 << 10];
     while let Ok(n @ 1..) = from.read(&mut buffer).await {
-        let room = TOLD.saturating_sub(kept.len());
+        let room = MAX_STDERR_BYTES.saturating_sub(kept.len());
         kept.extend_from_slice(&buffer[..n.min(room)]);
     }
     one_line(&String::from_utf8_lossy(&kept))
 }
 
-/// Prints lines in order of time until every reader of `nodes` has ended, `stop` completes, or `print` returns false. `say` gets messages
-/// for the user.
+/// Prints lines in order of time until every reader of `nodes` has ended, `stop` completes, or `print` returns false. `on_note` gets
+/// messages for the user.
 pub async fn merge(
     nodes: &[NodeName],
-    mut reading: mpsc::Receiver<Reading>,
+    mut reading: mpsc::Receiver<ReaderEvent>,
     stop: impl Future<Output = ()>,
     mut print: impl FnMut(&Line) -> bool,
-    mut say: impl FnMut(&str),
+    mut on_note: impl FnMut(&str),
 ) -> End {
     let mut stop = pin!(stop);
-    let mut held = Held { lines: Vec::new(), bytes: 0, awaited: nodes.iter().cloned().collect(), begun: false };
-    let mut well = false;
+    let mut held = ReorderBuffer { lines: Vec::new(), bytes: 0, awaited: nodes.iter().cloned().collect(), begun: false };
+    let mut any_succeeded = false;
     let end = loop {
         let due = held.due();
         let ready = tokio::select! {
             biased;
             () = &mut stop => break End::Stopped,
-            () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => held.ripe(Instant::now()),
+            () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => held.take_due(Instant::now()),
             next = reading.recv() => match next {
-                None => break if well { End::Over } else { End::Failed },
-                Some(Reading::Line(line)) => held.take(line, Instant::now()),
-                Some(Reading::Note(text)) => {
-                    say(&text);
+                None => break if any_succeeded { End::Finished } else { End::Failed },
+                Some(ReaderEvent::Line(line)) => held.take(line, Instant::now()),
+                Some(ReaderEvent::Note(text)) => {
+                    on_note(&text);
                     Vec::new()
                 }
-                Some(Reading::Ended(node, how)) => {
+                Some(ReaderEvent::Ended(node, how)) => {
                     held.awaited.remove(&node);
                     match how {
-                        Ok(()) => well = true,
-                        Err(why) => say(&why),
+                        Ok(()) => any_succeeded = true,
+                        Err(why) => on_note(&why),
                     }
                     Vec::new()
                 }
             },
         };
         if !ready.iter().all(&mut print) {
-            return End::Unread;
+            return End::OutputClosed;
         }
     };
-    if held.all().iter().all(&mut print) { end } else { End::Unread }
+    if held.all().iter().all(&mut print) { end } else { End::OutputClosed }
 }
 
 /// Lines that are held in case older ones arrive.
-struct Held {
+struct ReorderBuffer {
     /// Lines with their time of arrival, in order of arrival.
     lines: Vec<(Instant, Line)>,
     bytes: usize,
@@ -156,14 +156,14 @@ struct Held {
     begun: bool,
 }
 
-impl Held {
-    /// When to print the next lines. At first every node sends many old lines, so wait for all nodes, up to `BEGINNING`.
+impl ReorderBuffer {
+    /// When to print the next lines. At first every node sends many old lines, so wait for all nodes, up to `STARTUP_WINDOW`.
     fn due(&self) -> Option<Instant> {
         let ((first, _), (last, _)) = (self.lines.first()?, self.lines.last()?);
         Some(match (self.begun, self.awaited.is_empty()) {
             (true, _) => *first + WINDOW,
-            (false, true) => (*last + WINDOW).min(*first + BEGINNING),
-            (false, false) => *first + BEGINNING,
+            (false, true) => (*last + WINDOW).min(*first + STARTUP_WINDOW),
+            (false, false) => *first + STARTUP_WINDOW,
         })
     }
 
@@ -172,26 +172,26 @@ impl Held {
         self.awaited.remove(&line.node);
         self.bytes += line.bytes();
         self.lines.push((now, line));
-        if self.bytes > MOST { self.all() } else { Vec::new() }
+        if self.bytes > MAX_BUFFERED_BYTES { self.all() } else { Vec::new() }
     }
 
     /// Removes lines that have been held long enough, and all older ones.
-    fn ripe(&mut self, now: Instant) -> Vec<Line> {
+    fn take_due(&mut self, now: Instant) -> Vec<Line> {
         let long_enough = self.lines.iter().filter(|(came, _)| *came + WINDOW <= now);
         let Some(until) = long_enough.map(|(_, line)| (line.at, line.node.clone())).max() else { return Vec::new() };
-        let (ripe, rest): (Vec<_>, Vec<_>) =
+        let (take_due, rest): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.lines).into_iter().partition(|(_, line)| (line.at, &line.node) <= (until.0, &until.1));
         self.lines = rest;
-        self.handed_on(ripe)
+        self.release_sorted(take_due)
     }
 
     fn all(&mut self) -> Vec<Line> {
         let all = std::mem::take(&mut self.lines);
-        self.handed_on(all)
+        self.release_sorted(all)
     }
 
     /// Sorts by time. Lines of one node with the same time keep their order.
-    fn handed_on(&mut self, lines: Vec<(Instant, Line)>) -> Vec<Line> {
+    fn release_sorted(&mut self, lines: Vec<(Instant, Line)>) -> Vec<Line> {
         self.begun |= !lines.is_empty();
         let mut lines: Vec<Line> = lines.into_iter().map(|(_, line)| line).collect();
         self.bytes -= lines.iter().map(Line::bytes).sum::<usize>();
@@ -242,7 +242,7 @@ mod tests {
             true
         };
         let end = merge(&names, reading, std::future::pending(), print, |text| message.push(text.to_owned())).await;
-        assert_eq!(end, End::Over);
+        assert_eq!(end, End::Finished);
         (came, message)
     }
 
@@ -284,7 +284,7 @@ mod tests {
         let nodes = vec![vec![(ms(5000), entries([3, 4]))], vec![(ms(5100), entries([1, 2])), (ms(9900), entries([5]))], vec![]];
         let (came, _) = followed(nodes).await;
         assert_eq!(times(&came), [1, 2, 3, 4, 5]);
-        assert!(came[3].0 >= ms(5000) + BEGINNING && came[3].0 <= ms(5010) + BEGINNING, "{came:?}");
+        assert!(came[3].0 >= ms(5000) + STARTUP_WINDOW && came[3].0 <= ms(5010) + STARTUP_WINDOW, "{came:?}");
         assert!(came[4].0 <= ms(15_010) + WINDOW, "once is enough: {came:?}");
     }
 
@@ -342,7 +342,7 @@ mod tests {
         // With one that was followed to its end the others are told, and no more.
         let nodes = vec![(entries([7]), text(""), Ok(Exit::Code(0))), (text(""), text(""), refused())];
         let (end, came, message) = ended(nodes).await;
-        assert_eq!((end, came, message), (End::Over, vec![7], vec![text(others[0])]));
+        assert_eq!((end, came, message), (End::Finished, vec![7], vec![text(others[0])]));
     }
 
     #[tokio::test(start_paused = true)]
@@ -351,7 +351,7 @@ mod tests {
         let (sender, reading) = mpsc::channel(256);
         for at in [3, 1, 2] {
             let line = parse(&names[0], &entries([at])).expect("an entry");
-            sender.send(Reading::Line(line)).await.expect("room");
+            sender.send(ReaderEvent::Line(line)).await.expect("room");
         }
         let mut came = Vec::new();
         let print = |line: &Line| {
@@ -364,7 +364,7 @@ mod tests {
         let (sender, reading) = mpsc::channel(256);
         for at in [1, 2] {
             let line = parse(&names[0], &entries([at])).expect("an entry");
-            sender.send(Reading::Line(line)).await.expect("room");
+            sender.send(ReaderEvent::Line(line)).await.expect("room");
         }
         let mut asked = 0;
         let print = |_: &Line| {
@@ -372,12 +372,13 @@ mod tests {
             false
         };
         let end = merge(&names, reading, std::future::pending(), print, |_| {}).await;
-        assert_eq!((end, asked), (End::Unread, 1));
+        assert_eq!((end, asked), (End::OutputClosed, 1));
     }
 
     #[test]
     fn all_lines_are_printed_if_they_need_too_much_memory() {
-        let mut held = Held { lines: Vec::new(), bytes: 0, awaited: BTreeSet::from([NodeName::worker(0)]), begun: false };
+        let mut held =
+            ReorderBuffer { lines: Vec::new(), bytes: 0, awaited: BTreeSet::from([NodeName::worker(0)]), begun: false };
         let line = |at| Line { at, node: NodeName::controller(0), unit: "etcd".to_owned(), text: "x".repeat(15 << 20) };
         let now = Instant::now();
         assert_eq!(held.take(line(3), now), []);

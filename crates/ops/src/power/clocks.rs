@@ -8,7 +8,7 @@ use ktcw_clients::ssh::{Guest, GuestError, clock};
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
 use ktcw_model::step::{ClusterStep, StepId};
-use ktcw_model::wait::{Seen, until};
+use ktcw_model::wait::{Readiness, until};
 use ktcw_state::journal::{Entry, History, Journal, JournalError};
 use serde::Serialize;
 use std::time::Duration;
@@ -94,9 +94,9 @@ async fn sync_clock(
                 Ok(reseeded.and(corrected))
             };
             match sync.await {
-                Ok(done) => Seen::Ready(done),
-                Err(error @ GuestError::HostKey { .. }) => Seen::Ready(Err(error.to_string())),
-                Err(error) => Seen::NotYet(error.to_string()),
+                Ok(done) => Readiness::Ready(done),
+                Err(error @ GuestError::HostKey { .. }) => Readiness::Ready(Err(error.to_string())),
+                Err(error) => Readiness::NotYet(error.to_string()),
             }
         },
     );

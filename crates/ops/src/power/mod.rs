@@ -15,7 +15,9 @@ pub use clocks::{
 pub use error::PowerError;
 pub use machines::{Machines, Span, window};
 pub use rest::stopped_or_paused;
-pub use stop::{How, Stopped, Wave, check_quorum_without, finish_stops, interrupted_stops, stop, waves};
+pub use stop::{
+    ShutdownPhase, StopMethod, Stopped, check_quorum_without, finish_stops, interrupted_stops, shutdown_phases, stop,
+};
 
 #[cfg(test)]
 mod tests;

@@ -7,7 +7,7 @@ use ktcw_clients::libvirt::DomainState;
 use ktcw_clients::ssh::{Cmd, Guest};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
-use ktcw_model::wait::{Seen, TimedOut, until};
+use ktcw_model::wait::{Readiness, TimedOut, until};
 use std::pin::pin;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -65,17 +65,17 @@ pub async fn wait_until_pods_ended(machines: &Machines, guest: &dyn Guest, node:
         )
         .await
         {
-            Either::Left(_) => return Seen::Ready(()),
+            Either::Left(_) => return Readiness::Ready(()),
             Either::Right((answer, _)) => answer.ok().filter(|output| output.ok()),
         };
         let mut last = last.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         if let Some(output) = answer {
             *last = (one_line(&output.stdout_text().lines().collect::<Vec<_>>().join(", ")), Instant::now());
             if last.0.is_empty() {
-                return Seen::Ready(());
+                return Readiness::Ready(());
             }
         }
-        if last.1.elapsed() >= MAX_SILENCE { Seen::Ready(()) } else { Seen::NotYet(last.0.clone()) }
+        if last.1.elapsed() >= MAX_SILENCE { Readiness::Ready(()) } else { Readiness::NotYet(last.0.clone()) }
     });
     // After a timeout the caller cuts the power.
     let _ = waited.await;
@@ -91,10 +91,10 @@ pub(super) async fn wait_until_off(machines: &Machines, node: &NodeName, within:
         || async {
             match machines.power().await {
                 Ok(power) if matches!(power.get(node), None | Some(DomainState::ShutOff | DomainState::Crashed)) => {
-                    Seen::Ready(())
+                    Readiness::Ready(())
                 }
-                Ok(power) => Seen::NotYet(crate::power::state::word(power.get(node)).to_owned()),
-                Err(error) => Seen::NotYet(error.to_string()),
+                Ok(power) => Readiness::NotYet(crate::power::state::word(power.get(node)).to_owned()),
+                Err(error) => Readiness::NotYet(error.to_string()),
             }
         },
     )

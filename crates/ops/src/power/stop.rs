@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 /// One phase of the shutdown. The next one begins when it has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Wave {
+pub enum ShutdownPhase {
     /// Stop the control plane units, so that nothing writes to etcd while its members shut down.
     StopUnits(Vec<NodeName>),
     PowerOff(Vec<NodeName>),
@@ -32,7 +32,7 @@ pub const CONTROL_PLANE: &str =
 /// How a VM was switched off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum How {
+pub enum StopMethod {
     WasOff,
     /// `systemctl poweroff`.
     Clean,
@@ -45,7 +45,7 @@ pub enum How {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Stopped {
     pub node: NodeName,
-    pub how: How,
+    pub how: StopMethod,
     /// Milliseconds until the VM was off.
     pub took_ms: u64,
     /// Why the shutdown was not clean.
@@ -54,19 +54,19 @@ pub struct Stopped {
 
 /// The phases for the whole cluster, or for the node `only`. All controllers shut down together: if they did so one by one, the
 /// last ones would have no quorum and could not shut down cleanly.
-pub fn waves(plan: &Plan, only: Option<&NodeName>) -> Vec<Wave> {
+pub fn shutdown_phases(plan: &Plan, only: Option<&NodeName>) -> Vec<ShutdownPhase> {
     if let Some(node) = only {
-        return vec![Wave::PowerOff(vec![node.clone()])];
+        return vec![ShutdownPhase::PowerOff(vec![node.clone()])];
     }
     let names = |role: Role| plan.nodes.iter().filter(|node| node.role == role).map(|node| node.name.clone()).collect::<Vec<_>>();
-    let mut waves = Vec::new();
+    let mut phases = Vec::new();
     let workers = names(Role::Worker);
     if !workers.is_empty() {
-        waves.push(Wave::PowerOff(workers));
+        phases.push(ShutdownPhase::PowerOff(workers));
     }
-    waves.push(Wave::StopUnits(plan.control_planes().map(|node| node.name.clone()).collect()));
-    waves.push(Wave::PowerOff(names(Role::Controller)));
-    waves
+    phases.push(ShutdownPhase::StopUnits(plan.control_planes().map(|node| node.name.clone()).collect()));
+    phases.push(ShutdownPhase::PowerOff(names(Role::Controller)));
+    phases
 }
 
 /// Fails if the members that answer have quorum now, but not without `node`. The error is (members left, members needed).
@@ -89,13 +89,13 @@ pub async fn stop(
 ) -> Result<Vec<Stopped>, PowerError> {
     let mut all = Vec::new();
     let begun = interrupted_stops(history);
-    for wave in waves(&machines.plan, only) {
-        match wave {
-            Wave::StopUnits(nodes) => stop_units(machines, guest, &nodes, on_progress).await?,
-            Wave::PowerOff(nodes) => {
+    for phase in shutdown_phases(&machines.plan, only) {
+        match phase {
+            ShutdownPhase::StopUnits(nodes) => stop_units(machines, guest, &nodes, on_progress).await?,
+            ShutdownPhase::PowerOff(nodes) => {
                 let stopped = power_off(machines, guest, journal, &nodes, on_progress).await?;
                 // These VMs went off after an earlier `stop` was interrupted: complete its journal entry.
-                for one in stopped.iter().filter(|one| one.how == How::WasOff && begun.contains(&one.node)) {
+                for one in stopped.iter().filter(|one| one.how == StopMethod::WasOff && begun.contains(&one.node)) {
                     journal.done(NodeStep::Stop.of(&one.node), Some(&one.node))?;
                 }
                 all.extend(stopped);
@@ -143,7 +143,8 @@ async fn power_off(
     let power = machines.power().await?;
     let up = |node: &NodeName| !matches!(power.get(node), None | Some(DomainState::ShutOff | DomainState::Crashed));
     let (on, off): (Vec<NodeName>, Vec<NodeName>) = names.iter().cloned().partition(up);
-    let mut all: Vec<Stopped> = off.into_iter().map(|node| Stopped { node, how: How::WasOff, took_ms: 0, why: None }).collect();
+    let mut all: Vec<Stopped> =
+        off.into_iter().map(|node| Stopped { node, how: StopMethod::WasOff, took_ms: 0, why: None }).collect();
     if on.is_empty() {
         return Ok(all);
     }
@@ -156,14 +157,14 @@ async fn power_off(
         journal.begin(NodeStep::Stop.of(node), Some(node))?;
     }
     let begin = Instant::now();
-    let mut requested: BTreeMap<NodeName, (How, Option<String>)> = BTreeMap::new();
+    let mut requested: BTreeMap<NodeName, (StopMethod, Option<String>)> = BTreeMap::new();
     for (node, refused) in join_all(on.iter().map(|node| async move { (node, request_shutdown(guest, node).await) })).await {
         let how = match refused {
-            None => (How::Clean, None),
+            None => (StopMethod::Clean, None),
             Some(why) => {
                 on_progress(&format!("{node}: {why}; pressing the ACPI power button"));
                 machines.each(machines.nodes(Some(node)), |host, domain, mark| host.shutdown(domain, mark)).await?;
-                (How::Acpi, Some(why))
+                (StopMethod::Acpi, Some(why))
             }
         };
         requested.insert(node.clone(), how);
@@ -172,14 +173,14 @@ async fn power_off(
     join_all(workers.map(|node| pods::wait_until_pods_ended(machines, guest, node, on_progress))).await;
     let ended = Instant::now();
     for node in &on {
-        let (mut how, mut why) = requested.remove(node).unwrap_or((How::Acpi, None));
+        let (mut how, mut why) = requested.remove(node).unwrap_or((StopMethod::Acpi, None));
         // Always leave two seconds, so that a slow VM does not use up the time of the others.
         let left = shutdown_timeout(&machines.plan).saturating_sub(ended.elapsed()).max(Duration::from_secs(2));
         if let Err(late) = wait_until_off(machines, node, left).await {
             on_progress(&format!("{late}; cutting its power"));
             machines.each(machines.nodes(Some(node)), |host, domain, mark| host.power_off(domain, mark)).await?;
             why = Some(late.to_string());
-            how = How::PowerCut;
+            how = StopMethod::PowerCut;
         }
         // The SSH connection is dead, but nothing has closed it.
         guest.forget(node).await;
@@ -214,11 +215,11 @@ pub async fn finish_stops(
     let running: Vec<NodeName> = names.filter(|node| power.is_running(node)).collect();
     let queries = running.iter().map(|node| guest.run(node, Cmd::new(pods::SHUTTING_DOWN, REQUEST_TIMEOUT)));
     let answers = join_all(queries).await;
-    let going = running.iter().zip(answers).filter(|(_, answer)| answer.as_ref().is_ok_and(Output::ok));
-    let going: Vec<NodeName> = going.map(|(node, _)| node.clone()).collect();
-    if !going.is_empty() {
+    let shutting_down = running.iter().zip(answers).filter(|(_, answer)| answer.as_ref().is_ok_and(Output::ok));
+    let shutting_down: Vec<NodeName> = shutting_down.map(|(node, _)| node.clone()).collect();
+    if !shutting_down.is_empty() {
         on_progress("finishing an interrupted `stop` first");
-        power_off(machines, guest, journal, &going, on_progress).await?;
+        power_off(machines, guest, journal, &shutting_down, on_progress).await?;
     }
     Ok(())
 }

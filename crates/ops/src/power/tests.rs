@@ -78,10 +78,17 @@ fn workers_shut_down_first_and_all_etcd_members_together() {
     let names = |names: &[NodeName]| names.to_vec();
     let controllers = [0, 1, 2].map(NodeName::controller);
     let workers = [0, 1].map(NodeName::worker);
-    let all = waves(&sample(3, 2), None);
-    assert_eq!(all, [Wave::PowerOff(names(&workers)), Wave::StopUnits(names(&controllers)), Wave::PowerOff(names(&controllers))]);
-    assert_eq!(waves(&sample(1, 0), None).len(), 2, "no phase for workers if there are none");
-    assert_eq!(waves(&sample(3, 2), Some(&controllers[1])), [Wave::PowerOff(names(&controllers[1..2]))]);
+    let all = shutdown_phases(&sample(3, 2), None);
+    assert_eq!(
+        all,
+        [
+            ShutdownPhase::PowerOff(names(&workers)),
+            ShutdownPhase::StopUnits(names(&controllers)),
+            ShutdownPhase::PowerOff(names(&controllers))
+        ]
+    );
+    assert_eq!(shutdown_phases(&sample(1, 0), None).len(), 2, "no phase for workers if there are none");
+    assert_eq!(shutdown_phases(&sample(3, 2), Some(&controllers[1])), [ShutdownPhase::PowerOff(names(&controllers[1..2]))]);
 }
 
 #[test]
@@ -101,14 +108,14 @@ async fn stop_shuts_all_vms_down_in_order_and_is_idempotent() {
     let lab = lab(3, 2);
     let (guests, heard) = lab.guests(Vec::new());
     let stopped = lab.stop(&guests, None).await.expect("stopped");
-    assert!(stopped.len() == 5 && stopped.iter().all(|one| one.how == How::Clean), "{stopped:?}");
+    assert!(stopped.len() == 5 && stopped.iter().all(|one| one.how == StopMethod::Clean), "{stopped:?}");
     let heard = heard.lock().expect("free").clone();
     let at = |part: &str| heard.iter().position(|line| line.contains(part)).expect(part);
     assert!(at("worker-1: systemctl poweroff") < at("controller-0: systemctl stop"), "{heard:?}");
     assert!(at("controller-2: systemctl stop") < at("controller-0: systemctl poweroff"), "{heard:?}");
     assert_eq!((lab.summary(), lab.pending()), (ClusterPower::Off, 0));
     let again = lab.stop(&guests, None).await.expect("stopped");
-    assert!(again.iter().all(|one| one.how == How::WasOff), "{again:?}");
+    assert!(again.iter().all(|one| one.how == StopMethod::WasOff), "{again:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -118,14 +125,17 @@ async fn stop_falls_back_to_acpi_and_then_cuts_the_power() {
     let (guests, _) = lab.guests(vec![unreachable.clone()]);
     let stopped = lab.stop(&guests, None).await.expect("stopped");
     let how = |node: &NodeName| stopped.iter().find(|one| one.node == *node).map(|one| (one.how, one.why.is_some()));
-    assert_eq!(how(&unreachable), Some((How::Acpi, true)));
-    assert_eq!(how(&NodeName::controller(0)), Some((How::Clean, false)));
+    assert_eq!(how(&unreachable), Some((StopMethod::Acpi, true)));
+    assert_eq!(how(&NodeName::controller(0)), Some((StopMethod::Clean, false)));
 
     let lab = self::lab(1, 0);
     // The command succeeds, but the VM keeps running.
     let guests = FakeGuests::new().on("", "");
     let stopped = lab.stop(&guests, None).await.expect("stopped");
-    assert!(stopped[0].how == How::PowerCut && stopped[0].why.as_ref().is_some_and(|why| why.contains("running")), "{stopped:?}");
+    assert!(
+        stopped[0].how == StopMethod::PowerCut && stopped[0].why.as_ref().is_some_and(|why| why.contains("running")),
+        "{stopped:?}"
+    );
     assert_eq!((lab.summary(), lab.pending()), (ClusterPower::Off, 0));
 }
 
@@ -184,7 +194,7 @@ async fn stop_resumes_paused_vms_so_that_they_can_shut_down() {
     assert_eq!(lab.summary(), ClusterPower::Paused);
     let (guests, _) = lab.guests(Vec::new());
     let stopped = lab.stop(&guests, None).await.expect("stopped");
-    assert!(stopped.iter().all(|one| one.how == How::Clean), "{stopped:?}");
+    assert!(stopped.iter().all(|one| one.how == StopMethod::Clean), "{stopped:?}");
 }
 
 /// Each of libvirt's calls fails once. The error names the VM.

@@ -49,13 +49,13 @@ fn an_interrupted_restore_is_finished_by_the_command_that_started_it() {
     let lab = crate::lab::catalogue::labs(None).expect("built in").swap_remove(0);
     let (phase, begun, own) = (crate::lab::Phase::Rewinding, jiff::Timestamp::UNIX_EPOCH, lab.snapshot());
     let open = crate::lab::Open { lab, phase, seed: 1, hit: vec![], begun, hints: 0, looks: 0, best: 0, solved: None };
-    let book = LabRecords { open: Some(open), ..LabRecords::default() };
-    let finishes = |snapshot: &str, etcd_only, book: &LabRecords| {
-        command_to_finish(&OpenRestore { snapshot: snapshot.to_owned(), etcd_only }, book, "lab")
+    let lab_records = LabRecords { open: Some(open), ..LabRecords::default() };
+    let finishes = |snapshot: &str, etcd_only, lab_records: &LabRecords| {
+        command_to_finish(&OpenRestore { snapshot: snapshot.to_owned(), etcd_only }, lab_records, "lab")
     };
-    assert_eq!(finishes(&own, false, &book), "ktcw-vm lab reset -c lab");
-    assert_eq!(finishes("one", false, &book), "ktcw-vm snapshot restore one -c lab");
-    assert_eq!(finishes("store", true, &book), "ktcw-vm snapshot restore store -c lab");
+    assert_eq!(finishes(&own, false, &lab_records), "ktcw-vm lab reset -c lab");
+    assert_eq!(finishes("one", false, &lab_records), "ktcw-vm snapshot restore one -c lab");
+    assert_eq!(finishes("store", true, &lab_records), "ktcw-vm snapshot restore store -c lab");
     assert_eq!(finishes(&own, false, &LabRecords::default()), format!("ktcw-vm snapshot restore {own} -c lab"));
 }
 

@@ -8,7 +8,7 @@ use ktcw_model::spec::Role;
 use std::net::Ipv4Addr;
 
 /// An address outside every cluster (RFC 5737, TEST-NET-2), in place of one on the Internet.
-const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
+const EXTERNAL_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
 
 /// Circumstances other than the rules.
 #[derive(Debug, Clone, Copy)]
@@ -148,14 +148,21 @@ fn outside_access(plan: &Plan, rules: &Rules, setting: Setting<'_>) -> Option<Ob
         from: bridge,
         to: Some(uplink),
         source: node.ip,
-        destination: ELSEWHERE,
+        destination: EXTERNAL_ADDRESS,
         protocol: Protocol::Tcp,
         port: 443,
         new: true,
     };
     // The port is the VM's.
-    let answer =
-        Packet { from: uplink, to: Some(bridge), source: ELSEWHERE, destination: node.ip, port: 40_000, new: false, ..request };
+    let answer = Packet {
+        from: uplink,
+        to: Some(bridge),
+        source: EXTERNAL_ADDRESS,
+        destination: node.ip,
+        port: 40_000,
+        new: false,
+        ..request
+    };
     let mut dropped = certain_drops(rules, setting, &request);
     for more in certain_drops(rules, setting, &answer) {
         if dropped.iter().all(|dropped| (&dropped.tool, &dropped.chain) != (&more.tool, &more.chain)) {

@@ -87,8 +87,11 @@ fn only_vms_that_are_not_running_need_memory() {
     host.set_state("ktcw-worker-1", DomainState::ShutOff).expect("there");
     let refusals = judged(1119);
     assert!(refusals[0].message.starts_with("1 VM needs 1120 MiB"), "{refusals:?}");
-    let strangers = judge(&plan, &facts(&host, 6367), &host.observe().expect("observed"), None, 0, PLENTY);
-    assert!(strangers[0].message.starts_with("5 VMs need"), "foreign VMs with our names do not count: {strangers:?}");
+    let with_foreign_vms = judge(&plan, &facts(&host, 6367), &host.observe().expect("observed"), None, 0, PLENTY);
+    assert!(
+        with_foreign_vms[0].message.starts_with("5 VMs need"),
+        "foreign VMs with our names do not count: {with_foreign_vms:?}"
+    );
     assert_eq!(judged(1120), []);
 }
 

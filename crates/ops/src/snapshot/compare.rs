@@ -1,7 +1,7 @@
 //! Compares the etcd members with those a snapshot recorded: ids, terms, revisions, and content at the same revision.
 //! A member that does not answer is unknown, never equal.
 
-use ktcw_health::MemberSeen;
+use ktcw_health::ObservedMember;
 use ktcw_model::event::Verdict;
 use ktcw_model::spec::NodeName;
 use serde::Serialize;
@@ -16,8 +16,11 @@ pub struct Compared {
 }
 
 /// `now` was asked for the hash at the revision that `then` has.
-pub fn compare(then: &BTreeMap<NodeName, MemberSeen>, now: &BTreeMap<NodeName, Result<MemberSeen, String>>) -> Vec<Compared> {
-    let one = |(node, then): (&NodeName, &MemberSeen)| {
+pub fn compare(
+    then: &BTreeMap<NodeName, ObservedMember>,
+    now: &BTreeMap<NodeName, Result<ObservedMember, String>>,
+) -> Vec<Compared> {
+    let one = |(node, then): (&NodeName, &ObservedMember)| {
         let (verdict, message) = match now.get(node) {
             None => (Verdict::Unknown, "not checked".to_owned()),
             Some(Err(why)) => (Verdict::Unknown, why.clone()),
@@ -28,7 +31,7 @@ pub fn compare(then: &BTreeMap<NodeName, MemberSeen>, now: &BTreeMap<NodeName, R
     then.iter().map(one).collect()
 }
 
-fn judge(then: &MemberSeen, now: &MemberSeen) -> (Verdict, String) {
+fn judge(then: &ObservedMember, now: &ObservedMember) -> (Verdict, String) {
     let mut wrong = Vec::new();
     if now.id != then.id {
         wrong.push(format!("member id changed from {} to {}", then.id, now.id));

@@ -10,7 +10,7 @@ use ktcw_state::journal::JournalError;
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     #[error(transparent)]
-    Life(#[from] PowerError),
+    Power(#[from] PowerError),
     #[error(transparent)]
     Host(#[from] HostError),
     #[error(transparent)]
@@ -18,18 +18,18 @@ pub enum SnapshotError {
     #[error("the journal could not be written: {0}")]
     Journal(#[from] JournalError),
     #[error("snapshot {name} cannot be restored: it does not include the current VM of {}", listed(nodes))]
-    Lacking { cluster: ClusterName, name: Name, nodes: Vec<NodeName> },
+    MissingParts { cluster: ClusterName, name: Name, nodes: Vec<NodeName> },
 }
 
 impl SnapshotError {
     /// What to do about it, if known.
     pub fn hint(&self) -> Option<String> {
         match self {
-            SnapshotError::Life(error) => error.hint(),
+            SnapshotError::Power(error) => error.hint(),
             SnapshotError::Host(error) => error.hint(),
             SnapshotError::Store(error) => error.hint(),
             SnapshotError::Journal(error) => error.hint(),
-            SnapshotError::Lacking { cluster, name, .. } => Some(format!(
+            SnapshotError::MissingParts { cluster, name, .. } => Some(format!(
                 "ktcw-vm snapshot list -c {cluster} shows which can be restored; ktcw-vm snapshot delete {name} -c {cluster} deletes \
                  this one"
             )),

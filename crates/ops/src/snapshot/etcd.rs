@@ -26,7 +26,7 @@ use ktcw_model::event::Events;
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::spec::NodeName;
 use ktcw_model::step::ClusterStep;
-use ktcw_model::wait::{self, Seen};
+use ktcw_model::wait::{self, Readiness};
 use ktcw_state::{ClusterDir, Lock, StoreError};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -55,7 +55,7 @@ pub fn all(dir: &ClusterDir) -> Result<Vec<EtcdSnapshot>, OpError> {
 }
 
 /// `, 2 snapshots of etcd`, for the confirmation before the directory is deleted; empty if there are none or they cannot be read.
-pub fn among(dir: &ClusterDir) -> String {
+pub fn count_suffix(dir: &ClusterDir) -> String {
     match dir.load_etcd_snapshots::<EtcdSnapshot>().map_or(0, |all| all.len()) {
         0 => String::new(),
         1 => ", 1 snapshot of etcd".to_owned(),
@@ -75,12 +75,12 @@ pub fn named(dir: &ClusterDir, name: &Name) -> Result<Option<EtcdSnapshot>, OpEr
 }
 
 /// Whether there is a record of that name, readable or not.
-pub fn is_there(dir: &ClusterDir, name: &str) -> Result<bool, OpError> {
+pub fn exists(dir: &ClusterDir, name: &str) -> Result<bool, OpError> {
     Ok(dir.load_etcd_snapshots::<EtcdSnapshot>()?.iter().any(|(known, _)| known == name))
 }
 
 /// Checks the SHA-256 digest that etcd appends to a snapshot.
-fn is_whole(bytes: &[u8]) -> bool {
+fn has_valid_checksum(bytes: &[u8]) -> bool {
     let Some((data, sum)) = bytes.len().checked_sub(32).map(|at| bytes.split_at(at)) else { return false };
     // The database consists of 512-byte pages; the digest follows the last one.
     data.len() % 512 == 0 && Sha256::digest(data).as_slice() == sum
@@ -91,15 +91,15 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 fn drill_context(env: &Env, verb: &str) -> Result<(DrillContext, Lock), OpError> {
-    let fits = |session: &Session| preconditions::check(Command::SaveEtcd, &session.dir);
-    let (session, lock) = Session::open(env)?.lock(verb, fits)?;
-    tidy(env, &session.dir, &lock)?;
+    let precheck = |session: &Session| preconditions::check(Command::SaveEtcd, &session.dir);
+    let (session, lock) = Session::open(env)?.lock(verb, precheck)?;
+    remove_incomplete(env, &session.dir, &lock)?;
     let host = env.connect_to(&session.dir)?;
     Ok((DrillContext::new(session, &lock, host, verb)?, lock))
 }
 
 /// Removes the files of interrupted saves.
-fn tidy(env: &Env, dir: &ClusterDir, lock: &Lock) -> Result<(), OpError> {
+fn remove_incomplete(env: &Env, dir: &ClusterDir, lock: &Lock) -> Result<(), OpError> {
     for file in dir.remove_incomplete_etcd_snapshots(lock)? {
         env.status(&format!("removed {file}, left by an interrupted save"));
     }
@@ -108,7 +108,7 @@ fn tidy(env: &Env, dir: &ClusterDir, lock: &Lock) -> Result<(), OpError> {
 
 /// Saves etcd's data in the cluster's directory.
 pub async fn save(env: &Env, name: &Name, note: Option<&String>) -> Result<EtcdSnapshot, OpError> {
-    not_golden(name)?;
+    ensure_not_golden(name)?;
     let (context, lock) = drill_context(env, &format!("snapshot save {name} --etcd-only"))?;
     let (dir, plan) = (&context.dir, &context.plan);
     let cluster = &plan.cluster;
@@ -132,19 +132,20 @@ pub(crate) async fn download(context: &DrillContext, path: &Path) -> Result<i64,
             .left("No changes were made.")
             .hint(format!("ktcw-vm verify -c {cluster}")));
     }
-    let sizes = statuses(&context.site).await.into_iter().flatten().map(|member| u64::try_from(member.db_bytes).unwrap_or(0));
-    room(sizes.max().unwrap_or(0), dir.free_bytes()?).map_err(|message| {
+    let sizes =
+        statuses(&context.etcd_cluster).await.into_iter().flatten().map(|member| u64::try_from(member.db_bytes).unwrap_or(0));
+    check_disk_space(sizes.max().unwrap_or(0), dir.free_bytes()?).map_err(|message| {
         OpError::host(format!("{}: {message}", dir.path().display()))
             .left("No changes were made.")
             .hint(format!("free disk space there, or ktcw-vm snapshot delete NAME -c {cluster}"))
     })?;
     let revision = there.values().map(|member| member.revision).min().unwrap_or(0);
-    admin::save_snapshot(&context.site, &path.display().to_string()).await.map_err(not_saved)?;
+    admin::save_snapshot(&context.etcd_cluster, &path.display().to_string()).await.map_err(not_saved)?;
     Ok(revision)
 }
 
 /// Refuses the name of the golden snapshot: `restore` and `delete` would find only etcd's snapshot of that name.
-fn not_golden(name: &Name) -> Result<(), OpError> {
+fn ensure_not_golden(name: &Name) -> Result<(), OpError> {
     if name.as_str() != golden_record::NAME {
         return Ok(());
     }
@@ -157,7 +158,7 @@ fn not_saved(message: String) -> OpError {
 }
 
 /// Refuses to save a database of `store` bytes if too little of the `free` bytes would be left.
-fn room(store: u64, free: u64) -> Result<(), String> {
+fn check_disk_space(store: u64, free: u64) -> Result<(), String> {
     let (need, free) = (store.div_ceil(1 << 20) + RESERVE_MIB, free >> 20);
     if need <= free {
         return Ok(());
@@ -182,7 +183,7 @@ async fn recorded(
 /// The record for a file that etcd sent. Fails if the file is damaged.
 pub(crate) async fn describe(path: &Path, name: &Name, note: Option<&String>, revision: i64) -> Result<EtcdSnapshot, OpError> {
     let bytes = tokio::fs::read(path).await.map_err(|error| not_saved(format!("{}: {error}", path.display())))?;
-    if !is_whole(&bytes) {
+    if !has_valid_checksum(&bytes) {
         return Err(not_saved("the snapshot that etcd sent is damaged: its checksum differs".to_owned()));
     }
     Ok(EtcdSnapshot {
@@ -219,10 +220,10 @@ pub(crate) async fn restore_for(
     let (session, lock) = Session::open(env)?.lock(&format!("snapshot restore {name}"), |_| Ok(()))?;
     let cluster = session.plan.cluster.clone();
     let begun = has_interrupted_restore(command, &session.dir)?;
-    tidy(env, &session.dir, &lock)?;
+    remove_incomplete(env, &session.dir, &lock)?;
     let path = session.dir.etcd_snapshot_file(&lock, name.as_str())?;
     let bytes = tokio::fs::read(&path).await.map_err(|error| OpError::failed(format!("{}: {error}", path.display())))?;
-    if hex(&bytes) != snapshot.sha256 || !is_whole(&bytes) {
+    if hex(&bytes) != snapshot.sha256 || !has_valid_checksum(&bytes) {
         return Err(OpError::failed(format!("{} is damaged: its checksum differs", path.display()))
             .left("No changes were made.")
             .hint(format!("restore another snapshot: ktcw-vm snapshot list -c {cluster}")));
@@ -239,7 +240,7 @@ pub(crate) async fn restore_for(
     }
     let (members, planes) = (names(plan.controllers()), names(plan.control_planes()));
     // Members lose their data before they receive the snapshot's. After an interrupted restore there is no data left to protect.
-    if !begun && let Some(room) = context.machines.store_room(&members).await.map_err(OpError::failed)? {
+    if !begun && let Some(room) = context.machines.restore_space(&members).await.map_err(OpError::failed)? {
         restorable(snapshot.bytes, room).map_err(|why| OpError::failed(why).left("No changes were made."))?;
     }
     let stage = |text: &str| env.status(text);
@@ -269,7 +270,7 @@ pub(crate) async fn restore_for(
         perform(Act::Start { node: node.clone(), process: Process::Etcd }).await?;
     }
     let timeout = plan.timers.etcd_deadline();
-    admin::await_healthy(&context.site, timeout).await.map_err(failed)?;
+    admin::await_healthy(&context.etcd_cluster, timeout).await.map_err(failed)?;
     for node in &planes {
         perform(Act::Start { node: node.clone(), process: Process::KubeApiserver }).await?;
     }
@@ -280,8 +281,8 @@ pub(crate) async fn restore_for(
     let report = match verify {
         false => None,
         true => {
-            let (keyring, guests, nowhere) = (&context.machines.keyring, &*context.machines.guest, Events::nowhere());
-            Some(crate::verify::settled(&plan, keyring, guests, Since::resumed(Timestamp::now()), &nowhere).await?)
+            let (keyring, guests, no_events) = (&context.machines.keyring, &*context.machines.guest, Events::discard());
+            Some(crate::verify::await_healthy(&plan, keyring, guests, Since::resumed(Timestamp::now()), &no_events).await?)
         }
     };
     Ok(report)
@@ -298,13 +299,13 @@ async fn reconcile_node_objects(env: &Env, context: &DrillContext) -> Result<(),
     let (vip, deadline) = (plan.network.vip, plan.timers.probe_deadline());
     let forget = || async {
         let forgotten = async {
-            for node in gone(plan, api.nodes(vip, deadline).await?) {
+            for node in unplanned_nodes(plan, api.nodes(vip, deadline).await?) {
                 api.unregister(vip, &node, deadline).await?;
                 env.status(&format!("deleted Node object {node}: the node was removed after the snapshot"));
             }
             Ok::<_, ApiError>(())
         };
-        forgotten.await.map_or_else(|error| Seen::NotYet(error.to_string()), Seen::Ready)
+        forgotten.await.map_or_else(|error| Readiness::NotYet(error.to_string()), Readiness::Ready)
     };
     let timeout = plan.timers.apiserver_deadline();
     let waited =
@@ -317,7 +318,7 @@ async fn reconcile_node_objects(env: &Env, context: &DrillContext) -> Result<(),
 }
 
 /// Nodes in the API that are not in the plan. A node that is being removed stays until its machine is deleted.
-fn gone(plan: &Plan, known: Vec<NodeName>) -> Vec<NodeName> {
+fn unplanned_nodes(plan: &Plan, known: Vec<NodeName>) -> Vec<NodeName> {
     let planned = |name: &NodeName| plan.nodes.iter().chain(&plan.leaving).any(|node| node.name == *name);
     known.into_iter().filter(|name| !planned(name)).collect()
 }
@@ -345,12 +346,12 @@ async fn ensure_machines_run(env: &Env, context: &DrillContext, machines: &Machi
             "retry: ktcw-vm snapshot restore {name} -c {cluster}; or delete the cluster: ktcw-vm down -c {cluster}"
         ))
     };
-    let woken = machines.ensure_running().await.map_err(|error| failed(error.into()))?;
-    if woken.is_empty() {
+    let resumed = machines.ensure_running().await.map_err(|error| failed(error.into()))?;
+    if resumed.is_empty() {
         return Ok(());
     }
-    env.status(&format!("started {}; waiting until they answer", crate::snapshot::record::listed(&woken)));
-    let clocks = power::sync_clocks_after_boot(&context.plan, &*context.machines.guest, Timestamp::now, &woken).await;
+    env.status(&format!("started {}; waiting until they answer", crate::snapshot::record::listed(&resumed)));
+    let clocks = power::sync_clocks_after_boot(&context.plan, &*context.machines.guest, Timestamp::now, &resumed).await;
     match clocks.into_iter().find_map(|(node, shift)| shift.err().map(|why| (node, why))) {
         None => Ok(()),
         Some((node, why)) => Err(failed(OpError::failed(format!("{node}: {why}")))),
@@ -368,7 +369,7 @@ pub fn delete(env: &Env, name: &Name) -> Result<String, OpError> {
     };
     let (session, lock) = Session::open(env)?.lock(&format!("snapshot delete {name}"), needed)?;
     let cluster = session.plan.cluster.as_str();
-    tidy(env, &session.dir, &lock)?;
+    remove_incomplete(env, &session.dir, &lock)?;
     session.dir.remove_etcd_snapshot(&lock, name.as_str())?;
     Ok(format!("etcd snapshot {name} of cluster {cluster} deleted"))
 }
@@ -409,16 +410,16 @@ mod tests {
     fn nodes_removed_after_the_snapshot_are_deleted_from_the_api() {
         let mut plan = samples::plan("ktcw", 1, 2, samples::kvm());
         let known = || (0..4).map(NodeName::worker).collect::<Vec<_>>();
-        assert_eq!(gone(&plan, known()), [NodeName::worker(2), NodeName::worker(3)]);
+        assert_eq!(unplanned_nodes(&plan, known()), [NodeName::worker(2), NodeName::worker(3)]);
         plan.leaving = samples::plan("ktcw", 1, 3, samples::kvm()).nodes.pop();
-        assert_eq!(gone(&plan, known()), [NodeName::worker(3)]);
-        assert_eq!(gone(&plan, vec![NodeName::worker(1)]), []);
+        assert_eq!(unplanned_nodes(&plan, known()), [NodeName::worker(3)]);
+        assert_eq!(unplanned_nodes(&plan, vec![NodeName::worker(1)]), []);
     }
 
     #[test]
     fn etcd_data_is_not_saved_if_it_would_fill_the_disk() {
-        assert_eq!(room(20 << 20, 84 << 20), Ok(()));
-        let message = |store, free| room(store, free).expect_err("no room");
+        assert_eq!(check_disk_space(20 << 20, 84 << 20), Ok(()));
+        let message = |store, free| check_disk_space(store, free).expect_err("no room");
         assert_eq!(message(20 << 20, (84 << 20) - 1), "etcd's data takes 20 MiB and 84 MiB must be free; 83 MiB are");
         assert!(message((20 << 20) + 1, 84 << 20).starts_with("etcd's data takes 21 MiB"));
         let place = tempfile::tempdir().expect("a directory");
@@ -452,11 +453,11 @@ mod tests {
         let data = vec![7u8; 1024];
         let mut whole = data.clone();
         whole.extend(Sha256::digest(&data));
-        assert!(is_whole(&whole));
+        assert!(has_valid_checksum(&whole));
         for cut in [0, 31, 512, whole.len() - 1] {
-            assert!(!is_whole(&whole[..cut]), "{cut}");
+            assert!(!has_valid_checksum(&whole[..cut]), "{cut}");
         }
         whole[3] ^= 1;
-        assert!(!is_whole(&whole));
+        assert!(!has_valid_checksum(&whole));
     }
 }

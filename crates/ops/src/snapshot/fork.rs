@@ -10,7 +10,7 @@ use crate::preflight;
 use crate::session;
 use crate::snapshot::etcd;
 use crate::snapshot::lookup::named;
-use crate::snapshot::record::{Fits, Name, Record, State};
+use crate::snapshot::record::{Compatibility, Name, Record, State};
 use jiff::Timestamp;
 use ktcw_clients::libvirt::{Host, HostFacts, HostSeen, Owner, blocking};
 pub use ktcw_clients::netns::in_original_namespace;
@@ -52,7 +52,7 @@ pub async fn fork(env: &Env, name: &Name, new: &ClusterName) -> Result<(), OpErr
 /// Refuses a snapshot that does not exist or has only etcd's data.
 fn has_machines(dir: &ClusterDir, name: &Name) -> Result<(), OpError> {
     let of_machines = dir.load_snapshots::<Record>()?.iter().any(|(known, _)| known == name.as_str());
-    if !of_machines && etcd::is_there(dir, name.as_str())? {
+    if !of_machines && etcd::exists(dir, name.as_str())? {
         return Err(OpError::usage(format!("snapshot {name} has only etcd's data; a fork needs the disks of the VMs"))
             .hint(format!("ktcw-vm snapshot list -c {}", dir.name())));
     }
@@ -105,7 +105,7 @@ async fn refuse(opened: &LockedCluster, record: &Record, plan: &Plan, parent: &P
     if !opened.host.is_local() {
         return Err(OpError::host(format!("a fork needs libvirt on this host, and {} is remote", opened.host.uri())));
     }
-    let mut lacks = netns::missing_requirements();
+    let mut missing = netns::missing_requirements();
     let runs = std::process::Command::new("qemu-img")
         .arg("--version")
         .stdin(std::process::Stdio::null())
@@ -113,10 +113,10 @@ async fn refuse(opened: &LockedCluster, record: &Record, plan: &Plan, parent: &P
         .stderr(std::process::Stdio::null())
         .status();
     if !runs.is_ok_and(|status| status.success()) {
-        lacks.push("the program qemu-img (package qemu-utils)".to_owned());
+        missing.push("the program qemu-img (package qemu-utils)".to_owned());
     }
-    if !lacks.is_empty() {
-        return Err(OpError::host(format!("a fork runs behind a network namespace, which needs\n  {}", lacks.join("\n  ")))
+    if !missing.is_empty() {
+        return Err(OpError::host(format!("a fork runs behind a network namespace, which needs\n  {}", missing.join("\n  ")))
             .left("No changes were made."));
     }
     if let Some(taken) = netns::existing_namespace(&plan.network) {
@@ -126,7 +126,7 @@ async fn refuse(opened: &LockedCluster, record: &Record, plan: &Plan, parent: &P
     let host = opened.host.clone();
     let (facts, seen) = blocking(move || Ok((host.facts()?, host.observe()?))).await?;
     // A fork boots instead of restoring memory, so the QEMU version does not matter.
-    let now = Fits { qemu_version: record.fits.qemu_version.clone(), ..Fits::of(old, &facts) };
+    let now = Compatibility { qemu_version: record.fits.qemu_version.clone(), ..Compatibility::of(old, &facts) };
     let differs = record.fits.differs(&now);
     if !differs.is_empty() {
         return Err(OpError::host(format!("snapshot {} cannot be used any more: {}", record.name, differs.join("; ")))
@@ -137,12 +137,12 @@ async fn refuse(opened: &LockedCluster, record: &Record, plan: &Plan, parent: &P
         .map_err(|error| OpError::from(error).left("No changes were made."))?;
     let records = opened.session.dir.load_snapshots::<Record>()?.into_iter().filter_map(|(_, record)| record.ok());
     let memory = records.filter(|record| record.state == State::Complete).map(|record| record.bytes).sum();
-    room(plan, old, &facts, (&seen, memory), opened.host.free_disk_mib())
+    check_capacity(plan, old, &facts, (&seen, memory), opened.host.free_disk_mib())
 }
 
 /// Checks memory, names and disk space for the second cluster. `memory`: bytes that snapshots added to the disks. They are nearly all
 /// machine memory, which is not copied.
-fn room(
+fn check_capacity(
     plan: &Plan,
     old: &Plan,
     facts: &HostFacts,
@@ -201,12 +201,12 @@ pub fn enter(env: &Env) -> Result<(), OpError> {
     let own = plan.as_ref().and_then(|plan| Namespace::of(&plan.network, name, dir.instance()));
     let Some(own) = own else { return Ok(()) };
     own.enter().map_err(|error| {
-        let lacks = netns::missing_requirements();
+        let missing = netns::missing_requirements();
         let refused = OpError::host(format!("network namespace {} of fork {name}: {error}", own.name()));
         match error.hint() {
             Some(hint) => refused.hint(hint),
-            None if lacks.is_empty() => refused,
-            None => refused.hint(format!("this needs {}", lacks.join("; "))),
+            None if missing.is_empty() => refused,
+            None => refused.hint(format!("this needs {}", missing.join("; "))),
         }
     })
 }

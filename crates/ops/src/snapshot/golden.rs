@@ -12,11 +12,11 @@ use crate::power::state::ClusterPower;
 use crate::session;
 use crate::snapshot::error::SnapshotError;
 use crate::snapshot::golden_record::{NAME, is_kept, record};
-use crate::snapshot::lookup::{left_of, shown_time};
+use crate::snapshot::lookup::{failed_save_leftovers, shown_time};
 use crate::snapshot::parts::Parts;
-use crate::snapshot::post_resume::{After, clock_sync_hint, sync_and_compare};
-use crate::snapshot::record::{Fits, Name, Record};
-use crate::snapshot::save::has_room;
+use crate::snapshot::post_resume::{PostResumeState, clock_sync_hint, sync_and_compare};
+use crate::snapshot::record::{Compatibility, Name, Record};
+use crate::snapshot::save::ensure_disk_space;
 use crate::snapshot::work::SnapshotContext;
 use crate::snapshot::{self, etcd};
 use crate::verify::members;
@@ -42,15 +42,15 @@ pub fn taken(record: &Record) -> String {
 
 /// Result of `keep`.
 #[derive(Debug)]
-pub enum Keeping {
+pub enum SaveOutcome {
     /// No VM was paused: a valid snapshot exists, or none can be taken (already reported).
-    Untouched,
+    Skipped,
     /// All VMs were paused for it, and run again.
-    Stood {
+    Attempted {
         /// `None`: the save failed (already reported) and was cleaned up.
-        kept: Option<Box<Record>>,
+        saved: Option<Box<Record>>,
         /// Clocks are synced and the etcd members are unchanged.
-        well: bool,
+        healthy: bool,
     },
 }
 
@@ -65,40 +65,40 @@ pub async fn keep(
     guests: &dyn Guest,
     host: &Arc<dyn Host>,
     events: &Events,
-) -> Result<Keeping, OpError> {
+) -> Result<SaveOutcome, OpError> {
     let plan = &context.machines.plan;
     let note = |text: String| events.send(Event::Note { text });
     if let Some(text) = name_conflict(context.dir).unwrap_or_default() {
         note(text);
-        return Ok(Keeping::Untouched);
+        return Ok(SaveOutcome::Skipped);
     }
     let asked = host.clone();
     let facts = blocking(move || asked.facts()).await?;
-    let fits = Fits::of(plan, &facts);
+    let fits = Compatibility::of(plan, &facts);
     let parts = snapshot::parts(context.machines).await?;
-    let there = record(context.dir).unwrap_or_default();
-    if let Some(record) = &there
-        && against(record, &fits, &parts).is_none()
+    let existing = record(context.dir).unwrap_or_default();
+    if let Some(record) = &existing
+        && incompatibility(record, &fits, &parts).is_none()
     {
-        return Ok(Keeping::Untouched);
+        return Ok(SaveOutcome::Skipped);
     }
-    if let Err(error) = has_room(context.machines, host).await {
+    if let Err(error) = ensure_disk_space(context.machines, host).await {
         note(format!("no golden snapshot was saved: {}", error.message));
-        return Ok(Keeping::Untouched);
+        return Ok(SaveOutcome::Skipped);
     }
     let (then, silent) = members(plan, keyring, guests).await;
     if let Some((node, why)) = silent.first() {
         note(format!("no golden snapshot was saved: {node}: etcd does not answer: {why}"));
-        return Ok(Keeping::Untouched);
+        return Ok(SaveOutcome::Skipped);
     }
     let name = Name::parse(NAME).map_err(OpError::failed)?;
     // Also if only the VMs have a snapshot of that name: the new record must not include an old one.
-    if there.is_some() || parts.names().contains(NAME) {
+    if existing.is_some() || parts.names().contains(NAME) {
         snapshot::remove(context, &name).await?;
     }
     let begun = Record::begun(name.clone(), fits, then.clone(), Timestamp::now());
     let record = Record { note: Some("as up left it".to_owned()), ..begun };
-    let kept = match snapshot::save(context, record).await {
+    let saved = match snapshot::save(context, record).await {
         Ok(record) => Some(Box::new(record)),
         Err(error) if context.machines.power().await?.summary() == ClusterPower::Running => {
             note(format!("no golden snapshot was saved: {error}"));
@@ -107,15 +107,15 @@ pub async fn keep(
         Err(error) => {
             let cluster = &plan.cluster;
             return Err(OpError::from(error)
-                .left(format!("{}; VMs may be paused.", left_of(context.dir, &name)))
+                .left(format!("{}; VMs may be paused.", failed_save_leftovers(context.dir, &name)))
                 .hint(format!("ktcw-vm resume -c {cluster}; to do without the snapshot: ktcw-vm up -c {cluster} --no-golden")));
         }
     };
     let after = sync_and_compare(context.journal, plan, keyring, guests, &then).await;
-    if !after.is_well() {
+    if !after.is_healthy() {
         after.lines().into_iter().for_each(note);
     }
-    Ok(Keeping::Stood { kept, well: after.is_well() })
+    Ok(SaveOutcome::Attempted { saved, healthy: after.is_healthy() })
 }
 
 /// What `down --keep-golden` deletes besides all later changes: every other snapshot of the machines, and the open lab.
@@ -127,8 +127,11 @@ pub struct Discarded {
 
 impl Discarded {
     pub fn of(dir: &ClusterDir) -> Result<Discarded, OpError> {
-        let book: Option<LabRecords> = dir.load_labs()?;
-        Ok(Discarded { snapshots: others(dir)?, lab: book.and_then(|book| book.open).map(|open| open.lab.name) })
+        let lab_records: Option<LabRecords> = dir.load_labs()?;
+        Ok(Discarded {
+            snapshots: others(dir)?,
+            lab: lab_records.and_then(|lab_records| lab_records.open).map(|open| open.lab.name),
+        })
     }
 }
 
@@ -153,7 +156,7 @@ fn others(dir: &ClusterDir) -> Result<Vec<String>, OpError> {
 
 /// Warning if etcd has a snapshot named `golden`, which older versions allowed: `restore` and `delete` would find only that one.
 fn name_conflict(dir: &ClusterDir) -> Result<Option<String>, OpError> {
-    if !etcd::is_there(dir, NAME)? {
+    if !etcd::exists(dir, NAME)? {
         return Ok(None);
     }
     let what = match is_kept(dir) {
@@ -172,8 +175,8 @@ pub async fn shut_down_to_snapshot(context: &SnapshotContext<'_>) -> Result<u64,
     let machines = context.machines;
     context.journal.begin(ClusterStep::DownToGolden, None)?;
     (context.on_progress)("powering off all VMs");
-    let there = machines.power().await?;
-    let defined = machines.nodes(None).into_iter().filter(|node| there.get(&node.name).is_some()).collect();
+    let existing = machines.power().await?;
+    let defined = machines.nodes(None).into_iter().filter(|node| existing.get(&node.name).is_some()).collect();
     machines.each(defined, |host, domain, mark| host.power_off(domain, mark)).await?;
     for name in others(context.dir)? {
         let Ok(name) = Name::parse(&name) else { continue };
@@ -194,16 +197,16 @@ pub async fn shut_down_to_snapshot(context: &SnapshotContext<'_>) -> Result<u64,
 }
 
 /// Why `up` of `wanted` cannot restore the golden snapshot; `None`: it can.
-pub fn misfit(record: Option<&Record>, old: &Plan, wanted: &Plan, facts: &HostFacts, parts: &Parts) -> Option<String> {
+pub fn restore_obstacle(record: Option<&Record>, old: &Plan, wanted: &Plan, facts: &HostFacts, parts: &Parts) -> Option<String> {
     if old != wanted {
         return Some("it was taken with other settings".to_owned());
     }
     let Some(record) = record else { return Some("it does not exist any more".to_owned()) };
-    against(record, &Fits::of(wanted, facts), parts)
+    incompatibility(record, &Compatibility::of(wanted, facts), parts)
 }
 
 /// Why the cluster in its present state cannot be restored from it.
-fn against(record: &Record, now: &Fits, parts: &Parts) -> Option<String> {
+fn incompatibility(record: &Record, now: &Compatibility, parts: &Parts) -> Option<String> {
     let mut all = record.fits.differs(now);
     let missing = parts.missing(&record.name);
     if all.is_empty() && !missing.is_empty() {
@@ -217,7 +220,7 @@ pub async fn ensure_restorable(machines: &Machines, host: &Arc<dyn Host>, record
     let asked = host.clone();
     let facts = blocking(move || asked.facts()).await?;
     let (plan, parts) = (&machines.plan, snapshot::parts(machines).await?);
-    let Some(why) = misfit(Some(record), plan, plan, &facts, &parts) else { return Ok(()) };
+    let Some(why) = restore_obstacle(Some(record), plan, plan, &facts, &parts) else { return Ok(()) };
     let cluster = &plan.cluster;
     Err(OpError::host(format!("the golden snapshot of cluster {cluster} could not be restored: {why}"))
         .left("No changes were made.")
@@ -262,18 +265,18 @@ pub async fn restore_golden(
     let on_progress = |text: &str| events.send(Event::Note { text: text.to_owned() });
     let context = SnapshotContext { machines: &machines, dir, lock, journal: &journal, on_progress: &on_progress };
     snapshot::restore(&context, record).await.map_err(|error| match error {
-        SnapshotError::Lacking { .. } => error.into(),
+        SnapshotError::MissingParts { .. } => error.into(),
         error => OpError::from(error)
             .left("Machines are paused or off, and may be at different snapshot states.")
             .hint(format!("retry: ktcw-vm up -c {cluster}; or delete the cluster: ktcw-vm down -c {cluster}")),
     })?;
-    let woken = Timestamp::now();
+    let resumed_at = Timestamp::now();
     over(Stage::Machines, "golden restore", began);
     let began = stage(Stage::Etcd);
     let left = format!("Cluster {cluster} is restored from its golden snapshot, but not verified, and its clocks may be late.");
     let setting = sync_and_compare(&journal, &plan, &keyring, &*guests, &record.members);
     let late = |error: OpError| error.hint(clock_sync_hint(&cluster));
-    let after: After = or_interrupted(&stop, &left, setting).await.map_err(late)?;
+    let after: PostResumeState = or_interrupted(&stop, &left, setting).await.map_err(late)?;
     let left = format!("Cluster {cluster} is restored from its golden snapshot, but not verified.");
     over(Stage::Etcd, "clocks and etcd members", began);
     for text in or_interrupted(&stop, &left, container_images::reload(dir, &plan, &*guests)).await?? {
@@ -283,13 +286,13 @@ pub async fn restore_golden(
         false => None,
         true => {
             let began = stage(Stage::Verify);
-            let looking = verify::settled(&plan, &keyring, &*guests, Since::restored(woken), events);
-            let report = or_interrupted(&stop, &left, looking).await??;
+            let verifying = verify::await_healthy(&plan, &keyring, &*guests, Since::restored(resumed_at), events);
+            let report = or_interrupted(&stop, &left, verifying).await??;
             events.send(Event::StageFinished { stage: Stage::Verify, elapsed: began.elapsed(), changed: false });
             Some(report)
         }
     };
-    if !after.is_well() {
+    if !after.is_healthy() {
         after.lines().into_iter().for_each(|text| events.send(Event::Note { text }));
     }
     Ok(Outcome {
@@ -297,7 +300,7 @@ pub async fn restore_golden(
         plan,
         report,
         golden: Some(Golden::Used),
-        as_recorded: after.is_well(),
+        as_recorded: after.is_healthy(),
         replaced: None,
     })
 }

@@ -6,7 +6,7 @@ use crate::power::Machines;
 use crate::session;
 use crate::snapshot::etcd;
 use crate::snapshot::parts::Parts;
-use crate::snapshot::record::{Fits, Name, Record, State, listed};
+use crate::snapshot::record::{Compatibility, Name, Record, State, listed};
 use ktcw_clients::libvirt::blocking;
 use ktcw_state::ClusterDir;
 use std::collections::BTreeMap;
@@ -41,8 +41,8 @@ pub async fn list(env: &Env) -> Result<Listing, OpError> {
 
 /// Why snapshots cannot be restored now. Empty if libvirt does not answer.
 async fn obstacles(env: &Env, dir: &ClusterDir, records: &[Record]) -> BTreeMap<Name, String> {
-    let whole: Vec<&Record> = records.iter().filter(|record| record.state == State::Complete).collect();
-    if whole.is_empty() {
+    let complete: Vec<&Record> = records.iter().filter(|record| record.state == State::Complete).collect();
+    if complete.is_empty() {
         return BTreeMap::new();
     }
     let (Ok(Some(plan)), Ok(host)) = (dir.load_plan(), env.connect_to(dir)) else { return BTreeMap::new() };
@@ -50,12 +50,12 @@ async fn obstacles(env: &Env, dir: &ClusterDir, records: &[Record]) -> BTreeMap<
     let (Ok(facts), Ok(parts)) = (blocking(move || host.facts()).await, crate::snapshot::parts::parts(&machines).await) else {
         return BTreeMap::new();
     };
-    let now = Fits::of(&machines.plan, &facts);
-    whole.iter().filter_map(|record| Some((record.name.clone(), obstacle(record, &now, &parts)?))).collect()
+    let now = Compatibility::of(&machines.plan, &facts);
+    complete.iter().filter_map(|record| Some((record.name.clone(), obstacle(record, &now, &parts)?))).collect()
 }
 
 /// Why a complete snapshot cannot be restored; `None`: it can.
-fn obstacle(record: &Record, now: &Fits, parts: &Parts) -> Option<String> {
+fn obstacle(record: &Record, now: &Compatibility, parts: &Parts) -> Option<String> {
     let mut against = record.fits.differs(now);
     let missing = parts.missing(&record.name);
     if against.is_empty() && !missing.is_empty() {
@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn the_list_says_why_a_snapshot_cannot_be_restored() {
         let node = |n| ktcw_model::spec::NodeName::worker(n);
-        let fits = |nodes: &[u8]| Fits {
+        let fits = |nodes: &[u8]| Compatibility {
             plan_sha256: format!("{nodes:?}"),
             image_key: "a".to_owned(),
             kernel_sha256: "b".to_owned(),

@@ -10,7 +10,7 @@ use ktcw_state::journal::Journal;
 use std::time::Duration;
 
 /// What a failed save left behind. The snapshot is complete if only resuming the machines failed.
-pub fn left_of(dir: &ClusterDir, name: &Name) -> String {
+pub fn failed_save_leftovers(dir: &ClusterDir, name: &Name) -> String {
     match named(dir, name) {
         Ok(_) => format!("Snapshot {name} was saved"),
         Err(_) => "No snapshot was saved".to_owned(),

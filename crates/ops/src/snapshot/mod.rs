@@ -19,9 +19,9 @@ pub mod work;
 
 pub use error::SnapshotError;
 pub use parts::{Parts, complete, parts};
-pub use record::{Fits, Name, Record, State, chosen, listed, stop_fitting, tree};
-pub use room::{Room, at_most, room};
-pub use work::{OpenRestore, SnapshotContext, last_restore, open_restore, remove, restore, save, tidy, unfinished};
+pub use record::{Compatibility, Name, Record, State, chosen, invalidation_warning, listed, tree};
+pub use room::{SpaceEstimate, at_most, check_disk_space};
+pub use work::{OpenRestore, SnapshotContext, last_restore, open_restore, remove, remove_incomplete, restore, save, unfinished};
 
 #[cfg(test)]
 mod tests;

@@ -31,8 +31,8 @@ impl FromIterator<(NodeName, BTreeSet<String>)> for Parts {
 
 /// Lists the snapshots of all machines.
 pub async fn parts(machines: &Machines) -> Result<Parts, SnapshotError> {
-    let there = machines.power().await?;
-    let (defined, absent): (Vec<_>, Vec<_>) = machines.nodes(None).into_iter().partition(|node| there.get(&node.name).is_some());
+    let power = machines.power().await?;
+    let (defined, absent): (Vec<_>, Vec<_>) = machines.nodes(None).into_iter().partition(|node| power.get(&node.name).is_some());
     let kept = machines.each(defined, |host, domain, mark| host.snapshots(domain, mark)).await?;
     let kept = kept.into_iter().map(|(node, (names, _))| (node, names.into_iter().collect()));
     Ok(kept.chain(absent.into_iter().map(|node| (node.name, BTreeSet::new()))).collect())
@@ -44,5 +44,5 @@ pub async fn complete(machines: &Machines, name: &Name) -> Result<(), SnapshotEr
     if nodes.is_empty() {
         return Ok(());
     }
-    Err(SnapshotError::Lacking { cluster: machines.plan.cluster.clone(), name: name.clone(), nodes })
+    Err(SnapshotError::MissingParts { cluster: machines.plan.cluster.clone(), name: name.clone(), nodes })
 }

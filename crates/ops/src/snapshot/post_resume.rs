@@ -5,7 +5,7 @@ use crate::power::{self, Shift};
 use crate::snapshot::compare::{Compared, compare};
 use jiff::Timestamp;
 use ktcw_clients::ssh::Guest;
-use ktcw_health::MemberSeen;
+use ktcw_health::ObservedMember;
 use ktcw_model::event::Verdict;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::{ClusterName, NodeName};
@@ -16,15 +16,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// State of clocks and etcd members after machines resumed.
-pub struct After {
+pub struct PostResumeState {
     pub clocks: Vec<(NodeName, Result<Shift, String>)>,
     pub compared: Vec<Compared>,
     /// Why the clock sync could not be recorded in the journal.
-    pub unwritten: Option<String>,
+    pub journal_error: Option<String>,
 }
 
 /// Sets the clocks of all nodes, then polls the members until all answer or the deadline passes.
-async fn after(plan: &Plan, keyring: &Keyring, guests: &dyn Guest, then: &BTreeMap<NodeName, MemberSeen>) -> After {
+async fn after(plan: &Plan, keyring: &Keyring, guests: &dyn Guest, then: &BTreeMap<NodeName, ObservedMember>) -> PostResumeState {
     let now: fn() -> Timestamp = Timestamp::now;
     let nodes: Vec<NodeName> = plan.nodes.iter().map(|node| node.name.clone()).collect();
     let clocks = power::sync_clocks(plan, guests, now, &nodes).await;
@@ -42,12 +42,12 @@ async fn after(plan: &Plan, keyring: &Keyring, guests: &dyn Guest, then: &BTreeM
             let open =
                 compared.iter().find(|one| one.verdict == Verdict::Unknown).map(|one| format!("{}: {}", one.node, one.message));
             last.replace(compared);
-            open.map_or(ktcw_model::wait::Seen::Ready(()), ktcw_model::wait::Seen::NotYet)
+            open.map_or(ktcw_model::wait::Readiness::Ready(()), ktcw_model::wait::Readiness::NotYet)
         },
     );
     // The last comparison shows members that never answered.
     let _ = asked.await;
-    After { clocks, compared: last.into_inner(), unwritten: None }
+    PostResumeState { clocks, compared: last.into_inner(), journal_error: None }
 }
 
 /// Syncs clocks and compares members. The journal entry stays open until every clock is set, so that an interruption is noticed later.
@@ -56,14 +56,14 @@ pub async fn sync_and_compare(
     plan: &Plan,
     keyring: &Keyring,
     guests: &dyn Guest,
-    then: &BTreeMap<NodeName, MemberSeen>,
-) -> After {
+    then: &BTreeMap<NodeName, ObservedMember>,
+) -> PostResumeState {
     let begun = journal.begin(ClusterStep::Clocks, None);
     let after = after(plan, keyring, guests, then).await;
     let all_set = after.clocks.iter().all(|(_, shift)| shift.is_ok());
     // An unwritable journal must not prevent the clock sync.
-    let unwritten = begun.and_then(|()| if all_set { journal.done(ClusterStep::Clocks, None) } else { Ok(()) }).err();
-    After { unwritten: unwritten.map(|error| error.to_string()), ..after }
+    let journal_error = begun.and_then(|()| if all_set { journal.done(ClusterStep::Clocks, None) } else { Ok(()) }).err();
+    PostResumeState { journal_error: journal_error.map(|error| error.to_string()), ..after }
 }
 
 /// Hint for a run that was interrupted before the clocks were set.
@@ -71,10 +71,10 @@ pub fn clock_sync_hint(cluster: &ClusterName) -> String {
     format!("ktcw-vm up -c {cluster} syncs the clocks")
 }
 
-impl After {
+impl PostResumeState {
     pub fn lines(&self) -> Vec<String> {
         let mut lines = clocks_lines(&self.clocks);
-        lines.extend(self.unwritten.clone());
+        lines.extend(self.journal_error.clone());
         if self.compared.is_empty() {
             lines.push("  etcd: not compared, because no member answered during the save".to_owned());
         }
@@ -85,7 +85,7 @@ impl After {
         self.clocks.iter().filter_map(|(_, shift)| shift.as_ref().ok()).collect()
     }
     /// All clocks are set and all members passed the comparison. False if there was none to compare.
-    pub fn is_well(&self) -> bool {
+    pub fn is_healthy(&self) -> bool {
         !self.compared.is_empty()
             && self.clocks.iter().all(|(_, shift)| shift.is_ok())
             && self.compared.iter().all(|one| one.verdict == Verdict::Pass)
@@ -98,10 +98,10 @@ mod tests {
 
     #[test]
     fn without_any_compared_member_the_result_is_not_well() {
-        let of = |compared| After { clocks: Vec::new(), compared, unwritten: None };
+        let of = |compared| PostResumeState { clocks: Vec::new(), compared, journal_error: None };
         let one = |verdict| Compared { node: NodeName::controller(0), verdict, message: String::new() };
-        assert!(of(vec![one(Verdict::Pass)]).is_well());
-        assert!(!of(vec![one(Verdict::Pass), one(Verdict::Unknown)]).is_well());
-        assert!(!of(vec![]).is_well() && of(vec![]).lines()[0].contains("not compared"));
+        assert!(of(vec![one(Verdict::Pass)]).is_healthy());
+        assert!(!of(vec![one(Verdict::Pass), one(Verdict::Unknown)]).is_healthy());
+        assert!(!of(vec![]).is_healthy() && of(vec![]).lines()[0].contains("not compared"));
     }
 }

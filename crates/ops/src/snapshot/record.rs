@@ -3,7 +3,7 @@
 
 use jiff::Timestamp;
 use ktcw_clients::libvirt::HostFacts;
-use ktcw_health::MemberSeen;
+use ktcw_health::ObservedMember;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
 use ktcw_model::suggest::did_you_mean;
@@ -66,7 +66,7 @@ pub enum State {
 
 /// What must be the same for a restore, because saved machine memory works only with it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fits {
+pub struct Compatibility {
     pub plan_sha256: String,
     pub image_key: String,
     pub kernel_sha256: String,
@@ -76,13 +76,13 @@ pub struct Fits {
     pub nodes: BTreeSet<NodeName>,
 }
 
-impl Fits {
-    pub fn of(plan: &Plan, facts: &HostFacts) -> Fits {
+impl Compatibility {
+    pub fn of(plan: &Plan, facts: &HostFacts) -> Compatibility {
         // A plan has only strings, numbers and lists, so this cannot fail.
         let text = serde_json::to_vec(plan).unwrap_or_default();
         let image = &plan.resolved.image;
         let kernel = plan.resolved.kernel.as_ref().map_or(&image.kernel_sha256, |kernel| &kernel.sha256);
-        Fits {
+        Compatibility {
             plan_sha256: Sha256::digest(&text).iter().map(|byte| format!("{byte:02x}")).collect(),
             image_key: image.key.clone(),
             kernel_sha256: kernel.clone(),
@@ -92,7 +92,7 @@ impl Fits {
     }
 
     /// Reasons why it cannot be restored into `now`; empty: it can.
-    pub fn differs(&self, now: &Fits) -> Vec<String> {
+    pub fn differs(&self, now: &Compatibility) -> Vec<String> {
         let short = |text: &str| text.chars().take(12).collect::<String>();
         let compare = |what: &str, then: &str, now: &str| {
             (then != now).then(|| format!("{what} changed from {} to {}", short(then), short(now)))
@@ -114,7 +114,7 @@ impl Fits {
     }
 
     /// Nodes that were added since, and nodes that were removed since.
-    pub fn moved(&self, now: &Fits) -> (Vec<NodeName>, Vec<NodeName>) {
+    pub fn moved(&self, now: &Compatibility) -> (Vec<NodeName>, Vec<NodeName>) {
         if self.nodes.is_empty() {
             return (Vec::new(), Vec::new());
         }
@@ -131,9 +131,9 @@ pub struct Record {
     pub taken: Timestamp,
     /// The snapshot that was saved or restored last before this one.
     pub parent: Option<Name>,
-    pub fits: Fits,
+    pub fits: Compatibility,
     /// etcd members right before the save; a member that did not answer is missing.
-    pub members: BTreeMap<NodeName, MemberSeen>,
+    pub members: BTreeMap<NodeName, ObservedMember>,
     /// Checks that did not pass and were accepted with --force.
     pub accepted: Vec<String>,
     /// Upper bound of the time between the first and the last suspend, in microseconds.
@@ -146,7 +146,7 @@ pub struct Record {
 
 impl Record {
     /// Record of a snapshot that is about to be taken.
-    pub fn begun(name: Name, fits: Fits, members: BTreeMap<NodeName, MemberSeen>, taken: Timestamp) -> Record {
+    pub fn begun(name: Name, fits: Compatibility, members: BTreeMap<NodeName, ObservedMember>, taken: Timestamp) -> Record {
         Record {
             name,
             state: State::Making,
@@ -163,11 +163,11 @@ impl Record {
     }
 }
 
-/// Warning before nodes are added or removed: snapshots that cannot be restored afterwards; `None`: no snapshots. `but`: a snapshot that
+/// Warning before nodes are added or removed: snapshots that cannot be restored afterwards; `None`: no snapshots. `except`: a snapshot that
 /// is renewed automatically.
-pub fn stop_fitting(records: &[Record], but: Option<&str>) -> Option<String> {
-    let whole = records.iter().filter(|record| record.state == State::Complete && Some(record.name.as_str()) != but);
-    let names: Vec<&str> = whole.map(|record| record.name.as_str()).collect();
+pub fn invalidation_warning(records: &[Record], except: Option<&str>) -> Option<String> {
+    let complete = records.iter().filter(|record| record.state == State::Complete && Some(record.name.as_str()) != except);
+    let names: Vec<&str> = complete.map(|record| record.name.as_str()).collect();
     match names.as_slice() {
         [] => None,
         [one] => Some(format!("1 snapshot can no longer be restored after this change: {one}")),
@@ -177,15 +177,15 @@ pub fn stop_fitting(records: &[Record], but: Option<&str>) -> Option<String> {
 
 /// The complete snapshot of that name, or a message that lists the existing ones.
 pub fn chosen<'a>(records: &'a [Record], name: &Name) -> Result<&'a Record, String> {
-    let whole = || records.iter().filter(|record| record.state == State::Complete);
-    whole().find(|record| record.name == *name).ok_or_else(|| {
-        let known: Vec<&str> = whole().map(|record| record.name.as_str()).collect();
+    let complete = || records.iter().filter(|record| record.state == State::Complete);
+    complete().find(|record| record.name == *name).ok_or_else(|| {
+        let known: Vec<&str> = complete().map(|record| record.name.as_str()).collect();
         match known.as_slice() {
             [] => format!("there is no snapshot {name}; the cluster has none"),
             [one] => format!("there is no snapshot {name}; existing: {one}"),
             known => {
-                let meant = did_you_mean(name.as_str(), known.iter().copied());
-                format!("there is no snapshot {name}; existing: {}{meant}", known.join(", "))
+                let suggestion = did_you_mean(name.as_str(), known.iter().copied());
+                format!("there is no snapshot {name}; existing: {}{suggestion}", known.join(", "))
             }
         }
     })

@@ -10,8 +10,8 @@ use crate::preflight::refuse;
 use crate::session::Session;
 use crate::snapshot::error::SnapshotError;
 use crate::snapshot::lookup::{context, named, shown_time};
-use crate::snapshot::post_resume::{After, clock_sync_hint, sync_and_compare};
-use crate::snapshot::record::{Fits, Name, Record};
+use crate::snapshot::post_resume::{PostResumeState, clock_sync_hint, sync_and_compare};
+use crate::snapshot::record::{Compatibility, Name, Record};
 use crate::snapshot::work;
 use jiff::Timestamp;
 use ktcw_clients::libvirt::blocking;
@@ -30,21 +30,21 @@ pub struct Restored {
     pub window: Duration,
     /// Time until all machines ran again.
     pub back: Duration,
-    pub after: After,
+    pub after: PostResumeState,
     pub report: Option<ktcw_health::Report>,
     pub took: Duration,
 }
 
 /// Restores a snapshot of all machines.
 pub async fn restore(env: &Env, name: &Name, verify: bool) -> Result<Restored, OpError> {
-    let fits = |session: &Session| {
+    let precheck = |session: &Session| {
         named(&session.dir, name)?;
         // While a lab is open only `lab reset` may restore, and only the lab's snapshot.
         preconditions::check(Command::RestoreSnapshot, &session.dir)
     };
-    let opened = LockedCluster::new(env, &format!("snapshot restore {name}"), fits)?;
+    let opened = LockedCluster::new(env, &format!("snapshot restore {name}"), precheck)?;
     let record = may_restore(&opened, name).await?;
-    go_back(&opened, record, verify).await
+    restore_record(&opened, record, verify).await
 }
 
 /// The record, or the reason why it cannot be restored. Changes nothing.
@@ -53,7 +53,7 @@ pub async fn may_restore(opened: &LockedCluster, name: &Name) -> Result<Record, 
     let record = named(&opened.session.dir, name)?;
     let host = opened.host.clone();
     let (facts, seen) = blocking(move || Ok((host.facts()?, host.observe()?))).await?;
-    fits(&record, &Fits::of(&plan, &facts), plan.cluster.as_str())?;
+    ensure_compatible(&record, &Compatibility::of(&plan, &facts), plan.cluster.as_str())?;
     crate::snapshot::parts::complete(&opened.machines, name).await?;
     let refusals = preflight::judge(&plan, &facts, &seen, Some(&opened.session.mark()), 0, opened.host.free_disk_mib());
     refuse(&refusals.into_iter().filter(|refusal| refusal.about == "memory").collect::<Vec<_>>())?;
@@ -61,7 +61,7 @@ pub async fn may_restore(opened: &LockedCluster, name: &Name) -> Result<Record, 
 }
 
 /// Refuses a snapshot that the cluster has changed too much for. The hint says how to undo the change, if possible.
-fn fits(record: &Record, now: &Fits, cluster: &str) -> Result<(), OpError> {
+fn ensure_compatible(record: &Record, now: &Compatibility, cluster: &str) -> Result<(), OpError> {
     let (name, differs) = (&record.name, record.fits.differs(now));
     if differs.is_empty() {
         return Ok(());
@@ -84,22 +84,22 @@ fn fits(record: &Record, now: &Fits, cluster: &str) -> Result<(), OpError> {
 }
 
 /// Restores a record that `may_restore` returned.
-pub async fn go_back(opened: &LockedCluster, record: Record, verify: bool) -> Result<Restored, OpError> {
+pub async fn restore_record(opened: &LockedCluster, record: Record, verify: bool) -> Result<Restored, OpError> {
     let (env, begin) = (&opened.session.env, Instant::now());
     let plan = opened.session.plan.clone();
     let (cluster, name) = (&plan.cluster, &record.name);
     let (journal, _) = opened.journal("snapshot")?;
     let window =
         work::restore(&context(opened, &journal, &|text| env.status(text)), &record).await.map_err(|error| match error {
-            SnapshotError::Lacking { .. } => error.into(),
+            SnapshotError::MissingParts { .. } => error.into(),
             error => OpError::from(error).left("Machines are paused, and may be at different snapshot states.").hint(format!(
                 "retry: ktcw-vm snapshot restore {name} -c {cluster}; or delete the cluster: ktcw-vm down -c {cluster}"
             )),
         })?;
-    let (back, woken) = (begin.elapsed(), Timestamp::now());
+    let (back, resumed_at) = (begin.elapsed(), Timestamp::now());
     env.status(if verify { "syncing the clocks, then verifying" } else { "syncing the clocks" });
     let guests = opened.session.guests()?;
-    let looking = async {
+    let verifying = async {
         let after = sync_and_compare(&journal, &plan, &opened.session.keyring, &*guests, &record.members).await;
         for line in container_images::reload(&opened.session.dir, &plan, &*guests).await? {
             env.status(&line);
@@ -107,22 +107,28 @@ pub async fn go_back(opened: &LockedCluster, record: Record, verify: bool) -> Re
         let report = match verify {
             false => None,
             true => Some(
-                crate::verify::settled(&plan, &opened.session.keyring, &*guests, Since::restored(woken), &Events::nowhere())
-                    .await?,
+                crate::verify::await_healthy(
+                    &plan,
+                    &opened.session.keyring,
+                    &*guests,
+                    Since::restored(resumed_at),
+                    &Events::discard(),
+                )
+                .await?,
             ),
         };
         Ok::<_, OpError>((after, report))
     };
     let left = format!("Cluster {cluster} is restored to snapshot {name}, but not verified, and its clocks may be late.");
-    let looked = or_interrupted(&opened.stop, &left, looking).await;
-    let (after, report) = looked.map_err(|error| error.hint(clock_sync_hint(cluster)))??;
+    let verified = or_interrupted(&opened.stop, &left, verifying).await;
+    let (after, report) = verified.map_err(|error| error.hint(clock_sync_hint(cluster)))??;
     Ok(Restored { plan, record, window, back, after, report, took: begin.elapsed() })
 }
 
 impl Restored {
     /// Whether clocks are synced, the etcd members are unchanged, and all requested checks pass.
-    pub fn is_well(&self) -> bool {
-        self.after.is_well() && self.report.as_ref().is_none_or(|report| report.verdict() == Verdict::Pass)
+    pub fn is_healthy(&self) -> bool {
+        self.after.is_healthy() && self.report.as_ref().is_none_or(|report| report.verdict() == Verdict::Pass)
     }
 
     /// The result for the user: checks, clocks, etcd members and duration.

@@ -12,17 +12,17 @@ const RESERVE_MIB: u64 = 512;
 
 /// Disk space that a snapshot may need: the machines' memory, and their later disk writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Room {
+pub struct SpaceEstimate {
     pub memory_mib: u64,
     pub growth_mib: u64,
 }
 
 /// Upper bound, for machines whose memory use is unknown.
-pub fn at_most(plan: &Plan) -> Room {
-    taken(plan, &BTreeMap::new())
+pub fn at_most(plan: &Plan) -> SpaceEstimate {
+    estimate(plan, &BTreeMap::new())
 }
 
-fn taken(plan: &Plan, resident_bytes: &BTreeMap<NodeName, u64>) -> Room {
+fn estimate(plan: &Plan, resident_bytes: &BTreeMap<NodeName, u64>) -> SpaceEstimate {
     let memory_mib = plan
         .nodes
         .iter()
@@ -32,12 +32,12 @@ fn taken(plan: &Plan, resident_bytes: &BTreeMap<NodeName, u64>) -> Room {
             resident_bytes.get(&node.name).map_or(all, |bytes| (bytes >> 20).min(all))
         })
         .sum();
-    Room { memory_mib, growth_mib: GROWTH_MIB * plan.nodes.len() as u64 }
+    SpaceEstimate { memory_mib, growth_mib: GROWTH_MIB * plan.nodes.len() as u64 }
 }
 
 /// `Err` says what is needed and what is free. For an inactive pool `free_disk_mib` of the host counts. If neither is known, saving is
 /// allowed.
-pub fn room(
+pub fn check_disk_space(
     plan: &Plan,
     seen: &HostSeen,
     resident_bytes: &BTreeMap<NodeName, u64>,
@@ -45,7 +45,7 @@ pub fn room(
 ) -> Result<(), String> {
     let pool = seen.pools.iter().find(|pool| pool.name == plan.storage.pool);
     let Some(free) = pool.and_then(|pool| pool.available).map(|bytes| bytes >> 20).or(free_disk_mib) else { return Ok(()) };
-    let Room { memory_mib: memory, growth_mib: growth } = taken(plan, resident_bytes);
+    let SpaceEstimate { memory_mib: memory, growth_mib: growth } = estimate(plan, resident_bytes);
     let need = memory + growth + RESERVE_MIB;
     if need <= free {
         return Ok(());

@@ -6,9 +6,9 @@ use crate::error::{Kind, OpError};
 use crate::power::Machines;
 use crate::power::clocks::micros;
 use crate::preconditions::{self, Command};
-use crate::snapshot::lookup::{context, left_of, seconds, shown_time};
-use crate::snapshot::post_resume::{After, sync_and_compare};
-use crate::snapshot::record::{Fits, Name, Record};
+use crate::snapshot::lookup::{context, failed_save_leftovers, seconds, shown_time};
+use crate::snapshot::post_resume::{PostResumeState, sync_and_compare};
+use crate::snapshot::record::{Compatibility, Name, Record};
 use crate::snapshot::{etcd, work};
 use crate::verify;
 use crate::verify::members;
@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 pub struct Saved {
     pub plan: Arc<Plan>,
     pub record: Record,
-    pub after: After,
+    pub after: PostResumeState,
     pub took: Duration,
 }
 
@@ -57,7 +57,7 @@ pub async fn save_opened(opened: &LockedCluster, args: &SaveRequest) -> Result<S
     let (journal, _) = opened.journal("snapshot")?;
     let on_progress = |text: &str| env.status(text);
     let context = context(opened, &journal, &on_progress);
-    crate::snapshot::work::tidy(&context).await?;
+    crate::snapshot::work::remove_incomplete(&context).await?;
     if let Some((_, there)) = opened.session.dir.load_snapshots::<Record>()?.into_iter().find(|(known, _)| known == name.as_str())
     {
         let taken = there.map_or_else(|error| error.to_string(), |record| format!("taken {}", shown_time(record.taken)));
@@ -69,17 +69,21 @@ pub async fn save_opened(opened: &LockedCluster, args: &SaveRequest) -> Result<S
             .hint(format!("choose another name, or ktcw-vm snapshot delete {name} -c {cluster}")));
     }
     opened.check_machines(Command::SaveSnapshot, &opened.machines.power().await?)?;
-    let fits = Fits::of(&plan, &has_room(&opened.machines, &opened.host).await?);
+    let fits = Compatibility::of(&plan, &ensure_disk_space(&opened.machines, &opened.host).await?);
     let guests = opened.session.guests()?;
-    let nowhere = Events::nowhere();
+    let no_events = Events::discard();
     let (keyring, stop) = (&opened.session.keyring, &opened.stop);
     env.status(if args.force { "verifying first" } else { "verifying first, with up to two minutes for all checks to pass" });
     let report = match args.force {
-        true => or_interrupted(stop, "No changes were made.", verify::checked(&plan, keyring, &*guests, &nowhere)).await?,
+        true => or_interrupted(stop, "No changes were made.", verify::run_checks(&plan, keyring, &*guests, &no_events)).await?,
         // A cluster that was just restored or repaired may need some time.
         false => {
-            or_interrupted(stop, "No changes were made.", verify::settled(&plan, keyring, &*guests, Since::default(), &nowhere))
-                .await??
+            or_interrupted(
+                stop,
+                "No changes were made.",
+                verify::await_healthy(&plan, keyring, &*guests, Since::default(), &no_events),
+            )
+            .await??
         }
     };
     let accepted: Vec<String> = report
@@ -103,7 +107,7 @@ pub async fn save_opened(opened: &LockedCluster, args: &SaveRequest) -> Result<S
     let record = Record { note: args.note.clone(), parent, accepted, ..begun };
     let record = work::save(&context, record).await.map_err(|error| {
         OpError::from(error)
-            .left(format!("{}; VMs may be paused.", left_of(&opened.session.dir, name)))
+            .left(format!("{}; VMs may be paused.", failed_save_leftovers(&opened.session.dir, name)))
             .hint(format!("ktcw-vm resume -c {cluster}"))
     })?;
     // The clocks stopped while the machines were suspended.
@@ -129,14 +133,14 @@ impl Saved {
 }
 
 /// Facts about the host, or an error if it has no room for a snapshot.
-pub async fn has_room(machines: &Machines, host: &Arc<dyn Host>) -> Result<HostFacts, OpError> {
+pub async fn ensure_disk_space(machines: &Machines, host: &Arc<dyn Host>) -> Result<HostFacts, OpError> {
     let sizes = machines.each(machines.nodes(None), |host, domain, _| host.resident_bytes(domain)).await?;
     let resident: BTreeMap<NodeName, u64> = sizes.into_iter().map(|(node, (bytes, _))| (node, bytes)).collect();
     let free_disk_mib = host.free_disk_mib();
     let host = host.clone();
     let (facts, seen) = blocking(move || Ok((host.facts()?, host.observe()?))).await?;
     let cluster = &machines.plan.cluster;
-    crate::snapshot::room::room(&machines.plan, &seen, &resident, free_disk_mib).map_err(|message| {
+    crate::snapshot::room::check_disk_space(&machines.plan, &seen, &resident, free_disk_mib).map_err(|message| {
         OpError::host(message)
             .left("No changes were made.")
             .hint(format!("free disk space, for example with ktcw-vm snapshot delete NAME -c {cluster} or ktcw-vm image prune"))
@@ -157,13 +161,13 @@ mod tests {
         let spec = ktcw_model::spec::validate(&ktcw_model::spec::RawSpec::default()).expect("valid");
         let (dir, lock) = ClusterDir::create(place.path(), &spec, "up", Timestamp::now()).expect("made");
         let name = Name::parse("one").expect("a name");
-        assert_eq!(left_of(&dir, &name), "No snapshot was saved");
+        assert_eq!(failed_save_leftovers(&dir, &name), "No snapshot was saved");
         let plan = ktcw_model::plan::samples::plan("ktcw", 1, 0, ktcw_model::plan::samples::kvm());
         let facts = ktcw_clients::libvirt::fake::FakeHost::new().facts().expect("facts");
-        let making = Record::begun(name.clone(), Fits::of(&plan, &facts), BTreeMap::new(), Timestamp::now());
+        let making = Record::begun(name.clone(), Compatibility::of(&plan, &facts), BTreeMap::new(), Timestamp::now());
         dir.save_snapshot(&lock, name.as_str(), &making).expect("saved");
-        assert_eq!(left_of(&dir, &name), "No snapshot was saved");
+        assert_eq!(failed_save_leftovers(&dir, &name), "No snapshot was saved");
         dir.save_snapshot(&lock, name.as_str(), &Record { state: State::Complete, ..making }).expect("saved");
-        assert_eq!(left_of(&dir, &name), "Snapshot one was saved");
+        assert_eq!(failed_save_leftovers(&dir, &name), "Snapshot one was saved");
     }
 }

@@ -7,7 +7,7 @@ use crate::lab::open as lab;
 use crate::preconditions::{self, Command};
 use crate::session::Session;
 use crate::snapshot::lookup::{context, named};
-use crate::snapshot::record::{Name, Record, stop_fitting};
+use crate::snapshot::record::{Name, Record, invalidation_warning};
 use crate::snapshot::{etcd, golden_record};
 use ktcw_state::ClusterDir;
 
@@ -25,7 +25,7 @@ pub fn of_etcd(env: &Env, name: &Name) -> Result<Option<etcd::EtcdSnapshot>, OpE
 /// Deletes a snapshot of all machines, or of etcd alone. Returns a message for the user.
 pub async fn delete(env: &Env, name: &Name) -> Result<String, OpError> {
     // Unreadable and incomplete snapshots can be deleted too.
-    let there = |dir: &ClusterDir| -> Result<bool, OpError> {
+    let exists = |dir: &ClusterDir| -> Result<bool, OpError> {
         Ok(dir.load_snapshots::<Record>()?.iter().any(|(known, _)| known == name.as_str()))
     };
     let dir = ClusterDir::open(&env.state_dir, &env.cluster)?;
@@ -35,7 +35,7 @@ pub async fn delete(env: &Env, name: &Name) -> Result<String, OpError> {
     }
     let wrong = |session: &Session| {
         preconditions::check(Command::DeleteSnapshot, &session.dir)?;
-        match there(&session.dir)? {
+        match exists(&session.dir)? {
             true if lab::needs(&session.dir, name)? => preconditions::check(Command::RestoreSnapshot, &session.dir),
             true => Ok(()),
             false => named(&session.dir, name).map(|_| ()),
@@ -46,7 +46,7 @@ pub async fn delete(env: &Env, name: &Name) -> Result<String, OpError> {
     let (journal, _) = opened.journal("snapshot")?;
     let on_progress = |text: &str| env.status(text);
     let context = context(&opened, &journal, &on_progress);
-    crate::snapshot::work::tidy(&context).await?;
+    crate::snapshot::work::remove_incomplete(&context).await?;
     crate::snapshot::work::remove(&context, name).await.map_err(|error| {
         OpError::from(error)
             .left(format!("Snapshot {name} is partly deleted and cannot be restored."))
@@ -65,9 +65,9 @@ fn deleted_message(name: &Name, cluster: &str) -> String {
 }
 
 /// Warning about snapshots that adding or removing a node makes useless. `renewed`: the golden snapshot is saved again afterwards.
-pub fn cost_of_other_nodes(dir: &ClusterDir, renewed: bool) -> Result<Option<String>, OpError> {
+pub fn node_change_warning(dir: &ClusterDir, renewed: bool) -> Result<Option<String>, OpError> {
     let records: Vec<Record> = dir.load_snapshots()?.into_iter().filter_map(|(_, record)| record.ok()).collect();
-    Ok(stop_fitting(&records, renewed.then_some(golden_record::NAME)))
+    Ok(invalidation_warning(&records, renewed.then_some(golden_record::NAME)))
 }
 
 #[cfg(test)]

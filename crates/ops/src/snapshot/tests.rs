@@ -44,7 +44,7 @@ fn at(second: i64) -> Timestamp {
 }
 
 fn record(text: &str, parent: Option<&str>) -> Record {
-    let fits = Fits::of(&sample(1), &FakeHost::new().facts().expect("facts"));
+    let fits = Compatibility::of(&sample(1), &FakeHost::new().facts().expect("facts"));
     Record {
         name: name(text),
         state: State::Making,
@@ -141,8 +141,8 @@ impl Lab {
         self.run(async |context| remove(context, &name(text)).await)
     }
 
-    fn tidy(&self) -> Result<Vec<Name>, SnapshotError> {
-        self.run(async |context| tidy(context).await)
+    fn remove_incomplete(&self) -> Result<Vec<Name>, SnapshotError> {
+        self.run(async |context| remove_incomplete(context).await)
     }
 
     fn records(&self) -> Vec<Record> {
@@ -182,7 +182,7 @@ impl Lab {
             Ok(power::mark_clocks_synced(context.journal, &context.dir.history()?)?)
         });
         resumed.unwrap_or_else(|error| panic!("{about}: {error}"));
-        self.tidy().unwrap_or_else(|error| panic!("{about}: {error}"));
+        self.remove_incomplete().unwrap_or_else(|error| panic!("{about}: {error}"));
         self.assert_nothing_pending(about);
         assert_eq!(self.states(), BTreeSet::from(["running"]), "{about}");
         let (whole, machines) = self.kept();
@@ -297,7 +297,7 @@ fn a_failed_deletion_is_finished_by_the_next_cleanup() {
             lab.host.fail_at(k, strike);
             lab.remove("one").expect_err("injected failure");
             assert_eq!(lab.kept().0, ["two"], "{strike:?} {k}: a partial snapshot does not count");
-            lab.tidy().expect("tidied");
+            lab.remove_incomplete().expect("tidied");
             lab.keeps(&["two"]);
         }
     }
@@ -325,7 +325,7 @@ fn a_save_killed_at_any_journal_record_can_be_recovered() {
         assert_eq!(lab.content(), BTreeSet::from([1]));
         let current = lab.dir.current_snapshot().expect("read");
         assert_eq!(current.as_slice(), lab.kept().0, "point {number}: the complete snapshot is the current one");
-        assert_eq!(unended(&lab), None, "point {number}: the save is finished in the journal");
+        assert_eq!(unfinished_save(&lab), None, "point {number}: the save is finished in the journal");
         if lab.kept().0.is_empty() {
             lab.save("one", None).expect("saved");
         }
@@ -336,7 +336,7 @@ fn a_save_killed_at_any_journal_record_can_be_recovered() {
 }
 
 /// A save that the journal does not show as finished.
-fn unended(lab: &Lab) -> Option<String> {
+fn unfinished_save(lab: &Lab) -> Option<String> {
     let history = lab.history();
     let steps = history.pending().into_iter().chain(history.failed());
     steps.into_iter().find_map(|record| match &record.entry {
@@ -406,7 +406,7 @@ fn the_cleanup_deletes_snapshots_without_a_record_but_keeps_those_with_an_unread
     let file = |name: &str| lab.dir.path().join(format!("snapshots/{name}.json"));
     std::fs::remove_file(file("one")).expect("removed");
     std::fs::write(file("two"), "{").expect("damaged");
-    assert_eq!(lab.tidy().expect("tidied"), [name("one")]);
+    assert_eq!(lab.remove_incomplete().expect("tidied"), [name("one")]);
     let kept: BTreeSet<Vec<String>> = lab.kept_by_machines();
     assert_eq!(kept, BTreeSet::from([vec!["two".to_owned()]]));
 }

@@ -50,9 +50,9 @@ impl SnapshotContext<'_> {
     }
 
     /// Resumes paused machines, even if the journal cannot be written: a full disk must not leave them paused.
-    async fn wake(&self) -> Result<Duration, SnapshotError> {
+    async fn resume_paused(&self) -> Result<Duration, SnapshotError> {
         let begun = self.journal.begin(ClusterStep::ResumeAfterSnapshot, None);
-        match wake(self.machines).await {
+        match resume_paused(self.machines).await {
             Ok(window) => {
                 begun.and_then(|_| self.journal.done(ClusterStep::ResumeAfterSnapshot, None))?;
                 Ok(window)
@@ -83,8 +83,8 @@ pub async fn save(context: &SnapshotContext<'_>, record: Record) -> Result<Recor
     let captured = capture(context, &mut record).await;
     // Also after an error: no machine may stay paused.
     (context.on_progress)("resuming the VMs");
-    let woken = context.wake().await;
-    match captured.and(woken) {
+    let resumed = context.resume_paused().await;
+    match captured.and(resumed) {
         Ok(_) => {
             finish_save(context, &mut record, Some(before)).await?;
             Ok(record)
@@ -93,8 +93,8 @@ pub async fn save(context: &SnapshotContext<'_>, record: Record) -> Result<Recor
             // Errors of the cleanup are only reported: the next save repeats it, and the caller needs the first error.
             if let Err(also) = context.journal.failed(&step, None, &error.to_string()) {
                 (context.on_progress)(&also.to_string());
-            } else if let Err(also) = tidy(context).await {
-                // `tidy` keeps a complete snapshot, whose machines only failed to resume.
+            } else if let Err(also) = remove_incomplete(context).await {
+                // `remove_incomplete` keeps a complete snapshot, whose machines only failed to resume.
                 (context.on_progress)(&also.to_string());
             }
             Err(error)
@@ -134,10 +134,10 @@ async fn capture(context: &SnapshotContext<'_>, record: &mut Record) -> Result<(
 }
 
 /// Resumes all paused machines. Returns the time between the first resume and the last.
-async fn wake(machines: &Machines) -> Result<Duration, PowerError> {
+async fn resume_paused(machines: &Machines) -> Result<Duration, PowerError> {
     let power = machines.power().await?;
-    let asleep = |state| matches!(state, Some(DomainState::Paused | DomainState::PausedIoError));
-    let nodes = machines.nodes(None).into_iter().filter(|node| asleep(power.get(&node.name))).collect();
+    let is_paused = |state| matches!(state, Some(DomainState::Paused | DomainState::PausedIoError));
+    let nodes = machines.nodes(None).into_iter().filter(|node| is_paused(power.get(&node.name))).collect();
     Ok(machines.resume(nodes).await?.1)
 }
 
@@ -150,11 +150,11 @@ pub async fn restore(context: &SnapshotContext<'_>, record: &Record) -> Result<D
     context.journal.begin_with(ClusterStep::Restore, None, json!({ "snapshot": record.name }))?;
     let done = async {
         let (storage, network) = (machines.plan.storage.clone(), machines.plan.network.clone());
-        let there = host_call(machines, move |host, mark| {
+        let existing = host_call(machines, move |host, mark| {
             host.ensure_pools(&storage, mark)?;
             host.ensure_network(&network, mark)
         });
-        context.step(ClusterStep::Network, there).await?;
+        context.step(ClusterStep::Network, existing).await?;
         (context.on_progress)("suspending all running VMs");
         let power = machines.power().await?;
         let running = machines.nodes(None).into_iter().filter(|node| power.is_running(&node.name)).collect();
@@ -164,7 +164,7 @@ pub async fn restore(context: &SnapshotContext<'_>, record: &Record) -> Result<D
         let reverting = machines.each(machines.nodes(None), move |host, domain, mark| host.revert(domain, &name, mark));
         context.step(ClusterStep::RevertMachines, reverting).await?;
         (context.on_progress)("resuming the VMs");
-        let window = context.wake().await?;
+        let window = context.resume_paused().await?;
         context.dir.set_current_snapshot(context.lock, Some(record.name.as_str()))?;
         Ok(window)
     };
@@ -216,7 +216,7 @@ pub async fn remove(context: &SnapshotContext<'_>, name: &Name) -> Result<(), Sn
 }
 
 /// Deletes snapshots that an interrupted save or deletion left incomplete, and those without a record. Returns their names.
-pub async fn tidy(context: &SnapshotContext<'_>) -> Result<Vec<Name>, SnapshotError> {
+pub async fn remove_incomplete(context: &SnapshotContext<'_>) -> Result<Vec<Name>, SnapshotError> {
     let listed = context.dir.load_snapshots::<Record>()?;
     let mut halves: BTreeSet<Name> = BTreeSet::new();
     for (_, record) in &listed {
@@ -239,20 +239,20 @@ pub async fn tidy(context: &SnapshotContext<'_>) -> Result<Vec<Name>, SnapshotEr
         remove(context, name).await?;
         context.journal.done(save_step(name), None)?;
     }
-    for unended in unended_saves(&context.dir.history()?) {
-        match context.records()?.into_iter().find(|record| record.name.as_str() == unended.name) {
-            Some(mut record) if unended.last => finish_save(context, &mut record, unended.before).await?,
+    for pending in unfinished_saves(&context.dir.history()?) {
+        match context.records()?.into_iter().find(|record| record.name.as_str() == pending.name) {
+            Some(mut record) if pending.last => finish_save(context, &mut record, pending.before).await?,
             Some(record) => context.journal.done(save_step(&record.name), None)?,
             // The record was never written, or is unreadable.
-            None => context.journal.done(NamedStep::SaveSnapshot.of(&unended.name), None)?,
+            None => context.journal.done(NamedStep::SaveSnapshot.of(&pending.name), None)?,
         }
     }
     close_steps(context)?;
     Ok(halves.into_iter().collect())
 }
 
-/// The step of a journal record, if `tidy` finishes it.
-fn of_tidy(record: &JournalRecord) -> Option<&StepId> {
+/// The step of a journal record, if `remove_incomplete` finishes it.
+fn cleanup_step(record: &JournalRecord) -> Option<&StepId> {
     let Entry::Step { step, .. } = &record.entry else { return None };
     let ours = matches!(
         step,
@@ -264,7 +264,7 @@ fn of_tidy(record: &JournalRecord) -> Option<&StepId> {
 
 /// Whether a save or a deletion was interrupted and not tidied up yet.
 pub fn unfinished(history: &History) -> bool {
-    history.pending().into_iter().any(|record| of_tidy(record).is_some())
+    history.pending().into_iter().any(|record| cleanup_step(record).is_some())
 }
 
 /// Closes the journal steps of interrupted runs after the cleanup. Leaves open that machines were resumed: their clocks may not be synced.
@@ -274,7 +274,7 @@ fn close_steps(context: &SnapshotContext<'_>) -> Result<(), SnapshotError> {
         return Ok(());
     }
     let listed = context.dir.load_snapshots::<Record>()?;
-    for step in history.pending().into_iter().filter_map(of_tidy) {
+    for step in history.pending().into_iter().filter_map(cleanup_step) {
         let kept = matches!(step, StepId::Named(NamedStep::RemoveSnapshot, name) if listed.iter().any(|(file, _)| file == name));
         match kept {
             true => context.journal.failed(step, None, "interrupted before anything was deleted")?,
@@ -286,7 +286,7 @@ fn close_steps(context: &SnapshotContext<'_>) -> Result<(), SnapshotError> {
 
 /// A save that the journal does not show as finished.
 #[derive(Debug, PartialEq, Eq)]
-struct Unended {
+struct UnfinishedSave {
     name: String,
     /// No save or restore followed, so this is the current snapshot.
     last: bool,
@@ -294,8 +294,8 @@ struct Unended {
     before: Option<u64>,
 }
 
-fn unended_saves(history: &History) -> Vec<Unended> {
-    let mut open: Vec<Unended> = Vec::new();
+fn unfinished_saves(history: &History) -> Vec<UnfinishedSave> {
+    let mut open: Vec<UnfinishedSave> = Vec::new();
     for record in &history.records {
         let Entry::Step { step, phase, detail, .. } = &record.entry else { continue };
         let save = match step {
@@ -303,13 +303,13 @@ fn unended_saves(history: &History) -> Vec<Unended> {
             _ => None,
         };
         let (begins, ends) = (*phase == Phase::Begin, *phase == Phase::Done);
-        open.retain(|unended| save != Some(&unended.name) || !(begins || ends));
+        open.retain(|pending| save != Some(&pending.name) || !(begins || ends));
         if (begins && save.is_some()) || (ends && (save.is_some() || *step == ClusterStep::Restore)) {
-            open.iter_mut().for_each(|unended| unended.last = false);
+            open.iter_mut().for_each(|pending| pending.last = false);
         }
         if let (true, Some(name)) = (begins, save) {
             let before = detail.get("pool_bytes").and_then(|bytes| bytes.as_u64());
-            open.push(Unended { name: name.to_owned(), last: true, before });
+            open.push(UnfinishedSave { name: name.to_owned(), last: true, before });
         }
     }
     open

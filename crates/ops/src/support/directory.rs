@@ -9,7 +9,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 /// Maximum size of one file.
-const MOST_BYTES: u64 = 4 << 20;
+const MAX_BYTES: u64 = 4 << 20;
 
 /// Entry that lists what was left out.
 const LEFT_OUT: &str = "left-out.txt";
@@ -21,24 +21,24 @@ drill watchdog, and reports. Events of a run are recorded only in the journal (c
 Keys (pki, ssh), snapshot records and copies of etcd's data are never included. Also left out:
 ";
 
-/// What to do with a file that is larger than `MOST_BYTES`.
+/// What to do with a file that is larger than `MAX_BYTES`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Long {
+enum Oversize {
     /// Leave it out, because a part of it is useless.
-    Stays,
+    Omit,
     /// Include its end, which has the latest entries.
-    ItsEnd,
+    KeepTail,
 }
 
 /// Whether a file may be included; `None`: no. `sub`: subdirectory, empty for the cluster directory itself.
-fn may_go(sub: &str, name: &str) -> Option<Long> {
+fn inclusion_policy(sub: &str, name: &str) -> Option<Oversize> {
     let end = |end: &str| name.ends_with(end) && !name.starts_with('.');
     match (sub, name) {
-        ("", "cluster.json" | "plan.json" | "labs.json" | "tour.json" | "lock") => Some(Long::Stays),
-        ("", "journal.jsonl" | "drill-watch.log") => Some(Long::ItsEnd),
+        ("", "cluster.json" | "plan.json" | "labs.json" | "tour.json" | "lock") => Some(Oversize::Omit),
+        ("", "journal.jsonl" | "drill-watch.log") => Some(Oversize::KeepTail),
         // Damaged journals that `down` moved aside.
-        ("", _) if name.starts_with("journal.damaged") && end(".jsonl") => Some(Long::ItsEnd),
-        ("reports", _) if end(".json") || end(".html") => Some(Long::Stays),
+        ("", _) if name.starts_with("journal.damaged") && end(".jsonl") => Some(Oversize::KeepTail),
+        ("reports", _) if end(".json") || end(".html") => Some(Oversize::Omit),
         _ => None,
     }
 }
@@ -57,7 +57,7 @@ pub fn of_directory(dir: &Path) -> Entries {
             if !seen.is_file() {
                 continue;
             }
-            let Some(long) = may_go(sub, &name) else {
+            let Some(long) = inclusion_policy(sub, &name) else {
                 let _ = writeln!(left_out, "{entry}: {} bytes", seen.len());
                 continue;
             };
@@ -67,7 +67,7 @@ pub fn of_directory(dir: &Path) -> Entries {
                     format!("left out: {of} bytes\n")
                 }
                 Ok(Part { text: Some(text), of }) => {
-                    if of > MOST_BYTES {
+                    if of > MAX_BYTES {
                         let _ = writeln!(left_out, "{entry}: all but the last {} of {of} bytes", text.len());
                     }
                     text
@@ -87,19 +87,19 @@ struct Part {
     of: u64,
 }
 
-fn read(path: &Path, long: Long) -> io::Result<Part> {
+fn read(path: &Path, long: Oversize) -> io::Result<Part> {
     // It may have been replaced since it was listed, so do not follow links or block on a pipe.
     let flags = (nix::fcntl::OFlag::O_NOFOLLOW | nix::fcntl::OFlag::O_NONBLOCK).bits();
     let mut file = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
     let of = file.metadata()?.len();
-    let from = of.saturating_sub(MOST_BYTES);
-    if from > 0 && long == Long::Stays {
+    let from = of.saturating_sub(MAX_BYTES);
+    if from > 0 && long == Oversize::Omit {
         return Ok(Part { text: None, of });
     }
     file.seek(SeekFrom::Start(from))?;
     let mut bytes = Vec::new();
     // `take`, because the file may be growing.
-    file.take(MOST_BYTES).read_to_end(&mut bytes)?;
+    file.take(MAX_BYTES).read_to_end(&mut bytes)?;
     let whole_lines = match from {
         0 => 0,
         // Drop a partial first line: the redactor might not recognize half a secret.
@@ -118,21 +118,21 @@ mod tests {
     #[test]
     fn only_files_on_the_allow_list_are_included() {
         for (sub, name, goes) in [
-            ("", "cluster.json", Some(Long::Stays)),
-            ("", "journal.jsonl", Some(Long::ItsEnd)),
-            ("", "journal.damaged-1.jsonl", Some(Long::ItsEnd)),
-            ("", "drill-watch.log", Some(Long::ItsEnd)),
+            ("", "cluster.json", Some(Oversize::Omit)),
+            ("", "journal.jsonl", Some(Oversize::KeepTail)),
+            ("", "journal.damaged-1.jsonl", Some(Oversize::KeepTail)),
+            ("", "drill-watch.log", Some(Oversize::KeepTail)),
             ("", "snapshot.db", None),
             ("", "snapshot.db.partial", None),
             ("", ".tmp-cluster.json-aB3dE6", None),
             ("", "notes.txt", None),
-            ("reports", "leader-kill-20261124-220000.json", Some(Long::Stays)),
-            ("reports", "leader-kill-20261124-220000.html", Some(Long::Stays)),
+            ("reports", "leader-kill-20261124-220000.json", Some(Oversize::Omit)),
+            ("reports", "leader-kill-20261124-220000.html", Some(Oversize::Omit)),
             ("reports", "snapshot.db", None),
             ("reports", ".hidden.json", None),
             ("reports", "cluster.yaml", None),
         ] {
-            assert_eq!(may_go(sub, name), goes, "{sub}/{name}");
+            assert_eq!(inclusion_policy(sub, name), goes, "{sub}/{name}");
         }
     }
 
@@ -149,7 +149,7 @@ mod tests {
 
         let entries = of_directory(dir.path());
         let kept = &entries["cluster/journal.jsonl"];
-        assert!(kept.len() as u64 <= MOST_BYTES && kept.len() as u64 + 2000 > MOST_BYTES, "{}", kept.len());
+        assert!(kept.len() as u64 <= MAX_BYTES && kept.len() as u64 + 2000 > MAX_BYTES, "{}", kept.len());
         assert!(kept.starts_with("{\"seq\":") && journal.ends_with(kept.as_str()), "whole lines, the last ones");
         assert_eq!(entries["cluster/drill-watch.log"], "", "one line that would have to be cut");
         assert_eq!(entries["reports/long.json"], format!("left out: {} bytes\n", 1_u64 << 36));

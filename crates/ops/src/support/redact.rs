@@ -10,11 +10,11 @@ use std::collections::HashSet;
 pub const REDACTED: &str = "<redacted>";
 
 /// A part of a secret is redacted from this many characters on.
-const PIECE: usize = 16;
+const MIN_MATCH_LEN: usize = 16;
 
-/// Has all parts of length `PIECE` of all encodings of the secrets.
+/// Has all parts of length `MIN_MATCH_LEN` of all encodings of the secrets.
 pub struct Redactor {
-    pieces: HashSet<[u8; PIECE]>,
+    pieces: HashSet<[u8; MIN_MATCH_LEN]>,
 }
 
 impl Redactor {
@@ -23,7 +23,7 @@ impl Redactor {
         for secret in secrets {
             for text in encodings(secret.expose()) {
                 for token in text.split(|byte| !in_token(*byte)) {
-                    pieces.extend(token.windows(PIECE).filter_map(|piece| <[u8; PIECE]>::try_from(piece).ok()));
+                    pieces.extend(token.windows(MIN_MATCH_LEN).filter_map(|piece| <[u8; MIN_MATCH_LEN]>::try_from(piece).ok()));
                 }
             }
         }
@@ -34,7 +34,7 @@ impl Redactor {
     pub fn text(&self, text: &str) -> String {
         let text = without_pem(text);
         let mut out = String::with_capacity(text.len());
-        let mut after = After::Nothing;
+        let mut after = TokenContext::Nothing;
         let mut rest = text.as_str();
         while !rest.is_empty() {
             let end = rest.bytes().position(|byte| !in_token(byte)).unwrap_or(rest.len());
@@ -49,39 +49,40 @@ impl Redactor {
             }
             rest = tail;
             // An equals sign between spaces: only its context matters.
-            if token.bytes().all(|byte| byte == b'=') && after != After::JwtPart {
+            if token.bytes().all(|byte| byte == b'=') && after != TokenContext::JwtPart {
                 after = after.assigned();
                 out.push_str(token);
                 continue;
             }
-            let part = after == After::JwtPart;
+            let part = after == TokenContext::JwtPart;
             match assigned_secret(token) {
-                _ if after == After::SecretsName => {
+                _ if after == TokenContext::SecretValue => {
                     let quoted = out.chars().next_back().filter(|c| QUOTES.contains(c));
                     out.push_str(REDACTED);
-                    rest = behind_value(tail, quoted);
+                    rest = after_value(tail, quoted);
                 }
-                _ if part || self.knows(token) || is_jwt(token) && tail.starts_with('.') => out.push_str(REDACTED),
+                _ if part || self.contains_secret(token) || is_jwt(token) && tail.starts_with('.') => out.push_str(REDACTED),
                 Some((name, _)) => {
                     out.push_str(name);
                     out.push_str(REDACTED);
-                    rest = behind_value(tail, None);
+                    rest = after_value(tail, None);
                 }
                 None => out.push_str(token),
             }
             // After `Basic` and `Bearer` comes the actual secret.
-            let value = if after == After::SecretsName { Some(token) } else { assigned_secret(token).map(|(_, value)| value) };
+            let value =
+                if after == TokenContext::SecretValue { Some(token) } else { assigned_secret(token).map(|(_, value)| value) };
             after = match value {
-                _ if part => After::Jwt,
-                Some(value) if SCHEMES.iter().any(|scheme| scheme.eq_ignore_ascii_case(value)) => After::SecretsWord,
-                _ => After::word(token),
+                _ if part => TokenContext::Jwt,
+                Some(value) if SCHEMES.iter().any(|scheme| scheme.eq_ignore_ascii_case(value)) => TokenContext::SecretKeyword,
+                _ => TokenContext::word(token),
             };
         }
         out
     }
 
-    fn knows(&self, token: &str) -> bool {
-        token.as_bytes().windows(PIECE).any(|piece| self.pieces.contains(piece))
+    fn contains_secret(&self, token: &str) -> bool {
+        token.as_bytes().windows(MIN_MATCH_LEN).any(|piece| self.pieces.contains(piece))
     }
 }
 
@@ -100,7 +101,7 @@ fn encodings(secret: &str) -> Vec<Vec<u8>> {
         raw.extend(STANDARD.decode(&body).ok());
     } else {
         // Long words of a kubeconfig or an encryption configuration: PEM in base64 in YAML.
-        for word in secret.split(|c: char| !(c.is_ascii() && in_token(c as u8))).filter(|word| word.len() >= PIECE) {
+        for word in secret.split(|c: char| !(c.is_ascii() && in_token(c as u8))).filter(|word| word.len() >= MIN_MATCH_LEN) {
             if let Ok(inner) = STANDARD.decode(word) {
                 let text = String::from_utf8_lossy(&inner).into_owned();
                 if text.contains("PRIVATE KEY") {
@@ -168,7 +169,7 @@ fn in_line(c: char) -> bool {
 
 /// The first part of a signed token, `eyJ….eyJ….…`, is JSON in base64.
 fn is_jwt(token: &str) -> bool {
-    token.starts_with("eyJ") && token.len() > PIECE
+    token.starts_with("eyJ") && token.len() > MIN_MATCH_LEN
 }
 
 /// Schemes of the `Authorization` header.
@@ -178,7 +179,7 @@ const QUOTES: [char; 2] = ['"', '\''];
 
 /// `token`, `access_token`, `Password`, `MYSQL_PASSWORD`, `clientSecret`, …
 fn names_a_secret(word: &str) -> bool {
-    const ENDS: [&str; 12] = [
+    const SUFFIXES: [&str; 12] = [
         "token",
         "password",
         "passwd",
@@ -193,7 +194,7 @@ fn names_a_secret(word: &str) -> bool {
         "apikey",
     ];
     let word = word.trim_matches(|c| c == '-' || c == '=' || c == '_').to_lowercase().replace('_', "-");
-    ENDS.iter().any(|end| word.ends_with(end))
+    SUFFIXES.iter().any(|end| word.ends_with(end))
 }
 
 /// `--token=abc` as `--token=` and `abc`.
@@ -203,7 +204,7 @@ fn assigned_secret(token: &str) -> Option<(&str, &str)> {
 }
 
 /// The text after the rest of a value, which ends at the closing quote, or without quotes at white space.
-fn behind_value(rest: &str, quoted: Option<char>) -> &str {
+fn after_value(rest: &str, quoted: Option<char>) -> &str {
     let ends = |c: char| match quoted {
         Some(quote) => c == quote || c == '\n',
         None => c.is_whitespace() || QUOTES.contains(&c),
@@ -213,39 +214,39 @@ fn behind_value(rest: &str, quoted: Option<char>) -> &str {
 
 /// What the previous token implies for the next.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum After {
+enum TokenContext {
     Nothing,
     /// `token`, `password`, `Bearer`: a secret follows if an assignment or a space is between.
-    SecretsWord,
-    SecretsName,
+    SecretKeyword,
+    SecretValue,
     /// The first part of a JWT: its other parts follow after dots.
     Jwt,
     JwtPart,
 }
 
-impl After {
-    fn word(token: &str) -> After {
+impl TokenContext {
+    fn word(token: &str) -> TokenContext {
         match token {
-            _ if is_jwt(token) => After::Jwt,
+            _ if is_jwt(token) => TokenContext::Jwt,
             // `token=` ends with the sign itself.
-            _ if names_a_secret(token) && token.ends_with('=') => After::SecretsName,
-            _ if names_a_secret(token) => After::SecretsWord,
-            _ => After::Nothing,
+            _ if names_a_secret(token) && token.ends_with('=') => TokenContext::SecretValue,
+            _ if names_a_secret(token) => TokenContext::SecretKeyword,
+            _ => TokenContext::Nothing,
         }
     }
 
     /// After a separate equals sign.
-    fn assigned(self) -> After {
-        if self == After::SecretsWord { After::SecretsName } else { self }
+    fn assigned(self) -> TokenContext {
+        if self == TokenContext::SecretKeyword { TokenContext::SecretValue } else { self }
     }
 
-    fn across(self, between: &str) -> After {
+    fn across(self, between: &str) -> TokenContext {
         match self {
-            After::Jwt if between == "." => After::JwtPart,
-            After::SecretsWord if between.contains(':') || between.contains('"') => After::SecretsName,
-            After::SecretsName if between.chars().all(|c| in_line(c) || QUOTES.contains(&c)) => After::SecretsName,
-            After::SecretsWord if between.chars().all(in_line) => After::SecretsName,
-            _ => After::Nothing,
+            TokenContext::Jwt if between == "." => TokenContext::JwtPart,
+            TokenContext::SecretKeyword if between.contains(':') || between.contains('"') => TokenContext::SecretValue,
+            TokenContext::SecretValue if between.chars().all(|c| in_line(c) || QUOTES.contains(&c)) => TokenContext::SecretValue,
+            TokenContext::SecretKeyword if between.chars().all(in_line) => TokenContext::SecretValue,
+            _ => TokenContext::Nothing,
         }
     }
 }
@@ -346,7 +347,7 @@ mod tests {
             let piece = &body[from.min(body.len() - length.min(body.len()))..];
             let piece = &piece[..length.min(piece.len())];
             let out = Redactor::new(std::slice::from_ref(&key)).text(&format!("{around} {piece} {around}"));
-            for window in piece.as_bytes().windows(PIECE) {
+            for window in piece.as_bytes().windows(MIN_MATCH_LEN) {
                 prop_assert!(!out.contains(std::str::from_utf8(window).expect("ASCII")), "{}", out);
             }
         }

@@ -7,7 +7,7 @@ use ktcw_clients::libvirt::fake::FakeHost;
 use ktcw_clients::ssh::fake::FakeGuests;
 use ktcw_model::plan::{Accel, samples};
 use ktcw_model::secret::Secret;
-use ktcw_model::secret::shapes::{cores, shapes};
+use ktcw_model::secret::shapes::{key_material, shapes};
 use std::collections::BTreeMap;
 use std::io::Read as _;
 
@@ -107,9 +107,9 @@ async fn no_secret_of_the_directory_is_in_a_bundle_in_any_encoding() {
     let all: Vec<u8> = files.into_values().flatten().collect();
     let (mut looked, mut would) = (0, 0);
     for secret in &secrets {
-        let cores = cores(secret);
-        assert!(!cores.is_empty(), "what is secret about it: {} bytes", secret.len());
-        for shape in cores.iter().flat_map(|core| shapes(core)) {
+        let key_material = key_material(secret);
+        assert!(!key_material.is_empty(), "what is secret about it: {} bytes", secret.len());
+        for shape in key_material.iter().flat_map(|core| shapes(core)) {
             looked += 1;
             would += usize::from(contains(&raw, &shape));
             assert!(!contains(&all, &shape), "in the bundle: {}", String::from_utf8_lossy(&shape));
@@ -210,10 +210,10 @@ fn a_bundle_is_private_and_never_overwrites_a_file() {
     use std::os::unix::fs::MetadataExt as _;
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("b.tar.gz");
-    let room = room_for(&path).expect("made");
+    let room = create_temp_file(&path).expect("made");
     assert_eq!(room.as_file().metadata().expect("there").mode() & 0o777, 0o600);
     assert!(!path.exists(), "the target does not exist before the bundle is complete");
     room.persist_noclobber(&path).expect("kept");
-    let error = room_for(&path).expect_err("there already");
+    let error = create_temp_file(&path).expect_err("there already");
     assert!(error.kind == crate::error::Kind::Usage && error.hint.is_some_and(|hint| hint.contains("another file")));
 }

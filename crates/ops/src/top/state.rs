@@ -49,11 +49,11 @@ impl<T> Reading<T> {
 
 /// Health of a node, the worst first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Standing {
-    Unwell,
+pub enum NodeHealth {
+    Unhealthy,
     /// Some source was not polled yet, or libvirt does not answer.
     Unknown,
-    Well,
+    Healthy,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -92,7 +92,7 @@ impl Node {
     }
 
     /// Clears everything that is unknown while the machine does not run.
-    pub fn stands_still(&mut self) {
+    pub fn clear_readings(&mut self) {
         self.units = Reading::NotPolled;
         self.holds_vip = false;
         self.memory = None;
@@ -102,16 +102,16 @@ impl Node {
     }
 
     /// Overall health: the worst of all sources.
-    pub fn standing(&self) -> Standing {
+    pub fn health(&self) -> NodeHealth {
         let graded = |unwell: bool, unknown: bool| match (unwell, unknown) {
-            (true, _) => Standing::Unwell,
-            (_, true) => Standing::Unknown,
-            _ => Standing::Well,
+            (true, _) => NodeHealth::Unhealthy,
+            (_, true) => NodeHealth::Unknown,
+            _ => NodeHealth::Healthy,
         };
         let machine = match self.machine.as_str() {
-            "running" => Standing::Well,
-            "" | "?" => Standing::Unknown,
-            _ => return Standing::Unwell,
+            "running" => NodeHealth::Healthy,
+            "" | "?" => NodeHealth::Unknown,
+            _ => return NodeHealth::Unhealthy,
         };
         let etcd = match &self.etcd {
             Reading::Value(etcd) => graded(!(etcd.errors.is_empty() && (etcd.learner || etcd.leads || etcd.follows)), false),
@@ -130,7 +130,7 @@ impl Node {
             Reading::Value(units) => graded(units.values().any(|state| state != "active"), false),
             units => graded(*units == Reading::NoAnswer, true),
         };
-        [machine, etcd, api, ready, units].into_iter().min().unwrap_or(Standing::Unknown)
+        [machine, etcd, api, ready, units].into_iter().min().unwrap_or(NodeHealth::Unknown)
     }
 
     /// Role of its etcd member.

@@ -32,19 +32,19 @@ fn plan() -> CertPlan {
     }
 }
 
-struct Made {
+struct TestCert {
     key: Secret,
     cert: String,
 }
 
-fn authority(ca: Ca, at: Timestamp) -> Made {
+fn authority(ca: Ca, at: Timestamp) -> TestCert {
     let key = make::key().expect("a key");
     let cert = Authority::certificate(ca, &key, at, Lifetimes::default().ca).expect("a certificate");
-    Made { key, cert }
+    TestCert { key, cert }
 }
-static ETCD: LazyLock<Made> = LazyLock::new(|| authority(Ca::Etcd, now()));
+static ETCD: LazyLock<TestCert> = LazyLock::new(|| authority(Ca::Etcd, now()));
 
-fn sign(by: &Made, plan: &CertPlan, lifetime: Duration) -> String {
+fn sign(by: &TestCert, plan: &CertPlan, lifetime: Duration) -> String {
     let authority = Authority::load(plan.ca, &by.cert, &by.key, not_after(&by.cert).expect("readable")).expect("loads");
     authority.sign(plan, &make::key().expect("a key"), now(), lifetime).expect("signed")
 }
@@ -203,7 +203,7 @@ fn authority_dates() -> String {
 fn a_leaf_certificate_does_not_outlive_its_ca() {
     let key = make::key().expect("a key");
     let cert = Authority::certificate(Ca::Etcd, &key, now(), 10 * DAY).expect("a certificate");
-    let leaf = sign(&Made { key, cert: cert.clone() }, &plan(), 365 * DAY);
+    let leaf = sign(&TestCert { key, cert: cert.clone() }, &plan(), 365 * DAY);
     assert_eq!(not_after(&leaf), not_after(&cert));
     assert_eq!(not_after(&leaf), Some(later(10)));
 }

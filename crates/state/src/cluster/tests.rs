@@ -137,7 +137,7 @@ fn a_cluster_that_changed_since_it_was_opened_cannot_be_locked() {
 fn invalid_cluster_directories_are_refused_with_a_specific_error() {
     let parent = parent();
     let dir = create(parent.path(), &spec("ktcw"));
-    let about = dir.path().join(ABOUT);
+    let about = dir.path().join(METADATA);
     // Without the checksum, as if a person had edited the file.
     let text = fs::read_to_string(&about).expect("read").split(",\n  \"sum\"").next().expect("text").to_owned() + "\n}\n";
     let open = || ClusterDir::open(parent.path(), &name("ktcw"));
@@ -379,7 +379,7 @@ fn truncated_files_and_flipped_bits_are_detected() {
     dir.save_plan(&dir.lock("up").expect("free"), &some_plan(dir.spec())).expect("saved");
     let plan = dir.load_plan().expect("readable");
     let (mut tried, mut detected) = (0, 0);
-    for name in [ABOUT, PLAN] {
+    for name in [METADATA, PLAN] {
         let path = dir.path().join(name);
         let original = fs::read(&path).expect("read");
         // A plan has about 100,000 bytes: test every byte near both ends, and every 499th in between.

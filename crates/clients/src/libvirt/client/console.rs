@@ -16,7 +16,7 @@ const TAIL_BYTES: u64 = 256 * 1024;
 
 /// The last `lines` lines of the log. It is a file in the cluster's pool, so libvirt can download it as a volume.
 pub fn tail(conn: &Connect, plan: &StoragePlan, domain: &str, lines: usize) -> Result<String, HostError> {
-    let pool = pools::by_plan(conn, &plan.pool, plan.pool_uuid)?;
+    let pool = pools::lookup_unchecked(conn, &plan.pool, plan.pool_uuid)?;
     pools::when_idle(|| pool.refresh(0)).map_err(|error| libvirt_error("refresh", pools::KIND, &plan.pool, &error))?;
     let name = xml::console_volume(domain);
     // `<log>.0` is the previous file, rotated by virtlogd.

@@ -125,7 +125,7 @@ pub fn remove(conn: &Connect, name: &str, mark: &Owner) -> Result<Done, HostErro
         }
         volumes::delete_all(&pool, ours, MARK_VOLUME)?;
     }
-    dismantle(&pool, name)
+    delete_empty(&pool, name)
 }
 
 /// Deletes the image pool if it contains no complete images and no other files.
@@ -148,11 +148,11 @@ pub fn remove_empty_images(conn: &Connect, plan: &StoragePlan) -> Result<Done, H
             return Ok(Done::Unchanged);
         }
     }
-    dismantle(&pool, name)
+    delete_empty(&pool, name)
 }
 
 /// Stops an empty pool and deletes its directory and definition.
-fn dismantle(pool: &StoragePool, name: &str) -> Result<Done, HostError> {
+fn delete_empty(pool: &StoragePool, name: &str) -> Result<Done, HostError> {
     if active(pool, name)? {
         when_idle(|| pool.destroy()).map_err(|error| libvirt_error("stop", KIND, name, &error))?;
     }
@@ -171,7 +171,7 @@ fn dismantle(pool: &StoragePool, name: &str) -> Result<Done, HostError> {
 /// Directories of the cluster's pool and of the image pool.
 pub fn directories(conn: &Connect, plan: &StoragePlan) -> Result<(String, String), HostError> {
     let path = |name: &str, uuid| {
-        let found = describe(&by_plan(conn, name, uuid)?)?.ok_or_else(|| missing(name))?;
+        let found = describe(&lookup_unchecked(conn, name, uuid)?)?.ok_or_else(|| missing(name))?;
         found.path.ok_or_else(|| invalid_xml(KIND, name, "the pool has no directory".to_owned()))
     };
     Ok((path(&plan.pool, plan.pool_uuid)?, path(&plan.image_pool, plan.image_pool_uuid)?))
@@ -179,7 +179,7 @@ pub fn directories(conn: &Connect, plan: &StoragePlan) -> Result<(String, String
 
 /// The cluster's pool, after an ownership check.
 pub fn own(conn: &Connect, plan: &StoragePlan, mark: &Owner) -> Result<StoragePool, HostError> {
-    let pool = by_plan(conn, &plan.pool, plan.pool_uuid)?;
+    let pool = lookup_unchecked(conn, &plan.pool, plan.pool_uuid)?;
     let found = describe(&pool)?.ok_or_else(|| missing(&plan.pool))?;
     check_owner(KIND, &plan.pool, owner(&found).as_ref(), mark)?;
     Ok(pool)
@@ -187,11 +187,11 @@ pub fn own(conn: &Connect, plan: &StoragePlan, mark: &Owner) -> Result<StoragePo
 
 /// The image pool, identified by its name and UUID.
 pub fn images(conn: &Connect, plan: &StoragePlan) -> Result<StoragePool, HostError> {
-    by_plan(conn, &plan.image_pool, plan.image_pool_uuid)
+    lookup_unchecked(conn, &plan.image_pool, plan.image_pool_uuid)
 }
 
 /// The pool with this name and UUID. There is no ownership check, so use it only for reading.
-pub fn by_plan(conn: &Connect, name: &str, uuid: Uuid) -> Result<StoragePool, HostError> {
+pub fn lookup_unchecked(conn: &Connect, name: &str, uuid: Uuid) -> Result<StoragePool, HostError> {
     let pool = if_exists(conn.lookup_storage_pool_by_name(name), KIND, name)?.ok_or_else(|| missing(name))?;
     match describe(&pool)? {
         Some(found) if found.uuid == uuid => Ok(pool),
@@ -230,7 +230,7 @@ fn ensure_one(
     }
     let (pool, defined) = match if_exists(conn.lookup_storage_pool_by_name(name), KIND, name)? {
         Some(_) => {
-            let pool = by_plan(conn, name, uuid)?;
+            let pool = lookup_unchecked(conn, name, uuid)?;
             may_change(&describe(&pool)?.ok_or_else(|| missing(name))?)?;
             (pool, false)
         }
@@ -267,7 +267,7 @@ fn owner(found: &xml::PoolXml) -> Option<Owner> {
 fn full_mark(pool: &StoragePool, mark: Owner) -> Owner {
     let read = || {
         let volume = pool.lookup_storage_vol_by_name(MARK_VOLUME).ok()?;
-        let bytes = transfer::download(pool, &volume, 0, transfer::SMALL).ok()?;
+        let bytes = transfer::download(pool, &volume, 0, transfer::MAX_IN_MEMORY_BYTES).ok()?;
         serde_json::from_slice::<Owner>(&bytes).ok()
     };
     read().filter(|written| mark.owns(written)).unwrap_or(mark)

@@ -11,7 +11,7 @@ use virt::stream::Stream;
 const CHUNK: usize = 2 << 20;
 
 /// Size limit for volumes that are read completely into memory.
-pub const SMALL: u64 = 64 << 20;
+pub const MAX_IN_MEMORY_BYTES: u64 = 64 << 20;
 
 /// Why an upload stopped.
 #[derive(Debug)]

@@ -55,7 +55,7 @@ fn iptables(text: &str, packet: &Packet<'_>) -> Vec<Dropped> {
 }
 
 /// The field `certain` of each result.
-fn certainties(dropped: &[Dropped]) -> Vec<bool> {
+fn certain_flags(dropped: &[Dropped]) -> Vec<bool> {
     dropped.iter().map(|dropped| dropped.certain).collect()
 }
 
@@ -127,10 +127,10 @@ fn ufw_drops_dns_queries_and_bridged_packets_until_they_are_allowed() {
         ("ufw route allow in on kt0123456789 out on kt0123456789", &route_allow, vec![true], vec![]),
     ] {
         let dropped = iptables(text, &QUERY);
-        assert_eq!(certainties(&dropped), query, "{command}: {dropped:?}");
+        assert_eq!(certain_flags(&dropped), query, "{command}: {dropped:?}");
         assert!(dropped.iter().all(|one| one.reason == "the policy of chain INPUT is DROP"), "{command}: {dropped:?}");
         let dropped = iptables(text, &BRIDGED);
-        assert_eq!(certainties(&dropped), bridged, "{command}: {dropped:?}");
+        assert_eq!(certain_flags(&dropped), bridged, "{command}: {dropped:?}");
     }
 }
 
@@ -151,12 +151,12 @@ fn a_rule_that_may_skip_a_drop_makes_it_uncertain_only_if_the_packet_would_then_
         ("-j DROP", &open, true),
     ] {
         let dropped = iptables(&with(text, &format!("-A DOCKER-USER {port} {target}\n-A DOCKER-USER -j DROP")), &BRIDGED);
-        assert_eq!(certainties(&dropped), [certain], "{target}: {dropped:?}\n{text}");
+        assert_eq!(certain_flags(&dropped), [certain], "{target}: {dropped:?}\n{text}");
     }
     let marked = r#"{"match":{"op":"==","left":{"meta":{"key":"mark"}},"right":1}},{"return":null}"#;
     for (policy, certain) in [("accept", false), ("drop", true)] {
         let dropped = native(policy, &[marked, r#"{"drop":null}"#]);
-        assert_eq!(certainties(&dropped), [certain], "{policy}: {dropped:?}");
+        assert_eq!(certain_flags(&dropped), [certain], "{policy}: {dropped:?}");
     }
 }
 

@@ -164,7 +164,11 @@ async fn a_hanging_command_times_out_and_frees_its_channel() {
         |_| (),
         || async {
             let closed = server.seen.closed.load(Ordering::SeqCst);
-            if closed == 1 { ktcw_model::wait::Seen::Ready(()) } else { ktcw_model::wait::Seen::NotYet(closed.to_string()) }
+            if closed == 1 {
+                ktcw_model::wait::Readiness::Ready(())
+            } else {
+                ktcw_model::wait::Readiness::NotYet(closed.to_string())
+            }
         },
     );
     closed.await.expect("the channel is closed");

@@ -135,19 +135,19 @@ impl Injector for FakeProcess {
 }
 
 /// The acts and journal records of a run, in order.
-async fn run(site: &Site, process: &FakeProcess, log: &JournalLog, script: &Script) {
+async fn run(etcd_cluster: &EtcdCluster, process: &FakeProcess, log: &JournalLog, script: &Script) {
     let (repair, tidy) = (script.repair.clone(), script.tidy.clone());
     log.record(&Pending { run: "r".to_owned(), drill: "d".to_owned(), repair, tidy }).expect("recorded");
     for act in &script.prepare {
-        crate::run::admin::perform(site, process, act).await.expect("done");
+        crate::run::admin::perform(etcd_cluster, process, act).await.expect("done");
     }
     process.arm(&script.repair, Duration::from_secs(60)).await.expect("armed");
     for act in &script.inject {
-        crate::run::admin::perform(site, process, act).await.expect("done");
+        crate::run::admin::perform(etcd_cluster, process, act).await.expect("done");
     }
-    undo(site, process, &script.repair, &script.tidy, &mut Vec::new(), &|_| ()).await.expect("repaired");
+    undo(etcd_cluster, process, &script.repair, &script.tidy, &mut Vec::new(), &|_| ()).await.expect("repaired");
     process.disarm().await.expect("disarmed");
-    perform_each(site, process, &script.tidy, &|_| ()).await.map_err(|(_, error)| error).expect("tidied");
+    perform_each(etcd_cluster, process, &script.tidy, &|_| ()).await.map_err(|(_, error)| error).expect("tidied");
     log.clear("r").expect("cleared");
 }
 
@@ -170,15 +170,20 @@ fn only_on_machines(script: &Script) -> bool {
 }
 
 struct Bench {
-    site: Site,
+    etcd_cluster: EtcdCluster,
     dir: tempfile::TempDir,
     faults: Faults,
     armed: Armed,
 }
 
 impl Bench {
-    fn new(site: &Site) -> Bench {
-        Bench { site: site.clone(), dir: ktcw_state::crash::temp_dir(), faults: Faults::default(), armed: Armed::default() }
+    fn new(etcd_cluster: &EtcdCluster) -> Bench {
+        Bench {
+            etcd_cluster: etcd_cluster.clone(),
+            dir: ktcw_state::crash::temp_dir(),
+            faults: Faults::default(),
+            armed: Armed::default(),
+        }
     }
 
     /// Opens the journal like another process.
@@ -192,7 +197,7 @@ impl Bench {
     async fn run_until(&self, script: &Script, at: usize) -> usize {
         let (process, log) = (FakeProcess::new(self, at), self.log());
         tokio::select! {
-            () = run(&self.site, &process, &log, script) => assert_eq!(at, 0, "it did not die"),
+            () = run(&self.etcd_cluster, &process, &log, script) => assert_eq!(at, 0, "it did not die"),
             () = process.died.notified() => assert_ne!(at, 0),
         }
         process.passed()
@@ -201,33 +206,33 @@ impl Bench {
     /// Repairs with another process, and checks that a second repair has nothing to do.
     async fn repair_and_check(&self, about: &str) {
         let process = FakeProcess::new(self, 0);
-        repair(&self.site, &process, &self.log()).await.unwrap_or_else(|error| panic!("{about}: {error}"));
+        repair(&self.etcd_cluster, &process, &self.log()).await.unwrap_or_else(|error| panic!("{about}: {error}"));
         assert_eq!(*self.faults.lock().expect("free"), BTreeMap::new(), "{about}");
         assert_eq!(*self.armed.lock().expect("free"), [], "{about}");
         assert_eq!(self.log().pending().expect("readable"), [], "{about}");
-        assert_eq!(repair(&self.site, &process, &self.log()).await.expect("twice"), Vec::<String>::new(), "{about}");
+        assert_eq!(repair(&self.etcd_cluster, &process, &self.log()).await.expect("twice"), Vec::<String>::new(), "{about}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_drill_interrupted_anywhere_is_repaired_by_another_process() {
     let plan = ha3();
-    let site = site(&plan);
+    let etcd_cluster = etcd_cluster(&plan);
     let members: Vec<NodeName> = plan.controllers().map(|node| node.name.clone()).collect();
     let (mut drills, mut acts, mut records, mut repairs) = (0, 0, 0, 0);
     for drill in built_in().expect("the catalogue") {
-        let script = script(&drill.fault, &members[..2], &members, &site.environment.timing, "/snapshot");
+        let script = script(&drill.fault, &members[..2], &members, &etcd_cluster.environment.timing, "/snapshot");
         if !only_on_machines(&script) {
             continue;
         }
         drills += 1;
-        let complete = Bench::new(&site);
+        let complete = Bench::new(&etcd_cluster);
         let points = complete.run_until(&script, 0).await;
         assert!(points >= 4, "{}: {points}", drill.name);
         complete.repair_and_check(&drill.name).await;
         for at in 1..=points {
             let about = format!("{} interrupted at point {at} of {points}", drill.name);
-            let bench = Bench::new(&site);
+            let bench = Bench::new(&etcd_cluster);
             bench.run_until(&script, at).await;
             assert_eq!(
                 bench.log().pending().expect("readable").len(),
@@ -240,10 +245,10 @@ async fn a_drill_interrupted_anywhere_is_repaired_by_another_process() {
         // Interrupt before and after each of the two journal records.
         for number in 1..=4 {
             let about = format!("{} interrupted at record {number}", drill.name);
-            let bench = Bench::new(&site);
+            let bench = Bench::new(&etcd_cluster);
             let (process, log) = (FakeProcess::new(&bench, 0), bench.log());
             failpoint::unwind_at(number);
-            let ended = AssertUnwindSafe(run(&bench.site, &process, &log, &script)).catch_unwind().await;
+            let ended = AssertUnwindSafe(run(&bench.etcd_cluster, &process, &log, &script)).catch_unwind().await;
             failpoint::unwind_at(0);
             assert!(ended.is_err(), "{about}");
             drop(log);
@@ -253,11 +258,11 @@ async fn a_drill_interrupted_anywhere_is_repaired_by_another_process() {
         // Interrupt the repair of an active fault, at every point.
         let in_force = 2 + 2 * script.prepare.iter().chain(&script.inject).filter(|act| !act.nodes().is_empty()).count();
         for at in 1.. {
-            let bench = Bench::new(&site);
+            let bench = Bench::new(&etcd_cluster);
             bench.run_until(&script, in_force).await;
             let (process, log) = (FakeProcess::new(&bench, at), bench.log());
             let cut = tokio::select! {
-                repaired = repair(&bench.site, &process, &log) => repaired.is_err(),
+                repaired = repair(&bench.etcd_cluster, &process, &log) => repaired.is_err(),
                 () = process.died.notified() => true,
             };
             drop(log);

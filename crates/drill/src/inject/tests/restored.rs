@@ -8,11 +8,11 @@ async fn the_room_for_a_restore_is_that_of_the_fullest_disk() {
     let guests = || FakeGuests::new().on_node(&NodeName::controller(2), "df ", "room 700\n");
     let members: Vec<NodeName> = (0..3).map(NodeName::controller).collect();
     let (machines, _) = machines(guests().on("df ", "room 900\n"));
-    assert_eq!(machines.store_room(&members).await, Ok(Some(700)));
-    assert_eq!(machines.store_room(&members[..2]).await, Ok(Some(900)));
+    assert_eq!(machines.restore_space(&members).await, Ok(Some(700)));
+    assert_eq!(machines.restore_space(&members[..2]).await, Ok(Some(900)));
     for answer in [Reply::ok("room\n"), Reply::ok(""), Reply::unreachable(&members[0])] {
         let (machines, _) = self::machines(guests().on("df ", answer));
-        let error = machines.store_room(&members).await.expect_err("unknown").to_string();
+        let error = machines.restore_space(&members).await.expect_err("unknown").to_string();
         assert!(error.contains("room for a restore") && error.contains("controller-0"), "{error}");
     }
 }

@@ -224,9 +224,9 @@ pub(super) const CHANGES: &[Row] = &[
         |c| c.drop_section("worker-0 web", "matrix"),
         &["unknown apiserver.reach worker-0"],
     ),
-    ("two nodes have the VIP", |c| more_address(c, "controller-1", "192.168.77.10"), &["fail vip.holder"]),
+    ("two nodes have the VIP", |c| add_address(c, "controller-1", "192.168.77.10"), &["fail vip.holder"]),
     ("no node has the VIP", |c| c.edit("controller-0 probe", "addresses", "192.168.77.10", "192.0.2.1"), &["fail vip.holder"]),
-    ("a worker has the VIP", |c| more_address(c, "worker-0", "192.168.77.10"), &["fail vip.holder"]),
+    ("a worker has the VIP", |c| add_address(c, "worker-0", "192.168.77.10"), &["fail vip.holder"]),
     (
         "one node does not report its addresses",
         |c| c.exit("controller-2 probe", "addresses", 0, "environment: line 14: /proc/net/fib_trie: Permission denied"),
@@ -354,7 +354,7 @@ fn refused(names: &[&str]) -> String {
     names.iter().map(line).collect()
 }
 
-fn more_address(c: &mut Cluster, on: &str, address: &str) {
+fn add_address(c: &mut Cluster, on: &str, address: &str) {
     let body = &mut c.answers.get_mut(&format!("{on} probe")).expect(on).get_mut("addresses").expect("addresses").0;
     *body += &format!("/proc/net/fib_trie:  |-- {address}\n/proc/net/fib_trie:     /32 host LOCAL\n");
 }

@@ -1,7 +1,7 @@
 //! `up` and `down` with a full disk under the state directory: simulated at every write, and on real file systems that are too
 //! small. `up` must report the reason and continue once there is space. `down` must work without any free space.
 
-use super::killed::Computer;
+use super::killed::TestHost;
 use crate::error::OpError;
 use ktcw_clients::libvirt::HostSeen;
 use ktcw_state::crash::{for_each_point, temp_dir};
@@ -17,7 +17,7 @@ fn error_text(error: &OpError) -> String {
 #[test]
 fn up_reports_a_full_disk_at_any_write_and_continues_once_there_is_space() {
     let place = temp_dir();
-    let fresh = Computer::fresh(&place.path().join("fresh"));
+    let fresh = TestHost::fresh(&place.path().join("fresh"));
     let before = fresh.lab().host_seen();
     let whole = fresh.copied(&place.path().join("counted"));
     failpoint::full_from(0);
@@ -45,7 +45,7 @@ fn up_reports_a_full_disk_at_any_write_and_continues_once_there_is_space() {
 #[test]
 fn down_works_over_quota() {
     let place = temp_dir();
-    let whole = Computer::fresh(&place.path().join("computer"));
+    let whole = TestHost::fresh(&place.path().join("computer"));
     let before = whole.lab().host_seen();
     whole.comes_up("undisturbed");
     failpoint::over_quota_from(1);
@@ -59,16 +59,16 @@ const CHILD: &str = "apply::tests::full::child_on_a_small_file_system";
 
 /// The scarce resource: blocks or inodes.
 #[derive(Debug, Clone, Copy)]
-enum Little {
+enum DiskLimit {
     Pages(u64),
-    Names(u64),
+    Inodes(u64),
 }
 
-impl Little {
+impl DiskLimit {
     fn options(self) -> String {
         match self {
-            Little::Pages(pages) => format!("size={},nr_inodes=4096", pages << 12),
-            Little::Names(names) => format!("size=64m,nr_inodes={names}"),
+            DiskLimit::Pages(pages) => format!("size={},nr_inodes=4096", pages << 12),
+            DiskLimit::Inodes(names) => format!("size=64m,nr_inodes={names}"),
         }
     }
 }
@@ -117,21 +117,22 @@ fn used(at: &Path) -> (u64, u64) {
 #[ignore = "only as a child of the test above"]
 fn child_on_a_small_file_system() {
     let place = temp_dir();
-    let computer = |name: &str, options: &str| {
-        let computer = Computer::fresh(&place.path().join(name));
-        std::fs::create_dir(computer.clusters()).expect("made");
-        mount(&computer.clusters(), options);
-        computer
+    let test_host = |name: &str, options: &str| {
+        let test_host = TestHost::fresh(&place.path().join(name));
+        std::fs::create_dir(test_host.clusters()).expect("made");
+        mount(&test_host.clusters(), options);
+        test_host
     };
-    let whole = computer("whole", "size=64m,nr_inodes=4096");
+    let whole = test_host("whole", "size=64m,nr_inodes=4096");
     let before: HostSeen = whole.lab().host_seen();
     whole.up().expect("there is room");
     let (pages, names) = used(&whole.clusters());
-    let littles: Vec<Little> = (1..pages).step_by(2).map(Little::Pages).chain((3..names).step_by(2).map(Little::Names)).collect();
-    assert!(littles.len() > 40, "{pages} pages, {names} names");
-    for (i, little) in littles.iter().enumerate() {
-        let about = format!("{little:?}");
-        let cut = computer(&format!("cut-{i}"), &little.options());
+    let limits: Vec<DiskLimit> =
+        (1..pages).step_by(2).map(DiskLimit::Pages).chain((3..names).step_by(2).map(DiskLimit::Inodes)).collect();
+    assert!(limits.len() > 40, "{pages} pages, {names} names");
+    for (i, limit) in limits.iter().enumerate() {
+        let about = format!("{limit:?}");
+        let cut = test_host(&format!("cut-{i}"), &limit.options());
         let error = error_text(&cut.up().expect_err(&about));
         assert!(error.contains("No space left on device"), "{about}: {error}");
         if i % 2 == 0 {
@@ -144,5 +145,5 @@ fn child_on_a_small_file_system() {
         let status = Command::new("umount").arg(cut.clusters()).status().expect("umount");
         assert!(status.success(), "{about}");
     }
-    println!("up on a file system of {pages} pages and {names} names: too small in {} ways", littles.len());
+    println!("up on a file system of {pages} pages and {names} names: too small in {} ways", limits.len());
 }

@@ -2,7 +2,7 @@
 //! `up` must then complete a cluster of the old or the new size, and repeating the command must complete the change. A removed
 //! node must leave no VM, disk, key or certificate.
 
-use super::killed::{Computer, planned};
+use super::killed::{TestHost, planned};
 use crate::apply;
 use crate::preconditions::Command;
 use ktcw_model::spec::{ClusterSpec, NodeName, Role};
@@ -30,27 +30,27 @@ fn without(node: &NodeName, kept: &ClusterSpec) -> ClusterSpec {
 }
 
 /// Runs a command.
-pub fn go(computer: &Computer, verb: &str) {
+pub fn go(test_host: &TestHost, verb: &str) {
     let walked = match verb {
-        "add worker" => computer.walk(Command::AddNode, |kept, history| one_more(Role::Worker, kept, history)),
-        "remove worker" => computer.walk(Command::RemoveNode, |kept, _| without(&NodeName::worker(0), kept)),
-        "add member" => computer.walk(Command::AddNode, |kept, history| one_more(Role::Controller, kept, history)),
-        "remove member" => computer.walk(Command::RemoveNode, |kept, _| without(&NodeName::controller(1), kept)),
-        "renew" => computer.renew(),
+        "add worker" => test_host.walk(Command::AddNode, |kept, history| one_more(Role::Worker, kept, history)),
+        "remove worker" => test_host.walk(Command::RemoveNode, |kept, _| without(&NodeName::worker(0), kept)),
+        "add member" => test_host.walk(Command::AddNode, |kept, history| one_more(Role::Controller, kept, history)),
+        "remove member" => test_host.walk(Command::RemoveNode, |kept, _| without(&NodeName::controller(1), kept)),
+        "renew" => test_host.renew(),
         other => panic!("no verb {other}"),
     };
     walked.unwrap_or_else(|error| panic!("{verb}: {}", error.text()));
 }
 
 /// Remaining files, VMs and volumes of a node.
-fn traces(computer: &Computer, node: &NodeName) -> Vec<String> {
+fn traces(test_host: &TestHost, node: &NodeName) -> Vec<String> {
     let name = node.to_string();
     let mut found = Vec::new();
     for dir in ["pki", "ssh"] {
-        let entries = std::fs::read_dir(computer.dir().path().join(dir)).expect("a directory");
+        let entries = std::fs::read_dir(test_host.dir().path().join(dir)).expect("a directory");
         found.extend(entries.map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned()));
     }
-    let seen = computer.lab().host_seen();
+    let seen = test_host.lab().host_seen();
     found.extend(seen.domains.into_iter().map(|domain| domain.name));
     found.extend(seen.pools.into_iter().flat_map(|pool| pool.volumes).map(|volume| volume.name));
     found.retain(|text| text.contains(&name) && !text.starts_with("other"));
@@ -58,14 +58,14 @@ fn traces(computer: &Computer, node: &NodeName) -> Vec<String> {
 }
 
 /// A complete cluster of the default size.
-fn whole(at: &std::path::Path) -> Computer {
-    let computer = Computer::fresh(at);
-    computer.comes_up("undisturbed");
-    computer
+fn whole(at: &std::path::Path) -> TestHost {
+    let test_host = TestHost::fresh(at);
+    test_host.comes_up("undisturbed");
+    test_host
 }
 
-fn size(computer: &Computer) -> (u8, u8) {
-    let dir = computer.dir();
+fn size(test_host: &TestHost) -> (u8, u8) {
+    let dir = test_host.dir();
     let spec = dir.spec();
     assert!(!spec.membership.is_changing(), "no node is joining or leaving");
     let plan = dir.load_plan().expect("readable").expect("a plan");
@@ -76,7 +76,7 @@ fn size(computer: &Computer) -> (u8, u8) {
 #[test]
 fn a_crash_while_adding_a_worker_leaves_a_complete_worker_or_none() {
     let place = temp_dir();
-    let before = Computer::fresh(&place.path().join("fresh")).lab().host_seen();
+    let before = TestHost::fresh(&place.path().join("fresh")).lab().host_seen();
     let old = whole(&place.path().join("whole"));
     let points = old.copied(&place.path().join("counted")).points("add worker");
     assert!(points.len() > 40, "{}", points.len());
@@ -101,7 +101,7 @@ fn a_crash_while_adding_a_worker_leaves_a_complete_worker_or_none() {
 #[test]
 fn a_crash_while_removing_a_worker_leaves_no_remains() {
     let place = temp_dir();
-    let before = Computer::fresh(&place.path().join("fresh")).lab().host_seen();
+    let before = TestHost::fresh(&place.path().join("fresh")).lab().host_seen();
     let old = whole(&place.path().join("whole"));
     go(&old, "add worker");
     assert_eq!(size(&old), (1, 2));
@@ -114,19 +114,19 @@ fn a_crash_while_removing_a_worker_leaves_no_remains() {
         assert!(cut.killed("remove worker", point), "{about}");
         let again = cut.copied(&at.join("again"));
         go(&again, "remove worker");
-        for (computer, about) in [(&again, format!("{about}, again")), (&cut, format!("{about}, up"))] {
-            computer.comes_up(&about);
-            let nodes = computer.dir().spec().nodes_of(Role::Worker);
+        for (test_host, about) in [(&again, format!("{about}, again")), (&cut, format!("{about}, up"))] {
+            test_host.comes_up(&about);
+            let nodes = test_host.dir().spec().nodes_of(Role::Worker);
             match nodes.as_slice() {
                 [only] if *only == NodeName::worker(1) => {
-                    assert_eq!(traces(computer, &gone), Vec::<String>::new(), "{about}");
-                    assert!(!computer.lab().registered().contains_key(&gone), "{about}");
+                    assert_eq!(traces(test_host, &gone), Vec::<String>::new(), "{about}");
+                    assert!(!test_host.lab().registered().contains_key(&gone), "{about}");
                 }
                 // Killed before the first write: the removal had not begun.
                 [_, _] => assert!(about.ends_with("up"), "{about}"),
                 other => panic!("{about}: {other:?}"),
             }
-            assert_eq!(size(computer).0, 1, "{about}");
+            assert_eq!(size(test_host).0, 1, "{about}");
         }
         cut.goes_down(&before, &format!("{about}, up, down"));
     });
@@ -142,24 +142,24 @@ fn a_crash_while_removing_a_worker_leaves_no_remains() {
 #[test]
 fn pods_that_cannot_be_evicted_block_the_removal_of_their_node() {
     let place = temp_dir();
-    let computer = whole(&place.path().join("held"));
-    computer.lab().set_pods(&NodeName::worker(0), 3);
-    let held = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| go(&computer, "remove worker")));
+    let test_host = whole(&place.path().join("held"));
+    test_host.lab().set_pods(&NodeName::worker(0), 3);
+    let held = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| go(&test_host, "remove worker")));
     assert!(held.is_err());
-    assert!(traces(&computer, &NodeName::worker(0)).len() > 5);
-    assert_eq!(size(&computer), (1, 1), "the removal was cancelled");
-    assert!(!computer.lab().registered()[&NodeName::worker(0)].cordoned);
-    computer.comes_up("after the cancelled removal");
+    assert!(traces(&test_host, &NodeName::worker(0)).len() > 5);
+    assert_eq!(size(&test_host), (1, 1), "the removal was cancelled");
+    assert!(!test_host.lab().registered()[&NodeName::worker(0)].cordoned);
+    test_host.comes_up("after the cancelled removal");
     let force = |kept: &ClusterSpec, _: &History| kept.without(&NodeName::worker(0), true).expect("it can go");
-    let went = computer.walk(Command::RemoveNode, force).expect("went");
+    let went = test_host.walk(Command::RemoveNode, force).expect("went");
     assert!(went >= 3, "{went}");
-    assert_eq!((size(&computer), traces(&computer, &NodeName::worker(0))), ((1, 0), Vec::new()));
+    assert_eq!((size(&test_host), traces(&test_host, &NodeName::worker(0))), ((1, 0), Vec::new()));
 }
 
 #[test]
 fn a_crash_while_adding_an_etcd_member_leaves_a_complete_member_or_none() {
     let place = temp_dir();
-    let before = Computer::fresh(&place.path().join("fresh")).lab().host_seen();
+    let before = TestHost::fresh(&place.path().join("fresh")).lab().host_seen();
     let old = whole(&place.path().join("whole"));
     let points = old.copied(&place.path().join("counted")).points("add member");
     assert!(points.len() > 60, "{}", points.len());
@@ -180,7 +180,7 @@ fn a_crash_while_adding_an_etcd_member_leaves_a_complete_member_or_none() {
 #[test]
 fn a_crash_while_removing_an_etcd_member_leaves_no_remains() {
     let place = temp_dir();
-    let before = Computer::fresh(&place.path().join("fresh")).lab().host_seen();
+    let before = TestHost::fresh(&place.path().join("fresh")).lab().host_seen();
     let old = whole(&place.path().join("whole"));
     go(&old, "add member");
     old.lab().lead(&NodeName::controller(1));
@@ -203,19 +203,19 @@ fn a_crash_while_removing_an_etcd_member_leaves_no_remains() {
 #[test]
 fn etcd_is_bootstrapped_again_if_all_its_disks_are_missing() {
     let place = temp_dir();
-    let computer = whole(&place.path().join("whole"));
-    go(&computer, "add member");
-    assert!(computer.killed("down", "journal:done remove"), "its directory is what is left");
-    computer.comes_up("all removed, then up");
-    assert_eq!((size(&computer).0, computer.dir().spec().membership.is_empty()), (2, true));
+    let test_host = whole(&place.path().join("whole"));
+    go(&test_host, "add member");
+    assert!(test_host.killed("down", "journal:done remove"), "its directory is what is left");
+    test_host.comes_up("all removed, then up");
+    assert_eq!((size(&test_host).0, test_host.dir().spec().membership.is_empty()), (2, true));
 }
 
 #[test]
 fn after_a_crash_during_renewal_all_nodes_use_the_new_certificates() {
     let place = temp_dir();
     let old = whole(&place.path().join("whole"));
-    let serials = |computer: &Computer| -> Vec<Vec<u8>> {
-        let dir = computer.dir();
+    let serials = |test_host: &TestHost| -> Vec<Vec<u8>> {
+        let dir = test_host.dir();
         let certs = dir.load_plan().expect("readable").expect("a plan").certs;
         certs.iter().map(|cert| std::fs::read(dir.pki().join(format!("{}.pem", cert.id))).expect("a certificate")).collect()
     };

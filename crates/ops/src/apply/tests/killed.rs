@@ -8,7 +8,7 @@ use crate::error::{Kind, OpError};
 use crate::preconditions::Command;
 use crate::resolve::Files;
 use crate::settings::SettingsFiles;
-use crate::up::{Decided, UpRequest, carry_out, existing};
+use crate::up::{CheckedPlan, UpRequest, apply_checked_plan, existing};
 use crate::{down, samples};
 use ktcw_clients::libvirt::{HostSeen, Owner};
 use ktcw_model::event::Events;
@@ -29,9 +29,9 @@ pub(super) fn planned() -> Arc<Plan> {
 }
 
 /// A simulated host, stored in a directory: `clusters` is the state directory, `lab` contains the state of the VMs.
-pub(super) struct Computer(pub(super) PathBuf);
+pub(super) struct TestHost(pub(super) PathBuf);
 
-impl Computer {
+impl TestHost {
     pub(super) fn clusters(&self) -> PathBuf {
         self.0.join("clusters")
     }
@@ -48,16 +48,16 @@ impl Computer {
     }
 
     /// A new host with only foreign objects.
-    pub(super) fn fresh(at: &Path) -> Computer {
+    pub(super) fn fresh(at: &Path) -> TestHost {
         std::fs::create_dir_all(at.join("lab")).expect("a directory");
-        let computer = Computer(at.to_owned());
-        drop(computer.lab());
-        computer
+        let test_host = TestHost(at.to_owned());
+        drop(test_host.lab());
+        test_host
     }
 
-    pub(super) fn copied(&self, to: &Path) -> Computer {
+    pub(super) fn copied(&self, to: &Path) -> TestHost {
         copy_dir(&self.0, to);
-        Computer(to.to_owned())
+        TestHost(to.to_owned())
     }
 
     /// The environment of a run, with the simulated libvirt, nodes and API.
@@ -103,13 +103,14 @@ impl Computer {
             preflight_only: false,
             files: &SettingsFiles::default(),
         };
-        let decided = Decided { existing, was_planned, bootstrap_etcd, plan, host: lab.host.clone(), files };
-        super::block_on(async { carry_out(&env, &request, decided, &self.events()).await }).map(|outcome| outcome.changed)
+        let checked = CheckedPlan { existing, was_planned, bootstrap_etcd, plan, host: lab.host.clone(), files };
+        super::block_on(async { apply_checked_plan(&env, &request, checked, &self.events()).await })
+            .map(|outcome| outcome.changed)
     }
 
     /// Writes events to a file if the test has created it.
     fn events(&self) -> Events {
-        let Ok(mut file) = std::fs::OpenOptions::new().append(true).open(self.0.join(EVENTS)) else { return Events::nowhere() };
+        let Ok(mut file) = std::fs::OpenOptions::new().append(true).open(self.0.join(EVENTS)) else { return Events::discard() };
         let (events, mut receiver) = Events::channel();
         tokio::spawn(async move {
             while let Some(event) = receiver.recv().await {
@@ -275,7 +276,7 @@ fn locked(dir: &ClusterDir, command: &str) -> Result<Lock, StoreError> {
 #[test]
 fn after_a_crash_of_up_a_second_up_completes_and_down_deletes_the_cluster() {
     let place = temp_dir();
-    let fresh = Computer::fresh(&place.path().join("fresh"));
+    let fresh = TestHost::fresh(&place.path().join("fresh"));
     let before = fresh.lab().host_seen();
     let points = fresh.copied(&place.path().join("counted")).points("up");
     assert!(points.len() > 150, "{}", points.len());
@@ -292,7 +293,7 @@ fn after_a_crash_of_up_a_second_up_completes_and_down_deletes_the_cluster() {
 #[test]
 fn after_a_crash_of_down_a_second_down_completes_it_and_up_recreates_the_cluster() {
     let place = temp_dir();
-    let whole = Computer::fresh(&place.path().join("whole"));
+    let whole = TestHost::fresh(&place.path().join("whole"));
     let before = whole.lab().host_seen();
     whole.comes_up("undisturbed");
     whole.merge();
@@ -312,11 +313,11 @@ fn after_a_crash_of_down_a_second_down_completes_it_and_up_recreates_the_cluster
 #[test]
 fn one_of_fifty_concurrent_ups_creates_the_cluster() {
     let place = temp_dir();
-    let computer = Computer::fresh(&place.path().join("computer"));
+    let test_host = TestHost::fresh(&place.path().join("computer"));
     let outcomes = place.path().join("outcomes");
     std::fs::create_dir(&outcomes).expect("a directory");
     let env: [(&str, &dyn AsRef<OsStr>); 3] =
-        [("KTCW_TEST_DIR", &computer.0), ("KTCW_TEST_VERB", &"race"), ("KTCW_TEST_OUTCOMES", &outcomes)];
+        [("KTCW_TEST_DIR", &test_host.0), ("KTCW_TEST_VERB", &"race"), ("KTCW_TEST_OUTCOMES", &outcomes)];
     let mut children: Vec<_> = (0..50).map(|_| crash::child(CHILD, &env)).collect();
     for child in &mut children {
         assert!(child.wait().expect("ended").success());
@@ -328,20 +329,20 @@ fn one_of_fifty_concurrent_ups_creates_the_cluster() {
     println!("50 processes: {done} created the cluster, {busy} found it locked, {late} found it complete");
     assert_eq!((results.len(), done, busy + late), (50, 1, 49), "{results:?}");
     assert!(busy > 0, "{results:?}");
-    assert_eq!(computer.up().expect("complete"), 0, "the cluster is complete");
+    assert_eq!(test_host.up().expect("complete"), 0, "the cluster is complete");
 }
 
 #[test]
 #[ignore = "only as a child of the tests above"]
 fn child_runs() {
-    let computer = Computer(PathBuf::from(std::env::var_os("KTCW_TEST_DIR").expect("set by the parent")));
+    let test_host = TestHost(PathBuf::from(std::env::var_os("KTCW_TEST_DIR").expect("set by the parent")));
     match std::env::var("KTCW_TEST_VERB").expect("set by the parent").as_str() {
-        "up" => drop(computer.up().expect("up")),
-        "down" => computer.down().expect("down"),
-        other if super::grown::VERBS.contains(&other) => super::grown::go(&computer, other),
+        "up" => drop(test_host.up().expect("up")),
+        "down" => test_host.down().expect("down"),
+        other if super::grown::VERBS.contains(&other) => super::grown::go(&test_host, other),
         "race" => {
             let outcomes = PathBuf::from(std::env::var_os("KTCW_TEST_OUTCOMES").expect("set by the parent"));
-            let result = match computer.up() {
+            let result = match test_host.up() {
                 Ok(0) => "nothing to do".to_owned(),
                 Ok(_) => "done".to_owned(),
                 Err(error) if error.kind == Kind::Busy && error.message.contains("in use by process") => {

@@ -1,13 +1,13 @@
 //! Searches all files, logs, debug output and seeds of a cluster for its private keys, in every encoding.
 
-use super::killed::{Computer, EVENTS, mark};
+use super::killed::{EVENTS, TestHost, mark};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ktcw_clients::etcd::link::Tls;
 use ktcw_clients::libvirt::xml;
 use ktcw_model::plan::{DiskKind, Plan};
 use ktcw_model::secret::Secret;
-use ktcw_model::secret::shapes::{cores, shapes};
+use ktcw_model::secret::shapes::{key_material, shapes};
 use ktcw_model::spec::{NodeName, Role};
 use ktcw_pki::Keyring;
 use ktcw_state::crash::{entries, temp_dir};
@@ -43,7 +43,8 @@ impl Searchable {
     }
 
     fn contains(&self, secret: &Secret) -> bool {
-        let all = cores(secret).into_iter().flat_map(|core| shapes(&core)).filter_map(|shape| String::from_utf8(shape).ok());
+        let all =
+            key_material(secret).into_iter().flat_map(|core| shapes(&core)).filter_map(|shape| String::from_utf8(shape).ok());
         all.into_iter().any(|shape| self.0.contains(&shape) || self.1.contains(&shape))
     }
 }
@@ -69,10 +70,10 @@ fn nodes_of(file: &str, plan: &Plan) -> BTreeSet<NodeName> {
 #[test]
 fn private_keys_appear_only_in_their_files_and_in_the_seeds_of_their_nodes() {
     let place = temp_dir();
-    let computer = Computer::fresh(&place.path().join("computer"));
-    std::fs::write(computer.0.join(EVENTS), "").expect("made");
-    computer.comes_up("undisturbed");
-    let dir = computer.dir();
+    let test_host = TestHost::fresh(&place.path().join("computer"));
+    std::fs::write(test_host.0.join(EVENTS), "").expect("made");
+    test_host.comes_up("undisturbed");
+    let dir = test_host.dir();
     let plan = dir.load_plan().expect("readable").expect("a plan");
     let names: Vec<NodeName> = plan.nodes.iter().map(|node| node.name.clone()).collect();
 
@@ -100,7 +101,7 @@ fn private_keys_appear_only_in_their_files_and_in_the_seeds_of_their_nodes() {
         texts.insert(path.display().to_string(), Searchable::new(&std::fs::read(&path).expect("read")));
     }
     for (what, text) in [
-        ("events", std::fs::read_to_string(computer.0.join(EVENTS)).expect("read")),
+        ("events", std::fs::read_to_string(test_host.0.join(EVENTS)).expect("read")),
         ("the plan, printed", format!("{plan:?}\n{plan:#?}\n{}", serde_json::to_string(&plan).expect("JSON"))),
         ("the key store, printed", format!("{keyring:?} {keyring:#?} {:?}", keyring.identity("admin"))),
         ("SSH keys, printed", format!("{ssh:?} {ssh:#?}")),
@@ -121,7 +122,7 @@ fn private_keys_appear_only_in_their_files_and_in_the_seeds_of_their_nodes() {
     }
 
     // Seeds: each key only for its own nodes.
-    let lab = computer.lab();
+    let lab = test_host.lab();
     let mut handed = 0;
     for node in &plan.nodes {
         let seed = node.domain.disks.iter().find(|disk| disk.kind == DiskKind::Seed).expect("a seed");

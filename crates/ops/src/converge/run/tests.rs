@@ -99,15 +99,15 @@ async fn the_error_is_unchanged_if_all_vms_run_or_libvirt_does_not_answer() {
 #[test]
 fn a_detour_is_named_before_the_step_that_failed_because_of_it() {
     let failed = || OpError::failed("ssh controller-0: no answer").hint("ktcw-vm up -c lab");
-    assert_eq!(prepend_detour(None, failed()).text(), failed().text());
-    let detour = Detour {
+    assert_eq!(prepend_route_conflict(None, failed()).text(), failed().text());
+    let conflict = RouteConflict {
         interfaces: vec!["vpn0".to_owned()],
         routes: vec!["192.168.77.0/24".to_owned()],
         subnet: "192.168.77.0/24".parse().expect("a net"),
         message: "vpn0 has the route to 192.168.77.0/24".to_owned(),
         hint: "disconnect it".to_owned(),
     };
-    let text = prepend_detour(Some(detour), failed()).text();
+    let text = prepend_route_conflict(Some(conflict), failed()).text();
     let expected =
         "error: vpn0 has the route to 192.168.77.0/24\nssh controller-0: no answer\nhint: disconnect it; ktcw-vm up -c lab";
     assert_eq!(text, expected);
@@ -123,7 +123,8 @@ fn verify_says_to_free_disk_space_before_starting_a_vm_that_a_full_disk_has_paus
         host.set_state(&node.domain.name, state).expect("there");
     }
     let power = Power::of(&plan, &host.observe().expect("seen"));
-    let hints: Vec<_> = crate::verify::asleep(&power, false, &plan.cluster).into_iter().map(|check| check.hint).collect();
+    let hints: Vec<_> =
+        crate::verify::not_running_checks(&power, false, &plan.cluster).into_iter().map(|check| check.hint).collect();
     let back = "ktcw-vm start -c lab";
     assert_eq!(hints, [Some(format!("free disk space for the storage pool (df -h), then: {back}")), Some(back.to_owned())]);
 }

@@ -4,7 +4,7 @@ use crate::lab::LabRecords;
 use crate::node_memory::Memory;
 use crate::preflight::firewall::Obstacle;
 use crate::snapshot::Record;
-use ktcw_clients::libvirt::route::Detour;
+use ktcw_clients::libvirt::route::RouteConflict;
 use ktcw_clients::libvirt::{HostFacts, PoolSeen};
 use ktcw_model::spec::NodeName;
 use ktcw_pki::check::Row;
@@ -63,5 +63,5 @@ pub struct Facts {
     /// Rules of the host's packet filter that block the cluster's network.
     pub obstacles: Vec<Obstacle>,
     /// Routes that send the host's packets for the machines elsewhere.
-    pub detour: Option<Detour>,
+    pub route_conflict: Option<RouteConflict>,
 }

@@ -62,8 +62,8 @@ pub fn judge(plan: &Plan, facts: &Facts) -> Result<Vec<Line>, OpError> {
     let next_command = refused.and_then(|refused| refused.hint).unwrap_or_else(|| typed("start"));
     let mut lines = Vec::new();
     // First, because these may explain why machines do not answer.
-    if let Some(detour) = &facts.detour {
-        lines.push(line("route", None, Severity::Fail, detour.message.clone(), detour.hint.clone()));
+    if let Some(route_conflict) = &facts.route_conflict {
+        lines.push(line("route", None, Severity::Fail, route_conflict.message.clone(), route_conflict.hint.clone()));
     }
     for Obstacle { prevents, refusal } in &facts.obstacles {
         let state = if *prevents { Severity::Fail } else { Severity::Warn };
@@ -245,7 +245,7 @@ pub fn judge(plan: &Plan, facts: &Facts) -> Result<Vec<Line>, OpError> {
 }
 
 /// Creates a finding from subject, node, severity, message and next command.
-type Liner = dyn Fn(&'static str, Option<&NodeName>, Severity, String, String) -> Line;
+type MakeLine = dyn Fn(&'static str, Option<&NodeName>, Severity, String, String) -> Line;
 
 /// `3 etcd members tolerate 1 failure`
 fn tolerated(members: usize) -> String {
@@ -263,7 +263,7 @@ fn counted(count: usize, what: &str) -> String {
 }
 
 /// Operations that were interrupted and not finished yet.
-fn interrupted_work(facts: &Facts, cluster: &str, line: &Liner) -> Line {
+fn interrupted_work(facts: &Facts, cluster: &str, line: &MakeLine) -> Line {
     if let Some(open) = snapshot::open_restore(&facts.history) {
         let next = preconditions::command_to_finish(&open, &facts.labs, cluster);
         return line("interrupted", None, Severity::Fail, open.to_string(), next);

@@ -58,7 +58,7 @@ fn a_fork_is_refused_without_enough_memory_or_disk_space() {
             mark: None,
         };
         let seen = HostSeen { pools: vec![pool], ..HostSeen::default() };
-        room(&fork, &old, &facts, (&seen, in_snapshots), None).map_err(|error| error.text())
+        check_capacity(&fork, &old, &facts, (&seen, in_snapshots), None).map_err(|error| error.text())
     };
     let judged = |memory_mib, room_mib| judged_with(memory_mib, room_mib, 0);
     assert_eq!(judged(memory, 3072 + 512), Ok(()));
@@ -74,7 +74,7 @@ fn a_fork_is_refused_without_enough_memory_or_disk_space() {
 }
 
 /// A host with cluster `lab`, stored in a directory.
-struct Computer(PathBuf);
+struct TestHost(PathBuf);
 
 const CHILD: &str = "snapshot::fork::tests::child_forks";
 
@@ -104,13 +104,13 @@ fn content(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     all
 }
 
-impl Computer {
+impl TestHost {
     /// The machines need not run for a fork.
-    fn new(at: &Path) -> Computer {
+    fn new(at: &Path) -> TestHost {
         std::fs::create_dir_all(at).expect("a directory");
-        let computer = Computer(at.to_owned());
-        let (plan, host) = (lab(), computer.host());
-        let dir = crate::samples::cluster_dir(&computer.clusters(), &plan);
+        let test_host = TestHost(at.to_owned());
+        let (plan, host) = (lab(), test_host.host());
+        let dir = crate::samples::cluster_dir(&test_host.clusters(), &plan);
         let (mark, storage) = (session::mark(&dir), &plan.storage);
         host.ensure_network(&plan.network, &mark).expect("made");
         host.ensure_pools(storage, &mark).expect("made");
@@ -128,7 +128,7 @@ impl Computer {
             }
             host.ensure_domain(&node.domain, storage, &node.name, &mark).expect("made");
         }
-        computer
+        test_host
     }
 
     fn clusters(&self) -> PathBuf {
@@ -139,9 +139,9 @@ impl Computer {
         crash::persistent_host(&self.0.join("host.json"))
     }
 
-    fn copied(&self, to: &Path) -> Computer {
+    fn copied(&self, to: &Path) -> TestHost {
         copy_dir(&self.0, to);
-        Computer(to.to_owned())
+        TestHost(to.to_owned())
     }
 
     fn dir(&self, name: &ClusterName) -> ClusterDir {
@@ -152,7 +152,7 @@ impl Computer {
     fn fork(&self) -> Result<(), OpError> {
         let (first, plan) = (lab(), forked(&lab(), &second()));
         let host = Arc::new(self.host());
-        let fits = Fits::of(&first, &host.facts().expect("facts"));
+        let fits = Compatibility::of(&first, &host.facts().expect("facts"));
         let record = Record::begun(Name::parse("one").expect("a name"), fits, Default::default(), Timestamp::now());
         let origin = Origin { host, uri: "fake:///system", dir: &self.dir(&first.cluster), plan: &first };
         block_on(make(&origin, &record, &plan, &self.clusters(), &|_| ()))
@@ -194,15 +194,15 @@ impl Computer {
 #[test]
 fn a_killed_fork_is_complete_or_marked_as_incomplete_and_the_original_is_unchanged() {
     let place = temp_dir();
-    let computer = Computer::new(&place.path().join("computer"));
-    let before = computer.host().observe().expect("observed");
-    let counted = computer.copied(&place.path().join("counted"));
+    let test_host = TestHost::new(&place.path().join("computer"));
+    let before = test_host.host().observe().expect("observed");
+    let counted = test_host.copied(&place.path().join("counted"));
     let points = crash::points(CHILD, &[("KTCW_TEST_DIR", &counted.0)], &place.path().join("count"));
     assert!(points.len() > 60, "{}", points.len());
     counted.assert_complete("undisturbed");
     for_each_point(&points, |point, at| {
         let about = format!("fork killed at {point}");
-        let cut = computer.copied(&at.join("cut"));
+        let cut = test_host.copied(&at.join("cut"));
         let first = content(cut.dir(&lab().cluster).path());
         let env: [(&str, &dyn AsRef<OsStr>); 2] = [("KTCW_TEST_DIR", &cut.0), ("KTCW_FAIL_AT", &point)];
         assert!(crash::aborts(CHILD, &env), "the fork does not reach {point}");
@@ -233,6 +233,6 @@ fn a_killed_fork_is_complete_or_marked_as_incomplete_and_the_original_is_unchang
 #[test]
 #[ignore = "runs only as a child process of the test above"]
 fn child_forks() {
-    let computer = Computer(PathBuf::from(std::env::var_os("KTCW_TEST_DIR").expect("set by the parent")));
-    computer.fork().unwrap_or_else(|error| panic!("{}", error.text()));
+    let test_host = TestHost(PathBuf::from(std::env::var_os("KTCW_TEST_DIR").expect("set by the parent")));
+    test_host.fork().unwrap_or_else(|error| panic!("{}", error.text()));
 }

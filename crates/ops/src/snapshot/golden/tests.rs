@@ -37,12 +37,13 @@ fn a_golden_snapshot_is_valid_only_if_every_machine_has_it() {
     let plan = sample();
     let facts = FakeHost::new().facts().expect("facts");
     let name = Name::parse(NAME).expect("a name");
-    let record = Record::begun(name, Fits::of(&plan, &facts), BTreeMap::new(), Timestamp::now());
+    let record = Record::begun(name, Compatibility::of(&plan, &facts), BTreeMap::new(), Timestamp::now());
     let kept = |worker: &str| -> Parts {
         let one = |node, name: &str| (node, BTreeSet::from([name.to_owned()]));
         [one(NodeName::controller(0), NAME), one(NodeName::worker(0), worker)].into_iter().collect()
     };
-    let judged = |record: Option<&Record>, facts: &HostFacts, worker: &str| misfit(record, &plan, &plan, facts, &kept(worker));
+    let judged =
+        |record: Option<&Record>, facts: &HostFacts, worker: &str| restore_obstacle(record, &plan, &plan, facts, &kept(worker));
     assert_eq!(judged(Some(&record), &facts, NAME), None);
     let why = judged(Some(&record), &facts, "another").expect("a part is missing");
     assert!(why.starts_with("it does not include the current VM of worker-0"), "{why}");
@@ -63,11 +64,11 @@ fn an_unreadable_golden_record_is_an_error_and_not_a_missing_one() {
     assert!(!is_kept(&dir), "it is not renewed");
     let error = record(&dir).expect_err("unreadable");
     assert!(error.message.contains("golden.json"), "{}", error.message);
-    assert_eq!(etcd::among(&dir), "");
+    assert_eq!(etcd::count_suffix(&dir), "");
     let stores = dir.path().join("etcd-snapshots");
     std::fs::create_dir_all(&stores).expect("made");
     std::fs::write(stores.join("one.json"), "{}").expect("written");
-    assert_eq!(etcd::among(&dir), ", 1 snapshot of etcd", "unreadable ones are deleted with the directory, too");
+    assert_eq!(etcd::count_suffix(&dir), ", 1 snapshot of etcd", "unreadable ones are deleted with the directory, too");
 }
 
 /// Otherwise `node add` and `node remove` would create one for a cluster that never had one.
@@ -188,7 +189,7 @@ impl Kept {
         for name in [NAME, "later"] {
             let facts = kept.host.facts().expect("facts");
             let name = Name::parse(name).expect("a name");
-            let record = Record::begun(name, Fits::of(&kept.machines.plan, &facts), BTreeMap::new(), Timestamp::now());
+            let record = Record::begun(name, Compatibility::of(&kept.machines.plan, &facts), BTreeMap::new(), Timestamp::now());
             kept.run(async |context| snapshot::save(context, record).await).expect("saved");
         }
         kept

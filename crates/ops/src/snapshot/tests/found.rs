@@ -21,12 +21,12 @@ fn the_cleanup_finishes_a_save_that_was_killed_after_its_record_was_complete() {
             let (storage, mark) = (&lab.machines.plan.storage, &lab.machines.mark);
             lab.host.ensure_content(storage, "memory", &[7; 4096], mark).expect("written");
         }
-        lab.tidy().expect("tidied");
+        lab.remove_incomplete().expect("tidied");
         let current = lab.dir.current_snapshot().expect("read");
         assert_eq!(current.as_deref(), Some(if later { "two" } else { "one" }));
         let one = lab.records().into_iter().find(|record| record.name.as_str() == "one").expect("kept");
         assert_eq!(one.bytes, if later { 0 } else { 4096 });
-        assert_eq!(unended(&lab), None);
+        assert_eq!(unfinished_save(&lab), None);
     }
 }
 
@@ -40,7 +40,7 @@ fn an_interrupted_deletion_is_pending_until_the_cleanup() {
         let killed = catch_unwind(AssertUnwindSafe(|| lab.remove("one")));
         failpoint::unwind_at(0);
         assert!(killed.is_err() && unfinished(&lab.history()), "point {number}");
-        lab.tidy().expect("tidied");
+        lab.remove_incomplete().expect("tidied");
         lab.keeps(if kept { &["one"] } else { &[] });
         let history = lab.history();
         assert_eq!((history.pending().len(), history.failed().len()), (0, usize::from(kept)), "point {number}");
@@ -63,7 +63,7 @@ fn a_restore_is_refused_if_a_machine_was_recreated() {
     lab.host.set_content_of(&worker.domain.name, 2).expect("there");
     assert_eq!(missing(&lab), std::slice::from_ref(&worker.name));
     let error = lab.restore("one").expect_err("a VM is missing");
-    assert!(matches!(&error, SnapshotError::Lacking { nodes, .. } if *nodes == [worker.name.clone()]), "{error}");
+    assert!(matches!(&error, SnapshotError::MissingParts { nodes, .. } if *nodes == [worker.name.clone()]), "{error}");
     assert!(
         error.to_string().contains("worker-0") && error.hint().is_some_and(|hint| hint.contains("snapshot delete one -c lab"))
     );

@@ -10,19 +10,19 @@ use serde_json::json;
 use std::path::PathBuf;
 
 /// A host with two machines, stored in a directory.
-struct Computer(PathBuf);
+struct TestHost(PathBuf);
 
 const CHILD: &str = "snapshot::tests::killed::child_works";
 
-impl Computer {
+impl TestHost {
     /// Creates the host and runs `prepare` without failures.
-    fn new(at: &Path, prepare: impl FnOnce(&Lab)) -> Computer {
+    fn new(at: &Path, prepare: impl FnOnce(&Lab)) -> TestHost {
         std::fs::create_dir_all(at).expect("a directory");
-        let computer = Computer(at.to_owned());
-        let lab = Lab::made(at, crash::persistent_host(&computer.host()));
+        let test_host = TestHost(at.to_owned());
+        let lab = Lab::made(at, crash::persistent_host(&test_host.host()));
         prepare(&lab);
-        computer.keep(&lab);
-        computer
+        test_host.keep(&lab);
+        test_host
     }
 
     fn host(&self) -> PathBuf {
@@ -39,9 +39,9 @@ impl Computer {
         std::fs::write(self.host(), lab.host.to_json()).expect("written");
     }
 
-    fn copied(&self, to: &Path) -> Computer {
+    fn copied(&self, to: &Path) -> TestHost {
         copy_dir(&self.0, to);
-        Computer(to.to_owned())
+        TestHost(to.to_owned())
     }
 
     /// Runs `verb` in a child process, which must be killed at point `at`.
@@ -52,7 +52,7 @@ impl Computer {
     }
 
     /// Kills `verb` at each of its points, checks that `down` leaves nothing, and calls `after`.
-    fn each(&self, verb: &str, at_least: usize, after: impl Fn(&Computer, &Lab, &str) + Sync) {
+    fn each(&self, verb: &str, at_least: usize, after: impl Fn(&TestHost, &Lab, &str) + Sync) {
         let place = temp_dir();
         let counted = self.copied(&place.path().join("counted"));
         let points =
@@ -109,7 +109,7 @@ impl Lab {
         &disks.find(|disk| matches!(disk.kind, DiskKind::Etcd { .. })).expect("a disk").volume
     }
 
-    fn give(&self, data: &[u8]) {
+    fn write_data(&self, data: &[u8]) {
         let (storage, mark) = (&self.machines.plan.storage, &self.machines.mark);
         self.host.ensure_content(storage, self.etcd_disk(), data, mark).expect("given");
     }
@@ -139,8 +139,8 @@ impl Lab {
                 None,
                 json!({ "snapshot": name, "etcd_only": true }),
             )?;
-            self.give(b"");
-            self.give(STORE);
+            self.write_data(b"");
+            self.write_data(STORE);
             Ok(context.journal.done(ktcw_model::step::ClusterStep::Restore, None)?)
         })
     }
@@ -152,11 +152,11 @@ const STORE: &[u8] = b"the store";
 #[test]
 fn a_killed_save_is_complete_or_cleaned_up() {
     let place = temp_dir();
-    let computer = Computer::new(&place.path().join("computer"), |lab| {
+    let test_host = TestHost::new(&place.path().join("computer"), |lab| {
         lab.save("one", None).expect("saved");
         lab.write(2);
     });
-    computer.each("save two", 18, |cut, lab, about| {
+    test_host.each("save two", 18, |cut, lab, about| {
         lab.recovers(about);
         assert_eq!(lab.content(), BTreeSet::from([2]), "{about}: the VMs are unchanged");
         match lab.kept().0.as_slice() {
@@ -176,13 +176,13 @@ fn a_killed_save_is_complete_or_cleaned_up() {
 #[test]
 fn a_killed_restore_is_finished_by_the_next() {
     let place = temp_dir();
-    let computer = Computer::new(&place.path().join("computer"), |lab| {
+    let test_host = TestHost::new(&place.path().join("computer"), |lab| {
         lab.save("one", None).expect("saved");
         lab.write(2);
         lab.save("two", Some("one")).expect("saved");
         lab.write(3);
     });
-    computer.each("restore one", 16, |_, lab, about| {
+    test_host.each("restore one", 16, |_, lab, about| {
         match open_name(&lab.history()) {
             // Killed before the first journal record or after the last.
             None => assert!([3, 1].map(|content| BTreeSet::from([content])).contains(&lab.content()), "{about}"),
@@ -198,14 +198,14 @@ fn a_killed_restore_is_finished_by_the_next() {
 #[test]
 fn a_killed_deletion_is_finished_by_the_next_and_keeps_all_other_snapshots() {
     let place = temp_dir();
-    let computer = Computer::new(&place.path().join("computer"), |lab| {
+    let test_host = TestHost::new(&place.path().join("computer"), |lab| {
         for (content, name, parent) in [(1, "one", None), (2, "two", Some("one")), (3, "three", Some("two"))] {
             lab.write(content);
             lab.save(name, parent).expect("saved");
         }
         lab.restore("two").expect("restored");
     });
-    computer.each("remove two", 10, |_, lab, about| {
+    test_host.each("remove two", 10, |_, lab, about| {
         lab.recovers(about);
         lab.remove("two").unwrap_or_else(|error| panic!("{about}: {error}"));
         lab.keeps(&["one", "three"]);
@@ -225,13 +225,13 @@ fn a_killed_deletion_is_finished_by_the_next_and_keeps_all_other_snapshots() {
 #[test]
 fn a_killed_cleanup_is_finished_by_the_next() {
     let place = temp_dir();
-    let computer = Computer::new(&place.path().join("computer"), |lab| {
+    let test_host = TestHost::new(&place.path().join("computer"), |lab| {
         lab.save("one", None).expect("saved");
         lab.write(2);
     });
     // At least one machine has the snapshot. None was resumed, and the record is not complete.
-    computer.killed("save two", "effect:after ensure_snapshot lab-worker-0");
-    computer.each("tidy", 8, |_, lab, about| {
+    test_host.killed("save two", "effect:after ensure_snapshot lab-worker-0");
+    test_host.each("tidy", 8, |_, lab, about| {
         lab.recovers(about);
         lab.keeps(&["one"]);
         lab.goes_back("one", 1, about);
@@ -241,8 +241,8 @@ fn a_killed_cleanup_is_finished_by_the_next() {
 #[test]
 fn a_killed_etcd_save_is_complete_or_leaves_no_copy_of_the_secrets() {
     let place = temp_dir();
-    let computer = Computer::new(&place.path().join("computer"), |_| ());
-    computer.each("etcd-save store", 4, |_, lab, about| {
+    let test_host = TestHost::new(&place.path().join("computer"), |_| ());
+    test_host.each("etcd-save store", 4, |_, lab, about| {
         let lock = lab.dir.lock("snapshot").expect("free");
         lab.dir.remove_incomplete_etcd_snapshots(&lock).expect("tidied");
         drop(lock);
@@ -259,18 +259,18 @@ fn a_killed_etcd_save_is_complete_or_leaves_no_copy_of_the_secrets() {
 #[test]
 fn a_killed_etcd_restore_is_finished_by_the_next_or_by_a_restore_of_all_machines() {
     let place = temp_dir();
-    let computer = Computer::new(&place.path().join("computer"), |lab| {
+    let test_host = TestHost::new(&place.path().join("computer"), |lab| {
         lab.save("one", None).expect("saved");
         lab.save_etcd("store");
-        lab.give(b"before");
+        lab.write_data(b"before");
     });
-    computer.each("etcd-restore store", 4, |cut, lab, about| {
+    test_host.each("etcd-restore store", 4, |cut, lab, about| {
         match open_restore(&lab.history()) {
             None => assert!([b"before".as_slice(), STORE].contains(&lab.data().as_slice()), "{about}"),
             Some(open) => {
                 assert_eq!(open, OpenRestore { snapshot: "store".to_owned(), etcd_only: true }, "{about}");
                 // The cleanup after saves must not close it.
-                lab.tidy().unwrap_or_else(|error| panic!("{about}: {error}"));
+                lab.remove_incomplete().unwrap_or_else(|error| panic!("{about}: {error}"));
                 assert_eq!(open_name(&lab.history()).as_deref(), Some("store"), "{about}");
             }
         }
@@ -284,13 +284,13 @@ fn a_killed_etcd_restore_is_finished_by_the_next_or_by_a_restore_of_all_machines
 #[test]
 #[ignore = "runs only as a child process of the tests above"]
 fn child_works() {
-    let lab = Computer(PathBuf::from(std::env::var_os("KTCW_TEST_DIR").expect("set by the parent"))).lab();
+    let lab = TestHost(PathBuf::from(std::env::var_os("KTCW_TEST_DIR").expect("set by the parent"))).lab();
     let verb = std::env::var("KTCW_TEST_VERB").expect("set by the parent");
     match verb.split_once(' ').unwrap_or((&verb, "")) {
         ("save", name) => drop(lab.save(name, Some("one")).expect("saved")),
         ("restore", name) => lab.restore(name).expect("restored"),
         ("remove", name) => lab.remove(name).expect("removed"),
-        ("tidy", _) => drop(lab.tidy().expect("tidied")),
+        ("tidy", _) => drop(lab.remove_incomplete().expect("tidied")),
         ("etcd-save", name) => lab.save_etcd(name),
         ("etcd-restore", name) => lab.restore_etcd(name).expect("restored"),
         other => panic!("no verb {other:?}"),

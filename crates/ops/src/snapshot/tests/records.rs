@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::snapshot::compare::compare;
-use ktcw_health::MemberSeen;
+use ktcw_health::ObservedMember;
 use ktcw_model::event::Verdict;
 use ktcw_model::spec::NodeName;
 
@@ -45,10 +45,10 @@ fn names_are_valid_file_names_and_an_unknown_one_lists_the_existing() {
 fn the_warning_includes_the_golden_snapshot_unless_it_is_renewed() {
     let whole = |text: &str| Record { state: State::Complete, ..record(text, None) };
     let (golden, both) = ([whole("golden")], [whole("golden"), whole("one"), record("half", None)]);
-    assert_eq!(stop_fitting(&golden, Some("golden")), None);
-    assert!(stop_fitting(&golden, None).expect("a warning").ends_with("after this change: golden"));
-    assert!(stop_fitting(&both, Some("golden")).expect("a warning").starts_with("1 snapshot can no longer be restored"));
-    assert!(stop_fitting(&both, None).expect("a warning").ends_with("after this change: golden, one"));
+    assert_eq!(invalidation_warning(&golden, Some("golden")), None);
+    assert!(invalidation_warning(&golden, None).expect("a warning").ends_with("after this change: golden"));
+    assert!(invalidation_warning(&both, Some("golden")).expect("a warning").starts_with("1 snapshot can no longer be restored"));
+    assert!(invalidation_warning(&both, None).expect("a warning").ends_with("after this change: golden, one"));
 }
 
 #[test]
@@ -69,23 +69,23 @@ fn a_tree_shows_children_after_parents_and_orphans_at_the_root() {
 #[test]
 fn another_image_kernel_qemu_or_plan_is_named() {
     let facts = FakeHost::new().facts().expect("facts");
-    let then = Fits::of(&sample(1), &facts);
+    let then = Compatibility::of(&sample(1), &facts);
     assert_eq!(then.differs(&then.clone()), Vec::<String>::new());
     let mut newer = facts.clone();
     newer.qemu_version = "11.0.0".into();
-    assert_eq!(then.differs(&Fits::of(&sample(1), &newer)), ["QEMU changed from 10.0.2 to 11.0.0"]);
-    let plan = then.differs(&Fits::of(&sample(2), &facts));
+    assert_eq!(then.differs(&Compatibility::of(&sample(1), &newer)), ["QEMU changed from 10.0.2 to 11.0.0"]);
+    let plan = then.differs(&Compatibility::of(&sample(2), &facts));
     assert_eq!(plan, ["worker-1 was added since"]);
-    assert_eq!(Fits::of(&sample(2), &facts).differs(&then), ["worker-1 was removed since"]);
+    assert_eq!(Compatibility::of(&sample(2), &facts).differs(&then), ["worker-1 was removed since"]);
     // A record of an older version, without nodes.
     let text = serde_json::to_string(&then).expect("prints");
     let mut old: serde_json::Value = serde_json::from_str(&text).expect("reads");
     old.as_object_mut().expect("an object").remove("nodes");
-    let old: Fits = serde_json::from_value(old).expect("still read");
+    let old: Compatibility = serde_json::from_value(old).expect("still read");
     assert_eq!(old.differs(&then), Vec::<String>::new());
-    let plan = old.differs(&Fits::of(&sample(2), &facts));
+    let plan = old.differs(&Compatibility::of(&sample(2), &facts));
     assert!(plan.len() == 1 && plan[0].starts_with("the plan changed: a node was added, removed"), "{plan:?}");
-    let image = Fits { image_key: "f".repeat(64), kernel_sha256: "e".repeat(64), ..then.clone() };
+    let image = Compatibility { image_key: "f".repeat(64), kernel_sha256: "e".repeat(64), ..then.clone() };
     assert_eq!(then.differs(&image).len(), 2);
 }
 
@@ -97,38 +97,38 @@ fn only_used_memory_counts_for_the_disk_space() {
     let resident: BTreeMap<NodeName, u64> = plan.nodes.iter().map(|node| (node.name.clone(), 400 << 20)).collect();
     let mut free = |mib: u64| {
         seen.pools.iter_mut().for_each(|pool| pool.available = Some(mib << 20));
-        room(&plan, &seen, &resident, None)
+        check_disk_space(&plan, &seen, &resident, None)
     };
     // 2 × 400 used memory, 2 × 192 later writes, 512 reserve.
     assert_eq!(free(1696), Ok(()));
     let message = free(1695).expect_err("one MiB short");
     assert!(message.contains("1696 MiB") && message.contains("1695 MiB free"), "{message}");
-    let untold = room(&plan, &seen, &BTreeMap::new(), None).expect_err("all of the memory counts");
+    let untold = check_disk_space(&plan, &seen, &BTreeMap::new(), None).expect_err("all of the memory counts");
     assert!(untold.contains(&format!("memory {}", plan.nodes.iter().map(|n| n.domain.memory_mib).sum::<u32>())), "{untold}");
     seen.pools.iter_mut().for_each(|pool| pool.available = None);
-    let by_the_host = |free| room(&plan, &seen, &resident, free);
+    let by_the_host = |free| check_disk_space(&plan, &seen, &resident, free);
     assert!(by_the_host(Some(1695)).is_err() && by_the_host(Some(1696)).is_ok() && by_the_host(None).is_ok());
 }
 
 #[test]
 fn a_member_passes_only_with_the_same_id_and_content_and_no_older_revision() {
-    let then = MemberSeen { id: "a1".into(), leader: "a1".into(), term: 3, revision: 50, hashed: 50, hash: 7, compacted: 10 };
+    let then = ObservedMember { id: "a1".into(), leader: "a1".into(), term: 3, revision: 50, hashed: 50, hash: 7, compacted: 10 };
     let node = NodeName::controller(0);
-    let judged = |now: Result<MemberSeen, String>| {
+    let judged = |now: Result<ObservedMember, String>| {
         let all = compare(&BTreeMap::from([(node.clone(), then.clone())]), &BTreeMap::from([(node.clone(), now)]));
         (all[0].verdict, all[0].message.clone())
     };
     assert_eq!(judged(Ok(then.clone())).0, Verdict::Pass);
-    let later = MemberSeen { term: 5, leader: "b2".into(), revision: 60, ..then.clone() };
+    let later = ObservedMember { term: 5, leader: "b2".into(), revision: 60, ..then.clone() };
     let (verdict, message) = judged(Ok(later));
     assert!(verdict == Verdict::Pass && message.contains("2 elections since") && message.contains("another leader"), "{message}");
-    let compacted = judged(Ok(MemberSeen { compacted: 40, hash: 8, ..then.clone() }));
+    let compacted = judged(Ok(ObservedMember { compacted: 40, hash: 8, ..then.clone() }));
     assert!(compacted.0 == Verdict::Pass && compacted.1.contains("not comparable"), "{}", compacted.1);
     for (wrong, word) in [
-        (MemberSeen { id: "c3".into(), ..then.clone() }, "id changed from a1"),
-        (MemberSeen { term: 2, ..then.clone() }, "term went back from 3"),
-        (MemberSeen { revision: 49, ..then.clone() }, "revision went back from 50"),
-        (MemberSeen { hash: 8, ..then.clone() }, "hash at revision 50"),
+        (ObservedMember { id: "c3".into(), ..then.clone() }, "id changed from a1"),
+        (ObservedMember { term: 2, ..then.clone() }, "term went back from 3"),
+        (ObservedMember { revision: 49, ..then.clone() }, "revision went back from 50"),
+        (ObservedMember { hash: 8, ..then.clone() }, "hash at revision 50"),
     ] {
         let (verdict, message) = judged(Ok(wrong));
         assert!(verdict == Verdict::Fail && message.contains(word), "{message}");

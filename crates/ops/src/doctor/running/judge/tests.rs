@@ -58,7 +58,7 @@ fn healthy(plan: &Plan) -> Facts {
         pool: None,
         snapshots: Vec::new(),
         obstacles: Vec::new(),
-        detour: None,
+        route_conflict: None,
     }
 }
 
@@ -261,7 +261,7 @@ fn a_truncated_answer_of_a_node_is_not_used() {
 #[test]
 fn problems_of_routes_and_packet_filter_come_first() {
     let plan = sample();
-    let detour = ktcw_clients::libvirt::route::Detour {
+    let route_conflict = ktcw_clients::libvirt::route::RouteConflict {
         interfaces: vec!["vpn0".to_owned()],
         routes: vec![plan.network.subnet.to_string()],
         subnet: plan.network.subnet,
@@ -272,6 +272,7 @@ fn problems_of_routes_and_packet_filter_come_first() {
         prevents,
         refusal: crate::preflight::Refusal { about: "firewall", message: "dropped".to_owned(), hint: "accept it".to_owned() },
     };
-    let facts = Facts { detour: Some(detour), obstacles: vec![obstacle(true), obstacle(false)], ..healthy(&plan) };
+    let facts =
+        Facts { route_conflict: Some(route_conflict), obstacles: vec![obstacle(true), obstacle(false)], ..healthy(&plan) };
     assert_eq!(bad(&plan, &facts), [("route", Severity::Fail), ("firewall", Severity::Fail), ("firewall", Severity::Warn)]);
 }

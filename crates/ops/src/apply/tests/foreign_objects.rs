@@ -22,7 +22,7 @@ enum Kind {
 
 /// How the foreign object resembles ours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Likeness {
+enum Collision {
     Name,
     Uuid,
     Both,
@@ -30,11 +30,11 @@ enum Likeness {
 }
 
 const KINDS: [Kind; 5] = [Kind::Domain, Kind::Network, Kind::Pool, Kind::Images, Kind::Volume];
-const LIKENESSES: [Likeness; 4] = [Likeness::Name, Likeness::Uuid, Likeness::Both, Likeness::Prefix];
+const COLLISIONS: [Collision; 4] = [Collision::Name, Collision::Uuid, Collision::Both, Collision::Prefix];
 
 /// Adds a foreign object. Returns `false` for an impossible combination: a pool with the name and UUID of the image pool is the
 /// image pool.
-fn add(lab: &Lab, kind: Kind, likeness: Likeness) -> bool {
+fn add(lab: &Lab, kind: Kind, collision: Collision) -> bool {
     let plan = &lab.plan;
     let (name, uuid) = match kind {
         Kind::Domain => (plan.nodes[0].domain.name.clone(), plan.nodes[0].domain.uuid),
@@ -43,18 +43,18 @@ fn add(lab: &Lab, kind: Kind, likeness: Likeness) -> bool {
         Kind::Images => (IMAGE_POOL.to_owned(), plan.storage.image_pool_uuid),
         Kind::Volume => (String::new(), Uuid::nil()),
     };
-    let other = Uuid::from_u128(0xbad + likeness as u128);
-    let (name, uuid) = match likeness {
-        Likeness::Name => (name, other),
-        Likeness::Uuid => ("theirs".to_owned(), uuid),
-        Likeness::Both => (name, uuid),
-        Likeness::Prefix => (format!("{name}-2"), other),
+    let other = Uuid::from_u128(0xbad + collision as u128);
+    let (name, uuid) = match collision {
+        Collision::Name => (name, other),
+        Collision::Uuid => ("theirs".to_owned(), uuid),
+        Collision::Both => (name, uuid),
+        Collision::Prefix => (format!("{name}-2"), other),
     };
     match kind {
         Kind::Domain => lab.host.add_foreign_domain(&name, uuid),
         Kind::Network => lab.host.add_foreign_network(&name, uuid, "10.9.8.0/24".parse().expect("net")),
         Kind::Pool => lab.host.add_foreign_pool(&name, uuid),
-        Kind::Images if likeness == Likeness::Both => return false,
+        Kind::Images if collision == Collision::Both => return false,
         Kind::Images => {
             lab.host.add_foreign_pool(&name, uuid);
             lab.host.add_foreign_volume(&name, "holiday.qcow2");
@@ -65,7 +65,7 @@ fn add(lab: &Lab, kind: Kind, likeness: Likeness) -> bool {
 }
 
 /// Everything without an ownership mark, and files in the image pool that are no images.
-fn strangers(lab: &Lab) -> HostSeen {
+fn foreign_objects(lab: &Lab) -> HostSeen {
     let mut seen = lab.host.observe().expect("observed");
     seen.domains.retain(|domain| domain.mark.is_none());
     seen.networks.retain(|network| network.mark.is_none());
@@ -108,22 +108,22 @@ fn every_call(host: &dyn Host, plan: &Plan, mark: &Owner) -> Vec<(&'static str, 
 }
 
 /// Checks that no operation changes the given foreign objects.
-fn stay(things: &[(Kind, Likeness)], plan: &Arc<Plan>) {
+fn stay(things: &[(Kind, Collision)], plan: &Arc<Plan>) {
     let runs = Runs::new(plan);
-    let there = things.iter().filter(|(kind, likeness)| add(&runs.lab, *kind, *likeness)).count();
-    let before = strangers(&runs.lab);
+    let there = things.iter().filter(|(kind, collision)| add(&runs.lab, *kind, *collision)).count();
+    let before = foreign_objects(&runs.lab);
     for (call, outcome) in every_call(&*runs.lab.host, plan, &runs.lab.mark) {
-        assert_eq!(strangers(&runs.lab), before, "{things:?}: {call}: {outcome:?}");
+        assert_eq!(foreign_objects(&runs.lab), before, "{things:?}: {call}: {outcome:?}");
         if let Err(error @ HostError::NotOurs { .. }) = outcome {
             assert!(error.hint().is_some_and(|hint| hint.contains("--cluster")), "{error}");
         }
     }
     // `up` without preflight, as if the objects appeared after it.
     let went = runs.up().result.map_err(|error| error.to_string());
-    assert_eq!(strangers(&runs.lab), before, "{things:?}: up: {went:?}");
+    assert_eq!(foreign_objects(&runs.lab), before, "{things:?}: up: {went:?}");
     block_on(remove(runs.lab.host.clone(), &runs.lab.mark, |_| ()))
         .unwrap_or_else(|error| panic!("{things:?}: foreign objects must not block down: {error}"));
-    assert_eq!(strangers(&runs.lab), before, "{things:?}: down");
+    assert_eq!(foreign_objects(&runs.lab), before, "{things:?}: down");
     let ours = runs.lab.host.observe().expect("observed");
     assert!(!ours.domains.iter().any(|domain| domain.mark.as_ref() == Some(&runs.lab.mark)), "{things:?}: {there}");
 }
@@ -132,16 +132,16 @@ fn stay(things: &[(Kind, Likeness)], plan: &Arc<Plan>) {
 fn a_similar_foreign_object_is_never_changed_and_conflicts_are_reported() {
     let plan = sample("lab", 1, 0);
     for kind in KINDS {
-        for likeness in LIKENESSES {
-            stay(&[(kind, likeness)], &plan);
+        for collision in COLLISIONS {
+            stay(&[(kind, collision)], &plan);
             let lab = Lab::new(&plan);
-            if !add(&lab, kind, likeness) {
+            if !add(&lab, kind, collision) {
                 continue;
             }
             let refused = in_the_way(&lab);
             // An object with only the same prefix, or a file in the image pool, is no conflict.
-            let expected = usize::from(likeness != Likeness::Prefix && kind != Kind::Volume);
-            assert_eq!(refused.len(), expected, "{kind:?} {likeness:?}: {refused:?}");
+            let expected = usize::from(collision != Collision::Prefix && kind != Kind::Volume);
+            assert_eq!(refused.len(), expected, "{kind:?} {collision:?}: {refused:?}");
             assert!(refused.iter().all(|refusal| refusal.message.contains("not created by")), "{refused:?}");
         }
     }
@@ -192,7 +192,7 @@ proptest! {
 
     #[test]
     fn combinations_of_foreign_objects_are_never_changed(
-        crowd in proptest::collection::vec((proptest::sample::select(&KINDS[..]), proptest::sample::select(&LIKENESSES[..])), 1..8)
+        crowd in proptest::collection::vec((proptest::sample::select(&KINDS[..]), proptest::sample::select(&COLLISIONS[..])), 1..8)
     ) {
         stay(&crowd, &sample("lab", 1, 0));
     }

@@ -1,8 +1,8 @@
-//! Converts a plan to the `Site` that a drill needs.
+//! Converts a plan to the `EtcdCluster` that a drill needs.
 
 use crate::model::injector::Environment;
 use crate::model::time_bounds::Timing;
-use crate::run::etcd::{Endpoint, Site};
+use crate::run::etcd::{Endpoint, EtcdCluster};
 use ktcw_clients::etcd::link::Tls;
 use ktcw_model::plan::{Accel, Ca, Plan};
 use ktcw_pki::Keyring;
@@ -11,7 +11,7 @@ use ktcw_pki::Keyring;
 const NODE_MONITOR_GRACE_MS: u64 = 50_000;
 
 /// Returns `None` if the key store lacks etcd's CA or the host's client certificate.
-pub fn site(plan: &Plan, keyring: &Keyring, host_load: f64, host_cpus: usize) -> Option<Site> {
+pub fn etcd_cluster(plan: &Plan, keyring: &Keyring, host_load: f64, host_cpus: usize) -> Option<EtcdCluster> {
     let identity = keyring.identity("etcd-admin")?;
     let tls = Tls { ca: keyring.ca_pem(Ca::Etcd)?.to_owned(), cert: identity.cert, key: identity.key };
     let member = |node: &ktcw_model::plan::NodePlan| Endpoint {
@@ -23,7 +23,7 @@ pub fn site(plan: &Plan, keyring: &Keyring, host_load: f64, host_cpus: usize) ->
         Accel::Kvm { .. } => "kvm",
         Accel::Tcg => "tcg",
     };
-    Some(Site {
+    Some(EtcdCluster {
         members: plan.controllers().map(member).collect(),
         tls: Some(tls),
         quota_mib: plan.etcd_quota_mib(),
