@@ -133,7 +133,8 @@ pub async fn observe(plan: &Plan, world: &World) -> Result<Inventory, HostError>
     if !any_running {
         return Ok(inventory);
     }
-    let checks = plan.control_planes().map(|node| async move { (node, world.api.ready(node.ip, timeout).await.is_ok()) });
+    let servers = plan.control_planes().filter(|node| inventory.node(&node.name).domain == Some(DomainState::Running));
+    let checks = servers.map(|node| async move { (node, world.api.ready(node.ip, timeout).await.is_ok()) });
     for (node, ready) in join_all(checks).await {
         inventory.nodes.entry(node.name.clone()).or_default().apiserver_ready = ready;
     }
@@ -146,11 +147,16 @@ pub async fn observe(plan: &Plan, world: &World) -> Result<Inventory, HostError>
     }
     if inventory.vip_ready && plan.spec.workers > 0 {
         let vip = plan.network.vip;
-        inventory.workloads_ready = world.api.workloads_ready(vip, plan, timeout).await.is_ok();
-        inventory.addons_applied = world.api.addons_present(vip, plan, timeout).await;
-        for node in plan.workers() {
-            let ready = world.api.node_ready(vip, &node.name, timeout).await.is_ok();
-            inventory.nodes.entry(node.name.clone()).or_default().ready = ready;
+        // In parallel: just after an etcd member has lost power, any of these requests can stall.
+        let (workloads, addons_applied, workers) = tokio::join!(
+            world.api.workloads_ready(vip, plan, timeout),
+            world.api.addons_present(vip, plan, timeout),
+            join_all(plan.workers().map(|node| world.api.node_ready(vip, &node.name, timeout))),
+        );
+        inventory.workloads_ready = workloads.is_ok();
+        inventory.addons_applied = addons_applied;
+        for (node, ready) in plan.workers().zip(workers) {
+            inventory.nodes.entry(node.name.clone()).or_default().ready = ready.is_ok();
         }
     }
     Ok(inventory)
