@@ -9,7 +9,7 @@ use crate::session;
 use crate::snapshot::{self, Record, State};
 use crate::{network, resolve};
 use ktcw_clients::libvirt::client::is_local;
-use ktcw_clients::libvirt::{Host, HostFacts, HostSeen};
+use ktcw_clients::libvirt::{Host, HostFacts, ObservedHost};
 use ktcw_image::accel::{self, Verdict};
 use ktcw_image::distro::{self, Family, Init};
 use ktcw_model::event::Events;
@@ -146,7 +146,13 @@ fn libvirt(
 }
 
 /// Checks whether the host's packet filter or routes block the cluster's network.
-fn reachability(env: &Env, plan: &Plan, facts: &HostFacts, seen: &HostSeen, host: &dyn Host) -> Result<Vec<Finding>, OpError> {
+fn reachability(
+    env: &Env,
+    plan: &Plan,
+    facts: &HostFacts,
+    seen: &ObservedHost,
+    host: &dyn Host,
+) -> Result<Vec<Finding>, OpError> {
     let finding = |Obstacle { prevents, refusal: Refusal { about, message, hint } }: Obstacle| match prevents {
         true => Finding::missing(about, message, hint),
         false => Finding::note(about, message, hint),

@@ -2,7 +2,7 @@
 
 use crate::env::Env;
 use crate::error::OpError;
-use ktcw_clients::libvirt::HostSeen;
+use ktcw_clients::libvirt::ObservedHost;
 use ktcw_image::{ImageEvent, Pruned};
 use ktcw_model::spec::ClusterName;
 use ktcw_state::ClusterDir;
@@ -37,7 +37,7 @@ pub fn users(parent: &Path) -> Result<Vec<User>, OpError> {
 
 /// Clusters of other state directories with machines in this libvirt. Skips directories that are missing or belong to other users, who have
 /// their own image cache.
-fn users_in_other_state_dirs(parent: &Path, seen: &HostSeen) -> Result<Vec<User>, OpError> {
+fn users_in_other_state_dirs(parent: &Path, seen: &ObservedHost) -> Result<Vec<User>, OpError> {
     let marks = (seen.domains.iter().map(|domain| &domain.mark)).chain(seen.pools.iter().map(|pool| &pool.mark));
     let mut others: Vec<(&str, &ClusterName)> =
         marks.flatten().map(|mark| (mark.state_dir.as_str(), &mark.cluster)).filter(|(dir, _)| Path::new(dir).is_dir()).collect();

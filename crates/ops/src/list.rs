@@ -4,7 +4,7 @@
 use crate::env::Env;
 use crate::error::OpError;
 use crate::power::state::{ClusterPower, Power};
-use ktcw_clients::libvirt::{DomainState, HostError, HostSeen};
+use ktcw_clients::libvirt::{DomainState, HostError, ObservedHost};
 use ktcw_model::plan::Plan;
 use ktcw_state::{ClusterDir, Listed};
 use serde::Serialize;
@@ -28,7 +28,7 @@ pub struct Row {
 }
 
 /// The objects in a libvirt, or why they are unknown.
-type Answer = Result<HostSeen, String>;
+type Answer = Result<ObservedHost, String>;
 
 /// Lists all clusters. An error in `address` (an invalid libvirt URI) becomes the reason why their states are unknown.
 pub fn list(env: &Env, address: Result<(), &OpError>) -> Result<Vec<Row>, OpError> {
@@ -39,7 +39,7 @@ pub fn list(env: &Env, address: Result<(), &OpError>) -> Result<Vec<Row>, OpErro
             return Err(error.message.clone());
         }
         let uri = env.libvirt.as_deref().or(dir.libvirt()).map(str::to_owned);
-        let observe = || -> Result<HostSeen, HostError> { env.systems.libvirt(uri.as_deref())?.observe() };
+        let observe = || -> Result<ObservedHost, HostError> { env.systems.libvirt(uri.as_deref())?.observe() };
         asked.entry(uri.clone()).or_insert_with(|| observe().map_err(|error| error.to_string())).clone()
     };
     Ok(ktcw_state::list(&env.state_dir)?.into_iter().map(|listed| row(listed, &mut ask)).collect())

@@ -6,7 +6,7 @@ use crate::preflight::firewall::{Obstacle, Setting};
 use ktcw_clients::libvirt::client::is_local;
 use ktcw_clients::libvirt::firewall::{self, Backend};
 use ktcw_clients::libvirt::route::{RouteConflict, route_conflict};
-use ktcw_clients::libvirt::{Host, HostFacts, NetworkSeen, host_routes, interface_exists};
+use ktcw_clients::libvirt::{Host, HostFacts, ObservedNetwork, host_routes, interface_exists};
 use ktcw_clients::netns;
 use ktcw_model::event::{Event, Events};
 use ktcw_model::plan::Plan;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// Packets of the cluster that this host's packet filter would drop. Empty if that is unknown, because libvirt runs on another
 /// host or in another network namespace.
-pub fn obstacles(facts: &HostFacts, networks: &[NetworkSeen], plan: &Plan) -> Vec<Obstacle> {
+pub fn obstacles(facts: &HostFacts, networks: &[ObservedNetwork], plan: &Plan) -> Vec<Obstacle> {
     // Only libvirt's QEMU driver creates bridges on this host.
     if !is_local(&facts.uri) || !facts.uri.starts_with("qemu") {
         return Vec::new();
@@ -53,7 +53,7 @@ pub fn refusal(conflict: RouteConflict) -> Refusal {
 pub async fn refusals(
     host: &Arc<dyn Host>,
     facts: &HostFacts,
-    networks: &[NetworkSeen],
+    networks: &[ObservedNetwork],
     plan: &Plan,
     existing: bool,
     events: &Events,

@@ -6,7 +6,7 @@ use crate::error::OpError;
 use crate::preflight;
 use crate::snapshot::{SpaceEstimate, at_most};
 use ktcw_clients::libvirt::client::is_local;
-use ktcw_clients::libvirt::{DomainSeen, DomainState, HostFacts, HostSeen, Owner, PoolSeen};
+use ktcw_clients::libvirt::{DomainState, HostFacts, ObservedDomain, ObservedHost, ObservedPool, Owner};
 use ktcw_model::plan::{Accel, DiskKind, NodePlan, Plan};
 use ktcw_model::spec::Role;
 use std::fmt;
@@ -47,7 +47,7 @@ pub fn resident_mib(node: &NodePlan) -> u64 {
 pub fn judge(
     plan: &Plan,
     facts: &HostFacts,
-    seen: &HostSeen,
+    seen: &ObservedHost,
     mark: Option<&Owner>,
     base_mib: u64,
     free_disk_mib: Option<u64>,
@@ -60,7 +60,7 @@ pub fn judge(
 pub fn judge_start(
     plan: &Plan,
     facts: &HostFacts,
-    seen: &HostSeen,
+    seen: &ObservedHost,
     mark: Option<&Owner>,
     only: Option<&NodePlan>,
 ) -> Vec<Refusal> {
@@ -70,7 +70,7 @@ pub fn judge_start(
 fn all_refusals(
     plan: &Plan,
     facts: &HostFacts,
-    seen: &HostSeen,
+    seen: &ObservedHost,
     mark: Option<&Owner>,
     only: Option<&NodePlan>,
     disk: Option<Refusal>,
@@ -103,8 +103,8 @@ fn no_bridges(facts: &HostFacts) -> Option<Refusal> {
     })
 }
 
-fn memory(plan: &Plan, facts: &HostFacts, seen: &HostSeen, mark: Option<&Owner>, only: Option<&NodePlan>) -> Option<Refusal> {
-    let ours = |domain: &DomainSeen| owned(mark, domain.mark.as_ref());
+fn memory(plan: &Plan, facts: &HostFacts, seen: &ObservedHost, mark: Option<&Owner>, only: Option<&NodePlan>) -> Option<Refusal> {
+    let ours = |domain: &ObservedDomain| owned(mark, domain.mark.as_ref());
     // A paused VM still occupies its memory.
     let has_memory = |state| !matches!(state, DomainState::ShutOff | DomainState::Crashed);
     let runs = |name: &str| seen.domains.iter().any(|d| d.name == name && has_memory(d.state) && ours(d));
@@ -130,7 +130,13 @@ fn owned(mark: Option<&Owner>, theirs: Option<&Owner>) -> bool {
 
 /// Warning if the disk may be too small for the golden snapshot, though large enough for the cluster. `up` checks again before it
 /// saves the snapshot, when the real memory use is known.
-pub fn golden(plan: &Plan, seen: &HostSeen, mark: Option<&Owner>, base_mib: u64, free_disk_mib: Option<u64>) -> Option<String> {
+pub fn golden(
+    plan: &Plan,
+    seen: &ObservedHost,
+    mark: Option<&Owner>,
+    base_mib: u64,
+    free_disk_mib: Option<u64>,
+) -> Option<String> {
     let Disks { need, free, .. } = disks(plan, seen, mark, base_mib, free_disk_mib)?;
     let SpaceEstimate { memory_mib, growth_mib } = at_most(plan);
     let all = need + memory_mib + growth_mib;
@@ -152,13 +158,13 @@ struct Disks {
 }
 
 /// `None`: the free space is unknown.
-fn disks(plan: &Plan, seen: &HostSeen, mark: Option<&Owner>, base_mib: u64, free_disk_mib: Option<u64>) -> Option<Disks> {
+fn disks(plan: &Plan, seen: &ObservedHost, mark: Option<&Owner>, base_mib: u64, free_disk_mib: Option<u64>) -> Option<Disks> {
     let pool = |name: &str| seen.pools.iter().find(|pool| pool.name == name);
     let (own, images) = (pool(&plan.storage.pool), pool(&plan.storage.image_pool));
-    let has = |pool: Option<&PoolSeen>, volume: &str| pool.is_some_and(|p| p.volumes.iter().any(|v| v.name == volume));
+    let has = |pool: Option<&ObservedPool>, volume: &str| pool.is_some_and(|p| p.volumes.iter().any(|v| v.name == volume));
     // After a host reboot, pools are inactive and libvirt does not list their volumes. But a defined VM proves that its disks and
     // the base image exist, because they are created first.
-    let is_inactive = |pool: Option<&PoolSeen>| pool.is_some_and(|pool| !pool.active);
+    let is_inactive = |pool: Option<&ObservedPool>| pool.is_some_and(|pool| !pool.active);
     let defined = |node: &NodePlan| {
         let mut domains = seen.domains.iter().filter(|domain| owned(mark, domain.mark.as_ref()));
         domains.any(|domain| domain.name == node.domain.name)
@@ -180,7 +186,7 @@ fn disks(plan: &Plan, seen: &HostSeen, mark: Option<&Owner>, base_mib: u64, free
     Some(Disks { base, machines, need: if total == 0 { 0 } else { total + DISK_RESERVE_MIB }, free })
 }
 
-fn disk(plan: &Plan, seen: &HostSeen, mark: Option<&Owner>, base_mib: u64, free_disk_mib: Option<u64>) -> Option<Refusal> {
+fn disk(plan: &Plan, seen: &ObservedHost, mark: Option<&Owner>, base_mib: u64, free_disk_mib: Option<u64>) -> Option<Refusal> {
     let Disks { base, machines, need, free } = disks(plan, seen, mark, base_mib, free_disk_mib)?;
     (need > free).then(|| Refusal {
         about: "disk",
@@ -193,7 +199,7 @@ fn disk(plan: &Plan, seen: &HostSeen, mark: Option<&Owner>, base_mib: u64, free_
 }
 
 /// Domains, networks and pools with this cluster's names that belong to another state directory or were not created by ktcw-vm.
-fn names(plan: &Plan, seen: &HostSeen, mark: Option<&Owner>) -> Vec<Refusal> {
+fn names(plan: &Plan, seen: &ObservedHost, mark: Option<&Owner>) -> Vec<Refusal> {
     let mut refusals = Vec::new();
     let mut check = |kind: &'static str, name: &str, theirs: &Option<Owner>| {
         let ours = theirs.as_ref().is_some_and(|theirs| mark.is_some_and(|m| m.instance == theirs.instance));
@@ -240,7 +246,7 @@ fn names(plan: &Plan, seen: &HostSeen, mark: Option<&Owner>) -> Vec<Refusal> {
     refusals
 }
 
-fn ranges(plan: &Plan, seen: &HostSeen) -> Vec<Refusal> {
+fn ranges(plan: &Plan, seen: &ObservedHost) -> Vec<Refusal> {
     let overlaps = |a: &ipnet::Ipv4Net, b: &ipnet::Ipv4Net| a.contains(b) || b.contains(a);
     // A fork's network is in its own namespace, so its addresses cannot conflict.
     let others = seen.networks.iter().filter(|network| network.name != plan.network.name && !plan.network.namespace);

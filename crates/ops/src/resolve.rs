@@ -5,7 +5,7 @@
 use crate::error::{OpError, chain};
 use crate::preflight::{Refusal, judge_accel};
 use ipnet::Ipv4Net;
-use ktcw_clients::libvirt::{HostFacts, HostRoute, HostSeen, NetworkSeen, SubnetError, choose_subnet, host_routes};
+use ktcw_clients::libvirt::{HostFacts, HostRoute, ObservedHost, ObservedNetwork, SubnetError, choose_subnet, host_routes};
 use ktcw_image::accel::{self, Verdict};
 use ktcw_image::{Image, ImageError};
 use ktcw_model::event::{Event, Events, Stage};
@@ -38,7 +38,7 @@ pub fn ensure_image(events: &Events) -> Result<Image, OpError> {
 
 /// The image that an existing cluster was created from. `None`: it is not on this host, and not needed because libvirt has its
 /// volumes.
-pub fn kept_image(old: &Plan, seen: &HostSeen, events: &Events) -> Result<Option<Image>, OpError> {
+pub fn kept_image(old: &Plan, seen: &ObservedHost, events: &Events) -> Result<Option<Image>, OpError> {
     let (cache, key) = (ktcw_image::cache_dir(), &old.resolved.image.key);
     let kept = ktcw_image::find_key(&cache, key);
     if let Ok(Some(image)) = kept {
@@ -63,7 +63,7 @@ pub fn kept_image(old: &Plan, seen: &HostSeen, events: &Events) -> Result<Option
 
 /// Whether libvirt has all image volumes. Assumed for an inactive pool, which does not list its volumes; they are checked again
 /// after the pool is activated.
-fn uploaded(storage: &StoragePlan, seen: &HostSeen) -> bool {
+fn uploaded(storage: &StoragePlan, seen: &ObservedHost) -> bool {
     let (name, uuid) = (&storage.image_pool, storage.image_pool_uuid);
     if seen.pools.iter().any(|pool| pool.name == *name && pool.uuid == uuid && !pool.active) {
         return true;
@@ -72,14 +72,14 @@ fn uploaded(storage: &StoragePlan, seen: &HostSeen) -> bool {
     needed.into_iter().flatten().all(|volume| has(seen, storage, volume))
 }
 
-fn has(seen: &HostSeen, storage: &StoragePlan, volume: &str) -> bool {
+fn has(seen: &ObservedHost, storage: &StoragePlan, volume: &str) -> bool {
     let pool = seen.pools.iter().find(|pool| pool.name == storage.image_pool);
     pool.is_some_and(|pool| pool.volumes.iter().any(|one| one.name == volume))
 }
 
 /// Refusal if the image for a new cluster is damaged. If the image still has to be uploaded and was modified since its build,
 /// this verifies its checksum, which takes a second or two.
-pub fn damaged(found: &Result<Option<Image>, ImageError>, storage: &StoragePlan, seen: &HostSeen) -> Option<Refusal> {
+pub fn damaged(found: &Result<Option<Image>, ImageError>, storage: &StoragePlan, seen: &ObservedHost) -> Option<Refusal> {
     let refusal = |error: &ImageError| Refusal {
         about: "image",
         message: chain(error),
@@ -278,7 +278,7 @@ fn accel_note(choice: AccelChoice, verdict: &Verdict) -> Option<String> {
 
 /// The subnet for the VMs: the requested one, or one that does not overlap this host's routes, libvirt's networks or the spec's
 /// ranges.
-pub(crate) fn subnet(spec: &ClusterSpec, networks: &[NetworkSeen]) -> Result<Ipv4Net, SubnetError> {
+pub(crate) fn subnet(spec: &ClusterSpec, networks: &[ObservedNetwork]) -> Result<Ipv4Net, SubnetError> {
     choose_subnet(spec.network.subnet, &host_routes(), networks, &spec.name, &reserved(spec))
 }
 
@@ -302,7 +302,7 @@ fn unreachable_networks(spec: &ClusterSpec, routes: &[HostRoute]) -> Vec<String>
 
 /// Preliminary values for a new cluster, for `preflight`, which runs before the image is built. Also returns the reasons against
 /// its subnet and acceleration. `image`: the image, if it is already built.
-pub fn draft(spec: &ClusterSpec, facts: &HostFacts, seen: &HostSeen, image: Option<&Image>) -> (Resolved, Vec<Refusal>) {
+pub fn draft(spec: &ClusterSpec, facts: &HostFacts, seen: &ObservedHost, image: Option<&Image>) -> (Resolved, Vec<Refusal>) {
     let mut refusals = Vec::new();
     let kvm = Accel::Kvm { cpu: CpuModel::HostPassthrough };
     let accel = match (spec.accel, accel::verdict_without_boot(facts)) {
@@ -336,7 +336,7 @@ pub fn base_mib(image: Option<&Image>) -> u64 {
 pub fn resolve_new(
     spec: &ClusterSpec,
     facts: &HostFacts,
-    seen: &HostSeen,
+    seen: &ObservedHost,
     image: &Image,
     events: &Events,
 ) -> Result<Resolved, OpError> {
@@ -351,7 +351,7 @@ pub fn resolve_new(
 }
 
 /// Values for `plan`, which changes nothing. Values that only `up` can determine are estimated, with a note for each.
-pub fn estimate(spec: &ClusterSpec, host: Option<(&HostFacts, &[NetworkSeen])>) -> Result<(Resolved, Vec<String>), OpError> {
+pub fn estimate(spec: &ClusterSpec, host: Option<(&HostFacts, &[ObservedNetwork])>) -> Result<(Resolved, Vec<String>), OpError> {
     let mut notes = Vec::new();
     let found = ktcw_image::find(&ktcw_image::cache_dir())?;
     let image = match &found {

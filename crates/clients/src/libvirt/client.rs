@@ -14,7 +14,7 @@ mod transfer;
 mod volumes;
 
 use super::{
-    Console, Done, Host, HostError, HostFacts, HostSeen, NetworkSeen, Owner, Progress, VolumeFormat,
+    Console, Done, Host, HostError, HostFacts, ObservedHost, ObservedNetwork, Owner, Progress, VolumeFormat,
     watch::{self, tracked_call},
     xml::{self, Layout},
 };
@@ -93,7 +93,7 @@ impl Host for LibvirtHost {
         self.is_local().then(|| pools::free_mib_at(&self.pool_root())).flatten()
     }
 
-    fn networks(&self) -> Result<Vec<NetworkSeen>, HostError> {
+    fn networks(&self) -> Result<Vec<ObservedNetwork>, HostError> {
         self.call("networks", networks::observe)
     }
 
@@ -101,9 +101,13 @@ impl Host for LibvirtHost {
         self.call("facts", |conn| facts::facts(conn, self.uri()))
     }
 
-    fn observe(&self) -> Result<HostSeen, HostError> {
+    fn observe(&self) -> Result<ObservedHost, HostError> {
         self.call("observe", |conn| {
-            Ok(HostSeen { domains: domains::observe(conn)?, networks: networks::observe(conn)?, pools: pools::observe(conn)? })
+            Ok(ObservedHost {
+                domains: domains::observe(conn)?,
+                networks: networks::observe(conn)?,
+                pools: pools::observe(conn)?,
+            })
         })
     }
 

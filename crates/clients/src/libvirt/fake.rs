@@ -4,7 +4,7 @@
 
 mod host_impl;
 
-use super::{Console, DomainState, Done, HostError, HostFacts, NetworkSeen, Owner, check_owner};
+use super::{Console, DomainState, Done, HostError, HostFacts, ObservedNetwork, Owner, check_owner};
 use ktcw_model::plan::{DomainPlan, NetworkPlan, StoragePlan};
 use ktcw_model::spec::NodeName;
 use serde::{Deserialize, Serialize};
@@ -39,7 +39,7 @@ struct FakeDomain {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct FakeNetwork {
-    seen: NetworkSeen,
+    seen: ObservedNetwork,
     plan: Option<NetworkPlan>,
 }
 
@@ -197,7 +197,7 @@ impl FakeHost {
     }
 
     pub fn add_foreign_network(&self, name: &str, uuid: Uuid, subnet: ipnet::Ipv4Net) {
-        let seen = NetworkSeen {
+        let seen = ObservedNetwork {
             name: name.to_owned(),
             uuid,
             active: true,

@@ -52,7 +52,7 @@ pub enum DomainState {
 
 /// A domain as reported by libvirt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DomainSeen {
+pub struct ObservedDomain {
     pub name: String,
     pub uuid: Uuid,
     pub state: DomainState,
@@ -66,7 +66,7 @@ pub struct DomainSeen {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NetworkSeen {
+pub struct ObservedNetwork {
     pub name: String,
     pub uuid: Uuid,
     pub active: bool,
@@ -77,19 +77,19 @@ pub struct NetworkSeen {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PoolSeen {
+pub struct ObservedPool {
     pub name: String,
     pub uuid: Uuid,
     pub active: bool,
     /// Listed only for active pools of ktcw-vm (of any cluster, and the image pool).
-    pub volumes: Vec<VolumeSeen>,
+    pub volumes: Vec<ObservedVolume>,
     /// Free bytes on its file system at the pool's last refresh. `None`: the pool is not active.
     pub available: Option<u64>,
     pub mark: Option<Owner>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VolumeSeen {
+pub struct ObservedVolume {
     pub name: String,
     /// Size for the guest, in bytes.
     pub capacity: u64,
@@ -100,10 +100,10 @@ pub struct VolumeSeen {
 
 /// All domains, networks and pools that libvirt knows, including those that ktcw-vm did not create.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HostSeen {
-    pub domains: Vec<DomainSeen>,
-    pub networks: Vec<NetworkSeen>,
-    pub pools: Vec<PoolSeen>,
+pub struct ObservedHost {
+    pub domains: Vec<ObservedDomain>,
+    pub networks: Vec<ObservedNetwork>,
+    pub pools: Vec<ObservedPool>,
 }
 
 /// Facts about the machine that runs libvirt.
@@ -143,11 +143,11 @@ pub trait Host: Send + Sync {
     /// Free MiB in the directory where pools are created; works before any pool exists. `None`: libvirt is remote.
     fn free_disk_mib(&self) -> Option<u64>;
     /// Only the networks. Cheaper than `observe`, which may have to list many volumes.
-    fn networks(&self) -> Result<Vec<NetworkSeen>, HostError> {
+    fn networks(&self) -> Result<Vec<ObservedNetwork>, HostError> {
         Ok(self.observe()?.networks)
     }
     fn facts(&self) -> Result<HostFacts, HostError>;
-    fn observe(&self) -> Result<HostSeen, HostError>;
+    fn observe(&self) -> Result<ObservedHost, HostError>;
 
     /// Defines and starts the network. It is not autostarted, so that a reboot of the host does not start half a cluster.
     fn ensure_network(&self, plan: &NetworkPlan, mark: &Owner) -> Result<Done, HostError>;

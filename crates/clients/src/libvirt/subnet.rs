@@ -1,7 +1,7 @@
 //! Chooses a /24 network for a cluster that does not overlap the host's routes or other libvirt networks.
 //! The candidates depend on the cluster's name, so the same name usually gets the same network.
 
-use super::NetworkSeen;
+use super::ObservedNetwork;
 use ipnet::Ipv4Net;
 use ktcw_model::plan::identity;
 use ktcw_model::spec::ClusterName;
@@ -27,7 +27,7 @@ pub enum SubnetError {
 pub fn choose_subnet(
     wanted: Option<Ipv4Net>,
     routes: &[HostRoute],
-    networks: &[NetworkSeen],
+    networks: &[ObservedNetwork],
     cluster: &ClusterName,
     reserved: &[Ipv4Net],
 ) -> Result<Ipv4Net, SubnetError> {
@@ -138,8 +138,8 @@ mod tests {
     fn route(text: &str, interface: &str) -> HostRoute {
         HostRoute { net: net(text), interface: interface.to_owned() }
     }
-    fn network(name: &str, bridge: &str, subnet: &str, owner: Option<&str>) -> NetworkSeen {
-        NetworkSeen {
+    fn network(name: &str, bridge: &str, subnet: &str, owner: Option<&str>) -> ObservedNetwork {
+        ObservedNetwork {
             name: name.to_owned(),
             uuid: Uuid::new_v5(&Uuid::NAMESPACE_URL, name.as_bytes()),
             active: false,

@@ -4,7 +4,7 @@
 use crate::apply::world::World;
 use crate::container_images;
 use futures::future::join_all;
-use ktcw_clients::libvirt::{DomainState, HostError, HostSeen, blocking};
+use ktcw_clients::libvirt::{DomainState, HostError, ObservedHost, blocking};
 use ktcw_clients::ssh::{Cmd, clock};
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::{NodeName, Role};
@@ -65,7 +65,7 @@ impl Inventory {
     }
 
     /// The part of the state that libvirt shows.
-    pub fn of_host(plan: &Plan, seen: &HostSeen) -> Inventory {
+    pub fn of_host(plan: &Plan, seen: &ObservedHost) -> Inventory {
         let pool = |name: &str| seen.pools.iter().find(|pool| pool.name == name && pool.active);
         let names = |name: &str| pool(name).map(|p| p.volumes.iter().map(|v| v.name.clone()).collect()).unwrap_or_default();
         let volumes: BTreeSet<String> = names(&plan.storage.pool);

@@ -4,7 +4,7 @@ use crate::apply::action::{Action, Step, etcd_steps_of_members};
 use crate::apply::file_rollout;
 use crate::apply::inventory::Inventory;
 use ktcw_clients::kube::Pods;
-use ktcw_clients::libvirt::{DomainState, HostSeen};
+use ktcw_clients::libvirt::{DomainState, ObservedHost};
 use ktcw_model::event::Stage;
 use ktcw_model::plan::{DiskKind, DiskPlan, NodePlan, Plan};
 use ktcw_model::spec::{NodeName, Role};
@@ -83,7 +83,7 @@ fn control_plane_ready(plan: &Plan) -> Vec<StepId> {
 
 /// Whether all etcd disks are missing, for example after an interrupted `down`. `false` if the pool is inactive, because its
 /// volumes are then unknown.
-pub fn etcd_data_lost(plan: &Plan, seen: &HostSeen) -> bool {
+pub fn etcd_data_lost(plan: &Plan, seen: &ObservedHost) -> bool {
     let etcd = |disk: &&DiskPlan| matches!(disk.kind, DiskKind::Etcd { .. });
     match seen.pools.iter().find(|pool| pool.name == plan.storage.pool) {
         None => true,
@@ -159,7 +159,7 @@ mod tests {
     use super::*;
     use crate::apply::step::applied;
     use crate::apply::{ObservedLeavingNode, steps};
-    use ktcw_clients::libvirt::{PoolSeen, VolumeSeen};
+    use ktcw_clients::libvirt::{ObservedPool, ObservedVolume};
     use ktcw_model::plan::plan;
     use ktcw_model::plan::samples::{self, kvm};
 
@@ -319,9 +319,9 @@ mod tests {
     #[test]
     fn etcd_data_is_lost_only_if_all_its_disks_are_missing() {
         let plan = samples::plan("ktcw", 3, 0, kvm());
-        let volume = |name: &str| VolumeSeen { name: name.to_owned(), capacity: 1, allocation: 1, path: String::new() };
-        let pool = |active: bool, volumes: Vec<VolumeSeen>| HostSeen {
-            pools: vec![PoolSeen {
+        let volume = |name: &str| ObservedVolume { name: name.to_owned(), capacity: 1, allocation: 1, path: String::new() };
+        let pool = |active: bool, volumes: Vec<ObservedVolume>| ObservedHost {
+            pools: vec![ObservedPool {
                 name: plan.storage.pool.clone(),
                 uuid: plan.storage.pool_uuid,
                 active,
@@ -329,10 +329,10 @@ mod tests {
                 available: None,
                 mark: None,
             }],
-            ..HostSeen::default()
+            ..ObservedHost::default()
         };
         assert!(
-            etcd_data_lost(&plan, &HostSeen::default())
+            etcd_data_lost(&plan, &ObservedHost::default())
                 && etcd_data_lost(&plan, &pool(true, vec![volume("controller-0-root.qcow2")]))
         );
         assert!(!etcd_data_lost(&plan, &pool(true, vec![volume("controller-2-etcd.qcow2")])));

@@ -1,7 +1,7 @@
 //! Deletes everything in libvirt that has a cluster's ownership mark, and the shared images with the last cluster.
 //! Needs no plan, so it also works for incomplete clusters.
 
-use ktcw_clients::libvirt::{Host, HostError, HostSeen, Owner, blocking, is_cluster_volume};
+use ktcw_clients::libvirt::{Host, HostError, ObservedHost, Owner, blocking, is_cluster_volume};
 use ktcw_model::plan::{IMAGE_POOL, POOL_PREFIX, StoragePlan, is_image};
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ impl Removed {
 /// Deletes everything that has this `mark`. Idempotent.
 pub async fn remove(host: Arc<dyn Host>, mark: &Owner, mut on_progress: impl FnMut(&str)) -> Result<Removed, HostError> {
     let observer = host.clone();
-    let seen: HostSeen = blocking(move || observer.observe()).await?;
+    let seen: ObservedHost = blocking(move || observer.observe()).await?;
     let ours = |other: &Option<Owner>| other.as_ref().is_some_and(|m| m.instance == mark.instance && m.cluster == mark.cluster);
     let mut removed = Removed::default();
     for domain in seen.domains.iter().filter(|domain| ours(&domain.mark)) {
@@ -79,7 +79,7 @@ pub async fn remove(host: Arc<dyn Host>, mark: &Owner, mut on_progress: impl FnM
 
 /// Whether this libvirt has another cluster. One that is just being created counts, because its pool is created before the
 /// images.
-fn in_use(seen: &HostSeen) -> bool {
+fn in_use(seen: &ObservedHost) -> bool {
     seen.pools.iter().any(|pool| pool.name != IMAGE_POOL && (pool.mark.is_some() || pool.name.starts_with(POOL_PREFIX)))
         || seen.domains.iter().any(|domain| domain.mark.is_some())
 }

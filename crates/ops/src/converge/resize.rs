@@ -7,7 +7,7 @@ use crate::power::{self, Machines};
 use crate::preflight::{Refusal, resident_mib};
 use crate::verify::members;
 use ktcw_clients::kube::Pods;
-use ktcw_clients::libvirt::{HostFacts, HostSeen, blocking};
+use ktcw_clients::libvirt::{HostFacts, ObservedHost, blocking};
 use ktcw_model::event::{Event, Events, Stage};
 use ktcw_model::plan::{DiskKind, DiskPlan, DomainPlan, NodePlan, Plan};
 use ktcw_model::spec::{NodeName, Role};
@@ -46,7 +46,7 @@ pub(super) fn journal_resized_nodes<'a>(
 }
 
 /// Whether a VM already has its planned size: after an interruption, or because the user went back to the old one.
-fn has_size(node: &NodePlan, plan: &Plan, seen: &HostSeen) -> bool {
+fn has_size(node: &NodePlan, plan: &Plan, seen: &ObservedHost) -> bool {
     let domain = seen.domains.iter().find(|domain| domain.name == node.domain.name);
     let same = domain.is_some_and(|domain| {
         domain.memory_mib == u64::from(node.domain.memory_mib) && domain.cpus == u32::from(node.domain.cpus)

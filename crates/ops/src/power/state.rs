@@ -1,6 +1,6 @@
 //! The power state of a cluster's VMs, for each VM and summarized: running, paused, off, or a mixture.
 
-use ktcw_clients::libvirt::{DomainState, HostSeen};
+use ktcw_clients::libvirt::{DomainState, ObservedHost};
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
 use serde::{Serialize, Serializer};
@@ -24,7 +24,7 @@ pub enum ClusterPower {
 }
 
 impl Power {
-    pub fn of(plan: &Plan, seen: &HostSeen) -> Power {
+    pub fn of(plan: &Plan, seen: &ObservedHost) -> Power {
         let state = |name: &str| seen.domains.iter().find(|domain| domain.name == name).map(|domain| domain.state);
         Power(plan.nodes.iter().map(|node| (node.name.clone(), state(&node.domain.name))).collect())
     }

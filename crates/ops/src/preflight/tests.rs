@@ -155,7 +155,7 @@ fn existing_volumes_need_no_further_space() {
         host.ensure_blank(storage, &disk.volume, 1, &mark).expect("made");
     }
     let mut seen = host.observe().expect("observed");
-    let judged = |seen: &HostSeen| judge(&plan, &facts(&host, 8192), seen, Some(&mark), 700, None);
+    let judged = |seen: &ObservedHost| judge(&plan, &facts(&host, 8192), seen, Some(&mark), 700, None);
     seen.pools.iter_mut().for_each(|pool| pool.available = Some(0));
     assert_eq!(judged(&seen), [], "nothing to create, so no free space is needed");
     // A missing volume needs its size and the reserve. The pool's own free space has precedence.
@@ -173,7 +173,8 @@ fn existing_disks_are_not_counted_as_new_after_a_host_reboot() {
     define(&host, &plan, &mark);
     host.reboot();
     let seen = host.observe().expect("observed");
-    let judged = |plan: &Plan, mark: Option<&Owner>, seen: &HostSeen| judge(plan, &facts(&host, 16384), seen, mark, 700, Some(1));
+    let judged =
+        |plan: &Plan, mark: Option<&Owner>, seen: &ObservedHost| judge(plan, &facts(&host, 16384), seen, mark, 700, Some(1));
     assert_eq!(judged(&plan, Some(&mark), &seen), []);
     let grown = judged(&sample(3, 2), Some(&mark), &seen);
     assert!(grown[0].message.contains("(image 0, VMs 1025, reserve 1024)"), "a new node needs new disks: {grown:?}");
@@ -183,7 +184,7 @@ fn existing_disks_are_not_counted_as_new_after_a_host_reboot() {
     empty.pools.iter_mut().for_each(|pool| pool.active = true);
     assert!(judged(&plan, Some(&mark), &empty)[0].message.contains("(image 700, VMs 10244, reserve 1024)"));
     // Without defined VMs there is no proof of disks.
-    let begun = HostSeen { domains: Vec::new(), ..seen };
+    let begun = ObservedHost { domains: Vec::new(), ..seen };
     assert_eq!(about(&judged(&plan, Some(&mark), &begun)), ["disk"]);
 }
 

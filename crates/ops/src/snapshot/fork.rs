@@ -12,7 +12,7 @@ use crate::snapshot::etcd;
 use crate::snapshot::lookup::named;
 use crate::snapshot::record::{Compatibility, Name, Record, State};
 use jiff::Timestamp;
-use ktcw_clients::libvirt::{Host, HostFacts, HostSeen, Owner, blocking};
+use ktcw_clients::libvirt::{Host, HostFacts, ObservedHost, Owner, blocking};
 pub use ktcw_clients::netns::in_original_namespace;
 use ktcw_clients::netns::{self, Namespace, NamespaceNames, NetnsError};
 use ktcw_model::plan::{DiskKind, Plan, Resolved, plan};
@@ -146,7 +146,7 @@ fn check_capacity(
     plan: &Plan,
     old: &Plan,
     facts: &HostFacts,
-    (seen, memory): (&HostSeen, u64),
+    (seen, memory): (&ObservedHost, u64),
     free_disk_mib: Option<u64>,
 ) -> Result<(), OpError> {
     let all = preflight::judge(plan, facts, seen, None, 0, free_disk_mib);

@@ -1,6 +1,6 @@
 //! Checks before a save that the storage pool has room for the machines' memory: a full disk would stop every machine on it.
 
-use ktcw_clients::libvirt::HostSeen;
+use ktcw_clients::libvirt::ObservedHost;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
 use std::collections::BTreeMap;
@@ -39,7 +39,7 @@ fn estimate(plan: &Plan, resident_bytes: &BTreeMap<NodeName, u64>) -> SpaceEstim
 /// allowed.
 pub fn check_disk_space(
     plan: &Plan,
-    seen: &HostSeen,
+    seen: &ObservedHost,
     resident_bytes: &BTreeMap<NodeName, u64>,
     free_disk_mib: Option<u64>,
 ) -> Result<(), String> {

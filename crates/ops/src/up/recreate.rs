@@ -6,7 +6,7 @@ use crate::env::Env;
 use crate::error::OpError;
 use crate::preflight::{self, Refusal, refuse};
 use crate::resolve;
-use ktcw_clients::libvirt::{HostFacts, HostSeen, Owner};
+use ktcw_clients::libvirt::{HostFacts, ObservedHost, Owner};
 use ktcw_model::event::{Event, Events};
 use ktcw_model::plan::{Plan, Resolved, plan};
 use ktcw_model::spec::{ClusterName, ClusterSpec};
@@ -19,7 +19,7 @@ pub struct Recreate {
     pub stores: String,
     pub facts: HostFacts,
     /// The host without the old cluster, from `without_cluster`.
-    pub seen: HostSeen,
+    pub seen: ObservedHost,
     /// The old cluster's.
     pub mark: Owner,
     pub free_disk_mib: Option<u64>,
@@ -78,7 +78,7 @@ impl Recreate {
 }
 
 /// The host as it will be without a cluster: its VMs and volumes are gone, and their disk space is free.
-pub fn without_cluster(mut seen: HostSeen, mark: &Owner) -> HostSeen {
+pub fn without_cluster(mut seen: ObservedHost, mark: &Owner) -> ObservedHost {
     let ours = |theirs: &Option<Owner>| theirs.as_ref().is_some_and(|theirs| mark.owns(theirs));
     seen.domains.retain(|domain| !ours(&domain.mark));
     for pool in seen.pools.iter_mut().filter(|pool| ours(&pool.mark)) {

@@ -1,7 +1,7 @@
 //! Lists, defines, starts, stops and removes domains. Every change first checks the ownership mark.
 
 use super::connection::{if_exists, invalid_xml, is_not_found, libvirt_error, retry_schema_load, sleep};
-use crate::libvirt::{DomainSeen, DomainState, Done, HostError, Owner, check_owner, xml};
+use crate::libvirt::{DomainState, Done, HostError, ObservedDomain, Owner, check_owner, xml};
 use ktcw_model::plan::DomainPlan;
 use std::time::{Duration, Instant};
 use uuid::Uuid;
@@ -17,13 +17,13 @@ pub const KIND: &str = "domain";
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Lists all domains, including those that ktcw-vm did not create.
-pub fn observe(conn: &Connect) -> Result<Vec<DomainSeen>, HostError> {
+pub fn observe(conn: &Connect) -> Result<Vec<ObservedDomain>, HostError> {
     let all = conn.list_all_domains(0).map_err(|error| libvirt_error("list", KIND, "(all)", &error))?;
     let mut seen = Vec::with_capacity(all.len());
     for domain in all {
         if let (Some(described), Some(state)) = (describe(&domain)?, state(&domain)?) {
             let Some(info) = if_exists(domain.info(), KIND, &described.name)? else { continue };
-            seen.push(DomainSeen {
+            seen.push(ObservedDomain {
                 name: described.name,
                 uuid: described.uuid,
                 state,

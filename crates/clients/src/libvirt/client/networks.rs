@@ -2,7 +2,7 @@
 //! An active network is never restarted, because that would disconnect its VMs.
 
 use super::connection::{if_exists, invalid_xml, is_not_found, libvirt_error, retry_schema_load};
-use crate::libvirt::{Done, HostError, NetworkSeen, Owner, check_owner, xml};
+use crate::libvirt::{Done, HostError, ObservedNetwork, Owner, check_owner, xml};
 use ktcw_model::plan::NetworkPlan;
 use virt::connect::Connect;
 use virt::error::ErrorNumber;
@@ -12,14 +12,14 @@ use virt::sys;
 const KIND: &str = "network";
 
 /// Lists all networks, including those that ktcw-vm did not create.
-pub fn observe(conn: &Connect) -> Result<Vec<NetworkSeen>, HostError> {
+pub fn observe(conn: &Connect) -> Result<Vec<ObservedNetwork>, HostError> {
     let all = conn.list_all_networks(0).map_err(|error| libvirt_error("list", KIND, "(all)", &error))?;
     let mut seen = Vec::with_capacity(all.len());
     for network in all {
         let name = network.name().unwrap_or_default();
         if let (Some(found), Some(active)) = (describe(&network)?, if_exists(network.is_active(), KIND, &name)?) {
             let (name, uuid, bridge, subnets, mark) = (found.name, found.uuid, found.bridge, found.subnets, found.mark);
-            seen.push(NetworkSeen { name, uuid, active, bridge, subnets, mark });
+            seen.push(ObservedNetwork { name, uuid, active, bridge, subnets, mark });
         }
     }
     seen.sort_by(|a, b| a.name.cmp(&b.name));

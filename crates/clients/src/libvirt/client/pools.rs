@@ -3,7 +3,7 @@
 
 use super::connection::{if_exists, invalid_xml, is_not_found, libvirt_error, retry_schema_load, sleep};
 use super::{transfer, volumes};
-use crate::libvirt::{Done, HostError, MARK_VOLUME, Owner, PoolSeen, check_owner, describe_owner, is_cluster_volume, xml};
+use crate::libvirt::{Done, HostError, MARK_VOLUME, ObservedPool, Owner, check_owner, describe_owner, is_cluster_volume, xml};
 use ktcw_model::plan::{IMAGE_POOL, POOL_PREFIX, StoragePlan};
 use ktcw_model::spec::ClusterName;
 use nix::sys::statfs;
@@ -48,7 +48,7 @@ pub fn takes_direct_io(dir: &str) -> bool {
 }
 
 /// Lists all pools. Volumes are listed only for pools of ktcw-vm.
-pub fn observe(conn: &Connect) -> Result<Vec<PoolSeen>, HostError> {
+pub fn observe(conn: &Connect) -> Result<Vec<ObservedPool>, HostError> {
     let all = conn.list_all_storage_pools(0).map_err(|error| libvirt_error("list", KIND, "(all)", &error))?;
     let mut seen = Vec::with_capacity(all.len());
     for pool in all {
@@ -56,7 +56,7 @@ pub fn observe(conn: &Connect) -> Result<Vec<PoolSeen>, HostError> {
         let active = if_exists(pool.is_active(), KIND, &found.name)?.unwrap_or(false);
         let images = found.name == IMAGE_POOL;
         let of_ours = images || found.name.starts_with(POOL_PREFIX);
-        let mut one = PoolSeen {
+        let mut one = ObservedPool {
             name: found.name.clone(),
             uuid: found.uuid,
             active,

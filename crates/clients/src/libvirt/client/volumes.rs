@@ -6,7 +6,7 @@ use super::pools;
 use super::transfer::{self, UploadError};
 use crate::libvirt::errors::UPLOAD_TAKEN_OVER;
 use crate::libvirt::xml::{self, NewVolume};
-use crate::libvirt::{Done, HostError, Owner, Progress, VolumeFormat, VolumeSeen};
+use crate::libvirt::{Done, HostError, ObservedVolume, Owner, Progress, VolumeFormat};
 use ktcw_model::plan::{StoragePlan, is_image};
 use sha2::{Digest, Sha256};
 use std::fs::{File, TryLockError};
@@ -34,7 +34,7 @@ fn completion_marker(volume: &str) -> String {
 }
 
 /// Lists the pool's volumes; none if another process has stopped or removed the pool.
-pub fn observe(pool: &StoragePool) -> Result<Vec<VolumeSeen>, HostError> {
+pub fn observe(pool: &StoragePool) -> Result<Vec<ObservedVolume>, HostError> {
     let all = match pool.list_all_volumes(0) {
         Ok(all) => all,
         Err(error) if is_not_found(&error) || error.message().contains("is not active") => return Ok(Vec::new()),
@@ -44,7 +44,7 @@ pub fn observe(pool: &StoragePool) -> Result<Vec<VolumeSeen>, HostError> {
     for volume in all {
         // Each of these calls fails if the volume was deleted since it was listed.
         if let (Ok(name), Ok(info), Ok(path)) = (volume.name(), volume.info(), volume.path()) {
-            seen.push(VolumeSeen { name, capacity: info.capacity, allocation: info.allocation, path });
+            seen.push(ObservedVolume { name, capacity: info.capacity, allocation: info.allocation, path });
         }
     }
     seen.sort_by(|a, b| a.name.cmp(&b.name));
@@ -52,7 +52,7 @@ pub fn observe(pool: &StoragePool) -> Result<Vec<VolumeSeen>, HostError> {
 }
 
 /// Selects the completely uploaded images from the volumes of the image pool.
-pub fn completed_images(all: Vec<VolumeSeen>) -> Vec<VolumeSeen> {
+pub fn completed_images(all: Vec<ObservedVolume>) -> Vec<ObservedVolume> {
     let names: std::collections::BTreeSet<String> = all.iter().map(|volume| volume.name.clone()).collect();
     all.into_iter().filter(|volume| names.contains(&completion_marker(&volume.name))).collect()
 }
@@ -280,13 +280,13 @@ pub fn remove(conn: &Connect, plan: &StoragePlan, name: &str, mark: &Owner) -> R
 }
 
 /// Splits the volumes of the image pool into images with their completion markers, complete or not, and files of other origin.
-pub fn split_images(all: Vec<VolumeSeen>) -> (Vec<VolumeSeen>, Vec<VolumeSeen>) {
+pub fn split_images(all: Vec<ObservedVolume>) -> (Vec<ObservedVolume>, Vec<ObservedVolume>) {
     let image = |name: &str| is_image(name.strip_suffix(&completion_marker("")).unwrap_or(name));
     all.into_iter().partition(|volume| image(&volume.name))
 }
 
 /// Deletes the volumes, the one named `last` at the end.
-pub fn delete_all(pool: &StoragePool, volumes: Vec<VolumeSeen>, last: &str) -> Result<(), HostError> {
+pub fn delete_all(pool: &StoragePool, volumes: Vec<ObservedVolume>, last: &str) -> Result<(), HostError> {
     let mut names: Vec<String> = volumes.into_iter().map(|volume| volume.name).collect();
     names.sort_by_key(|name| name == last);
     for name in names {

@@ -2,8 +2,8 @@
 
 use super::{Echo, FakeDomain, FakeHost, FakeNetwork, FakePool, FakeVolume, RESIDENT_BYTES, ensure_disk, libvirt_error, missing};
 use crate::libvirt::{
-    Console, DomainSeen, DomainState, Done, Host, HostError, HostFacts, HostSeen, MARK_VOLUME, NetworkSeen, Owner, PoolSeen,
-    Progress, VolumeFormat, VolumeSeen, check_owner, is_cluster_volume,
+    Console, DomainState, Done, Host, HostError, HostFacts, MARK_VOLUME, ObservedDomain, ObservedHost, ObservedNetwork,
+    ObservedPool, ObservedVolume, Owner, Progress, VolumeFormat, check_owner, is_cluster_volume,
 };
 use ktcw_model::plan::{DomainPlan, NetworkPlan, StoragePlan};
 use ktcw_model::spec::NodeName;
@@ -24,9 +24,9 @@ impl Host for FakeHost {
         self.read(|_| Ok(self.facts.clone()))
     }
 
-    fn observe(&self) -> Result<HostSeen, HostError> {
+    fn observe(&self) -> Result<ObservedHost, HostError> {
         self.read(|world| {
-            let domain = |(name, domain): (&String, &FakeDomain)| DomainSeen {
+            let domain = |(name, domain): (&String, &FakeDomain)| ObservedDomain {
                 name: name.clone(),
                 uuid: domain.uuid,
                 state: domain.state,
@@ -35,13 +35,13 @@ impl Host for FakeHost {
                 mark: domain.mark.clone(),
                 node: domain.node.clone(),
             };
-            let volume = |(name, volume): (&String, &FakeVolume)| VolumeSeen {
+            let volume = |(name, volume): (&String, &FakeVolume)| ObservedVolume {
                 name: name.clone(),
                 capacity: volume.capacity(),
                 allocation: volume.capacity(),
                 path: format!("/fake/{name}"),
             };
-            let pool = |(name, pool): (&String, &FakePool)| PoolSeen {
+            let pool = |(name, pool): (&String, &FakePool)| ObservedPool {
                 name: name.clone(),
                 uuid: pool.uuid,
                 active: pool.active,
@@ -49,7 +49,7 @@ impl Host for FakeHost {
                 available: pool.active.then_some(100 << 30),
                 mark: pool.mark.clone(),
             };
-            Ok(HostSeen {
+            Ok(ObservedHost {
                 domains: world.domains.iter().map(domain).collect(),
                 networks: world.networks.values().map(|network| network.seen.clone()).collect(),
                 pools: world.pools.iter().map(pool).collect(),
@@ -74,7 +74,7 @@ impl Host for FakeHost {
                     return Err(HostError::Differs { kind: "network", name: plan.name.clone(), what });
                 }
             }
-            let seen = NetworkSeen {
+            let seen = ObservedNetwork {
                 name: plan.name.clone(),
                 uuid: plan.uuid,
                 active: true,

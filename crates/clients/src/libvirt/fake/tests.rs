@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::libvirt::samples::{controller, mark_in, network, storage};
-use crate::libvirt::{Host, HostSeen, VolumeFormat};
+use crate::libvirt::{Host, ObservedHost, VolumeFormat};
 use ktcw_model::plan::Accel;
 use std::path::Path;
 
@@ -42,7 +42,7 @@ fn take_down(host: &FakeHost) -> Result<(), HostError> {
 }
 
 /// Number of resources, without the shared image pool.
-fn count_resources(seen: &HostSeen) -> usize {
+fn count_resources(seen: &ObservedHost) -> usize {
     seen.domains.len() + seen.networks.len() + seen.pools.iter().filter(|pool| pool.name != storage().image_pool).count()
 }
 

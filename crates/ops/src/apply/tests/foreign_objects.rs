@@ -5,7 +5,7 @@ use super::lab::{Lab, sample};
 use super::{Runs, block_on};
 use crate::apply::remove;
 use crate::preflight;
-use ktcw_clients::libvirt::{Host, HostError, HostSeen, Owner};
+use ktcw_clients::libvirt::{Host, HostError, ObservedHost, Owner};
 use ktcw_model::plan::{IMAGE_POOL, Plan};
 use proptest::prelude::*;
 use std::sync::Arc;
@@ -65,7 +65,7 @@ fn add(lab: &Lab, kind: Kind, collision: Collision) -> bool {
 }
 
 /// Everything without an ownership mark, and files in the image pool that are no images.
-fn foreign_objects(lab: &Lab) -> HostSeen {
+fn foreign_objects(lab: &Lab) -> ObservedHost {
     let mut seen = lab.host.observe().expect("observed");
     seen.domains.retain(|domain| domain.mark.is_none());
     seen.networks.retain(|network| network.mark.is_none());

@@ -3,7 +3,7 @@
 
 use super::killed::TestHost;
 use crate::error::OpError;
-use ktcw_clients::libvirt::HostSeen;
+use ktcw_clients::libvirt::ObservedHost;
 use ktcw_state::crash::{for_each_point, temp_dir};
 use ktcw_state::failpoint;
 use std::path::Path;
@@ -124,7 +124,7 @@ fn child_on_a_small_file_system() {
         test_host
     };
     let whole = test_host("whole", "size=64m,nr_inodes=4096");
-    let before: HostSeen = whole.lab().host_seen();
+    let before: ObservedHost = whole.lab().host_seen();
     whole.up().expect("there is room");
     let (pages, names) = used(&whole.clusters());
     let limits: Vec<DiskLimit> =

@@ -10,7 +10,7 @@ use crate::resolve::Files;
 use crate::settings::SettingsFiles;
 use crate::up::{CheckedPlan, UpRequest, apply_checked_plan, existing};
 use crate::{down, samples};
-use ktcw_clients::libvirt::{HostSeen, Owner};
+use ktcw_clients::libvirt::{ObservedHost, Owner};
 use ktcw_model::event::Events;
 use ktcw_model::plan::{Ca, Plan, plan};
 use ktcw_model::spec::{ClusterSpec, NodeName};
@@ -226,7 +226,7 @@ impl TestHost {
     }
 
     /// Checks that `down` restores the state before the first `up`, and that a second one changes nothing.
-    pub(super) fn goes_down(&self, before: &HostSeen, about: &str) {
+    pub(super) fn goes_down(&self, before: &ObservedHost, about: &str) {
         self.down().unwrap_or_else(|error| panic!("{about}: {}", error.text()));
         assert_eq!(&self.lab().host_seen(), before, "{about}");
         self.is_forgotten_by_kubectl(about);

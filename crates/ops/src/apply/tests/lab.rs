@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use ktcw_clients::kube::ApiServers;
 use ktcw_clients::libvirt::HostError;
 use ktcw_clients::libvirt::fake::{FailurePoint, FakeHost};
-use ktcw_clients::libvirt::{DomainState, Host, HostSeen, Owner};
+use ktcw_clients::libvirt::{DomainState, Host, ObservedHost, Owner};
 use ktcw_clients::ssh::fake::{FakeGuests, Reply};
 use ktcw_clients::ssh::{Cmd, Guest, GuestError, keys};
 use ktcw_model::plan::{NodePlan, Plan, Resolved, plan, samples};
@@ -80,7 +80,7 @@ struct Member {
 /// The state of a cluster, for comparisons.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Snapshot {
-    host: HostSeen,
+    host: ObservedHost,
     machines: BTreeMap<NodeName, Machine>,
     manifests: BTreeSet<String>,
     registered: BTreeMap<NodeName, Registered>,
@@ -268,7 +268,7 @@ impl Lab {
     }
 
     /// The state of libvirt without the shared image pool.
-    pub fn host_seen(&self) -> HostSeen {
+    pub fn host_seen(&self) -> ObservedHost {
         let mut seen = self.host.observe().expect("observed");
         seen.pools.retain(|pool| pool.name != self.plan.storage.image_pool);
         seen

@@ -5,7 +5,7 @@ use crate::node_memory::Memory;
 use crate::preflight::firewall::Obstacle;
 use crate::snapshot::Record;
 use ktcw_clients::libvirt::route::RouteConflict;
-use ktcw_clients::libvirt::{HostFacts, PoolSeen};
+use ktcw_clients::libvirt::{HostFacts, ObservedPool};
 use ktcw_model::spec::NodeName;
 use ktcw_pki::check::Row;
 use ktcw_state::journal::History;
@@ -58,7 +58,7 @@ pub struct Facts {
     pub host: HostFacts,
     /// Free disk space for the storage pools in MiB; `None`: unknown, on a remote host.
     pub free_disk_mib: Option<u64>,
-    pub pool: Option<PoolSeen>,
+    pub pool: Option<ObservedPool>,
     pub snapshots: Vec<Record>,
     /// Rules of the host's packet filter that block the cluster's network.
     pub obstacles: Vec<Obstacle>,

@@ -31,12 +31,12 @@ fn a_fork_has_the_same_files_and_addresses_but_its_own_libvirt_objects() {
 
 #[test]
 fn a_fork_is_refused_without_enough_memory_or_disk_space() {
-    use ktcw_clients::libvirt::PoolSeen;
+    use ktcw_clients::libvirt::ObservedPool;
     let old = lab();
     let fork = forked(&old, &second());
     let memory: u64 = fork.nodes.iter().map(preflight::resident_mib).sum();
     let volume =
-        ktcw_clients::libvirt::VolumeSeen { name: "v".into(), capacity: 20 << 30, allocation: 3 << 30, path: String::new() };
+        ktcw_clients::libvirt::ObservedVolume { name: "v".into(), capacity: 20 << 30, allocation: 3 << 30, path: String::new() };
     let judged_with = |memory_mib: u64, room_mib: u64, in_snapshots: u64| {
         let facts = HostFacts {
             uri: String::new(),
@@ -49,7 +49,7 @@ fn a_fork_is_refused_without_enough_memory_or_disk_space() {
             free_memory_mib: memory_mib,
             cpus: 2,
         };
-        let pool = PoolSeen {
+        let pool = ObservedPool {
             name: old.storage.pool.clone(),
             uuid: old.storage.pool_uuid,
             active: true,
@@ -57,7 +57,7 @@ fn a_fork_is_refused_without_enough_memory_or_disk_space() {
             available: Some(room_mib << 20),
             mark: None,
         };
-        let seen = HostSeen { pools: vec![pool], ..HostSeen::default() };
+        let seen = ObservedHost { pools: vec![pool], ..ObservedHost::default() };
         check_capacity(&fork, &old, &facts, (&seen, in_snapshots), None).map_err(|error| error.text())
     };
     let judged = |memory_mib, room_mib| judged_with(memory_mib, room_mib, 0);

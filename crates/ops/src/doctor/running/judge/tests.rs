@@ -3,7 +3,7 @@
 use super::super::read;
 use super::*;
 use crate::lab::{LabRecords, Open, Phase};
-use ktcw_clients::libvirt::{HostFacts, PoolSeen, VolumeSeen};
+use ktcw_clients::libvirt::{HostFacts, ObservedPool, ObservedVolume};
 use ktcw_model::plan::samples;
 use ktcw_model::spec::Role;
 use ktcw_pki::check::Row;
@@ -112,8 +112,8 @@ fn a_healthy_cluster_passes_and_each_problem_gives_one_finding() {
         assert_eq!(bad(&plan, &facts), [(what, state)], "case {i}");
     }
     let mut facts = healthy(&plan);
-    let volume = VolumeSeen { name: "v".into(), capacity: 20 << 30, allocation: 1 << 30, path: String::new() };
-    facts.pool = Some(PoolSeen {
+    let volume = ObservedVolume { name: "v".into(), capacity: 20 << 30, allocation: 1 << 30, path: String::new() };
+    facts.pool = Some(ObservedPool {
         name: plan.storage.pool.clone(),
         uuid: plan.storage.pool_uuid,
         active: true,
