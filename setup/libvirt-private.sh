@@ -58,6 +58,15 @@ end() {
     kill -9 "$pid" 2>/dev/null || true
 }
 
+# If the daemons were killed, the namespace still has their bridges. The new libvirtd does not know them, and could not start its networks.
+remove_stale_bridges() {
+    local bridge
+    [ -e "$state/made-namespace" ] || return 0
+    for bridge in $(ip -n "$namespace" -brief link show type bridge | awk '/^kt.*NO-CARRIER/ { print $1 }'); do
+        ip -n "$namespace" link delete "$bridge"
+    done
+}
+
 start() {
     for program in libvirtd virtlogd virsh unshare nsenter ip dnsmasq qemu-system-x86_64; do
         command -v "$program" >/dev/null || fail "$program is not installed"
@@ -73,6 +82,7 @@ start() {
         # Delete stale sockets and PID files.
         rm -rf "${state:?}/run"
         mkdir "$state/run"
+        remove_stale_bridges
         # Make all mounts private except /run/netns: network namespaces that are created inside (for forks) must be visible outside.
         # shellcheck disable=SC2016
         nsenter --net="/run/netns/$namespace" unshare --mount --propagation unchanged -- bash -euc '
