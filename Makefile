@@ -11,6 +11,8 @@ SIZE ?=
 ARGS ?=
 # Debian mirror for the VM image. Needed if apt has no Debian mirror configured, as on Ubuntu. See www.debian.org/mirror/list
 MIRROR ?=
+# Other versions than the default ones: make up VERSIONS="--kubernetes 1.36 --etcd-version 3.6"
+VERSIONS ?=
 
 ktcw := bin/ktcw-vm
 scripts := $(wildcard setup/*.sh images/*/*.sh tests/shop/*.sh crates/ops/src/*/*.sh) .ci/run bin/ktcw-vm
@@ -21,13 +23,13 @@ program := $(or $(KTCW_PROGRAM),$(or $(CARGO_TARGET_DIR),target)/release/ktcw-vm
 
 .PHONY: up
 up: setup build preflight images ## install dependencies, build, and create a cluster
-	@$(ktcw) up $(SIZE) $(ARGS)
+	@$(ktcw) up $(SIZE) $(VERSIONS) $(ARGS)
 	@echo; echo "To use the cluster, run 'make shell' or $(ktcw)."
 
 # Check the settings and the host before the long image build.
 .PHONY: preflight
 preflight: build
-	@$(ktcw) up --preflight $(SIZE) $(ARGS)
+	@$(ktcw) up --preflight $(SIZE) $(VERSIONS) $(ARGS)
 
 .PHONY: status
 status: ## show the cluster's nodes
@@ -62,7 +64,7 @@ build: ## build the program (bin/ktcw-vm)
 
 .PHONY: images
 images: build ## build the VM image
-	@setup/images.sh $(program) $(if $(MIRROR),--mirror "$(MIRROR)")
+	@setup/images.sh $(program) $(VERSIONS) $(if $(MIRROR),--mirror "$(MIRROR)")
 
 ##@ Checks
 
@@ -106,6 +108,10 @@ bench: ## run the benchmarks (results in target/bench)
 bench-build: ## compare build times with those of an older commit
 	@setup/install.sh build
 	@setup/bench-build.sh
+
+.PHONY: newest
+newest: ## try newer releases of Kubernetes, etcd, containerd and CoreDNS (results in target/newest)
+	@setup/newest.sh
 
 .PHONY: lint
 lint: ## check formatting, lints and licences

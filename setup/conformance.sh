@@ -8,19 +8,22 @@ set -euo pipefail
 # shellcheck source=setup/env.sh
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
+version=$(go -C "$root/tests/conformance" list -m -f '{{.Version}}' k8s.io/kubernetes)
+ktcw=${KTCW_PROGRAM:-$target/release/ktcw-vm}
+
 # Build first: the VMs may be in a network namespace without internet access.
 if [ -z "${KTCW_CONFORMANCE:-}" ]; then
+  "$root/setup/images.sh" "$ktcw" --kubernetes "$version"
   KTCW_CONFORMANCE=$("$root/setup/test-images.sh" conformance)
   export KTCW_CONFORMANCE
   exec "$root/setup/libvirt.sh" exec "$root/setup/conformance.sh" "$@"
 fi
 suite=$KTCW_CONFORMANCE
 export KTCW_CLUSTER=conformance no_proxy='*' NO_PROXY='*'
-ktcw=${KTCW_PROGRAM:-$target/release/ktcw-vm}
 work=$(mktemp -d) registry=
 trap '[ -z "$registry" ] || kill "$registry" 2>/dev/null; rm -rf -- "$work"' EXIT
 
-"$ktcw" up --etcd 3 --workers 2 --worker-mem 2048 --no-golden "$@"
+"$ktcw" up --kubernetes "$version" --etcd 3 --workers 2 --worker-mem 2048 --no-golden "$@"
 "$ktcw" image load "$suite/images.tar"
 (umask 077 && "$ktcw" kubeconfig >"$work/kubeconfig")
 ln -s "$(built_program hyperkube)" "$work/kubectl"

@@ -27,8 +27,8 @@ profile=debug cargo_flags=(--locked)
 case $suite in
   smoke) deadline=1500 filter=(smoke::) ;;
   e2e) deadline=4000 filter=(--skip smoke:: --skip bench:: --skip soak:: --skip emulated:: --skip full::) ;;
-  full) deadline=14400 filter=(--skip smoke:: --skip bench:: --skip soak::) ;;
-  bench) deadline=7200 filter=(bench:: emulated::) profile=release cargo_flags+=(--release) ;;
+  full) deadline=28800 filter=(--skip smoke:: --skip bench:: --skip soak::) ;;
+  bench) deadline=14400 filter=(bench:: emulated::) profile=release cargo_flags+=(--release) ;;
   soak) deadline=$((${KTCW_SOAK_SECONDS:-3600} + 3600)) filter=(soak::) ;;
   *) die 2 "usage: setup/e2e.sh smoke|e2e|full|bench|soak [libtest arguments…]" ;;
 esac
@@ -49,6 +49,8 @@ if [ "${KTCW_E2E_BUILT:-}" != 1 ]; then
   cargo build "${cargo_flags[@]}" --bin ktcw-vm
   cargo test "${cargo_flags[@]}" --test e2e --test libvirt_real --no-run
   "$root/setup/images.sh" "$program"
+  # The versions that tests/e2e/upgrade.rs starts with.
+  case $suite in e2e | full | bench) "$root/setup/images.sh" "$program" --kubernetes 1.36 --etcd-version 3.6 ;; esac
   case $suite in e2e | full)
     KTCW_CONFORMANCE=$("$root/setup/test-images.sh" conformance)
     KTCW_SHOP=$("$root/setup/test-images.sh" shop)
@@ -157,8 +159,8 @@ choose_mode
 say "$suite: mode $mode ($reason)"
 # Without KVM, a cluster of five nodes takes half an hour to start. Tests that the caller selects are not skipped.
 if [ "$mode" = tcg ] && [ "$suite" = e2e ] && [ $# -eq 0 ]; then
-  say "NOT TESTED: clusters of five nodes, drills and labs, because KVM does not work; make e2e-full includes them and takes hours"
-  filter+=(--skip cluster:: --skip down::)
+  say "NOT TESTED: clusters of five nodes, drills, labs and upgrades, because KVM does not work; make e2e-full includes them and takes hours"
+  filter+=(--skip cluster:: --skip down:: --skip upgrade::)
 fi
 environment=(KTCW_E2E="$suite" KTCW_E2E_MODE="$mode" KTCW_E2E_ARTEFACTS="$artefacts" XDG_STATE_HOME="$work/state")
 if [ "$mode" = kvm-test-kernel ]; then environment+=(KTCW_E2E_KERNEL="$work/vmlinux"); fi

@@ -41,8 +41,6 @@ build_suite() {
   local version program
   use_image_go_settings
   version=$(go -C "$sources" list -m -f '{{.Version}}' k8s.io/kubernetes)
-  grep -q "k8s.io/kubernetes $version\$" "$root/images/hyperkube/go.mod" ||
-    die 1 "tests/conformance/go.mod pins Kubernetes $version, but images/hyperkube/go.mod pins another version"
   local -a flags=(-trimpath -buildvcs=false -ldflags "-s -w -X k8s.io/component-base/version.gitVersion=$version")
   go -C "$sources" test "${flags[@]}" -c -vet=off -o "$fresh/e2e.test" k8s.io/kubernetes/test/e2e
   go -C "$sources" build "${flags[@]}" -o "$fresh/runner" .

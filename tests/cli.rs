@@ -228,8 +228,14 @@ fn with_snapshots(dir: &ClusterDir) {
     let lock = dir.lock("snapshot save").expect("free");
     let text = |text: &str| text.to_owned();
     let (image_key, qemu_version) = (text("2"), text("10.0.0"));
-    let fits =
-        Compatibility { plan_sha256: text("1"), image_key, kernel_sha256: text("3"), qemu_version, nodes: BTreeSet::new() };
+    let fits = Compatibility {
+        plan_sha256: text("1"),
+        image_key,
+        kernel_sha256: text("3"),
+        qemu_version,
+        nodes: BTreeSet::new(),
+        versions: Default::default(),
+    };
     let name = Name::parse("one").expect("a name");
     let begun = Record::begun(name, fits, BTreeMap::new(), jiff::Timestamp::now());
     dir.save_snapshot(&lock, "one", &Record { state: State::Complete, ..begun }).expect("saved");
@@ -305,6 +311,7 @@ fn with_a_lab_that_is_open() {
     let lock = dir.lock("lab start").expect("free");
     let text = |text: &str| text.to_owned();
     let fits = Compatibility {
+        versions: Default::default(),
         plan_sha256: text("1"),
         image_key: text("2"),
         kernel_sha256: text("3"),

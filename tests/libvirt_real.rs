@@ -444,7 +444,7 @@ fn an_unresponsive_daemon_times_out_and_is_used_again_when_it_resumes() {
     host.observe().expect("found again");
 }
 
-/// A daemon's first XML validation initializes libxml2's tables, and concurrent callers are told that libvirt's own schema is broken. `up`
+/// A daemon's first XML validation initializes libxml2's tables, and concurrent callers get the error that libvirt's own schema is broken. `up`
 /// creates the network and the pools concurrently, so it would hit this on every freshly booted host.
 #[test]
 #[ignore = "needs root and libvirtd; run with `cargo test --test libvirt_real -- --ignored`"]

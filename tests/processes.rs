@@ -1,4 +1,4 @@
-//! Tests many concurrent processes of the program, and a hanging libvirt: which process gets the lock, what the others are told, and what a
+//! Tests many concurrent processes of the program, and a hanging libvirt: which process gets the lock, which error the others get, and what a
 //! killed holder leaves behind. A socket that accepts connections and never responds replaces libvirt, so a process holds a cluster's lock
 //! until the test releases it. No VM is needed.
 

@@ -50,6 +50,7 @@ var components = []struct {
 	{"kubectl", func() *cobra.Command { return cmd.NewDefaultKubectlCommand() }},
 	// The kubelet installs the signal handlers itself when it runs; they can be installed once.
 	{"kubelet", func() *cobra.Command { return kubelet.NewKubeletCommand(context.Background()) }},
+	{"kinds", kindsCommand},
 }
 
 func main() {

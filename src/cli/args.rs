@@ -4,12 +4,14 @@ mod cluster;
 mod output;
 mod practice;
 mod tools;
+mod upgrade;
 mod values;
 
 pub use cluster::*;
 pub use output::*;
 pub use practice::*;
 pub use tools::*;
+pub use upgrade::*;
 
 use clap::{Args, Parser, Subcommand};
 use ktcw_model::spec::NodeName;
@@ -104,6 +106,10 @@ pub enum Verb {
     Resume(Resume),
     /// Add or remove nodes
     Node(NodeArgs),
+    /// Upgrade Kubernetes and etcd under load, or go back
+    Upgrade(UpgradeArgs),
+    /// List the available versions of Kubernetes and etcd
+    Versions,
     /// Save and restore the whole cluster
     Snapshot(SnapshotArgs),
     /// Show nodes, etcd members and lease holders

@@ -2,7 +2,7 @@
 
 use super::args::{Format, Global, ImageCommand};
 use super::{exit, render};
-use ktcw_image::BuildOptions;
+use ktcw_image::{BuildOptions, release};
 use ktcw_model::spec::ClusterName;
 use ktcw_ops::OpError;
 use ktcw_ops::container_images;
@@ -12,13 +12,21 @@ use std::path::Path;
 pub async fn run(global: &Global, command: &ImageCommand) -> Result<u8, OpError> {
     let cache = ktcw_image::cache_dir();
     match command {
-        ImageCommand::Build { force, mirror } => {
+        ImageCommand::Build { versions, force, mirror } => {
+            let choose = |(product, request)| release::choose(product, request).map(|version| (product, version));
+            let releases = versions.wanted().requests().into_iter().map(choose).collect::<Result<Vec<_>, _>>()?;
             let options = BuildOptions { force: *force, mirror: mirror.clone(), ..BuildOptions::new(cache) };
             let json = global.format == Format::Json;
-            let built = ktcw_image::build(&options, &mut |event| match json {
+            let mut on_event = |event| match json {
                 true => render::print_line(&serde_json::to_string(&event).unwrap_or_default()),
                 false => render::status(&line(&event)),
-            })?;
+            };
+            let built = ktcw_image::build(&options, &mut on_event)?;
+            for (product, version) in releases {
+                if version != release::defaults().get(product) {
+                    ktcw_image::build_release(&options, product, version, &mut on_event)?;
+                }
+            }
             if !json {
                 let (key, dir) = (ktcw_image::short(&built.key), built.dir.display());
                 render::print_line(&format!("image {key}: {} MiB in {dir}", built.size_bytes >> 20));

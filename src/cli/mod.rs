@@ -33,6 +33,7 @@ mod tools;
 mod top;
 mod tour;
 mod up;
+mod upgrade;
 mod verify;
 
 use args::{Cli, ImageCommand, Verb};
@@ -72,14 +73,14 @@ fn run(cli: &Cli) -> Result<u8, OpError> {
 
 /// Whether a command accepts an invalid `--connect` URI, because it reports the problem itself or does not use libvirt.
 fn works_without_libvirt(verb: &Verb) -> bool {
-    matches!(verb, Verb::List(_) | Verb::Doctor(_) | Verb::Completions { .. })
+    matches!(verb, Verb::List(_) | Verb::Versions | Verb::Doctor(_) | Verb::Completions { .. })
 }
 
 /// Whether a command connects to nodes. For a fork it must then run in the fork's network namespace: outside of it, the nodes of the
 /// original cluster answer at the same addresses and with the same keys.
 fn connects_to_nodes(verb: &Verb) -> bool {
     match verb {
-        Verb::Down(_) | Verb::Plan(_) | Verb::Completions { .. } | Verb::List(_) => false,
+        Verb::Down(_) | Verb::Plan(_) | Verb::Completions { .. } | Verb::List(_) | Verb::Versions => false,
         Verb::Doctor(args) => args.running,
         Verb::Image(args) => matches!(args.command, ImageCommand::Load { .. } | ImageCommand::Unload { .. }),
         _ => true,
@@ -121,6 +122,8 @@ async fn dispatch(cli: &Cli) -> Result<u8, OpError> {
     match &cli.verb {
         Verb::Up(args) => up::run(global, args).await,
         Verb::Plan(args) => plan::run(global, args),
+        Verb::Upgrade(args) => upgrade::run(global, args).await,
+        Verb::Versions => upgrade::versions(global),
         Verb::Verify => verify::run(global).await,
         Verb::Down(down) => down::run(global, down).await,
         Verb::Stop(args) => power::stop(global, args).await,

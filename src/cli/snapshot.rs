@@ -72,7 +72,7 @@ fn print_saved(global: &Global, env: &Env, saved: &Saved) {
     }
 }
 
-fn print_restored(global: &Global, env: &Env, restored: &Restored) {
+pub fn print_restored(global: &Global, env: &Env, restored: &Restored) {
     let Restored { record, window, back, after, report, took, .. } = restored;
     match global.format {
         Format::Json => {

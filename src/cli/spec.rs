@@ -5,7 +5,7 @@ use crate::cli::config::Config;
 use ktcw_model::spec::{ClusterName, ClusterSpec, RawSpec};
 use ktcw_ops::settings::{self, SettingsFiles};
 use ktcw_ops::up::{ClusterDir, existing};
-use ktcw_ops::{OpError, resolve};
+use ktcw_ops::{OpError, resolve, versions};
 
 /// What a command was asked for.
 pub struct RequestedSpec {
@@ -31,6 +31,7 @@ pub fn spec_of(global: &Global, args: &SpecArgs) -> Result<RequestedSpec, OpErro
         cluster = Some(dir);
     }
     let spec = ktcw_model::spec::validate_existing(&raw, cluster.as_ref().map(ClusterDir::spec));
+    let spec = spec.and_then(|spec| versions::choose(&raw, spec, cluster.as_ref()));
     let wanted = spec.and_then(|mut spec| settings::read_files(&raw, &mut spec).map(|files| (spec, files)));
     let wanted = wanted.map_err(|found| problems.extend(found));
     let with_line = |problem| config.as_ref().and_then(|config| config.locate(problem, &flags));

@@ -4,6 +4,7 @@ use super::args::{Format, Global, Output};
 use super::{exit, render};
 use ktcw_ops::OpError;
 use ktcw_ops::power::state::word;
+use ktcw_ops::preconditions::unfinished_upgrade_hint;
 use ktcw_ops::status::{self, RouteConflict, Status, WORKER};
 use ktcw_ops::verify::INTERRUPTED_STOP;
 
@@ -57,6 +58,10 @@ fn text(status: &Status) -> String {
         out.push_str(&format!("{message}\n  → {hint}\n"));
     }
     out.push_str(&format!("{table}\n"));
+    out.push_str(&match status.upgrading_to {
+        None => format!("versions: {}\n", status.versions),
+        Some(target) => format!("versions: changing to {target}\n  {}\n", unfinished_upgrade_hint(&status.cluster)),
+    });
     for (lease, holder) in &status.leases {
         out.push_str(&format!("{lease}: {}\n", holder_name(holder.as_deref(), "no answer")));
     }
@@ -101,6 +106,8 @@ mod tests {
             leases: ELECTIONS.map(|name| (name.to_owned(), None)).into(),
             addons: [("metrics".to_owned(), Some(false)), ("storage".to_owned(), Some(true))].into(),
             detour: None,
+            versions: ktcw_image::release::defaults(),
+            upgrading_to: None,
             interrupted_stops: vec![NodeName::worker(0)],
             warnings: Vec::new(),
         };

@@ -6,8 +6,8 @@ godebug default=go1.26
 
 require k8s.io/kubernetes v1.36.3
 
-// Keep all versions equal to those in images/hyperkube/go.mod: the suite must match
-// the cluster, and equal versions share the compiler cache.
+// Keep all versions equal to those of one go.mod below images/hyperkube,
+// so that both builds share the compiler cache.
 replace (
 	k8s.io/api => k8s.io/api v0.36.3
 	k8s.io/apiextensions-apiserver => k8s.io/apiextensions-apiserver v0.36.3

@@ -2,6 +2,7 @@
 //! program's own cost, `plan`, `verify`, and what the machines take of the host's memory after ten minutes.
 //! The JSON is kept in `target/bench`; a target that is missed fails the benchmark after everything was measured.
 
+mod upgrade;
 mod workloads;
 
 use crate::rig::{Remove, Rig, artefacts, command, eventually, step, suite_is, virsh};

@@ -3,6 +3,7 @@
 //!
 //! - `smoke`: one machine, in `make test`.
 //! - `cluster`: one test per case on a shared cluster, in `make e2e`; `down` removes it, `without_kvm` and `bad_input` need none.
+//! - `upgrade`: a cluster with older versions, in `make e2e`.
 //! - `full`: long runs and other clusters, only in `make e2e-full`, which runs everything else too.
 //! - `bench` and `emulated`: `make bench`; `soak`: `make soak`.
 //!
@@ -32,5 +33,6 @@ mod running_drill;
 mod shop;
 mod smoke;
 mod soak;
+mod upgrade;
 mod without_kvm;
 mod writer;

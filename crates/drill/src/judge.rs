@@ -18,6 +18,7 @@ mod proof_tests;
 pub mod quorum;
 #[cfg(test)]
 mod tests;
+pub mod upgrade;
 pub mod windows;
 
 use crate::judge::checker::{Checked, Violation, check};
@@ -78,7 +79,8 @@ pub fn judge(record: &Record) -> Judgement {
         checked.violations.retain(Violation::needs_no_log);
     }
     let figures = figures(record, &checked);
-    let proofs = [v1_fault_proven(record), v2_load_ran(record)];
+    let proofs =
+        [record.upgrade.as_ref().map_or_else(|| v1_fault_proven(record), upgrade::v1_versions_changed), v2_load_ran(record)];
     let mut checks: Vec<Check> = vec![
         invariants::i1_nothing_lost(record, &checked),
         invariants::i2_one_leader_per_term(record, silence),
@@ -197,6 +199,7 @@ fn figures(record: &Record, checked: &Checked) -> Figures {
         failed_writes: count(crate::model::history::Outcome::Fail),
         unknown_writes: count(crate::model::history::Outcome::Unknown),
         client_failures: client_failures(record).count(),
+        upgrade: upgrade::figures(record),
         p99_after_us: micros(percentile(&mut after, 99.0)),
         api: record.kube.as_ref().map(|kube| api_windows::windows(&kube.probes, marks)).unwrap_or_default(),
     }

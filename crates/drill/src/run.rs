@@ -21,6 +21,7 @@ mod retarget;
 mod run_tests;
 mod settle;
 pub mod telemetry;
+pub mod upgrade;
 
 use crate::model::clock::{At, human, sleep};
 use crate::model::drill::Drill;
@@ -114,8 +115,8 @@ pub fn dead_man_timeout(drill: &Drill, script: &Script, timing: &Timing) -> Dura
 }
 
 impl Phases<'_> {
-    /// Runs the drill up to the planned repair.
-    async fn inject_and_hold(&mut self) -> Result<(), String> {
+    /// Prepares the cluster, starts the load and measures the baseline.
+    async fn prepare(&mut self) -> Result<(), String> {
         let text = |error: InjectError| error.to_string();
         self.prepared = true;
         for act in &self.record.script.prepare.clone() {
@@ -125,8 +126,13 @@ impl Phases<'_> {
         self.record.incarnations = final_state::incarnations(&self.etcd_cluster, self.injector).await;
         self.record.processes = self.injector.processes().await.map_err(text);
         self.start_load().await?;
-        self.confirm_target().await?;
+        self.confirm_target().await
+    }
 
+    /// Runs the drill up to the planned repair.
+    async fn inject_and_hold(&mut self) -> Result<(), String> {
+        let text = |error: InjectError| error.to_string();
+        self.prepare().await?;
         let script = self.record.script.clone();
         // Computed with the latency just measured, like the limits of the checks: a shorter fault would end before those limits.
         let timing = &self.record.environment.timing;

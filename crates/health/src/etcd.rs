@@ -155,7 +155,7 @@ fn status(plan: &Plan, one: &MemberAnswers) -> Finding {
             let db = status.db_bytes >> 10;
             let what = format!("etcd {}, revision {}, {db} KiB database", status.version, status.revision);
             let fact = format!("{}: member {:x}, {what}, term {}", one.name(), status.id.0, status.term);
-            let planned = plan.resolved.image.versions.etcd.trim_start_matches('v');
+            let planned = plan.releases_of(one.name()).etcd.to_string();
             if status.version == planned {
                 Finding::pass(what).evidence([fact])
             } else {

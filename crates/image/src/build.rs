@@ -8,28 +8,23 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use ktcw_model::version::{Product, Version};
 use serde_json::json;
 
 use super::cache::{self, Cache};
 use super::command::{Namespaces, Tool};
-use super::container::{self, Entry, Recipe};
 use super::inputs::{DISK_SIZE, GoModule, IMAGE_PREFIX, Inputs, Keys};
 use super::preflight::{keyring, preflight};
 use super::{
-    BuildOptions, ContainerImage, FileRecord, Image, ImageError, ImageEvent, Store, Versions, addons, mirror, toolchain,
+    BuildOptions, ContainerImage, FileRecord, Image, ImageError, ImageEvent, Versions, addons, container, mirror, recipes,
+    release, toolchain,
 };
 
 /// Free disk space needed by a build, in MiB, without Go's own build cache.
 const ROOM_MIB: u64 = 6 * 1024;
 
-/// The names under which hyperkube can be called.
-const COMPONENTS: [&str; 6] = ["kube-apiserver", "kube-controller-manager", "kube-proxy", "kube-scheduler", "kubectl", "kubelet"];
-
-/// Busybox commands in the pause image. The smoke-test pods use them, for example to run an HTTP server and to resolve names.
-const APPLETS: [&str; 17] = [
-    "cat", "echo", "env", "hostname", "httpd", "id", "ip", "ls", "mkdir", "nc", "nslookup", "ping", "rm", "sh", "sleep", "true",
-    "wget",
-];
+/// Makes Go use exactly the modules in go.mod and go.sum.
+const PINNED: &str = "-mod=readonly";
 
 /// Builds the image of the sources that are embedded in this program. Returns at once if it exists already.
 ///
@@ -45,14 +40,8 @@ pub fn build(opts: &BuildOptions, on: &mut dyn FnMut(ImageEvent)) -> Result<Imag
         return Ok(image);
     }
     preflight(opts.mirror.as_deref())?;
-    let go = toolchain::version().map_err(|reason| ImageError::Tool {
-        step: "preflight".into(),
-        command: "go env GOVERSION".into(),
-        how: format!("failed: {reason}"),
-        log: opts.cache.join("logs"),
-        last: vec![],
-    })?;
-    let mirror = mirror::find(opts.mirror.as_deref())?;
+    let go = go_version(opts)?;
+    let mirror = Some(mirror::find(opts.mirror.as_deref())?);
     let cache = Cache::open(&opts.cache, on)?;
     // Another build may have finished while we waited for its lock.
     if !opts.force
@@ -78,6 +67,52 @@ pub fn build(opts: &BuildOptions, on: &mut dyn FnMut(ImageEvent)) -> Result<Imag
     })?;
     on(ImageEvent::Built { key: image.key.clone(), bytes: image.size_bytes, elapsed: started.elapsed() });
     Ok(image)
+}
+
+/// Builds one release of Kubernetes or etcd, unless it is in the cache. Returns its directory, see [`release`].
+///
+/// # Errors
+/// The version is unknown or cannot be downloaded, the disk is full, or a step fails.
+pub fn build_release(
+    opts: &BuildOptions,
+    product: Product,
+    version: Version,
+    on: &mut dyn FnMut(ImageEvent),
+) -> Result<PathBuf, ImageError> {
+    if let Some(dir) = release::find(&opts.cache, product, version).filter(|_| !opts.force) {
+        return Ok(dir);
+    }
+    let inputs = release::inputs(product, version, &go_version(opts)?)?;
+    release::check_published(product, version)?;
+    let cache = Cache::open(&opts.cache, on)?;
+    check_disk_space(&opts.cache)?;
+    let (keys, mirror) = (inputs.keys(), opts.mirror.clone());
+    let names = vec!["container base".to_owned(), format!("building {product} {version}")];
+    let mut run = Run { cache: &cache, inputs: &inputs, keys: &keys, names, next: 0, force: false, mirror, on };
+    let base = run.container_os()?.join("rootfs.tar");
+    run.force = opts.force;
+    // Go must add the checksums of a patch release that is not pinned. It verifies them with its checksum database.
+    let mode = if release::pinned(product).contains(&version) { PINNED } else { "-mod=mod" };
+    run.stage(&release::stage_name(product, version), &inputs.release_key(product), |run, step, fresh| {
+        run.compile(&inputs.module_of(product), mode, step, fresh)?;
+        let (name, binary) = (product.container_image(version), fresh.join(product.program()));
+        let recipe = match product {
+            Product::Kubernetes => recipes::hyperkube(name, binary, base),
+            Product::Etcd => recipes::etcd(name, binary),
+        };
+        container::write(&recipe, &fresh.join(release::ARCHIVE))?;
+        link_aliases(product, fresh)
+    })
+}
+
+fn go_version(opts: &BuildOptions) -> Result<String, ImageError> {
+    toolchain::version().map_err(|reason| ImageError::Tool {
+        step: "preflight".into(),
+        command: "go env GOVERSION".into(),
+        how: format!("failed: {reason}"),
+        log: opts.cache.join("logs"),
+        last: vec![],
+    })
 }
 
 /// The image that this build would create, if it exists. Without Go no image can be built, so one built by any Go version is
@@ -137,7 +172,8 @@ struct Run<'a> {
     names: Vec<String>,
     next: usize,
     force: bool,
-    mirror: String,
+    /// `None`: the one that apt uses.
+    mirror: Option<String>,
     on: &'a mut dyn FnMut(ImageEvent),
 }
 
@@ -145,15 +181,19 @@ impl Run<'_> {
     fn stages(&mut self) -> Result<Stages, ImageError> {
         let mut modules = BTreeMap::new();
         for (module, (_, key)) in self.inputs.go_modules().into_iter().zip(&self.keys.modules) {
-            let dir = self.stage(module.name, key, |run, step, fresh| run.compile(&module, step, fresh))?;
+            let dir = self.stage(module.name, key, |run, step, fresh| run.compile(&module, PINNED, step, fresh))?;
             modules.insert(module.name, dir);
         }
-        let container_os = self.stage("container-os", &self.keys.container_os, |run, step, fresh| {
-            run.debian("essential", "base/container-packages", step, fresh)
-        })?;
+        let container_os = self.container_os()?;
         let guest_os =
             self.stage("guest-os", &self.keys.guest_os, |run, step, fresh| run.debian("minbase", "base/packages", step, fresh))?;
         Ok(Stages { modules, container_os, guest_os })
+    }
+
+    fn container_os(&mut self) -> Result<PathBuf, ImageError> {
+        self.stage("container-os", &self.keys.container_os, |run, step, fresh| {
+            run.debian("essential", "base/container-packages", step, fresh)
+        })
     }
 
     /// Runs a stage: takes it from the cache, or calls `work` to fill a new directory.
@@ -200,14 +240,14 @@ impl Run<'_> {
         Ok(())
     }
 
-    fn compile(&mut self, module: &GoModule, step: &str, fresh: &Path) -> Result<(), ImageError> {
+    fn compile(&mut self, module: &GoModule, mode: &str, step: &str, fresh: &Path) -> Result<(), ImageError> {
         let work = self.cache.scratch(module.name)?;
         self.write_sources(module.name, &work)?;
         let _ = fs::remove_file(self.cache.log(module.name));
         for target in &module.targets {
             let variables: String = module.variables.iter().map(|variable| format!(" -X {variable}")).collect();
             let tool = Tool::new("go")
-                .args(["build", "-trimpath", "-buildvcs=false", "-mod=readonly", "-tags", target.tags, "-ldflags"])
+                .args(["build", "-trimpath", "-buildvcs=false", mode, "-tags", target.tags, "-ldflags"])
                 .arg(format!("-s -w -buildid={variables}"))
                 .arg("-o")
                 .arg(fresh.join(target.binary))
@@ -237,7 +277,7 @@ impl Run<'_> {
             .arg(work.join("base/debian.sh"))
             .arg(variant)
             .arg(work.join(packages))
-            .args([self.mirror.as_str(), self.inputs.suite.name()])
+            .args([mirror::find(self.mirror.as_deref())?.as_str(), self.inputs.suite.name()])
             .arg(keyring)
             .arg(fresh)
             // Unpack in our own directory, so that the next build can clean up after an interruption.
@@ -272,100 +312,19 @@ impl Run<'_> {
         let busybox = work.join("busybox");
         container::extract(&stages.guest_os.join("rootfs.tar"), "usr/bin/busybox", &busybox)?;
         let binary = |module: &str, name: &str| stages.modules[module].join(name);
-        let names = self.inputs.image_names();
-        let link = |directory: &str, name: &str, to| Entry::Link { path: format!("{directory}/{name}"), to };
-
-        let mut hyperkube = vec![Entry::File { path: "hyperkube", mode: 0o755, from: binary("hyperkube", "hyperkube") }];
-        hyperkube.extend(COMPONENTS.map(|component| link("usr/local/bin", component, "/hyperkube")));
-
-        let passwd = || Entry::Text { path: "etc/passwd", text: "root:x:0:0:root:/:/bin/sh\nnobody:x:65534:65534::/:/bin/sh\n" };
-        let group = || Entry::Text { path: "etc/group", text: "root:x:0:\nnogroup:x:65534:\n" };
-
-        let mut pause = vec![
-            Entry::File { path: "pause", mode: 0o755, from: binary("pause", "pause") },
-            Entry::Directory { path: "bin", mode: 0o755 },
-            Entry::File { path: "bin/busybox", mode: 0o755, from: busybox },
-            Entry::Directory { path: "tmp", mode: 0o1777 },
-            Entry::Directory { path: "www", mode: 0o755 },
-            passwd(),
-            group(),
+        let (names, versions) = (self.inputs.image_names(), self.inputs.versions());
+        let base = stages.container_os.join("rootfs.tar");
+        let own = [
+            ("hyperkube", recipes::hyperkube(names.hyperkube, binary("hyperkube", "hyperkube"), base)),
+            ("etcd", recipes::etcd(names.etcd, binary("etcd", "etcd"))),
+            ("pause", recipes::pause(names.pause, binary("pause", "pause"), busybox)),
+            ("coredns", recipes::single_program(names.coredns, "/coredns", binary("coredns", "coredns"))),
         ];
-        pause.extend(APPLETS.map(|applet| link("bin", applet, "busybox")));
-
-        let recipes = [
-            (
-                "hyperkube",
-                Recipe {
-                    name: names.hyperkube,
-                    store: Store::Podman,
-                    base: Some(stages.container_os.join("rootfs.tar")),
-                    entries: hyperkube,
-                    entrypoint: vec![],
-                    command: vec!["/hyperkube"],
-                },
-            ),
-            (
-                "etcd",
-                Recipe {
-                    name: names.etcd,
-                    store: Store::Podman,
-                    base: None,
-                    entries: vec![
-                        Entry::File { path: "usr/local/bin/etcd", mode: 0o755, from: binary("etcd", "etcd") },
-                        link("usr/local/bin", "etcdctl", "etcd"),
-                        link("usr/local/bin", "etcdutl", "etcd"),
-                        Entry::Directory { path: "tmp", mode: 0o1777 },
-                        passwd(),
-                        group(),
-                    ],
-                    entrypoint: vec![],
-                    command: vec!["/usr/local/bin/etcd"],
-                },
-            ),
-            (
-                "pause",
-                Recipe {
-                    name: names.pause,
-                    store: Store::Containerd,
-                    base: None,
-                    entries: pause,
-                    entrypoint: vec!["/pause"],
-                    command: vec![],
-                },
-            ),
-            (
-                "coredns",
-                Recipe {
-                    name: names.coredns,
-                    store: Store::Containerd,
-                    base: None,
-                    entries: vec![
-                        Entry::File { path: "coredns", mode: 0o755, from: binary("coredns", "coredns") },
-                        passwd(),
-                        group(),
-                    ],
-                    entrypoint: vec!["/coredns"],
-                    command: vec![],
-                },
-            ),
-        ];
-        let versions = self.inputs.versions();
         let addons = addons::PROGRAMS.iter().map(|program| {
-            let recipe = Recipe {
-                name: format!("{IMAGE_PREFIX}/{}:{}", program.binary, versions.addons[program.binary]),
-                store: Store::Containerd,
-                base: None,
-                entries: vec![
-                    Entry::File { path: "program", mode: 0o755, from: binary(program.module, program.binary) },
-                    passwd(),
-                    group(),
-                ],
-                entrypoint: vec!["/program"],
-                command: vec![],
-            };
-            (program.binary, recipe)
+            let name = format!("{IMAGE_PREFIX}/{}:{}", program.binary, versions.addons[program.binary]);
+            (program.binary, recipes::single_program(name, "/program", binary(program.module, program.binary)))
         });
-        let all = recipes.into_iter().chain(addons);
+        let all = own.into_iter().chain(addons);
         all.map(|(name, recipe)| container::write(&recipe, &archives.join(format!("{name}.tar")))).collect()
     }
 
@@ -471,12 +430,12 @@ fn host_programs(stages: &Stages, bin: &Path) -> Result<(), ImageError> {
             }
         }
     }
-    let links = COMPONENTS.map(|component| (component, "hyperkube"));
-    for (name, to) in links.into_iter().chain([("etcdctl", "etcd"), ("etcdutl", "etcd")]) {
-        let path = bin.join(name);
-        symlink(to, &path).map_err(ImageError::io("linking", &path))?;
-    }
-    Ok(())
+    Product::ALL.into_iter().try_for_each(|product| link_aliases(product, bin))
+}
+
+fn link_aliases(product: Product, bin: &Path) -> Result<(), ImageError> {
+    let mut paths = recipes::aliases(product).iter().map(|name| bin.join(name));
+    paths.try_for_each(|path| symlink(product.program(), &path).map_err(ImageError::io("linking", &path)))
 }
 
 /// Parses lines of `PACKAGE VERSION`, as printed by `dpkg-query`.

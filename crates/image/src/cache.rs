@@ -199,6 +199,20 @@ pub(super) fn load(dir: &Path) -> Result<Option<Image>, ImageError> {
     Ok(Some(image))
 }
 
+/// Like [`Cache::stage`], without the lock.
+pub(super) fn find_stage(root: &Path, name: &str, key: &str) -> Option<PathBuf> {
+    let dir = stage_dir(root, name, key);
+    let text = fs::read_to_string(dir.join("stage.json")).ok()?;
+    let files: std::collections::BTreeMap<String, FileRecord> = serde_json::from_str(&text).ok()?;
+    let intact =
+        files.iter().all(|(name, record)| fs::metadata(dir.join(name)).is_ok_and(|metadata| metadata.len() == record.bytes));
+    intact.then_some(dir)
+}
+
+fn stage_dir(root: &Path, name: &str, key: &str) -> PathBuf {
+    root.join("stages").join(format!("{name}-{key}"))
+}
+
 /// The cache, locked until this value is dropped.
 pub(super) struct Cache {
     root: PathBuf,
@@ -255,17 +269,12 @@ impl Cache {
 
     /// Directory of the stage with this name and key. It may not exist.
     pub fn stage_dir(&self, name: &str, key: &str) -> PathBuf {
-        self.root.join("stages").join(format!("{name}-{key}"))
+        stage_dir(&self.root, name, key)
     }
 
     /// Finds a finished stage. Returns `None` if a file is missing or truncated.
     pub fn stage(&self, name: &str, key: &str) -> Option<PathBuf> {
-        let dir = self.stage_dir(name, key);
-        let text = fs::read_to_string(dir.join("stage.json")).ok()?;
-        let files: std::collections::BTreeMap<String, FileRecord> = serde_json::from_str(&text).ok()?;
-        let intact =
-            files.iter().all(|(name, record)| fs::metadata(dir.join(name)).is_ok_and(|metadata| metadata.len() == record.bytes));
-        intact.then_some(dir)
+        find_stage(&self.root, name, key)
     }
 
     /// Creates a stage; `work` fills its directory. See [`Cache::make`].

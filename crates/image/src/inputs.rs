@@ -2,6 +2,7 @@
 //! No I/O.
 
 use ktcw_model::digest::hex;
+use ktcw_model::version::Product;
 use sha2::{Digest, Sha256};
 
 use super::{Suite, Versions, addons};
@@ -34,64 +35,8 @@ macro_rules! sources {
     };
 }
 
-/// Every file below `images/` that is an input of an image. A test compares this list with the directory.
-pub const SOURCES: &[Source] = sources![
-    "addons/go.mod",
-    "addons/go.sum",
-    "base/container-packages",
-    "base/debian.sh",
-    "base/disk.sh",
-    "base/initramfs.sh",
-    "base/overlay/etc/cloud/cloud.cfg",
-    "base/overlay/etc/cloud/cloud.cfg.d/90_ktcw.cfg",
-    "base/overlay/etc/containerd/config.toml",
-    "base/overlay/etc/containers/containers.conf",
-    "base/overlay/etc/containers/registries.conf",
-    "base/overlay/etc/containers/storage.conf",
-    "base/overlay/etc/default/locale",
-    "base/overlay/etc/fstab",
-    "base/overlay/etc/hosts",
-    "base/overlay/etc/motd",
-    "base/overlay/etc/nfsmount.conf.d/ktcw.conf",
-    "base/overlay/etc/ssh/sshd_config.d/ktcw.conf",
-    "base/overlay/etc/sysctl.d/60-ktcw.conf",
-    "base/overlay/etc/systemd/journald.conf.d/ktcw.conf",
-    "base/overlay/etc/systemd/logind.conf.d/ktcw.conf",
-    "base/overlay/etc/systemd/system.conf.d/ktcw.conf",
-    "base/overlay/etc/systemd/system/cloud-config.service.d/ktcw.conf",
-    "base/overlay/etc/systemd/system/cloud-final.service.d/ktcw.conf",
-    "base/overlay/etc/systemd/system/cloud-init-local.service.d/ktcw.conf",
-    "base/overlay/etc/systemd/system/cloud-init-main.service.d/ktcw.conf",
-    "base/overlay/etc/systemd/system/cloud-init-network.service.d/ktcw.conf",
-    "base/overlay/etc/systemd/system/containerd.service",
-    "base/overlay/etc/systemd/system/ktcw-memory.service",
-    "base/overlay/etc/systemd/system/multi-user.target.d/ktcw.conf",
-    "base/overlay/etc/systemd/system/serial-getty@.service.d/ktcw.conf",
-    "base/overlay/etc/systemd/system/ssh.service.d/ktcw.conf",
-    "base/overlay/etc/systemd/system/systemd-udev-trigger.service.d/ktcw.conf",
-    "base/overlay/etc/tmpfiles.d/ktcw.conf",
-    "base/overlay/usr/lib/ktcw/cloud-init/jsonschema.py",
-    "base/overlay/usr/lib/ktcw/cloud-init/requests/__init__.py",
-    "base/overlay/usr/lib/ktcw/cloud-init/requests/exceptions.py",
-    "base/overlay/usr/local/sbin/ktcw-memory",
-    "base/packages",
-    "base/units",
-    "coredns/go.mod",
-    "coredns/go.sum",
-    "coredns/main.go",
-    "etcd/go.mod",
-    "etcd/go.sum",
-    "etcd/main.go",
-    "hyperkube/go.mod",
-    "hyperkube/go.sum",
-    "hyperkube/main.go",
-    "metallb/go.mod",
-    "metallb/go.sum",
-    "pause/go.mod",
-    "pause/main.go",
-    "runtime/go.mod",
-    "runtime/go.sum",
-];
+/// Every file below `images/`, as listed by the build script.
+pub const SOURCES: &[Source] = include!(concat!(env!("OUT_DIR"), "/sources.rs"));
 
 /// A Go module below `images/`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -134,9 +79,10 @@ pub struct Keys {
 }
 
 impl Inputs {
-    /// The inputs embedded in this program.
+    /// The inputs embedded in this program, with the default versions.
     pub fn embedded(go_version: impl Into<String>, suite: Suite) -> Self {
-        Self { sources: SOURCES.to_vec(), go_version: go_version.into(), suite }
+        let sources = SOURCES.iter().filter(|source| !source.path.contains("/older/")).copied().collect();
+        Self { sources, go_version: go_version.into(), suite }
     }
 
     /// The text of a source file; empty if it does not exist.
@@ -152,22 +98,9 @@ impl Inputs {
 
     /// The Go modules, the slowest to build first.
     pub fn go_modules(&self) -> Vec<GoModule> {
-        let kubernetes = self.version_of("hyperkube", "k8s.io/kubernetes");
-        let mut parts = kubernetes.trim_start_matches('v').split('.');
-        let (major, minor) = (parts.next().unwrap_or(""), parts.next().unwrap_or(""));
         let containerd = self.version_of("runtime", "github.com/containerd/containerd/v2");
         vec![
-            GoModule {
-                name: "hyperkube",
-                targets: vec![program("hyperkube")],
-                variables: vec![
-                    format!("k8s.io/component-base/version.gitVersion={kubernetes}"),
-                    format!("k8s.io/component-base/version.gitMajor={major}"),
-                    format!("k8s.io/component-base/version.gitMinor={minor}"),
-                    "k8s.io/component-base/version.gitTreeState=clean".into(),
-                    format!("k8s.io/client-go/pkg/version.gitVersion={kubernetes}"),
-                ],
-            },
+            self.module_of(Product::Kubernetes),
             GoModule { name: "coredns", targets: vec![program("coredns")], variables: vec![] },
             GoModule {
                 name: "runtime",
@@ -176,7 +109,7 @@ impl Inputs {
             },
             addons::go_module("addons"),
             addons::go_module("metallb"),
-            GoModule { name: "etcd", targets: vec![program("etcd")], variables: vec![] },
+            self.module_of(Product::Etcd),
             GoModule { name: "pause", targets: vec![program("pause")], variables: vec![format!("main.version={PAUSE_VERSION}")] },
         ]
     }
@@ -234,6 +167,24 @@ impl Inputs {
         Keys { modules, container_os, guest_os, image, sources }
     }
 
+    /// The Go module of a product.
+    pub(crate) fn module_of(&self, product: Product) -> GoModule {
+        let name = product.program();
+        let variables = match product {
+            Product::Kubernetes => kubernetes_variables(&self.version_of(name, "k8s.io/kubernetes")),
+            Product::Etcd => Vec::new(),
+        };
+        GoModule { name, targets: vec![program(name)], variables }
+    }
+
+    /// Key of a product's program and container image.
+    pub(crate) fn release_key(&self, product: Product) -> String {
+        let mut hash = Hash::new("release");
+        hash.field("module", &self.module_key(&self.module_of(product), ""));
+        hash.field("container os", &self.debian_key("container", "base/container-packages"));
+        hash.finish()
+    }
+
     fn module_key(&self, module: &GoModule, go_version: &str) -> String {
         let mut hash = Hash::new("go module");
         hash.field("go", go_version);
@@ -263,6 +214,18 @@ impl Inputs {
     fn version_of(&self, directory: &str, module: &str) -> String {
         module_version(self.text(&format!("{directory}/go.mod")), module).unwrap_or("unknown").to_owned()
     }
+}
+
+fn kubernetes_variables(kubernetes: &str) -> Vec<String> {
+    let mut parts = kubernetes.trim_start_matches('v').split('.');
+    let (major, minor) = (parts.next().unwrap_or(""), parts.next().unwrap_or(""));
+    vec![
+        format!("k8s.io/component-base/version.gitVersion={kubernetes}"),
+        format!("k8s.io/component-base/version.gitMajor={major}"),
+        format!("k8s.io/component-base/version.gitMinor={minor}"),
+        "k8s.io/component-base/version.gitTreeState=clean".into(),
+        format!("k8s.io/client-go/pkg/version.gitVersion={kubernetes}"),
+    ]
 }
 
 /// The main package of a module.
@@ -331,7 +294,6 @@ impl Hash {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
-    use std::path::Path;
 
     use super::*;
 
@@ -348,29 +310,9 @@ mod tests {
     }
 
     #[test]
-    fn the_source_list_has_every_file_of_the_images_directory() {
-        fn walk(root: &Path, at: &Path, found: &mut BTreeSet<String>) {
-            for entry in std::fs::read_dir(at).unwrap() {
-                let path = entry.unwrap().path();
-                if path.is_dir() {
-                    walk(root, &path, found);
-                } else {
-                    found.insert(path.strip_prefix(root).unwrap().display().to_string());
-                }
-            }
-        }
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../images");
-        let mut on_disk = BTreeSet::new();
-        walk(&root, &root, &mut on_disk);
-        on_disk.retain(|path| !path.ends_with(".md"));
-        let listed: BTreeSet<_> = SOURCES.iter().map(|source| source.path.to_owned()).collect();
-        assert_eq!(on_disk, listed);
-    }
-
-    #[test]
     fn a_changed_source_changes_the_image_key_and_only_the_keys_of_its_stages() {
         let before = inputs().keys();
-        for source in SOURCES {
+        for source in inputs().sources {
             let after = with(source.path, "something else entirely").keys();
             assert_ne!(before.image, after.image, "{} does not change the image key", source.path);
             let directory = source.path.split('/').next().unwrap();
@@ -445,13 +387,14 @@ mod tests {
     #[test]
     fn versions_come_from_go_mod() {
         let versions = inputs().versions();
-        assert!(versions.kubernetes.starts_with("v1.36."), "{}", versions.kubernetes);
-        assert!(versions.etcd.starts_with("v3.6."), "{}", versions.etcd);
+        assert!(versions.kubernetes.starts_with("v1."), "{}", versions.kubernetes);
+        assert!(versions.etcd.starts_with("v3."), "{}", versions.etcd);
         assert!(versions.containerd.starts_with("v2."), "{}", versions.containerd);
         assert!(versions.coredns.starts_with("v1."), "{}", versions.coredns);
         let hyperkube = &inputs().go_modules()[0];
         assert!(hyperkube.variables.contains(&format!("k8s.io/component-base/version.gitVersion={}", versions.kubernetes)));
-        assert!(hyperkube.variables.contains(&"k8s.io/component-base/version.gitMinor=36".to_owned()));
+        let minor = crate::release::defaults().kubernetes.minor.1;
+        assert!(hyperkube.variables.contains(&format!("k8s.io/component-base/version.gitMinor={minor}")));
         assert_eq!(inputs().image_names().hyperkube, format!("localhost/ktcw/hyperkube:{}", versions.kubernetes));
     }
 

@@ -20,6 +20,8 @@ pub mod distro;
 mod inputs;
 mod mirror;
 mod preflight;
+mod recipes;
+pub mod release;
 pub mod seed;
 mod toolchain;
 
@@ -29,9 +31,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::distro::Family;
+use ktcw_model::version::{Minor, Product, Version};
 use serde::{Deserialize, Serialize};
 
-pub use build::build;
+pub use build::{build, build_release};
 pub use cache::{CachedImage, Pruned, cache_dir, find, find_key, list, modified_since_build, prune, verify_image};
 pub use command::installed;
 pub use inputs::{ImageNames, Inputs};
@@ -204,6 +207,12 @@ pub enum ImageError {
         sudo_command: String,
     },
 
+    #[error("{product} {minor} is not available; accepted: {}, or a patch release of these", release::minor_versions(*product))]
+    UnknownVersion { product: Product, minor: Minor },
+
+    #[error("{product} {version} is not published, or cannot be downloaded: {reason}")]
+    Unavailable { product: Product, version: Version, reason: String },
+
     #[error("no Debian mirror found in this host's apt sources")]
     NoMirror,
 
@@ -239,6 +248,12 @@ impl ImageError {
                 "run `make images`, which builds the image with sudo and makes you its owner; or build it as root: {sudo_command}; \
                  or allow user namespaces: add `USER:100000:65536` to /etc/subuid and /etc/subgid, and run `sysctl \
                  kernel.unprivileged_userns_clone=1` (Ubuntu: kernel.apparmor_restrict_unprivileged_userns=0)"
+            )),
+            Self::UnknownVersion { .. } => Some("ktcw-vm versions".to_owned()),
+            Self::Unavailable { product, version, .. } => Some(format!(
+                "`ktcw-vm versions` lists the tested versions. If this one exists, check the network and `go env GOPROXY`, then run: \
+                 make images VERSIONS=\"--{} {version}\"",
+                product.option()
             )),
             Self::NoMirror | Self::BadMirror { .. } => Some(
                 "choose one from www.debian.org/mirror/list, for example: ktcw-vm image build --mirror \

@@ -11,4 +11,5 @@ pub mod spec;
 pub mod step;
 pub mod suggest;
 pub mod timings;
+pub mod version;
 pub mod wait;

@@ -47,6 +47,7 @@ words! {
         Import = "import",
         RenewCertificates = "renew certificates",
         ChangeSettings = "change settings",
+        Upgrade = "upgrade",
         RemoveCluster = "remove",
     }
 }
@@ -60,6 +61,7 @@ words! {
         Start = "start",
         Stop = "stop",
         Ssh = "ssh",
+        Releases = "releases",
         Clock = "clock",
         Boot = "boot",
         Etcd = "etcd",
@@ -79,6 +81,8 @@ words! {
         Drain = "drain",
         // Spans everything from the drain until the larger VM runs.
         Resize = "resize",
+        UpgradeEtcd = "upgrade etcd",
+        UpgradeKubernetes = "upgrade kubernetes",
         Leave = "leave",
         Remove = "remove",
         Unregister = "unregister",

@@ -204,9 +204,9 @@ impl From<CatalogueError> for OpError {
 impl From<ImageError> for OpError {
     fn from(error: ImageError) -> Self {
         let kind = match &error {
-            ImageError::BadMirror { .. } => Kind::Usage,
+            ImageError::BadMirror { .. } | ImageError::UnknownVersion { .. } => Kind::Usage,
             ImageError::Busy { .. } => Kind::Busy,
-            ImageError::Tool { .. } | ImageError::Io { .. } => Kind::Failed,
+            ImageError::Unavailable { .. } | ImageError::Tool { .. } | ImageError::Io { .. } => Kind::Failed,
             // The rest are unmet host requirements: tools, namespaces, disk space.
             _ => Kind::Host,
         };

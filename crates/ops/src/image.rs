@@ -5,6 +5,7 @@ use crate::error::OpError;
 use ktcw_clients::libvirt::ObservedHost;
 use ktcw_image::{ImageEvent, Pruned};
 use ktcw_model::spec::ClusterName;
+use ktcw_model::version::Product;
 use ktcw_state::ClusterDir;
 use std::path::Path;
 
@@ -15,7 +16,7 @@ pub fn prune(env: &Env) -> Result<Pruned, OpError> {
     if let Some(seen) = env.connect().ok().and_then(|host| host.observe().ok()) {
         used.extend(users_in_other_state_dirs(&env.state_dir, &seen)?);
     }
-    let in_use: Vec<String> = used.into_iter().map(|user| user.key).collect();
+    let in_use: Vec<String> = used.into_iter().flat_map(|user| user.release_keys.into_iter().chain([user.key])).collect();
     Ok(ktcw_image::prune(&ktcw_image::cache_dir(), true, &in_use)?)
 }
 
@@ -24,6 +25,8 @@ pub fn prune(env: &Env) -> Result<Pruned, OpError> {
 pub struct User {
     pub cluster: ClusterName,
     pub key: String,
+    /// Keys of its versions of Kubernetes and etcd.
+    release_keys: Vec<String>,
 }
 
 /// The clusters of a state directory. Fails if one is unreadable, because it may use any image.
@@ -55,7 +58,10 @@ fn users_in_other_state_dirs(parent: &Path, seen: &ObservedHost) -> Result<Vec<U
 
 fn user(cluster: ClusterName, opened: Result<ClusterDir, ktcw_state::StoreError>) -> Result<Option<User>, OpError> {
     match opened.and_then(|dir| dir.load_plan()) {
-        Ok(plan) => Ok(plan.map(|plan| User { cluster, key: plan.resolved.image.key })),
+        Ok(plan) => Ok(plan.map(|plan| {
+            let keys = Product::ALL.map(|product| ktcw_image::release::key(product, plan.releases().get(product)));
+            User { cluster, key: plan.resolved.image.key, release_keys: keys.into_iter().flatten().collect() }
+        })),
         Err(error) => {
             let error = OpError::from(error);
             let message = format!("could not find out which image cluster {cluster} uses: {}", error.message);

@@ -45,7 +45,9 @@ pub mod tools;
 pub mod top;
 pub mod tour;
 pub mod up;
+pub mod upgrade;
 pub mod verify;
+pub mod versions;
 
 pub use env::{Env, Frontend};
 pub use error::{Kind, OpError};

@@ -26,6 +26,7 @@ pub enum Command {
     AddNode,
     RemoveNode,
     RenewCerts,
+    Upgrade,
     SaveSnapshot,
     RestoreSnapshot,
     DeleteSnapshot,
@@ -45,7 +46,7 @@ pub enum Command {
 }
 
 impl Command {
-    pub const ALL: [Command; 24] = [
+    pub const ALL: [Command; 25] = [
         Command::Up,
         Command::Start,
         Command::Stop,
@@ -54,6 +55,7 @@ impl Command {
         Command::AddNode,
         Command::RemoveNode,
         Command::RenewCerts,
+        Command::Upgrade,
         Command::SaveSnapshot,
         Command::RestoreSnapshot,
         Command::DeleteSnapshot,
@@ -83,6 +85,7 @@ impl Command {
             Command::AddNode => "node add",
             Command::RemoveNode => "node remove",
             Command::RenewCerts => "certs renew",
+            Command::Upgrade => "upgrade",
             Command::SaveSnapshot => "snapshot save",
             Command::RestoreSnapshot => "snapshot restore",
             Command::DeleteSnapshot => "snapshot delete",
@@ -118,6 +121,8 @@ pub enum Condition {
     InterruptedLabReset(String),
     /// etcd members may be without data.
     InterruptedEtcdRestore(String),
+    /// Nodes may run different versions.
+    UnfinishedUpgrade,
     /// The fault of a drill that was interrupted.
     ActiveFault {
         drill: String,
@@ -147,10 +152,24 @@ fn refuses(condition: &Condition, command: Command) -> bool {
         Condition::InterruptedEtcdRestore(_) => {
             !matches!(command, C::Import | C::RestoreEtcd | C::RestoreSnapshot | C::ResetLab | C::DownKeepGolden | C::Down)
         }
+        Condition::UnfinishedUpgrade => !matches!(
+            command,
+            C::Upgrade
+                | C::Start
+                | C::Stop
+                | C::Pause
+                | C::Resume
+                | C::RestoreSnapshot
+                | C::DeleteSnapshot
+                | C::Fork
+                | C::LoadImage
+                | C::Down
+        ),
         // `up`, `start`, `stop`, `node` and `drill` repair it first.
         Condition::ActiveFault { .. } => matches!(
             command,
             C::Pause
+                | C::Upgrade
                 | C::RenewCerts
                 | C::SaveSnapshot
                 | C::RestoreSnapshot
@@ -163,12 +182,16 @@ fn refuses(condition: &Condition, command: Command) -> bool {
         ),
         // These would solve the lab, break more, or make its snapshot useless.
         Condition::OpenLab(_) => {
-            matches!(command, C::AddNode | C::RemoveNode | C::RestoreSnapshot | C::RestoreEtcd | C::RunDrill | C::RepairDrill)
+            matches!(
+                command,
+                C::AddNode | C::RemoveNode | C::Upgrade | C::RestoreSnapshot | C::RestoreEtcd | C::RunDrill | C::RepairDrill
+            )
         }
         Condition::Paused | Condition::Off => {
             matches!(
                 command,
                 C::RenewCerts
+                    | C::Upgrade
                     | C::SaveSnapshot
                     | C::Export
                     | C::LoadImage
@@ -180,7 +203,10 @@ fn refuses(condition: &Condition, command: Command) -> bool {
         }
         // A drill may have switched off single machines; `drill repair` starts them.
         Condition::PartlyRunning(_) => {
-            matches!(command, C::RenewCerts | C::SaveSnapshot | C::Export | C::LoadImage | C::RestoreEtcd | C::StartLab)
+            matches!(
+                command,
+                C::RenewCerts | C::Upgrade | C::SaveSnapshot | C::Export | C::LoadImage | C::RestoreEtcd | C::StartLab
+            )
         }
         Condition::StoppedNodes { .. } => matches!(command, C::RunDrill | C::RepairDrill),
     }
@@ -204,6 +230,9 @@ impl ClusterState {
             all.push(Condition::InterruptedImport);
         }
         all.extend(open_restore(history).map(|open| interrupted(open, lab_records)));
+        if history.is_unfinished(&ClusterStep::Upgrade.into()) {
+            all.push(Condition::UnfinishedUpgrade);
+        }
         if let Some(fault) = inject::log::open(history).map_err(OpError::failed)?.into_iter().next() {
             all.push(Condition::ActiveFault { drill: fault.drill, run: fault.run });
         }
@@ -278,6 +307,7 @@ impl Condition {
             Condition::InterruptedImport => format!("the import of cluster {cluster} has not finished"),
             Condition::InterruptedRestore(snapshot) | Condition::InterruptedLabReset(snapshot) => restore(snapshot, false),
             Condition::InterruptedEtcdRestore(snapshot) => restore(snapshot, true),
+            Condition::UnfinishedUpgrade => format!("the upgrade of cluster {cluster} is not finished"),
             Condition::ActiveFault { drill, run } => format!("the fault of drill {drill} (run {run}) is still active"),
             Condition::OpenLab(open) => open.to_string(),
             Condition::Paused => are(&ClusterPower::Paused),
@@ -302,6 +332,7 @@ impl Condition {
                 format!("ktcw-vm snapshot restore {snapshot} -c {cluster} finishes it")
             }
             Condition::InterruptedLabReset(_) => format!("ktcw-vm lab reset -c {cluster} finishes it"),
+            Condition::UnfinishedUpgrade => unfinished_upgrade_hint(cluster),
             Condition::ActiveFault { .. } => format!("ktcw-vm drill repair -c {cluster}"),
             // A lab that is being closed can only be closed.
             Condition::OpenLab(open) if !changes_nodes || matches!(open, Refused::Closing(_)) => open.hint(cluster),
@@ -317,6 +348,10 @@ impl Condition {
             }
         })
     }
+}
+
+pub fn unfinished_upgrade_hint(cluster: &str) -> String {
+    format!("to continue: ktcw-vm upgrade -c {cluster}; to restore its snapshot: ktcw-vm upgrade --back -c {cluster}")
 }
 
 /// The command that finishes an interrupted restore.
@@ -345,7 +380,7 @@ pub fn markdown() -> String {
 }
 
 /// One condition of each kind, with its name in the documentation.
-fn samples() -> [(&'static str, Condition); 12] {
+fn samples() -> [(&'static str, Condition); 13] {
     let one = || "one".to_owned();
     [
         ("only the golden snapshot is left", Condition::GoldenOnly),
@@ -354,6 +389,7 @@ fn samples() -> [(&'static str, Condition); 12] {
         ("interrupted restore", Condition::InterruptedRestore(one())),
         ("interrupted lab reset", Condition::InterruptedLabReset(one())),
         ("interrupted etcd restore", Condition::InterruptedEtcdRestore(one())),
+        ("unfinished upgrade", Condition::UnfinishedUpgrade),
         ("active fault", Condition::ActiveFault { drill: one(), run: one() }),
         ("open lab", Condition::OpenLab(Refused::Open(one()))),
         ("paused", Condition::Paused),

@@ -418,7 +418,7 @@ fn unknown_image() -> ImageRef {
 }
 
 /// The versions in the image that this program builds.
-pub(crate) fn planned_versions() -> Versions {
+fn planned_versions() -> Versions {
     let pinned = ktcw_image::Inputs::embedded("", ktcw_image::Suite::default()).versions();
     Versions {
         kubernetes: pinned.kubernetes,

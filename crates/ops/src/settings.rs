@@ -4,7 +4,6 @@
 use crate::error::OpError;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use ktcw_image::Image;
 use ktcw_model::digest;
 use ktcw_model::input_file;
 use ktcw_model::secret::Secret;
@@ -282,24 +281,24 @@ fn hosts(name: &str, mirrors: &[String], access: &BTreeMap<&str, Access>) -> Str
     text
 }
 
-/// Lets each component parse its arguments. `image`: the cluster's image, which has the programs.
+/// Lets each component parse its arguments, and returns an error for each one that rejects them. `programs`: their directory.
 ///
 /// Flags are parsed before `--version` takes effect, so the program ends right after that.
-pub fn check_args(spec: &ClusterSpec, image: &Image) -> Result<(), OpError> {
-    for (component, args) in &spec.settings.args {
-        let program = image.dir.join(&image.bin).join(component.program());
-        let mut command = Command::new(&program);
-        let output = command.args(args).arg("--version").stdin(Stdio::null()).output();
+pub fn rejected_args(spec: &ClusterSpec, programs: &Path) -> Vec<OpError> {
+    let check = |(component, args): (&Component, &Vec<String>)| {
+        let (name, table) = (component.program(), component.table());
+        let program = programs.join(name);
+        let output = Command::new(&program).args(args).arg("--version").stdin(Stdio::null()).output();
         let output = output.map_err(|error| OpError::failed(format!("{}: {error}", program.display())))?;
-        if !output.status.success() {
-            let reason = reason(&String::from_utf8_lossy(&output.stderr));
-            let (name, table) = (component.program(), component.table());
-            return Err(OpError::usage(format!("{name} rejects the arguments in [{table}]: {reason}"))
-                .left("No changes were made.")
-                .hint(format!("{} --help lists them", program.display())));
+        if output.status.success() {
+            return Ok(());
         }
-    }
-    Ok(())
+        let reason = reason(&String::from_utf8_lossy(&output.stderr));
+        Err(OpError::usage(format!("{name} rejects the arguments in [{table}]: {reason}"))
+            .left("No changes were made.")
+            .hint(format!("{} --help lists them", program.display())))
+    };
+    spec.settings.args.iter().map(check).filter_map(Result::err).collect()
 }
 
 /// The reason in a component's output: after `Error: `, or in the field `err` of a log line.

@@ -8,6 +8,7 @@ use crate::power;
 use crate::power::state::{ClusterPower, Power};
 use crate::session::Session;
 use crate::snapshot::golden_record;
+use crate::upgrade::record::Upgrade;
 use futures::future::join_all;
 use ktcw_clients::etcd::etcdctl::parse_status;
 use ktcw_clients::kube::ApiError;
@@ -19,6 +20,7 @@ use ktcw_clients::ssh::{Cmd, Guest};
 use ktcw_model::plan::{ELECTIONS, NodePlan, addons, lease_holder};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::{NodeName, Role};
+use ktcw_model::version::Releases;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -28,6 +30,10 @@ use std::time::Duration;
 pub struct Status {
     pub cluster: String,
     pub api: String,
+    /// During an upgrade, the versions from before it.
+    pub versions: Releases,
+    /// The target of an unfinished upgrade.
+    pub upgrading_to: Option<Releases>,
     /// `running`, `paused`, `off`, or the number of each.
     pub machines: ClusterPower,
     /// Shut down to its golden snapshot.
@@ -175,6 +181,8 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
         leases: leases.into_iter().collect(),
         addons: addons.into_iter().collect(),
         detour,
+        versions: plan.releases(),
+        upgrading_to: Upgrade::unfinished(&history).map(|upgrade| upgrade.target()),
         interrupted_stops: power::interrupted_stops(&history),
         warnings,
     })

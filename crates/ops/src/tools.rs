@@ -9,6 +9,7 @@ use crate::session::Session;
 use ktcw_clients::netns;
 use ktcw_model::plan::{Ca, PkiItem, Plan};
 use ktcw_model::secret::Secret;
+use ktcw_model::version::Product;
 use ktcw_pki::kubeconfig::{self, Credentials};
 use ktcw_state::shared;
 use std::ffi::OsString;
@@ -85,8 +86,10 @@ fn var(name: &str) -> Option<String> {
 
 /// Environment for scripts on the host, so that `kubectl`, `etcdctl` and `ktcw-vm` work with this cluster.
 pub fn environment(session: &Session) -> Result<Vec<(OsString, OsString)>, OpError> {
-    let bin = program(session, "kubectl")?;
-    let mut path: Vec<PathBuf> = bin.parent().map(Path::to_owned).into_iter().collect();
+    let tools = [program(session, "kubectl")?, program(session, "etcdctl")?];
+    let mut path: Vec<PathBuf> = tools.iter().filter_map(|tool| tool.parent()).map(Path::to_owned).collect();
+    // The image's directory has both programs, and must not hide that of another version.
+    path.sort_by_key(|dir| dir.ends_with("bin"));
     path.extend(std::env::current_exe().ok().and_then(|own| own.parent().map(Path::to_owned)));
     path.extend(std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()));
     let admin = || "etcd-admin".to_owned();
@@ -159,8 +162,12 @@ pub fn users_kubeconfig() -> Result<PathBuf, OpError> {
     Ok(Path::new(&home).join(".kube/config"))
 }
 
-/// Path of a program from the cluster's image.
+/// Path of a program in the cluster's version.
 fn program(session: &Session, name: &str) -> Result<PathBuf, OpError> {
+    let product = if name == "kubectl" { Product::Kubernetes } else { Product::Etcd };
+    if let Some(dir) = ktcw_image::release::find(&ktcw_image::cache_dir(), product, session.plan.releases().get(product)) {
+        return Ok(dir.join(name));
+    }
     let cache = ktcw_image::cache_dir();
     // If that image is missing or damaged, use the current one: its programs work with the same API.
     let found = match ktcw_image::find_key(&cache, &session.plan.resolved.image.key) {

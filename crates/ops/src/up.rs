@@ -14,11 +14,12 @@ use crate::preflight::refuse;
 use crate::session;
 use crate::settings::{self, SettingsFiles};
 use crate::snapshot::{etcd, golden, golden_record, saved};
-use crate::{down, network, preflight, resolve, snapshot};
+use crate::{down, network, preflight, resolve, snapshot, versions};
 use ktcw_clients::libvirt::{Host, blocking};
 use ktcw_model::event::{Event, Events, Stage};
 use ktcw_model::plan::{Plan, plan};
 use ktcw_model::spec::ClusterSpec;
+use ktcw_model::version::Product;
 use ktcw_pki::Keyring;
 pub use ktcw_state::ClusterDir;
 use ktcw_state::{Lock, StoreError};
@@ -122,9 +123,7 @@ pub async fn create_or_update(
                 };
                 // Before the old cluster is deleted.
                 check_registries(request).await?;
-                if let Some(image) = found_image {
-                    settings::check_args(spec, image)?;
-                }
+                check_args(&draft, events)?;
                 recreate.confirm(env, &why, events).await?;
                 if let (Some(dir), Some(lock)) = (existing, lock) {
                     let mut contents = Keyring::user_files(&dir.pki())?;
@@ -193,22 +192,36 @@ pub async fn create_or_update(
         };
         tokio::task::spawn_blocking(resolve).await.map_err(OpError::failed)??
     };
-    match &image {
-        _ if spec.settings.args.is_empty() || old.as_ref().is_some_and(|old| old.spec.settings.args == spec.settings.args) => {}
-        Some(image) => settings::check_args(spec, image)?,
-        None => {
-            let text = "could not check the arguments of the components: the cluster's image is not on this computer".to_owned();
-            events.send(Event::Note { text });
-        }
+    // Existing nodes have their versions, so nothing must be built for them.
+    if spec.versions.cluster.is_some() && old.as_ref().is_none_or(|old| old.nodes.len() < draft.nodes.len()) {
+        let on_progress = |text: &str| {
+            events.send(Event::StepStatus { stage: Stage::Image, step: "image".to_owned(), node: None, status: text.to_owned() });
+        };
+        versions::ensure_built(&resolved.image, draft.releases(), &on_progress)?;
     }
     let files = image.as_ref().map(|image| resolve::files(spec, Some(image)));
     let plan = Arc::new(plan(spec, &resolved));
+    if old.as_ref().is_none_or(|old| old.spec.settings.args != spec.settings.args) {
+        check_args(&plan, events)?;
+    }
     stage.done(false);
     let base_mib = image.map_or(0, |image| image.size_bytes >> 20);
     refuse(&preflight::judge(&plan, &facts, &seen, mark.as_ref(), base_mib, host.free_disk_mib()))?;
 
     let checked = CheckedPlan { existing: existing.zip(lock), was_planned: old.is_some(), bootstrap_etcd, plan, host, files };
     apply_checked_plan(env, request, checked, events).await
+}
+
+fn check_args(plan: &Plan, events: &Events) -> Result<(), OpError> {
+    if plan.spec.settings.args.is_empty() {
+        return Ok(());
+    }
+    let Some(programs) = versions::programs(&plan.resolved.image, Product::Kubernetes, plan.releases().kubernetes) else {
+        let text = "could not check the arguments of the components: the cluster's image is not on this computer".to_owned();
+        events.send(Event::Note { text });
+        return Ok(());
+    };
+    settings::rejected_args(&plan.spec, &programs).into_iter().next().map_or(Ok(()), Err)
 }
 
 async fn check_registries(request: &UpRequest<'_>) -> Result<(), OpError> {

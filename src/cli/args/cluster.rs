@@ -69,6 +69,12 @@ pub struct SpecArgs {
     /// Number of workers, 0 to 50 [default: 2]
     #[arg(long, value_name = "N", value_parser = setting("workers"), allow_negative_numbers = true)]
     pub workers: Option<u64>,
+    /// Kubernetes version, e.g. 1.36 or 1.37.2 [default: see `ktcw-vm versions`]
+    #[arg(long, value_name = "VERSION")]
+    pub kubernetes: Option<String>,
+    /// etcd version, e.g. 3.6 or 3.7.4 [default: see `ktcw-vm versions`]
+    #[arg(long, value_name = "VERSION")]
+    pub etcd_version: Option<String>,
     /// Isolate the nodes from other networks
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub isolated: Option<bool>,
@@ -148,6 +154,8 @@ impl SpecArgs {
             etcd: self.etcd,
             control_planes: self.control_planes,
             workers: self.workers,
+            kubernetes: self.kubernetes.clone(),
+            etcd_version: self.etcd_version.clone(),
             isolated: self.isolated,
             pod_cidr: self.pod_cidr.clone(),
             service_cidr: self.service_cidr.clone(),

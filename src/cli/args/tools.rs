@@ -1,5 +1,6 @@
 //! Options of the commands that read a cluster or run other programs, and of `image` and `support`.
 
+use super::upgrade::VersionArgs;
 use super::values::{address, count};
 use clap::{Args, Subcommand};
 use ktcw_model::spec::NodeName;
@@ -154,8 +155,10 @@ pub struct ImageArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum ImageCommand {
-    /// Build the VM image
+    /// Build the VM image, and other versions of Kubernetes or etcd
     Build {
+        #[command(flatten)]
+        versions: VersionArgs,
         /// Build it even if it exists
         #[arg(long)]
         force: bool,

@@ -189,8 +189,8 @@ fn the_tour_of_the_readme_works() {
     ] {
         assert!(ran.out.contains(part), "{part} is not in\n{}", ran.out);
     }
-    // In the table of `endpoint status` one member is the leader.
-    let leads = |line: &&str| line.split('|').map(str::trim).filter(|cell| !cell.is_empty()).nth(8) == Some("true");
+    // In the table of `endpoint status` one member is the leader: IS LEADER is the first column with a truth value.
+    let leads = |line: &&str| line.split_whitespace().find(|word| ["true", "false"].contains(word)) == Some("true");
     assert_eq!(ran.out.lines().filter(|line| line.contains(":2379")).filter(leads).count(), 1, "{}", ran.out);
     std::fs::write(artefacts().join("tour.txt"), &ran.out).expect("kept");
     cluster.unchanged();

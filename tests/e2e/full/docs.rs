@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 /// The pages in an order that lets each use what the earlier ones left, and the commands that prepare each page.
-const PAGES: [(&str, &str); 10] = [
+const PAGES: [(&str, &str); 11] = [
     ("drills.md", "true"),
     ("troubleshooting.md", "true"),
     ("addons/metrics.md", "true"),
@@ -18,10 +18,11 @@ const PAGES: [(&str, &str); 10] = [
     ("settings.md", "ktcw-vm lab reset --yes"),
     ("using.md", "true"),
     ("formats.md", "true"),
+    ("upgrades.md", "for name in ktcw small copy moved lab; do ktcw-vm down -c $name; done"),
 ];
 
 /// Where the test differs from the text.
-const REPLACEMENTS: [(&str, &str); 12] = [
+const REPLACEMENTS: [(&str, &str); 13] = [
     // `full::drills` runs all drills and the long series.
     ("drill run all", "drill run bridge"),
     ("--repeat 30", "--repeat 1"),
@@ -35,6 +36,7 @@ const REPLACEMENTS: [(&str, &str); 12] = [
     ("lab.backup", "lab.backup --passphrase-file passphrase"),
     // New clusters need the test's accelerator and kernel.
     ("up -c small", "up -c small \"$@\""),
+    ("up -c old", "up -c old \"$@\""),
     ("up --config lab.toml", "up --config lab.toml \"$@\""),
     ("snapshot import", "snapshot import \"$@\""),
     ("bin/ktcw-vm", "ktcw-vm"),
@@ -71,7 +73,7 @@ fn every_command_of_the_documentation_succeeds() {
     for page in command("grep", &["-rl", "--include=*.md", r"^\$ ", docs]).exits(0).out.lines() {
         assert!(PAGES.iter().any(|(name, _)| page == format!("{docs}{name}")), "add {page} to PAGES");
     }
-    let clusters = ["ktcw", "small", "copy", "moved", "lab"].map(Rig::native);
+    let clusters = ["ktcw", "small", "copy", "moved", "lab", "old"].map(Rig::native);
     let (_guards, rig) = (clusters.each_ref().map(Remove), &clusters[0]);
     rig.up_with_golden(&SIZE).exits(0);
 

@@ -9,3 +9,4 @@ mod growth;
 mod labs;
 mod outages;
 mod sizes;
+mod upgrades;

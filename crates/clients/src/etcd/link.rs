@@ -3,7 +3,7 @@
 //! Never fails over or retries: measurements must know which member was asked, and how often.
 
 use super::{Hash, Id, Member, Status};
-use etcd_client::{Certificate, Client, ConnectOptions, Identity, TlsOptions};
+use etcd_client::{Certificate, Client, ConnectOptions, GetOptions, Identity, TlsOptions};
 use ktcw_model::secret::Secret;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
@@ -133,6 +133,23 @@ impl Link {
             version: answer.version().to_owned(),
             errors: answer.errors().to_vec(),
         })
+    }
+
+    /// Calls `visit` with every key and value below `directory`, which has no final slash. `deadline` applies to each page.
+    pub async fn scan(&self, directory: &str, deadline: Duration, mut visit: impl FnMut(&[u8], &[u8])) -> Result<(), EtcdError> {
+        const PAGE: i64 = 200;
+        let mut next = format!("{directory}/").into_bytes();
+        loop {
+            // '0' follows '/' in ASCII.
+            let options = GetOptions::new().with_range(format!("{directory}0")).with_limit(PAGE);
+            let read = |client: Client| async move {
+                client.kv_client().max_decoding_message_size(usize::MAX).get(next, Some(options)).await
+            };
+            let page = self.ask(deadline, read).await?;
+            page.kvs().iter().for_each(|entry| visit(entry.key(), entry.value()));
+            let Some(last) = page.kvs().last().filter(|_| page.more()) else { return Ok(()) };
+            next = [last.key(), b"\0"].concat();
+        }
     }
 
     /// Hash of the member's key history up to `revision`.

@@ -99,6 +99,22 @@ impl Api {
         serde_json::from_str(&text).map_err(|error| ApiError::Invalid { what: path.to_owned(), reason: error.to_string() })
     }
 
+    /// Runs a watch and calls `on_event` whenever data arrives. Returns when the server ends it.
+    ///
+    /// # Errors
+    /// The watch was refused, its connection broke, or it was silent for `max_silence`.
+    pub async fn watch(&self, address: Ipv4Addr, path: &str, max_silence: Duration, on_event: impl Fn()) -> Result<(), ApiError> {
+        let broken = |error: reqwest::Error| ApiError::NoAnswer { address, reason: error_chain(&error) };
+        let silent = |_| ApiError::NoAnswer { address, reason: "the watch timed out".to_owned() };
+        let request = self.client.get(format!("https://{address}:6443{path}")).send();
+        let response = tokio::time::timeout(max_silence, request).await.map_err(silent)?;
+        let mut response = response.and_then(reqwest::Response::error_for_status).map_err(broken)?;
+        while tokio::time::timeout(max_silence, response.chunk()).await.map_err(silent)?.map_err(broken)?.is_some() {
+            on_event();
+        }
+        Ok(())
+    }
+
     /// Succeeds if `/readyz` reports that the server is ready.
     pub async fn ready(&self, address: Ipv4Addr, deadline: Duration) -> Result<(), ApiError> {
         self.get(address, "/readyz", deadline).await.map(|_| ())
@@ -148,13 +164,16 @@ impl Api {
         Ok(())
     }
 
-    /// Whether all objects in the plan's add-on manifests exist in their planned version.
+    /// Whether all objects in the plan's add-on manifests exist in their planned version. An object that cannot be read counts as
+    /// present: applying the add-ons again would overwrite the user's changes.
     pub async fn addons_present(&self, address: Ipv4Addr, plan: &Plan, deadline: Duration) -> bool {
         let manifests: Result<Vec<_>, _> = plan.addons.iter().map(|addon| apply::documents(&addon.manifest)).collect();
         let Ok(manifests) = manifests else { return false };
         let checks = manifests.concat().into_iter().map(|document| async move {
-            let object = self.get_json(address, &resource_path(&document)?, deadline).await?;
-            Ok::<_, ApiError>(apply::is_applied(&document, &object))
+            Ok::<_, ApiError>(match self.get_json(address, &resource_path(&document)?, deadline).await {
+                Ok(object) => apply::is_applied(&document, &object),
+                Err(error) => !matches!(error, ApiError::Status { status: 404, .. }),
+            })
         });
         try_join_all(checks).await.is_ok_and(|applied| !applied.contains(&false))
     }

@@ -10,6 +10,7 @@ use ktcw_clients::ssh::{put, quote};
 use ktcw_model::plan::{CertPlan, PkiItem};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
+use ktcw_model::version::Product;
 use ktcw_pki::KeyCert;
 use sha2::{Digest, Sha256};
 use std::time::Duration;
@@ -90,7 +91,7 @@ impl Machines {
             self.plan.controllers().map(|node| format!("{}=https://{}:2380", node.name, node.ip)).collect();
         let initial = initial.join(",");
         let token = format!("{}-restored-{}", self.plan.cluster, ktcw_state::random_id());
-        let image = format!("localhost/ktcw/etcd:{}", self.plan.resolved.image.versions.etcd);
+        let image = Product::Etcd.container_image(self.plan.releases().etcd);
         // Wipe all members before restoring the first. Otherwise, after an interruption, the next repair could mistake old data for
         // restored data.
         for node in nodes {

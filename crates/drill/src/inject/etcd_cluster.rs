@@ -30,7 +30,7 @@ pub fn etcd_cluster(plan: &Plan, keyring: &Keyring, host_load: f64, host_cpus: u
         environment: Environment {
             cluster: plan.cluster.to_string(),
             acceleration: acceleration.to_owned(),
-            kubernetes: plan.resolved.image.versions.kubernetes.clone(),
+            kubernetes: format!("v{}", plan.releases().kubernetes),
             timing: timing(plan),
             host_load,
             host_cpus,

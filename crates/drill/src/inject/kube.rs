@@ -87,7 +87,7 @@ impl ApiProbes {
         Ok(leases)
     }
 
-    async fn vip_holder(&self) -> Option<NodeName> {
+    pub async fn vip_holder(&self) -> Option<NodeName> {
         let vip = self.plan.network.vip;
         let timeout = self.plan.timers.probe_deadline();
         let queries = self.plan.control_planes().map(|node| async move {
@@ -147,6 +147,15 @@ impl Kube for ApiProbes {
                 api.ready(address, self.timeout()).await
             };
             asked.map_err(|error: ApiError| error.to_string())
+        }
+        .boxed()
+    }
+
+    fn watch<'a>(&'a self, on_event: &'a (dyn Fn() + Sync)) -> BoxFuture<'a, Result<(), String>> {
+        async move {
+            let (list, name) = (PROBES.trim_end_matches('/'), probe_name(&ApiEndpoint::Vip));
+            let path = format!("{list}?watch=true&fieldSelector=metadata.name%3D{name}");
+            self.fresh.watch(self.plan.network.vip, &path, self.timeout(), on_event).await.map_err(|error| error.to_string())
         }
         .boxed()
     }

@@ -2,6 +2,7 @@
 //! of the fault are proven.
 
 use crate::judge::api_windows::ApiWindow;
+use crate::judge::upgrade::UpgradeFigures;
 use crate::judge::windows::{Leader, Leadership, leaderships};
 use crate::model::clock::{At, Gap};
 use crate::model::history::Session;
@@ -44,6 +45,9 @@ pub struct Figures {
     pub p99_after_us: u64,
     /// Availability of the Kubernetes API, one entry for each endpoint and kind of probe. Empty if the API was not probed.
     pub api: Vec<ApiWindow>,
+    /// Only in runs of `ktcw-vm upgrade`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<UpgradeFigures>,
 }
 
 /// A member that has not responded for this long counts as down: a few samples, or what a slow cluster needs for a response.

@@ -77,6 +77,8 @@ pub enum Fault {
     MoveLeader {},
     /// Restarts the targets one after the other, each after the one before is healthy.
     RollingRestart {},
+    /// Replaces the versions of etcd and Kubernetes. Only in reports of `ktcw-vm upgrade`.
+    Upgrade {},
     /// Kills and restarts the current leader, `times` times.
     Flap { times: u8 },
     /// Drops packets between members, or from clients.

@@ -104,6 +104,10 @@ pub trait Kube: Send + Sync {
     fn endpoints(&self) -> Vec<ApiEndpoint>;
     /// Sends one probe. The implementation must limit its duration.
     fn probe<'a>(&'a self, endpoint: &'a ApiEndpoint, fresh: bool, write: bool) -> BoxFuture<'a, Result<(), String>>;
+    /// Watches the object that write probes update through the virtual address, until the watch ends. Calls `on_event` for each event.
+    fn watch<'a>(&'a self, _on_event: &'a (dyn Fn() + Sync)) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async { Err("watches are not supported".to_owned()) })
+    }
     fn sample(&self) -> BoxFuture<'_, Result<KubeSample, String>>;
     /// Pods that are meant to run permanently.
     fn pods(&self) -> BoxFuture<'_, Result<Vec<ObservedPod>, String>>;

@@ -18,4 +18,5 @@ pub mod script_actions;
 pub mod target;
 pub mod target_recheck;
 pub mod time_bounds;
+pub mod upgrade;
 pub mod validate;

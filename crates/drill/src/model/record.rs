@@ -8,6 +8,7 @@ use crate::model::kube::KubeRecord;
 use crate::model::script::Script;
 use crate::model::script_actions::Claim;
 use crate::model::target::{Chosen, ClusterView};
+use crate::model::upgrade::UpgradeRecord;
 use crate::run::etcd::Endpoint;
 use ktcw_clients::etcd::{self, Id, Status};
 use ktcw_model::spec::NodeName;
@@ -208,6 +209,9 @@ pub struct Record {
     /// Whether Kubernetes recovered in time after the repair. `None`: not checked.
     #[serde(default)]
     pub kube_back: Option<Result<(), String>>,
+    /// Only in runs of `ktcw-vm upgrade`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<UpgradeRecord>,
     pub after: FinalState,
     /// When ktcw-vm itself was paused because the host was busy or suspended. Gaps at these times are not caused by the cluster.
     pub stalls: Vec<Gap>,

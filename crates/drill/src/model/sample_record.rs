@@ -101,6 +101,7 @@ pub fn leader_kill() -> Record {
         restored: None,
         kube: None,
         kube_back: None,
+        upgrade: None,
         after: FinalState {
             hash_revision: 99,
             hashes: (0..3).map(|member| Hashed { member, hash: Ok((0xfeed, 1)) }).collect(),

@@ -104,6 +104,8 @@ pub fn script(fault: &Fault, targets: &[NodeName], members: &[NodeName], timing:
             repair: each(&|node| Act::Start { node, process: Process::Etcd }),
             ..Script::default()
         },
+        // The caller performs it, see `run::upgrade`.
+        Fault::Upgrade {} => Script::default(),
         Fault::Flap { times } => Script {
             inject: vec![Act::Flap { times: *times }],
             claims: vec![Claim::Elections { times: *times }],

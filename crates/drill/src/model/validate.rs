@@ -80,6 +80,7 @@ fn load_problems(drill: &Drill) -> Vec<String> {
 fn fault_problems(fault: &Fault) -> Vec<String> {
     let mut problems = Vec::new();
     match *fault {
+        Fault::Upgrade {} => problems.push("fault: an upgrade cannot be part of a drill file; use ktcw-vm upgrade".to_owned()),
         Fault::Flap { times: 0 } => problems.push("fault.times: 0 does nothing; accepted: 1 to 255".to_owned()),
         Fault::FillQuota { room_mib: 0 } => {
             problems.push(format!("fault.room_mib: 0 leaves no space to fill; accepted: 1 to {MAX_ROOM_MIB}"));
@@ -185,7 +186,7 @@ fn target_problems(drill: &Drill) -> Vec<String> {
                 only("this fault needs etcd members", &MEMBERS);
             }
         }
-        Fault::Freeze {} | Fault::PowerOff {} | Fault::SkewClock { .. } | Fault::Slow { .. } => (),
+        Fault::Freeze {} | Fault::PowerOff {} | Fault::SkewClock { .. } | Fault::Slow { .. } | Fault::Upgrade {} => (),
         Fault::Cut { shape: Shape::Bridge, .. } => only("the shape bridge needs two members", &[LeaderAndFollower, TwoFollowers]),
         Fault::Cut { shape: Shape::SplitAll, .. } => only("the shape split-all affects all members", &[AllMembers]),
         Fault::Cut { .. } | Fault::RollingRestart {} | Fault::StallDisk {} | Fault::ExpireCert { .. } => {
@@ -229,10 +230,13 @@ fn gate_problems(drill: &Drill) -> Vec<String> {
     }
     if expect.not_ready.is_some() && !drill.target.is_worker() {
         problems
-            .push("expect.not_ready: only workers are Kubernetes nodes; accepted with target worker, busiest-worker".to_owned());
+            .push("expect.not_ready: only workers are Kubernetes nodes; accepted with target worker, busiest-worker, load-balancer-holder".to_owned());
     }
     if expect.pods.is_some() && !drill.target.is_worker() && drill.target != Target::Everything {
-        problems.push("expect.pods: only workers run pods; accepted with target worker, busiest-worker, everything".to_owned());
+        problems.push(
+            "expect.pods: only workers run pods; accepted with target worker, busiest-worker, load-balancer-holder, everything"
+                .to_owned(),
+        );
     }
     problems
 }

@@ -3,7 +3,7 @@
 
 use super::data::{Report, ReportError};
 use super::svg;
-use super::text::{api_rows, key_figures, latency, verdict};
+use super::text::{api_rows, key_figures, latency, upgrade_tables, verdict};
 use crate::judge::DrillOutcome;
 use crate::model::clock::human;
 use askama::Template;
@@ -20,6 +20,7 @@ struct Page<'a> {
     figures: Vec<Row>,
     /// Longest time without a response for each API endpoint: new connections, an open connection, writes.
     api: Vec<(String, [String; 3])>,
+    upgrade: Vec<(&'static str, Vec<(String, String)>)>,
     timeline: String,
     latency: String,
     checks: Vec<CheckRow>,
@@ -100,6 +101,7 @@ pub fn html(report: &Report) -> Result<String, ReportError> {
         facts,
         figures: key_figures(report).into_iter().map(|(name, measured, expected)| Row { name, measured, expected }).collect(),
         api: api_rows(report),
+        upgrade: upgrade_tables(report),
         timeline: svg::timeline(report),
         latency: svg::latency(report),
         checks: judgement.checks.iter().map(check).collect(),

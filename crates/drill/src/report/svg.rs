@@ -155,12 +155,9 @@ fn marks(report: &Report, scale: &Scale, bottom: f64) -> String {
     let marks = report.record.marks;
     let leader = report.judgement.figures.new_leader.unwrap_or_default();
     let mut out = String::new();
-    let all = [
-        (marks.inject, "fault", 12.0),
-        (leader, "new leader", 26.0),
-        (marks.repair, "repair", 12.0),
-        (marks.settled, "settled", 26.0),
-    ];
+    let (first, last) = if report.record.upgrade.is_some() { ("begin", "end") } else { ("fault", "repair") };
+    let all =
+        [(marks.inject, first, 12.0), (leader, "new leader", 26.0), (marks.repair, last, 12.0), (marks.settled, "settled", 26.0)];
     for (at, name, y) in all.into_iter().filter(|(at, ..)| *at != At::ZERO) {
         let x = scale.x(at);
         let class = name.replace(' ', "-");

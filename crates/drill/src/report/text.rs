@@ -54,6 +54,12 @@ pub fn text(report: &Report, all: bool) -> String {
     for line in api_table(report) {
         let _ = writeln!(out, "  {line}");
     }
+    for (heading, rows) in upgrade_tables(report) {
+        let _ = writeln!(out, "\n  {heading}");
+        for (name, value) in rows {
+            let _ = writeln!(out, "  {value:>9}  {name}");
+        }
+    }
     let _ = writeln!(out, "\n  {}\n", timeline(report, 72));
     let shown = |check: &&Check| all || (check.verdict != Verdict::Pass);
     for check in judgement.checks.iter().filter(shown) {
@@ -77,8 +83,8 @@ pub fn verdict(result: DrillOutcome) -> &'static str {
     }
 }
 
-/// The five key figures: name, measured value, limit.
-pub fn key_figures(report: &Report) -> [(&'static str, String, String); 5] {
+/// The key figures: name, measured value, limit.
+pub fn key_figures(report: &Report) -> Vec<(&'static str, String, String)> {
     let figures = &report.judgement.figures;
     let gate = |id: &str| {
         let check = report.judgement.checks.iter().find(|check| check.id == id);
@@ -91,13 +97,35 @@ pub fn key_figures(report: &Report) -> [(&'static str, String, String); 5] {
         0 => lost,
         since => format!("{lost} (+{since} after the snapshot)"),
     };
-    [
-        ("longest write gap", human(figures.longest_write_gap.length()), gate("write-gap")),
-        ("time to new leader", us(figures.time_to_new_leader_us), gate("new-leader")),
-        ("time to full membership", us(figures.time_to_full_membership_us), gate("membership")),
-        ("lost acknowledged writes", lost, "0".to_owned()),
-        ("order of reads and writes", figures.checker.to_string(), "pass".to_owned()),
-    ]
+    let mut rows = vec![("longest write gap", human(figures.longest_write_gap.length()), gate("write-gap"))];
+    rows.extend(match &figures.upgrade {
+        Some(upgrade) => {
+            let pods = upgrade.restarted_pods.as_ref().map_or_else(|| "unknown".to_owned(), |pods| pods.len().to_string());
+            [
+                ("longest API watch gap", human(upgrade.watch_gap.length()), "–".to_owned()),
+                ("pods restarted or replaced", pods, "–".to_owned()),
+            ]
+        }
+        None => [
+            ("time to new leader", us(figures.time_to_new_leader_us), gate("new-leader")),
+            ("time to full membership", us(figures.time_to_full_membership_us), gate("membership")),
+        ],
+    });
+    let takeover = report.judgement.checks.iter().find(|check| check.id == "takeover" && check.verdict == Verdict::Pass);
+    rows.extend(takeover.map(|check| ("time to take over", check.seen.clone(), gate("takeover"))));
+    rows.push(("lost acknowledged writes", lost, "0".to_owned()));
+    rows.push(("order of reads and writes", figures.checker.to_string(), "pass".to_owned()));
+    rows
+}
+
+/// The tables that only the report of an upgrade has: a heading, and rows with a name and a value.
+pub fn upgrade_tables(report: &Report) -> Vec<(&'static str, Vec<(String, String)>)> {
+    let (Some(upgrade), Some(figures)) = (&report.record.upgrade, &report.judgement.figures.upgrade) else { return Vec::new() };
+    let steps = upgrade.steps.iter().map(|step| (step.what.clone(), human(step.time.length())));
+    let errors = figures.errors.iter().map(|(kind, count)| (kind.clone(), count.to_string()));
+    let mut tables = vec![("time for each node", steps.collect::<Vec<_>>()), ("failed requests", errors.collect())];
+    tables.retain(|(_, rows)| !rows.is_empty());
+    tables
 }
 
 /// Explains the unit `latency`. `None` if no limit of this run uses it.
@@ -171,7 +199,11 @@ pub fn timeline(report: &Report, width: usize) -> String {
             _ => '▒',
         })
         .collect();
-    let marks = [(record.marks.settled, 'S'), (record.marks.repair, 'R'), (record.marks.inject, 'F')];
+    let (first, last, legend) = match record.upgrade {
+        Some(_) => ('B', 'E', "B begin, L new leader, E end"),
+        None => ('F', 'R', "F fault, L new leader, R repair"),
+    };
+    let marks = [(record.marks.settled, 'S'), (record.marks.repair, last), (record.marks.inject, first)];
     let leader = report.judgement.figures.new_leader.map(|at| (at, 'L'));
     for (at, mark) in leader.into_iter().chain(marks).filter(|(at, _)| *at != At::ZERO) {
         if let Some(place) = line.get_mut(column(at)) {
@@ -179,5 +211,5 @@ pub fn timeline(report: &Report, width: usize) -> String {
         }
     }
     let line: String = line.into_iter().collect();
-    format!("[{line}] {length:.1} s   F fault, L new leader, R repair, S settled; █ no write succeeded, ▒ some did")
+    format!("[{line}] {length:.1} s   {legend}, S settled; █ no write succeeded, ▒ some did")
 }

@@ -77,6 +77,7 @@ impl<'a> Phases<'a> {
             restored: None,
             kube: None,
             kube_back: None,
+            upgrade: None,
             after: FinalState::default(),
             stalls: vec![],
             unmet: None,

@@ -40,7 +40,7 @@ impl Phases<'_> {
                     self.report_progress(&why);
                 }
                 self.record.marks.settled = self.clock.now();
-                self.report_progress("all etcd members follow one leader restarted");
+                self.report_progress("all etcd members follow one leader again");
                 if !brief && let Some(recovered) = self.with_load_backoff(self.await_kube(kube_timeout(&self.etcd_cluster))).await
                 {
                     if let Err(why) = &recovered {

@@ -1,8 +1,9 @@
 //! The files of each node: container units, configuration, keys and certificates. The templates are in `cloud-init/`.
 //! Secrets appear only by name.
 
-use super::{AddressPlan, Ca, CertPlan, Content, FilePlan, KubeconfigPlan, PkiItem, Timers, Versions};
+use super::{AddressPlan, Ca, CertPlan, Content, FilePlan, KubeconfigPlan, PkiItem, Timers};
 use crate::spec::{ClusterSpec, Component, MachineSpec, NodeName, Role};
+use crate::version::Releases;
 use askama::Template;
 use ipnet::Ipv4Net;
 use std::net::Ipv4Addr;
@@ -12,9 +13,16 @@ pub(super) struct Facts<'a> {
     pub spec: &'a ClusterSpec,
     pub addresses: &'a AddressPlan,
     pub timers: &'a Timers,
-    pub versions: &'a Versions,
+    /// The versions in the node image.
+    pub image: Releases,
     pub certs: &'a [CertPlan],
     pub kubeconfigs: &'a [KubeconfigPlan],
+}
+
+impl Facts<'_> {
+    fn versions(&self, node: &NodeName) -> Releases {
+        self.spec.versions.of(node, self.image)
+    }
 }
 
 #[derive(Template)]
@@ -27,7 +35,7 @@ struct Etcd<'a> {
     state: &'a str,
     quota_bytes: u64,
     timers: &'a Timers,
-    versions: &'a Versions,
+    versions: Releases,
 }
 
 #[derive(Template)]
@@ -38,7 +46,7 @@ struct Apiserver<'a> {
     service_cidr: Ipv4Net,
     args: String,
     timers: &'a Timers,
-    versions: &'a Versions,
+    versions: Releases,
 }
 
 #[derive(Template)]
@@ -48,7 +56,7 @@ struct ControllerManager<'a> {
     service_cidr: Ipv4Net,
     args: String,
     timers: &'a Timers,
-    versions: &'a Versions,
+    versions: Releases,
 }
 
 #[derive(Template)]
@@ -56,7 +64,7 @@ struct ControllerManager<'a> {
 struct Scheduler<'a> {
     args: String,
     timers: &'a Timers,
-    versions: &'a Versions,
+    versions: Releases,
 }
 
 #[derive(Template)]
@@ -81,7 +89,7 @@ struct Kubelet<'a> {
     name: &'a NodeName,
     ip: Ipv4Addr,
     args: String,
-    versions: &'a Versions,
+    versions: Releases,
 }
 
 #[derive(Template)]
@@ -94,7 +102,7 @@ struct KubeletConfig {
 #[template(path = "kube-proxy.container", escape = "none")]
 struct KubeProxy<'a> {
     name: &'a NodeName,
-    versions: &'a Versions,
+    versions: Releases,
 }
 
 #[derive(Template)]
@@ -190,7 +198,7 @@ fn controller(facts: &Facts, node: &NodeName, ip: Ipv4Addr, control_plane: bool,
         initial_cluster: join(members().map(|(ip, name)| format!("{name}=https://{ip}:2380"))),
         quota_bytes: etcd_quota_bytes(&spec.machines),
         timers: facts.timers,
-        versions: facts.versions,
+        versions: facts.versions(node),
     };
     let endpoints = join(members().map(|(ip, _)| format!("https://{ip}:2379")));
     files.extend([
@@ -218,7 +226,7 @@ fn controller(facts: &Facts, node: &NodeName, ip: Ipv4Addr, control_plane: bool,
                 service_cidr: network.service_cidr,
                 args: args(spec, Component::Apiserver),
                 timers: facts.timers,
-                versions: facts.versions,
+                versions: facts.versions(node),
             },
         ),
         text(
@@ -229,13 +237,13 @@ fn controller(facts: &Facts, node: &NodeName, ip: Ipv4Addr, control_plane: bool,
                 service_cidr: network.service_cidr,
                 args: args(spec, Component::ControllerManager),
                 timers: facts.timers,
-                versions: facts.versions,
+                versions: facts.versions(node),
             },
         ),
         text(
             &format!("{QUADLETS}/kube-scheduler.container"),
             0o644,
-            Scheduler { args: args(spec, Component::Scheduler), timers: facts.timers, versions: facts.versions },
+            Scheduler { args: args(spec, Component::Scheduler), timers: facts.timers, versions: facts.versions(node) },
         ),
         text(
             "/etc/keepalived/keepalived.conf",
@@ -260,11 +268,11 @@ fn joined_later(spec: &ClusterSpec, node: &NodeName) -> bool {
 
 fn worker(facts: &Facts, node: &NodeName, ip: Ipv4Addr, files: &mut Vec<FilePlan>) {
     let pod_cidr = facts.spec.network.pod_cidr;
-    let kubelet = Kubelet { name: node, ip, args: args(facts.spec, Component::Kubelet), versions: facts.versions };
+    let kubelet = Kubelet { name: node, ip, args: args(facts.spec, Component::Kubelet), versions: facts.versions(node) };
     files.extend([
         text(&format!("{QUADLETS}/kubelet.container"), 0o644, kubelet),
         text("/etc/kubernetes/kubelet.yaml", 0o644, KubeletConfig { dns_service: facts.addresses.dns_service() }),
-        text(&format!("{QUADLETS}/kube-proxy.container"), 0o644, KubeProxy { name: node, versions: facts.versions }),
+        text(&format!("{QUADLETS}/kube-proxy.container"), 0o644, KubeProxy { name: node, versions: facts.versions(node) }),
         text("/etc/kubernetes/kube-proxy.yaml", 0o644, KubeProxyConfig { pod_cidr }),
         plain("/etc/containerd/node.toml", include_str!("../../../../cloud-init/containerd.toml")),
         plain("/etc/systemd/system/containerd.service.d/ktcw.conf", include_str!("../../../../cloud-init/containerd.conf")),

@@ -19,6 +19,7 @@ pub use storage::{IMAGE_POOL, POOL_PREFIX, StoragePlan, is_disk, is_image};
 pub use units::{ELECTIONS, lease_holder};
 
 use crate::spec::{ClusterName, ClusterSpec, Leaving, NodeName, Role};
+use crate::version::{Releases, VersionSpec};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -80,6 +81,15 @@ pub struct ImageRef {
     pub kernel_sha256: String,
     pub initrd_sha256: String,
     pub versions: Versions,
+}
+
+impl ImageRef {
+    /// The versions of Kubernetes and etcd that every node has from the start.
+    pub fn releases(&self) -> Releases {
+        let Versions { kubernetes, etcd, .. } = &self.versions;
+        // Both come from a go.mod; a test of the image crate parses them.
+        Releases { kubernetes: kubernetes.parse().unwrap_or_default(), etcd: etcd.parse().unwrap_or_default() }
+    }
 }
 
 /// Software versions in the image. Container tags are derived from them.
@@ -330,6 +340,21 @@ impl fmt::Display for PkiItem {
 }
 
 impl Plan {
+    /// The cluster's versions. During an upgrade, those from before it.
+    pub fn releases(&self) -> Releases {
+        self.spec.versions.cluster.unwrap_or_else(|| self.resolved.image.releases())
+    }
+    pub fn releases_of(&self, node: &NodeName) -> Releases {
+        self.spec.versions.of(node, self.resolved.image.releases())
+    }
+    /// The plan of the same cluster with other versions.
+    pub fn with_versions(&self, versions: VersionSpec) -> Plan {
+        // Planning again would change a plan that another version of ktcw-vm has stored.
+        if versions == self.spec.versions {
+            return self.clone();
+        }
+        plan(&ClusterSpec { versions, ..self.spec.clone() }, &self.resolved)
+    }
     pub fn node(&self, name: &NodeName) -> Option<&NodePlan> {
         self.nodes.iter().find(|node| &node.name == name)
     }
@@ -367,7 +392,7 @@ pub fn plan(spec: &ClusterSpec, resolved: &Resolved) -> Plan {
         spec: &guest_spec,
         addresses: &addresses,
         timers: &timers,
-        versions: &resolved.image.versions,
+        image: resolved.image.releases(),
         certs: &certs,
         kubeconfigs: &kubeconfigs,
     };

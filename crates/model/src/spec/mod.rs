@@ -17,6 +17,7 @@ pub use schema::schema;
 pub use settings::{Component, Settings, UserFile};
 pub use validate::{Problem, accepted, validate, validate_existing};
 
+use crate::version::VersionSpec;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -46,6 +47,9 @@ pub struct ClusterSpec {
     /// Settings that `up` can also change on a running cluster.
     #[serde(default, skip_serializing_if = "Settings::is_default")]
     pub settings: Settings,
+    /// Versions of Kubernetes and etcd. Only `upgrade` and the restore of a snapshot change them.
+    #[serde(default, skip_serializing_if = "VersionSpec::is_default")]
+    pub versions: VersionSpec,
     /// Nodes added or removed since the cluster was created.
     #[serde(default, rename = "lineage", skip_serializing_if = "Membership::is_empty")]
     pub membership: Membership,

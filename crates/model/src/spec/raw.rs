@@ -21,6 +21,10 @@ pub struct RawSpec {
     pub control_planes: Option<u64>,
     /// Number of workers: 0 to 50. Default 2.
     pub workers: Option<u64>,
+    /// Kubernetes version, such as "1.36" or "1.37.2". Default: the newest tested one.
+    pub kubernetes: Option<String>,
+    /// etcd version, such as "3.6" or "3.7.4". Default: the newest tested one.
+    pub etcd_version: Option<String>,
     /// Machine network, an IPv4 /24. Default: a free one.
     pub subnet: Option<String>,
     /// Disable NAT: machines can reach only each other and the host. Default false.
@@ -78,6 +82,8 @@ impl RawSpec {
             etcd: self.etcd.or(other.etcd),
             control_planes: self.control_planes.or(other.control_planes),
             workers: self.workers.or(other.workers),
+            kubernetes: self.kubernetes.or(other.kubernetes),
+            etcd_version: self.etcd_version.or(other.etcd_version),
             subnet: self.subnet.or(other.subnet),
             isolated: self.isolated.or(other.isolated),
             pod_cidr: self.pod_cidr.or(other.pod_cidr),
@@ -125,8 +131,19 @@ impl RawSpec {
 /// The settings of an existing cluster, as defaults for flags that are not repeated. Not its `Settings`: `validate_existing` keeps those.
 impl From<&ClusterSpec> for RawSpec {
     fn from(spec: &ClusterSpec) -> RawSpec {
-        let ClusterSpec { name, etcd, control_planes, workers, network, machines, accel, kernel, membership: _, settings: _ } =
-            spec;
+        let ClusterSpec {
+            name,
+            etcd,
+            control_planes,
+            workers,
+            network,
+            machines,
+            accel,
+            kernel,
+            membership: _,
+            settings: _,
+            versions: _,
+        } = spec;
         RawSpec {
             cluster: Some(name.to_string()),
             etcd: Some((*etcd).into()),

@@ -147,6 +147,8 @@ pub fn validate_existing(raw: &RawSpec, existing: Option<&ClusterSpec>) -> Resul
         accel: raw.accel.unwrap_or(AccelChoice::Auto),
         kernel: raw.kernel.clone().map(|path| KernelSpec { path, initrd: raw.initrd.clone(), args: raw.kernel_args.clone() }),
         settings,
+        // The caller chooses those of a new cluster, because it knows which versions can be built.
+        versions: existing.map(|existing| existing.versions.clone()).unwrap_or_default(),
         membership: Membership::default(),
     };
     let Some(existing) = existing else { return Ok(spec) };

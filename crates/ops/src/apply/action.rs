@@ -33,6 +33,8 @@ pub enum Action {
     Start,
     /// Wait until sshd answers with the expected host key. All files of the seed exist by then.
     AwaitSsh,
+    /// Load the versions of Kubernetes and etcd that the node image lacks.
+    InstallReleases,
     /// Set the node's clock to this host's, before services start that depend on it.
     SetClock,
     /// Wait until cloud-init has finished without errors.
@@ -101,6 +103,7 @@ impl Action {
             Action::Define => "defining the VM",
             Action::Start => "starting the VM",
             Action::AwaitSsh => "waiting for SSH",
+            Action::InstallReleases => "installing the chosen versions",
             Action::SetClock => "setting the clock",
             Action::AwaitBoot => "waiting for cloud-init",
             Action::StartUnits { .. } => "starting services",

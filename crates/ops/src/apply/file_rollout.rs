@@ -194,12 +194,13 @@ pub(super) fn restart_others(restarts: &Restarts, control_plane: bool) -> String
 
 /// Shell script that waits until a restarted unit answers. Fails with the last error in its log if it ends again and again, for example
 /// because it rejects its arguments or a file. `None`: nothing to wait for. `seconds`: the longest time.
-pub(super) fn await_unit(unit: &str, seconds: u64) -> Option<String> {
+pub fn await_unit_script(unit: &str, seconds: u64) -> Option<String> {
     let url = match unit {
         "kube-apiserver.service" => "https://127.0.0.1:6443/readyz",
         "kube-controller-manager.service" => "https://127.0.0.1:10257/healthz",
         "kube-scheduler.service" => "https://127.0.0.1:10259/healthz",
         "kubelet.service" => "http://127.0.0.1:10248/healthz",
+        "kube-proxy.service" => "http://127.0.0.1:10256/livez",
         _ => return None,
     };
     // `--insecure`: this only asks whether anything answers.

@@ -11,13 +11,14 @@ mod remove;
 pub mod render;
 mod rollout_effects;
 mod run;
+mod seeds;
 mod step;
 #[cfg(test)]
 mod tests;
 mod world;
 
 pub use action::{Action, Step};
-pub use file_rollout::{edited_files, observe_files};
+pub use file_rollout::{await_unit_script, edited_files, observe_files};
 pub use inventory::{Inventory, ObservedLeavingNode, ObservedNode, observe};
 pub use membership_steps::{etcd_data_lost, seed_steps, steps_before_change};
 pub use remove::{Kept, Removed, remove};
@@ -26,5 +27,6 @@ pub use run::{
     Applied, ApplyError, Failure, certificates_pending, journal_new_nodes, mark_finished_steps, mark_nodes_added,
     nodes_being_added, nodes_being_resized, run, settings_pending,
 };
+pub use seeds::update_seeds;
 pub use step::{only, steps};
 pub use world::World;

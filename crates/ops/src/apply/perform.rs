@@ -4,7 +4,7 @@ use crate::apply::action::{Action, Step};
 use crate::apply::inventory::{INSPECT, cloud_init_errors};
 use crate::apply::world::{StepError, World, seen, timeout, wait};
 use crate::apply::{etcd_member, rollout_effects};
-use crate::container_images;
+use crate::{container_images, versions};
 use ktcw_clients::libvirt::{Done, HostError, Progress, VolumeFormat, blocking};
 use ktcw_clients::ssh::{Cmd, GuestError, clock};
 use ktcw_model::event::{Event, Events};
@@ -97,6 +97,12 @@ async fn on_node(
             })
             .await?;
             wrong_key.check().map(|()| answered)
+        }
+        Action::InstallReleases => {
+            for &product in versions::products_of(node) {
+                versions::install(&*world.guest, &node.name, product, plan.releases_of(&node.name).get(product)).await?;
+            }
+            Ok(true)
         }
         Action::SetClock => set_clock(plan, node, world).await,
         Action::AwaitBoot => boot(plan, node, step, world, events).await,

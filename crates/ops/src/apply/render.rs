@@ -25,8 +25,12 @@ fn write(plan: &Plan, steps: &[Step], out: &mut String) -> std::fmt::Result {
     )?;
     writeln!(
         out,
-        "  versions  Kubernetes {}, etcd {}, containerd {}, CoreDNS {}, Debian {}",
-        versions.kubernetes, versions.etcd, versions.containerd, versions.coredns, versions.debian
+        "  versions  Kubernetes v{}, etcd v{}, containerd {}, CoreDNS {}, Debian {}",
+        plan.releases().kubernetes,
+        plan.releases().etcd,
+        versions.containerd,
+        versions.coredns,
+        versions.debian
     )?;
     let addons: Vec<&str> = plan.addons.iter().map(|addon| addon.name.as_str()).collect();
     writeln!(out, "  add-ons   {}", addons.join(", "))?;

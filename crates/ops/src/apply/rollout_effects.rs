@@ -83,7 +83,7 @@ pub(super) async fn roll(
 /// Waits until a restarted unit answers, so that a setting that it cannot work with does not reach the next node.
 async fn await_unit(unit: &str, plan: &Plan, node: &NodePlan, world: &World) -> Result<(), StepError> {
     let deadline = plan.timers.apiserver_deadline();
-    let Some(script) = files::await_unit(unit, deadline.as_secs()) else { return Ok(()) };
+    let Some(script) = files::await_unit_script(unit, deadline.as_secs()) else { return Ok(()) };
     let output = world.guest.run(&node.name, Cmd::script(script, deadline * 2)).await?;
     if output.ok() {
         return Ok(());

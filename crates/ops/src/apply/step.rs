@@ -98,7 +98,11 @@ fn machine_steps(plan: &Plan, node: &NodePlan, seen: &Inventory, list: &mut Vec<
         add(NodeStep::Ssh, Action::AwaitSsh, Stage::Machines, vec![NodeStep::Start.of(name)]);
     }
     if observed.clock_off || node.units.iter().any(|unit| !observed.active_units.contains(unit)) {
-        add(NodeStep::Clock, Action::SetClock, Stage::Machines, vec![NodeStep::Ssh.of(name)]);
+        if plan.releases_of(name) != plan.resolved.image.releases() {
+            add(NodeStep::Releases, Action::InstallReleases, Stage::Machines, vec![NodeStep::Ssh.of(name)]);
+        }
+        // All units start after this step.
+        add(NodeStep::Clock, Action::SetClock, Stage::Machines, vec![NodeStep::Ssh.of(name), NodeStep::Releases.of(name)]);
     }
     if !observed.booted {
         add(NodeStep::Boot, Action::AwaitBoot, Stage::Machines, vec![NodeStep::Ssh.of(name)]);

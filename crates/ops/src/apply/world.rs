@@ -1,14 +1,13 @@
 //! The clients that steps use, their errors, and a helper that waits for a condition.
 
 use crate::apply::action::{Action, Step};
+use crate::apply::seeds;
 use crate::container_images::LoadedArchive;
 use ktcw_clients::kube::{ApiError, ApiServers};
 use ktcw_clients::libvirt::{Host, HostError, Owner};
 use ktcw_clients::ssh::{Guest, GuestError};
-use ktcw_image::seed;
 use ktcw_model::event::{Event, Events};
-use ktcw_model::plan::user_data::{self, SshKeys as SeedKeys};
-use ktcw_model::plan::{NodePlan, PkiItem, Plan};
+use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
 use ktcw_model::wait::{Readiness, TimedOut, until};
@@ -40,19 +39,8 @@ pub struct World {
 }
 
 impl World {
-    /// Builds the cloud-init ISO of a node. It contains private keys, so it exists only in memory.
     pub(super) fn seed(&self, plan: &Plan, node: &NodePlan) -> Result<Vec<u8>, StepError> {
-        let failed = |reason: String| StepError::Seed { node: node.name.clone(), reason };
-        let host = self.ssh.hosts.get(&node.name).ok_or_else(|| failed("its SSH host key is missing".to_owned()))?;
-        let keys = SeedKeys {
-            authorized: self.ssh.client.public.clone(),
-            host_private: host.private.clone(),
-            host_public: host.public.clone(),
-        };
-        let secrets = |item: &PkiItem| self.keyring.item(item).cloned();
-        let seed = user_data::seed(node, &plan.network, &plan.pod_routes(), &secrets, &keys)
-            .map_err(|error| failed(error.to_string()))?;
-        seed::iso(&seed).map_err(|error| failed(error.to_string()))
+        seeds::iso(plan, node, &self.keyring, &self.ssh).map_err(|reason| StepError::Seed { node: node.name.clone(), reason })
     }
 }
 

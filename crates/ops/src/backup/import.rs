@@ -14,10 +14,12 @@ use crate::snapshot::{etcd, open_restore};
 use crate::up::{UpRequest, create_or_update, existing};
 use futures::future::try_join_all;
 use ktcw_clients::libvirt::blocking;
+use ktcw_image::release;
 use ktcw_model::event::{Event, Events};
 use ktcw_model::secret::Secret;
 use ktcw_model::spec::{ClusterName, ClusterSpec, RawSpec, validate_existing};
 use ktcw_model::step::ClusterStep;
+use ktcw_model::version::{Product, VersionRequest, VersionSpec};
 use ktcw_state::journal::Entry;
 use ktcw_state::{ClusterDir, Lock};
 use serde_json::json;
@@ -67,17 +69,18 @@ fn request<'a>(spec: &'a ClusterSpec, files: &'a SettingsFiles) -> UpRequest<'a>
 
 /// The backup's specification with the settings of this host. Validates it, because it comes from a file.
 fn spec_for_host(manifest: &Manifest, name: &ClusterName, options: RawSpec) -> Result<ClusterSpec, OpError> {
-    let (saved, own) = (&manifest.resolved.image.versions.kubernetes, resolve::planned_versions().kubernetes);
-    if !saved.split('.').take(2).eq(own.split('.').take(2)) {
-        return Err(OpError::usage(format!("the backup is from Kubernetes {saved}, but this ktcw-vm installs {own}"))
-            .hint("import it with the version of ktcw-vm that exported it"));
+    let saved = manifest.spec.versions.cluster.unwrap_or_else(|| manifest.resolved.image.releases());
+    for product in Product::ALL {
+        let known = release::choose(product, VersionRequest { minor: saved.get(product).minor, patch: None });
+        known.map_err(|error| OpError::from(error).hint("import the backup with the version of ktcw-vm that exported it"))?;
     }
+    let versions = VersionSpec::uniform(saved, release::defaults());
     let portable =
         RawSpec { subnet: None, accel: None, kernel: None, initrd: None, kernel_args: None, ..(&manifest.spec).into() };
     let raw = RawSpec { cluster: Some(name.to_string()), ..options }.or(portable);
     let mut problems = resolve::kernel_problems(raw.kernel.as_deref(), raw.initrd.as_deref());
     match validate_existing(&raw, Some(&manifest.spec)) {
-        Ok(spec) if problems.is_empty() => return Ok(spec),
+        Ok(spec) if problems.is_empty() => return Ok(ClusterSpec { versions, ..spec }),
         validated => problems.extend(validated.err().into_iter().flatten()),
     }
     Err(OpError::usage(problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")))

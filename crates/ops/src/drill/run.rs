@@ -3,7 +3,7 @@
 
 use super::context::{DrillContext, explain};
 use super::watch::WatchdogLog;
-use crate::env::Env;
+use crate::env::{Env, Stop};
 use crate::error::{Kind, OpError};
 use crate::preconditions::{self, Command};
 use crate::session::Session;
@@ -50,16 +50,7 @@ pub async fn run(env: &Env, request: &RunRequest, observer: &mut dyn RunObserver
     context.repair_active_fault().await?;
     context.ensure_not_stopped().await?;
 
-    let cancel = CancellationToken::new();
-    let (mut interrupted, token) = (env.frontend.interrupted(), cancel.clone());
-    tokio::spawn(async move {
-        if interrupted.wait_for(|yes| *yes).await.is_ok() {
-            token.cancel();
-        }
-        // Keep the receiver: without one, the next Ctrl-C would end the process.
-        std::future::pending::<()>().await;
-    });
-
+    let cancel = cancel_on_interrupt(env.frontend.interrupted());
     let mut runs = Vec::new();
     let ended = run_all(env, request, &context, &cancel, observer, &mut runs).await;
     Ok(Series { runs, ended })
@@ -143,19 +134,7 @@ async fn run_one(
         }
         _ => context.kube.clone(),
     };
-    let started = Timestamp::now();
-    let options = Options {
-        run: format!("{}-{}", drill.name, started.strftime("%Y%m%d-%H%M%S")),
-        seed,
-        started,
-        directory: context.dir.path().to_owned(),
-        cancel: cancel.clone(),
-        kube: Some(kube),
-        progress: {
-            let env = env.clone();
-            Arc::new(move |text| env.status(&format!("  · {text}")))
-        },
-    };
+    let options = Options { kube: Some(kube), ..options(context, drill, seed, cancel) };
     let log = WatchdogLog { env, log: &context.log, dir: &context.dir, child: Mutex::default() };
     let ended = ktcw_drill::run::run(drill, &context.current_etcd_cluster(), &context.machines, &log, &options).await;
     // If a fault is still active, keep the watchdog: it repairs when this process ends.
@@ -165,13 +144,42 @@ async fn run_one(
     Ok(Report::new(ended?))
 }
 
+pub(crate) fn options(context: &DrillContext, drill: &Drill, seed: u64, cancel: &CancellationToken) -> Options {
+    let started = Timestamp::now();
+    Options {
+        run: format!("{}-{}", drill.name, started.strftime("%Y%m%d-%H%M%S")),
+        seed,
+        started,
+        directory: context.dir.path().to_owned(),
+        cancel: cancel.clone(),
+        kube: Some(context.kube.clone()),
+        progress: {
+            let env = context.env.clone();
+            Arc::new(move |text| env.status(&format!("  · {text}")))
+        },
+    }
+}
+
+pub(crate) fn cancel_on_interrupt(mut interrupted: Stop) -> CancellationToken {
+    let cancel = CancellationToken::new();
+    let token = cancel.clone();
+    tokio::spawn(async move {
+        if interrupted.wait_for(|yes| *yes).await.is_ok() {
+            token.cancel();
+        }
+        // Keep the receiver: without one, the next Ctrl-C would end the process.
+        std::future::pending::<()>().await;
+    });
+    cancel
+}
+
 /// Whether a run left no fault.
 fn left_no_fault<T>(ended: &Result<T, RunError>) -> bool {
     !matches!(ended, Err(RunError::NotRepaired { .. } | RunError::NotCleared { .. } | RunError::Log(_)))
 }
 
 /// Shows the result of a run, then saves its report. A failure to save does not change the verdict.
-fn judged(env: &Env, observer: &mut dyn RunObserver, dir: &ClusterDir, report: Report) -> RunSummary {
+pub(crate) fn judged(env: &Env, observer: &mut dyn RunObserver, dir: &ClusterDir, report: Report) -> RunSummary {
     observer.judged(&report);
     let Report { judgement, record, .. } = &report;
     let (drill, run, seed) = (record.drill.name.clone(), record.run.clone(), record.seed);

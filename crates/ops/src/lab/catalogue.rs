@@ -183,11 +183,12 @@ fn half_minute() -> u16 {
 }
 
 /// Built-in labs, in the order of `lab list`.
-const BUILT_IN: [(&str, &str); 12] = [
+const BUILT_IN: [(&str, &str); 13] = [
     ("lost-quorum.toml", include_str!("../../../../labs/lost-quorum.toml")),
     ("scheduler-kubeconfig.toml", include_str!("../../../../labs/scheduler-kubeconfig.toml")),
     ("kube-proxy-rules.toml", include_str!("../../../../labs/kube-proxy-rules.toml")),
     ("clock-skew.toml", include_str!("../../../../labs/clock-skew.toml")),
+    ("failed-upgrade.toml", include_str!("../../../../labs/failed-upgrade.toml")),
     ("full-disk.toml", include_str!("../../../../labs/full-disk.toml")),
     ("nospace.toml", include_str!("../../../../labs/nospace.toml")),
     ("partitioned-leader.toml", include_str!("../../../../labs/partitioned-leader.toml")),

@@ -26,6 +26,7 @@ use ktcw_model::event::Events;
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::spec::NodeName;
 use ktcw_model::step::ClusterStep;
+use ktcw_model::version::{Product, Releases};
 use ktcw_model::wait::{self, Readiness};
 use ktcw_state::{ClusterDir, Lock, StoreError};
 use serde::{Deserialize, Serialize};
@@ -47,6 +48,9 @@ pub struct EtcdSnapshot {
     pub revision: i64,
     pub bytes: u64,
     pub sha256: String,
+    /// The versions that wrote the data; `None`: not recorded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub releases: Option<Releases>,
 }
 
 /// All readable records, sorted by name.
@@ -175,7 +179,8 @@ async fn recorded(
     note: Option<&String>,
     revision: i64,
 ) -> Result<EtcdSnapshot, OpError> {
-    let record = describe(path, name, note, revision).await?;
+    let releases = dir.load_plan()?.map(|plan| plan.releases());
+    let record = EtcdSnapshot { releases, ..describe(path, name, note, revision).await? };
     dir.save_etcd_snapshot(lock, name.as_str(), &record).map_err(|error| OpError::from(error).left("No snapshot was saved."))?;
     Ok(record)
 }
@@ -187,6 +192,7 @@ pub(crate) async fn describe(path: &Path, name: &Name, note: Option<&String>, re
         return Err(not_saved("the snapshot that etcd sent is damaged: its checksum differs".to_owned()));
     }
     Ok(EtcdSnapshot {
+        releases: None,
         name: name.clone(),
         note: note.cloned(),
         taken: Timestamp::now(),
@@ -219,6 +225,14 @@ pub(crate) async fn restore_for(
     let name = &snapshot.name;
     let (session, lock) = Session::open(env)?.lock(&format!("snapshot restore {name}"), |_| Ok(()))?;
     let cluster = session.plan.cluster.clone();
+    // etcdutl would restore data of a newer version without complaint, and then no member would start.
+    let running = session.plan.releases();
+    let is_newer = |saved: &Releases| Product::ALL.iter().any(|&product| saved.get(product).minor > running.get(product).minor);
+    if let Some(saved) = snapshot.releases.filter(is_newer) {
+        return Err(OpError::usage(format!("snapshot {name} is from {saved}, but the cluster runs {running}"))
+            .left("No changes were made.")
+            .hint(format!("upgrade the cluster first: ktcw-vm upgrade -c {cluster}")));
+    }
     let begun = has_interrupted_restore(command, &session.dir)?;
     remove_incomplete(env, &session.dir, &lock)?;
     let path = session.dir.etcd_snapshot_file(&lock, name.as_str())?;

@@ -42,7 +42,7 @@ pub async fn fork(env: &Env, name: &Name, new: &ClusterName) -> Result<(), OpErr
     })?;
     let record = named(&opened.session.dir, name)?;
     let old = opened.session.plan.clone();
-    let plan = forked(&old, new);
+    let plan = forked(&old.with_versions(record.fits.versions.clone()), new);
     refuse(&opened, &record, &plan, parent).await?;
 
     let origin = Origin { host: opened.host.clone(), uri: opened.host.uri(), dir: &opened.session.dir, plan: &old };

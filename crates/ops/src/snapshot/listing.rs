@@ -73,6 +73,7 @@ mod tests {
     fn the_list_says_why_a_snapshot_cannot_be_restored() {
         let node = |n| ktcw_model::spec::NodeName::worker(n);
         let fits = |nodes: &[u8]| Compatibility {
+            versions: Default::default(),
             plan_sha256: format!("{nodes:?}"),
             image_key: "a".to_owned(),
             kernel_sha256: "b".to_owned(),

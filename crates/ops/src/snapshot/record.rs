@@ -7,6 +7,7 @@ use ktcw_health::ObservedMember;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
 use ktcw_model::suggest::did_you_mean;
+use ktcw_model::version::VersionSpec;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,18 +75,22 @@ pub struct Compatibility {
     /// Nodes in the snapshot; empty in records of older versions.
     #[serde(default)]
     pub nodes: BTreeSet<NodeName>,
+    /// These may differ: a restore returns the cluster to them.
+    #[serde(default, skip_serializing_if = "VersionSpec::is_default")]
+    pub versions: VersionSpec,
 }
 
 impl Compatibility {
     pub fn of(plan: &Plan, facts: &HostFacts) -> Compatibility {
         // A plan has only strings, numbers and lists, so this cannot fail.
-        let text = serde_json::to_vec(plan).unwrap_or_default();
+        let text = serde_json::to_vec(&plan.with_versions(VersionSpec::default())).unwrap_or_default();
         let image = &plan.resolved.image;
         let kernel = plan.resolved.kernel.as_ref().map_or(&image.kernel_sha256, |kernel| &kernel.sha256);
         Compatibility {
             plan_sha256: Sha256::digest(&text).iter().map(|byte| format!("{byte:02x}")).collect(),
             image_key: image.key.clone(),
             kernel_sha256: kernel.clone(),
+            versions: plan.spec.versions.clone(),
             qemu_version: facts.qemu_version.clone(),
             nodes: plan.nodes.iter().map(|node| node.name.clone()).collect(),
         }

@@ -1,6 +1,5 @@
 //! Restores a snapshot of all machines, syncs their clocks, compares the etcd members and verifies.
 
-use crate::container_images;
 use crate::context::{LockedCluster, or_interrupted};
 use crate::env::Env;
 use crate::error::OpError;
@@ -13,12 +12,15 @@ use crate::snapshot::lookup::{context, named, shown_time};
 use crate::snapshot::post_resume::{PostResumeState, clock_sync_hint, sync_and_compare};
 use crate::snapshot::record::{Compatibility, Name, Record};
 use crate::snapshot::work;
+use crate::upgrade::record::{Upgrade, abandon};
+use crate::{apply, container_images};
 use jiff::Timestamp;
 use ktcw_clients::libvirt::blocking;
 use ktcw_health::Since;
 use ktcw_model::event::{Events, Verdict};
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::Role;
+use ktcw_model::step::ClusterStep;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -86,9 +88,18 @@ fn ensure_compatible(record: &Record, now: &Compatibility, cluster: &str) -> Res
 /// Restores a record that `may_restore` returned.
 pub async fn restore_record(opened: &LockedCluster, record: Record, verify: bool) -> Result<Restored, OpError> {
     let (env, begin) = (&opened.session.env, Instant::now());
-    let plan = opened.session.plan.clone();
+    let plan = Arc::new(opened.session.plan.with_versions(record.fits.versions.clone()));
     let (cluster, name) = (&plan.cluster, &record.name);
-    let (journal, _) = opened.journal("snapshot")?;
+    let (journal, history) = opened.journal("snapshot")?;
+    if plan != opened.session.plan || Upgrade::unfinished(&history).is_some() {
+        // From here on the plan does not match the VMs, and only a restore may run.
+        journal.begin_with(ClusterStep::Restore, None, serde_json::json!({ "snapshot": name }))?;
+        // Seeds are not part of a snapshot. The next boot would install their versions again.
+        apply::update_seeds(opened, &plan, None).await?;
+        opened.session.dir.clone().save_target(&opened.lock, &plan)?;
+        abandon(&journal, &history)?;
+        env.status(&format!("returning to {}", plan.releases()));
+    }
     let window =
         work::restore(&context(opened, &journal, &|text| env.status(text)), &record).await.map_err(|error| match error {
             SnapshotError::MissingParts { .. } => error.into(),

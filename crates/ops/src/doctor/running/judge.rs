@@ -6,6 +6,7 @@ use crate::lab::Refused;
 use crate::preconditions::{ClusterState, Command, Condition};
 use crate::preflight::firewall::Obstacle;
 use crate::snapshot::{self, State};
+use crate::upgrade::record::Upgrade;
 use crate::{node_memory, preconditions};
 use ktcw_drill::inject;
 use ktcw_model::plan::{Content, Plan};
@@ -267,6 +268,10 @@ fn interrupted_work(facts: &Facts, cluster: &str, line: &MakeLine) -> Line {
     if let Some(open) = snapshot::open_restore(&facts.history) {
         let next = preconditions::command_to_finish(&open, &facts.labs, cluster);
         return line("interrupted", None, Severity::Fail, open.to_string(), next);
+    }
+    if Upgrade::unfinished(&facts.history).is_some() {
+        let next = preconditions::unfinished_upgrade_hint(cluster);
+        return line("interrupted", None, Severity::Warn, Condition::UnfinishedUpgrade.message(cluster), next);
     }
     if preconditions::is_interrupted_fork(&facts.history) {
         let fork = Condition::InterruptedFork;

@@ -1,0 +1,74 @@
+//! Measures an upgrade. The caller performs the steps, and there is nothing to repair afterwards.
+
+use crate::model::clock::{At, Clock, Gap, sleep};
+use crate::model::drill::Drill;
+use crate::model::injector::{Injector, MemoryLog};
+use crate::model::kube::Kube;
+use crate::model::record::Record;
+use crate::model::upgrade::{TimedStep, UpgradeRecord};
+use crate::run::etcd::EtcdCluster;
+use crate::run::options::{Options, RunError};
+use crate::run::phases::Phases;
+use crate::run::precheck::precheck;
+use crate::run::repair::leftovers;
+use std::fmt::Display;
+use std::sync::Arc;
+use std::sync::mpsc::{Sender, channel};
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+/// Runs `perform` for each step while test clients use the cluster. `perform` returns evidence of the new version. The first error
+/// ends the run, and is recorded in `Record::aborted`.
+///
+/// # Errors
+/// The cluster is not healthy, so no step was performed; or the user pressed Ctrl-C.
+pub async fn measure<S: Display>(
+    drill: &Drill,
+    etcd_cluster: &EtcdCluster,
+    injector: &dyn Injector,
+    options: &Options,
+    steps: &[S],
+    mut perform: impl AsyncFnMut(&S) -> Result<String, String>,
+) -> Result<Record, RunError> {
+    let checked = options.cancel.run_until_cancelled(precheck(drill, etcd_cluster, injector, options)).await;
+    let no_faults = MemoryLog::default();
+    let mut phases = Phases::new(drill, etcd_cluster, injector, &no_faults, options, checked.ok_or(RunError::NotStarted)??);
+    let (mut watcher, (events, received)) = (JoinSet::new(), channel());
+    if let Some(kube) = &options.kube {
+        watcher.spawn(watch(kube.clone(), phases.clock, events));
+    }
+    let mut finished = Vec::new();
+    let work = async {
+        phases.prepare().await?;
+        phases.record.marks.inject = phases.clock.now();
+        for step in steps {
+            let (what, from) = (step.to_string(), phases.clock.now());
+            phases.report_progress(&what);
+            let evidence = perform(step).await?;
+            finished.push(TimedStep { what, time: Gap { from, to: phases.clock.now() }, evidence });
+        }
+        Ok::<(), String>(())
+    };
+    let ended = options.cancel.run_until_cancelled(work).await;
+    if let Some(result) = &ended {
+        let (now, marks) = (phases.clock.now(), &mut phases.record.marks);
+        (marks.injected, marks.proven, marks.repair, marks.repaired) = (now, now, now, now);
+        phases.record.aborted = result.clone().err();
+        phases.settle(result.is_err()).await;
+        phases.record.after.leftovers = leftovers(injector, &[]).await.map_err(|error| error.to_string());
+    }
+    drop(watcher);
+    phases.record.upgrade = Some(UpgradeRecord { steps: finished, watch_events: received.try_iter().collect() });
+    let (record, _nothing_to_undo) = phases.finish(ended.is_none()).await;
+    ended.map(|_| record).ok_or(RunError::Interrupted)
+}
+
+/// Sends the time of each watch event, and reconnects like a client, until the task is dropped.
+async fn watch(kube: Arc<dyn Kube>, clock: Clock, events: Sender<At>) {
+    let on_event = || events.send(clock.now()).unwrap_or(());
+    loop {
+        // An error shows as a gap between events.
+        let _ = kube.watch(&on_event).await;
+        sleep(Duration::from_millis(200)).await;
+    }
+}

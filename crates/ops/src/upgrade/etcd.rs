@@ -1,0 +1,72 @@
+//! What etcd needs before and after a member changes its version.
+
+use crate::drill::context::DrillContext;
+use ktcw_clients::etcd::etcdctl;
+use ktcw_clients::ssh::{Cmd, run_ok};
+use ktcw_drill::model::script_actions::Act;
+use ktcw_drill::run::admin::perform;
+use ktcw_drill::run::etcd::{EtcdCluster, statuses};
+use ktcw_model::spec::NodeName;
+use ktcw_model::version::{Minor, Version};
+use serde::Deserialize;
+
+/// The answer of `GET /version`.
+#[derive(Deserialize)]
+pub struct MemberVersions {
+    #[serde(rename = "etcdserver")]
+    pub server: Version,
+    /// The oldest minor version among the members. It rises a few seconds after the last member is upgraded.
+    #[serde(rename = "etcdcluster")]
+    pub cluster: Version,
+    /// The format of the member's data. It follows the cluster version.
+    pub storage: Version,
+}
+
+pub async fn versions(context: &DrillContext, member: &NodeName) -> Result<MemberVersions, String> {
+    let curl = "cd /etc/etcd/pki && curl --silent --show-error --fail --max-time 10 \
+                --cacert ca.pem --cert client.pem --key client-key.pem https://127.0.0.1:2379/version";
+    let output = run_ok(&*context.machines.guest, member, Cmd::new(curl, context.plan.timers.probe_deadline())).await;
+    serde_json::from_slice(&output.map_err(|error| error.to_string())?.stdout).map_err(|error| format!("{member}: {error}"))
+}
+
+pub async fn leader(etcd: &EtcdCluster) -> Option<NodeName> {
+    let mut members = etcd.nodes().into_iter().zip(statuses(etcd).await);
+    members.find(|(_, status)| status.as_ref().is_ok_and(|status| status.is_leader())).map(|(node, _)| node)
+}
+
+/// Succeeds once `member` can stop: all others answer, and one of them leads. A leader with open watches would keep its role for
+/// several seconds after SIGTERM.
+pub async fn release(context: &DrillContext, member: &NodeName) -> Result<(), String> {
+    let etcd = &context.etcd_cluster;
+    let (mut leads, mut successor) = (false, None);
+    for (node, status) in etcd.nodes().into_iter().zip(statuses(etcd).await) {
+        if node == *member {
+            leads = status.is_ok_and(|status| status.is_leader());
+        } else {
+            status.map_err(|error| format!("etcd on {node} does not answer: {error}"))?;
+            successor.get_or_insert(node);
+        }
+    }
+    let Some(to) = successor.filter(|_| leads) else { return Ok(()) };
+    perform(etcd, &context.machines, &Act::MoveLeader { from: member.clone(), to }).await.map_err(|error| error.to_string())
+}
+
+/// Succeeds once a server of the `older` version can start on the data of `member`. Starts etcd's own downgrade if necessary.
+pub async fn lower_storage_version(context: &DrillContext, member: &NodeName, older: Minor) -> Result<(), String> {
+    for node in context.plan.controllers() {
+        let now = match versions(context, &node.name).await {
+            // An interrupted step may have stopped it.
+            Err(_) if node.name == *member => continue,
+            answer => answer?,
+        };
+        if now.cluster.minor > older {
+            let enable =
+                Cmd::script(etcdctl::script(node.ip, &format!("downgrade enable {older}")), context.plan.timers.probe_deadline());
+            run_ok(&*context.machines.guest, &node.name, enable).await.map_err(|error| error.to_string())?;
+        }
+        if now.cluster.max(now.storage).minor > older {
+            return Err(format!("{} has storage version {}", node.name, now.storage.minor));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,216 @@
+//! Performs one step: moves clients away from a node, replaces its containers, and waits until they serve again.
+//! Every part can be repeated.
+
+use crate::apply::{await_unit_script, update_seeds};
+use crate::context::LockedCluster;
+use crate::drill::context::DrillContext;
+use crate::error::OpError;
+use crate::upgrade::etcd;
+use crate::upgrade::record::Upgrade;
+use crate::upgrade::steps::{Phase, Step};
+use crate::{power, versions};
+use futures::future::try_join_all;
+use ktcw_clients::kube::Pods;
+use ktcw_clients::ssh::{Cmd, put, run_ok};
+use ktcw_drill::model::injector::Injector as _;
+use ktcw_drill::model::kube::Kube as _;
+use ktcw_drill::model::script_actions::Act;
+use ktcw_drill::run::admin::await_healthy;
+use ktcw_model::plan::{Content, Plan, QUADLETS};
+use ktcw_model::sanitize::one_line;
+use ktcw_model::spec::NodeName;
+use ktcw_model::wait::{Readiness, until};
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::time::Duration;
+
+pub struct NodeUpgrader<'a> {
+    pub cluster: &'a LockedCluster,
+    pub context: &'a DrillContext,
+    pub upgrade: &'a Upgrade,
+    /// The stored plan.
+    pub plan: Plan,
+    /// Phases in which the next node loses its power.
+    pub power_cuts: BTreeSet<Phase>,
+}
+
+impl NodeUpgrader<'_> {
+    /// Returns what the new server says about its version.
+    pub async fn perform(&mut self, step: &Step) -> Result<String, OpError> {
+        let journal = &self.context.log.journal;
+        journal.begin(step.id(), Some(&step.node))?;
+        versions::install(&*self.context.machines.guest, &step.node, step.product(), step.to).await?;
+        let evidence = match step.phase {
+            Phase::Etcd => self.etcd(step).await,
+            Phase::ControlPlane => self.control_plane(step).await,
+            Phase::Worker => self.worker(step).await,
+        }?;
+        journal.done(step.id(), Some(&step.node))?;
+        Ok(format!("{}: {evidence}", step.node))
+    }
+
+    async fn etcd(&mut self, step: &Step) -> Result<String, OpError> {
+        let (context, node, deadline) = (self.context, &step.node, self.plan.timers.etcd_deadline());
+        if step.to.minor < step.from.minor {
+            wait("downgraded: etcd's data", deadline, || etcd::lower_storage_version(context, node, step.to.minor)).await?;
+        }
+        wait(format!("safe to stop: etcd on {node}"), deadline, || etcd::release(context, node)).await?;
+        self.replace_containers(step).await?;
+        await_healthy(&context.etcd_cluster, deadline).await.map_err(OpError::failed)?;
+        let oldest = self.plan.controllers().map(|member| self.plan.releases_of(&member.name).etcd.minor).min();
+        wait(format!("running: etcd {} on {node}", step.to), deadline, || async {
+            let now = etcd::versions(context, node).await?;
+            let evidence = format!("etcd {}, storage version {}", now.server, now.storage.minor);
+            if now.server == step.to && Some(now.storage.minor) == oldest { Ok(evidence) } else { Err(evidence) }
+        })
+        .await
+    }
+
+    /// The controller manager and scheduler use only their own node's API server, so they are never newer than it.
+    async fn control_plane(&mut self, step: &Step) -> Result<String, OpError> {
+        let (api, node, timers) = (&self.context.kube.fresh, &step.node, &self.context.plan.timers);
+        let others: Vec<_> = self.plan.control_planes().filter(|other| other.name != *node).map(|other| other.ip).collect();
+        if !others.is_empty() {
+            let ready = |address| api.ready(address, timers.probe_deadline());
+            wait("ready: the other API servers", timers.apiserver_deadline(), || try_join_all(others.iter().copied().map(ready)))
+                .await?;
+            self.run(node, "systemctl stop keepalived").await?;
+            wait("moved: the virtual IP", timers.apiserver_deadline(), || ready(self.plan.network.vip)).await?;
+        }
+        self.replace_containers(step).await?;
+        self.run(node, "systemctl start keepalived").await?;
+        let address = self.cluster.session.node(node)?.ip;
+        self.await_version("API server", step, || api.get_json(address, "/version", timers.probe_deadline()), "/gitVersion").await
+    }
+
+    async fn worker(&mut self, step: &Step) -> Result<String, OpError> {
+        let (context, node) = (self.context, &step.node);
+        let (api, vip) = (&context.kube.fresh, context.plan.network.vip);
+        let (timeout, deadline) = (context.plan.timers.probe_deadline(), context.plan.timers.node_ready_deadline());
+        let ready_pods = || async { context.kube.pods().await.map(|pods| pods.iter().filter(|pod| !pod.ailing).count()) };
+        let cordon = |cordoned| wait(format!("updated: node {node}"), deadline, move || api.cordon(vip, node, cordoned, timeout));
+        let was_cordoned = self.upgrade.cordoned.contains(node);
+
+        let ready_before = wait("listed: pods", deadline, ready_pods).await?;
+        // Pods of a single worker have nowhere to go. They keep running while the kubelet restarts.
+        if self.plan.spec.workers > 1 {
+            context.env.status("      draining");
+            cordon(true).await?;
+            let drain = || async {
+                let left = api.evict(vip, node, Pods::Managed, timeout).await.map_err(|error| error.to_string())?;
+                if left.is_empty() { Ok(()) } else { Err(left.join("; ")) }
+            };
+            if let Err(error) = wait(format!("drained: {node}"), deadline, drain).await {
+                return cordon(was_cordoned).await.and(Err(error));
+            }
+        }
+        self.replace_containers(step).await?;
+        let path = format!("/api/v1/nodes/{node}");
+        let evidence =
+            self.await_version("kubelet", step, || api.get_json(vip, &path, timeout), "/status/nodeInfo/kubeletVersion").await?;
+        wait(format!("Ready: {node}"), deadline, || api.node_ready(vip, node, timeout)).await?;
+        cordon(was_cordoned).await?;
+
+        // Otherwise the next drain could evict the last ready replica of a workload without a disruption budget.
+        let replaced = wait("ready: the evicted pods", timeout * 3, || async {
+            let ready = ready_pods().await?;
+            if ready >= ready_before { Ok(()) } else { Err(format!("{ready} of {ready_before} pods are ready")) }
+        });
+        if let Err(error) = replaced.await {
+            context.env.status(&format!("{}; continuing", error.message));
+        }
+        Ok(evidence)
+    }
+
+    /// Writes the new units and restarts their containers.
+    async fn replace_containers(&mut self, step: &Step) -> Result<(), OpError> {
+        let (node, containers) = (&step.node, step.containers());
+        // The plan and the seed go first. If the node reboots from here on, cloud-init writes the new units.
+        self.store(step.applied_to(&self.plan))?;
+        update_seeds(self.cluster, &self.plan, Some(node)).await?;
+        for file in self.plan.node(node).iter().flat_map(|node| &node.files) {
+            if let Content::Text { text } = &file.content
+                && containers.iter().any(|name| file.path == format!("{QUADLETS}/{name}.container"))
+            {
+                put(
+                    &*self.context.machines.guest,
+                    node,
+                    &file.path,
+                    text.as_bytes(),
+                    file.mode,
+                    self.plan.timers.probe_deadline(),
+                )
+                .await?;
+            }
+        }
+        let units = containers.join(" ");
+        self.context.env.status(&format!("      restarting {}", containers.join(", ")));
+        self.run(
+            node,
+            &format!(
+                "sync {QUADLETS} && systemctl daemon-reload && systemctl stop {units} && systemctl start --no-block {units}"
+            ),
+        )
+        .await?;
+        if self.power_cuts.remove(&step.phase) {
+            self.context.env.status(&format!("      cutting the power of {node}"));
+            self.context.machines.perform(&Act::PowerOff { node: node.clone() }).await.map_err(OpError::failed)?;
+            self.boot(node).await?;
+        }
+        for name in containers {
+            if let Some(script) = await_unit_script(&format!("{name}.service"), self.plan.timers.apiserver_deadline().as_secs()) {
+                let output =
+                    self.context.machines.guest.run(node, Cmd::script(script, self.plan.timers.apiserver_deadline() * 2)).await?;
+                if !output.ok() {
+                    return Err(OpError::failed(format!("{node}: {name} did not start: {}", one_line(&output.stderr_text()))));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub fn store(&mut self, plan: Plan) -> Result<(), OpError> {
+        self.cluster.session.dir.clone().save_target(&self.cluster.lock, &plan)?;
+        self.plan = plan;
+        Ok(())
+    }
+
+    /// Starts or resumes a VM, and sets its clock.
+    pub async fn boot(&self, node: &NodeName) -> Result<(), OpError> {
+        let (machines, timers) = (&self.context.machines, &self.plan.timers);
+        machines.perform(&Act::PowerOn { node: node.clone() }).await.map_err(OpError::failed)?;
+        let booted = || run_ok(&*machines.guest, node, Cmd::new("test -e /run/cloud-init/result.json", timers.probe_deadline()));
+        wait(format!("booted: {node}"), timers.boot_deadline(), booted).await?;
+        let clocks = power::sync_clocks(&self.plan, &*machines.guest, machines.clock, std::slice::from_ref(node)).await;
+        clocks.into_iter().try_for_each(|(_, set)| set.map(drop).map_err(OpError::failed))
+    }
+
+    /// Waits until the object that `get` returns has the step's version at the JSON pointer `field`.
+    async fn await_version<F, E>(&self, server: &str, step: &Step, get: impl Fn() -> F, field: &str) -> Result<String, OpError>
+    where
+        F: Future<Output = Result<serde_json::Value, E>>,
+        E: Display,
+    {
+        wait(format!("running: {server} {} on {}", step.to, step.node), self.plan.timers.node_ready_deadline(), || async {
+            let object = get().await.map_err(|error| error.to_string())?;
+            let version = object.pointer(field).and_then(|version| version.as_str()).unwrap_or_default();
+            let evidence = format!("{server} {version}");
+            if version.parse() == Ok(step.to) { Ok(evidence) } else { Err(evidence) }
+        })
+        .await
+    }
+
+    async fn run(&self, node: &NodeName, line: &str) -> Result<(), OpError> {
+        Ok(run_ok(&*self.context.machines.guest, node, Cmd::new(line, self.plan.timers.etcd_deadline())).await.map(drop)?)
+    }
+}
+
+/// Repeats `attempt` until it succeeds.
+async fn wait<T, E: Display, F>(what: impl Display, deadline: Duration, attempt: impl Fn() -> F) -> Result<T, OpError>
+where
+    F: Future<Output = Result<T, E>>,
+{
+    let probe =
+        || async { attempt().await.map_or_else(|error| Readiness::NotYet(one_line(&error.to_string())), Readiness::Ready) };
+    until(what, deadline, Duration::from_millis(500), |_| (), probe).await.map_err(OpError::failed)
+}

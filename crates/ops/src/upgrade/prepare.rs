@@ -1,0 +1,164 @@
+//! Turns a request into the steps and obstacles of an upgrade, or undoes the last upgrade with its snapshot.
+
+use crate::apply;
+use crate::context::{LockedCluster, or_interrupted};
+use crate::drill::context::DrillContext;
+use crate::env::Env;
+use crate::error::{Kind, OpError};
+use crate::preconditions::{self, Command};
+use crate::session::Session;
+use crate::snapshot::rewind::{Restored, may_restore, restore_record};
+use crate::upgrade::etcd;
+use crate::upgrade::obstacles::Inspection;
+use crate::upgrade::record::Upgrade;
+use crate::upgrade::steps::{Leaders, Step, Wanted, steps};
+use ktcw_model::plan::Plan;
+use ktcw_model::spec::NodeName;
+use ktcw_state::journal::History;
+use std::collections::BTreeSet;
+
+const UNCHANGED: &str = "No changes were made.";
+
+#[derive(Debug, Clone, Copy)]
+pub enum Goal {
+    /// Upgrade, or continue an unfinished upgrade.
+    Versions(Wanted),
+    /// Return to the versions before the last upgrade, and keep the data.
+    Rollback,
+}
+
+/// An upgrade that is ready to run if it has no obstacles. Holds the cluster's lock.
+pub struct Prepared {
+    pub(super) cluster: LockedCluster,
+    pub upgrade: Upgrade,
+    /// An earlier command has begun the upgrade, and has not finished it.
+    pub is_midway: bool,
+    pub steps: Vec<Step>,
+    pub obstacles: Vec<OpError>,
+}
+
+impl Prepared {
+    pub fn takes_snapshot(&self) -> bool {
+        !self.is_midway && !self.upgrade.rollback
+    }
+
+    /// Fails with the list of obstacles, if there are any.
+    pub fn check(&self) -> Result<(), OpError> {
+        if self.obstacles.is_empty() {
+            return Ok(());
+        }
+        let entry = |error: &OpError| match &error.hint {
+            Some(hint) => format!("\n  - {}\n    hint: {hint}", error.message),
+            None => format!("\n  - {}", error.message),
+        };
+        let list: String = self.obstacles.iter().map(entry).collect();
+        Err(OpError::new(Kind::CheckFailed, format!("cannot change the versions:{list}")).left(UNCHANGED))
+    }
+
+    pub fn is_up_to_date(&self) -> bool {
+        self.steps.is_empty() && !self.is_midway
+    }
+}
+
+/// Builds the new versions if necessary, but does not change the cluster.
+pub async fn prepare(env: &Env, goal: Goal, ignore_requests: bool) -> Result<Prepared, OpError> {
+    let cluster = LockedCluster::new(env, Command::Upgrade.words(), |_| Ok(()))?;
+    let (plan, history) = (cluster.session.plan.clone(), cluster.session.dir.history()?);
+    let mut upgrade = decide(goal, &plan, &history).map_err(|error| error.left(UNCHANGED))?;
+    let is_midway = Upgrade::unfinished(&history).is_some();
+    if upgrade.from == upgrade.to {
+        return Ok(Prepared { cluster, upgrade, is_midway, steps: Vec::new(), obstacles: Vec::new() });
+    }
+    let inspecting = inspect(&cluster, &upgrade, &history, ignore_requests);
+    let (leaders, obstacles) = or_interrupted(&cluster.stop, UNCHANGED, inspecting).await??;
+    if !is_midway && obstacles.is_empty() {
+        upgrade.cordoned = cordoned_workers(&cluster.session).await?;
+    }
+    let steps = steps(&plan, &upgrade, &leaders, |step| history.is_unfinished(step));
+    Ok(Prepared { cluster, upgrade, is_midway, steps, obstacles })
+}
+
+/// Finds the leaders and the obstacles.
+async fn inspect(
+    cluster: &LockedCluster,
+    upgrade: &Upgrade,
+    history: &History,
+    ignore_requests: bool,
+) -> Result<(Leaders, Vec<OpError>), OpError> {
+    let Session { dir, plan, env, .. } = &cluster.session;
+    let unfinished = Upgrade::unfinished(history);
+    let continues = unfinished.as_ref() == Some(upgrade);
+    check_settled(plan, history).map_err(|error| error.left(UNCHANGED))?;
+    let mut obstacles: Vec<OpError> = preconditions::check(Command::Upgrade, dir).err().into_iter().collect();
+    if let Err(error) = cluster.check_machines(Command::Upgrade, &cluster.machines.power().await?) {
+        // An upgrade that continues starts the VMs itself.
+        obstacles.extend((!continues).then_some(error));
+        return Ok((Leaders::default(), obstacles));
+    }
+    let context = drill_context(cluster)?;
+    if !continues {
+        env.status("checking the cluster");
+        let (guests, etcd) = (&*context.machines.guest, &context.etcd_cluster);
+        obstacles.extend(Inspection { cluster, guests, etcd, upgrade, ignore_requests }.obstacles(unfinished.is_some()).await?);
+    }
+    Ok((Leaders { etcd: etcd::leader(&context.etcd_cluster).await, vip: context.kube.vip_holder().await }, obstacles))
+}
+
+/// `upgrade --back`: restores the snapshot that the last upgrade took.
+pub async fn restore_snapshot(env: &Env) -> Result<Restored, OpError> {
+    let cluster =
+        LockedCluster::new(env, "upgrade --back", |session| preconditions::check(Command::RestoreSnapshot, &session.dir))?;
+    let Session { plan, dir, .. } = &cluster.session;
+    let name = upgrade_to_undo(plan, &dir.history()?)?.snapshot().map_err(OpError::failed)?;
+    let keep_data =
+        format!("to return to the old versions without the snapshot: ktcw-vm upgrade --back --keep-data -c {}", plan.cluster);
+    let record = may_restore(&cluster, &name).await.map_err(|error| error.hint(keep_data))?;
+    restore_record(&cluster, record, true).await
+}
+
+pub(super) fn drill_context(cluster: &LockedCluster) -> Result<DrillContext, OpError> {
+    DrillContext::new(Session::open(&cluster.session.env)?, &cluster.lock, cluster.host.clone(), Command::Upgrade.words())
+}
+
+fn decide(goal: Goal, plan: &Plan, history: &History) -> Result<Upgrade, OpError> {
+    let Goal::Versions(wanted) = goal else { return Ok(Upgrade { rollback: true, ..upgrade_to_undo(plan, history)? }) };
+    let (from, cluster) = (plan.releases(), plan.cluster.as_str());
+    match Upgrade::unfinished(history) {
+        None => Ok(Upgrade { from, to: wanted.target(from, cluster)?, rollback: false, cordoned: BTreeSet::new() }),
+        Some(open) if wanted.requests().iter().all(|(product, request)| request.matches(open.target().get(*product))) => Ok(open),
+        Some(open) => Err(OpError::usage(format!("the change to {} is not finished", open.target()))
+            .hint(preconditions::unfinished_upgrade_hint(cluster))),
+    }
+}
+
+/// The last upgrade, unless it has already been undone.
+fn upgrade_to_undo(plan: &Plan, history: &History) -> Result<Upgrade, OpError> {
+    let restoring = crate::snapshot::open_restore(history).map(|open| open.snapshot);
+    let in_effect = |last: &Upgrade| last.to == plan.releases() || last.snapshot().ok().map(String::from) == restoring;
+    Upgrade::unfinished(history).or_else(|| Upgrade::last(history).filter(in_effect)).ok_or_else(|| {
+        OpError::usage(format!("there is no upgrade to undo; cluster {} runs {}", plan.cluster, plan.releases()))
+            .hint(format!("ktcw-vm snapshot list -c {}", plan.cluster))
+    })
+}
+
+/// An upgrade replaces only the versions, so everything else must match the plan.
+fn check_settled(plan: &Plan, history: &History) -> Result<(), OpError> {
+    if ktcw_model::plan::plan(&plan.spec, &plan.resolved) != *plan {
+        return Err(OpError::failed("another version of ktcw-vm created this cluster")
+            .hint("move its data to a new cluster with `snapshot export` and `snapshot import`, then upgrade that one"));
+    }
+    let changes_nodes = plan.spec.membership.is_changing() || !apply::nodes_being_resized(history).is_empty();
+    if changes_nodes || apply::settings_pending(history) || apply::certificates_pending(history) {
+        return Err(
+            OpError::failed("an earlier change of the cluster is not finished").hint(format!("ktcw-vm up -c {}", plan.cluster))
+        );
+    }
+    Ok(())
+}
+
+async fn cordoned_workers(session: &Session) -> Result<BTreeSet<NodeName>, OpError> {
+    let (plan, path) = (&session.plan, "/api/v1/nodes?fieldSelector=spec.unschedulable%3Dtrue");
+    let list = session.api()?.get_json(plan.network.vip, path, plan.timers.probe_deadline()).await?;
+    let nodes = list["items"].as_array().into_iter().flatten();
+    Ok(nodes.filter_map(|node| NodeName::parse(node["metadata"]["name"].as_str()?).ok()).collect())
+}

@@ -1,0 +1,99 @@
+//! Upgrades that are refused, interrupted, hit by power failures, or rolled back with their data.
+
+use crate::rig::{Remove, Rig, command, eventually, virsh};
+use crate::upgrade::{OLD, create, runs, upgrade};
+use serde_json::json;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(180);
+
+#[test]
+fn obstacles_are_listed_together_and_nothing_changes() {
+    let rig = Rig::native("obstacles");
+    let _guard = Remove(&rig);
+    let config = tempfile::NamedTempFile::new().expect("a file");
+    let args =
+        r#"["--runtime-config=scheduling.k8s.io/v1alpha2=true", "--feature-gates=GenericWorkload=true,GangScheduling=true"]"#;
+    std::fs::write(&config, format!("kubernetes = '1.36'\napiserver.args = {args}")).expect("written");
+    rig.up(&["--etcd", "1", "--workers", "0", "--config", &config.path().to_string_lossy()]).exits(0);
+    let workload = json!({
+        "apiVersion": "scheduling.k8s.io/v1alpha2", "kind": "Workload", "metadata": { "name": "training" },
+        "spec": { "podGroupTemplates": [{ "name": "all", "schedulingPolicy": { "basic": {} } }] },
+    });
+    create(&rig, &workload.to_string());
+    rig.on("controller-0", "fallocate --length $(($(df --output=avail --block-size=1M / | tail -n 1) - 900))M /filler");
+    let before = rig.plan();
+
+    rig.run(&["upgrade"])
+        .exits(3)
+        .says("/registry/workloads/default/training")
+        .says("clients have requested scheduling.k8s.io/v1alpha2 workloads")
+        .says("[apiserver] name scheduling.k8s.io/v1alpha2")
+        .says("unrecognized feature gate: GangScheduling")
+        .says("MiB of free disk space");
+    rig.run(&["upgrade", "--kubernetes", "1.38"]).exits(2).says("upgrade to 1.37 first");
+    rig.run(&["upgrade", "--kubernetes", "1.37.99"]).exits(1).says("cannot be downloaded");
+    rig.up(&["--kubernetes", "1.37"]).exits(2).says("only `ktcw-vm upgrade`");
+    assert_eq!(rig.plan(), before);
+    rig.run(&["snapshot", "list"]).exits(0).says("no snapshots");
+}
+
+#[test]
+fn a_large_cluster_is_upgraded_although_the_command_dies_in_each_phase() {
+    let rig = Rig::native("large");
+    let _guard = Remove(&rig);
+    rig.up(&[&["--etcd", "5", "--workers", "3", "--addons", "none"][..], &OLD].concat()).exits(0);
+    rig.killed_at(&["upgrade"], "restarting etcd");
+    rig.run(&["node", "add"]).exits(1).says("is not finished");
+    assert!(rig.interrupted_at(&["upgrade"], "restarting kube-apiserver").contains("to continue"));
+    rig.killed_at(&["upgrade"], "restarting kubelet");
+    virsh(&["destroy", "large-worker-0"]).exits(0);
+    upgrade(&rig, &[]);
+    runs(&rig, "1.37", "3.7");
+}
+
+#[test]
+fn mixed_versions_power_failures_and_a_rollback_lose_nothing() {
+    let rig = Rig::native("mixed");
+    let _guard = Remove(&rig);
+    rig.up(&[&["--etcd", "3", "--workers", "1", "--addons", "none"][..], &OLD].concat()).exits(0);
+    upgrade(&rig, &["--cut-power", "--stop-after", "4"]);
+    old_controllers_delete_objects_of_a_new_kind(&rig);
+    upgrade(&rig, &["--cut-power"]);
+    runs(&rig, "1.37", "3.7");
+
+    rig.run(&["kubectl", "create", "configmap", "later"]).exits(0);
+    rig.run(&["snapshot", "save", "new-data", "--etcd-only"]).exits(0);
+    upgrade(&rig, &["--back", "--keep-data"]);
+    rig.run(&["kubectl", "get", "configmap", "later"]).exits(0);
+    rig.run(&["snapshot", "restore", "new-data"]).exits(2).says("upgrade the cluster first");
+    rig.run(&["node", "add"]).exits(0);
+    runs(&rig, "1.36", "3.6");
+}
+
+/// Only 1.37 serves PodCertificateRequests. A controller manager of 1.36 must find them through its own API server.
+fn old_controllers_delete_objects_of_a_new_kind(rig: &Rig) {
+    let is_new = |node: &&str| rig.on(node, "grep Image= /etc/containers/systemd/kube-apiserver.container").contains("v1.37");
+    let new = ["controller-0", "controller-1", "controller-2"].into_iter().find(is_new).expect("one upgraded node");
+    rig.on(new, "systemctl stop kube-controller-manager");
+    let owner = rig.run(&["kubectl", "create", "configmap", "owner", "-o", "json"]).exits(0).json();
+    rig.run(&["kubectl", "create", "namespace", "doomed"]).exits(0);
+    let request = "openssl req -new -newkey ed25519 -nodes -keyout /dev/null -subj / -outform DER | base64 --wrap=0";
+    let (request, uid) = (command("sh", &["-c", request]).exits(0).out, &owner["metadata"]["uid"]);
+    let owners = json!([{ "apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": uid }]);
+    for metadata in [json!({ "name": "owned", "ownerReferences": owners }), json!({ "name": "inside", "namespace": "doomed" })] {
+        let object = json!({
+            "apiVersion": "certificates.k8s.io/v1", "kind": "PodCertificateRequest", "metadata": metadata,
+            "spec": {
+                "signerName": "example.org/signer", "podName": "pod", "podUID": uid, "serviceAccountName": "default",
+                "serviceAccountUID": uid, "nodeName": "worker-0", "nodeUID": uid, "stubPKCS10Request": request,
+            },
+        });
+        create(rig, &object.to_string());
+    }
+    let stored = || rig.run(&["etcdctl", "get", "--prefix", "--keys-only", "/registry/podcertificaterequests/"]).exits(0).out;
+    assert_eq!(stored().split_whitespace().count(), 2);
+    rig.run(&["kubectl", "delete", "configmap/owner", "namespace/doomed", "--timeout=180s"]).exits(0);
+    eventually("both objects are deleted from etcd", TIMEOUT, || stored().trim().is_empty());
+    rig.on(new, "systemctl start kube-controller-manager");
+}

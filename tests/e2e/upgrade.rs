@@ -1,0 +1,113 @@
+//! One upgrade and the way back, on a cluster of its own. `full::upgrades` has the obstacles and interruptions.
+
+use crate::cluster::SIZE;
+use crate::excuses::healthy;
+use crate::rig::{Remove, Rig, command, eventually, step};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+/// `setup/e2e.sh` builds these.
+pub const OLD: [&str; 4] = ["--kubernetes", "1.36", "--etcd-version", "3.6"];
+
+/// Two replicas, set up as for production: a budget keeps one running, and each serves until it has left the service.
+const WEB: &str = r#"
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web}
+spec:
+  replicas: 2
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec:
+      terminationGracePeriodSeconds: 8
+      containers:
+        - name: web
+          image: localhost/ktcw/pause:1.0
+          command: [sh, -c, "echo hello >/www/index.html && exec httpd -f -p 8080 -h /www"]
+          readinessProbe: {tcpSocket: {port: 8080}, periodSeconds: 2, timeoutSeconds: 5}
+          lifecycle: {preStop: {sleep: {seconds: 6}}}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: web}
+spec: {minAvailable: 1, selector: {matchLabels: {app: web}}}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {type: LoadBalancer, selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}
+"#;
+
+#[test]
+fn a_cluster_is_upgraded_under_load_and_goes_back() {
+    let rig = Rig::native("upgrade");
+    let _guard = Remove(&rig);
+    rig.up(&[SIZE, OLD].concat()).exits(0);
+    create(&rig, WEB);
+    rig.run(&["kubectl", "rollout", "status", "deployment/web", "--timeout=120s"]).exits(0);
+    let url = rig.run(&["open", "web"]).exits(0).out;
+    let answers = || command("curl", &["--silent", "--fail", "--max-time", "10", url.trim()]).code == 0;
+    eventually("the web server answers", Duration::from_secs(60), answers);
+    runs(&rig, "1.36", "3.6");
+
+    let results = std::thread::scope(|scope| {
+        let upgrading = scope.spawn(|| upgrade(&rig, &["--kubernetes", "1.37", "--etcd-version", "3.7"]));
+        let mut results = Vec::new();
+        while !upgrading.is_finished() {
+            results.push(answers());
+            std::thread::sleep(Duration::from_millis(500));
+        }
+        results
+    });
+    assert_eq!(results.iter().filter(|answered| !**answered).count(), 0, "failed requests, of {}", results.len());
+    runs(&rig, "1.37", "3.7");
+    rig.run(&["upgrade", "--etcd-version", "3.6"]).exits(2).says("storage version 3.7");
+
+    rig.run(&["kubectl", "create", "configmap", "later"]).exits(0);
+    let back = rig.run(&["upgrade", "--back"]).exits(0);
+    step(&format!("{} requests were answered; --back took {:.1} s", results.len(), back.took.as_secs_f64()));
+    runs(&rig, "1.36", "3.6");
+    rig.run(&["kubectl", "get", "configmap", "later"]).exits(1).says("NotFound");
+    rig.run(&["upgrade", "--back"]).exits(2).says("no upgrade to undo");
+}
+
+pub struct Upgraded {
+    pub seconds: f64,
+    pub figures: Value,
+}
+
+/// Runs an upgrade that must succeed without losing a write.
+#[track_caller]
+pub fn upgrade(rig: &Rig, options: &[&str]) -> Upgraded {
+    let ran = rig.run(&[&["upgrade", "--format", "json"], options].concat());
+    step(&rig.run(&["drill", "report", "last"]).out);
+    assert_eq!(ran.code, 0, "{}\n{}", ran.err, ran.out.lines().last().unwrap_or_default());
+    let report: Value = serde_json::from_str(ran.out.lines().nth(1).expect("a report")).expect("JSON");
+    let figures = report["judgement"]["figures"].clone();
+    assert_eq!((&figures["lost_acknowledged_writes"], &figures["checker"]), (&json!(0), &json!("pass")));
+    assert!(figures["acked_writes"].as_u64() > Some(0) && report["record"]["upgrade"]["watch_events"][0].is_number());
+    step(&format!("upgrade {} took {:.1} s", options.join(" "), ran.took.as_secs_f64()));
+    Upgraded { seconds: ran.took.as_secs_f64(), figures }
+}
+
+/// Asserts that the cluster is healthy, and that all containers on all nodes have these minor versions.
+#[track_caller]
+pub fn runs(rig: &Rig, kubernetes: &str, etcd: &str) {
+    healthy(rig);
+    let plan = rig.plan();
+    let nodes: Vec<&str> = plan["nodes"].as_array().expect("nodes").iter().filter_map(|node| node["name"].as_str()).collect();
+    let expected = [format!("/hyperkube:v{kubernetes}."), format!("/etcd:v{etcd}.")];
+    for images in rig.on_each(&nodes, "podman ps --format '{{.Image}}'") {
+        assert!(!images.is_empty() && images.lines().all(|image| expected.iter().any(|tag| image.contains(tag))), "{images}");
+    }
+    rig.run(&["kubectl", "version", "--client"]).exits(0).says(&format!("v{kubernetes}."));
+    assert!(!rig.run(&["kubectl", "get", "nodes"]).exits(0).out.contains("SchedulingDisabled"));
+}
+
+#[track_caller]
+pub fn create(rig: &Rig, manifest: &str) {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&file, manifest).expect("written");
+    rig.run(&["kubectl", "create", "--validate=false", "-f", &file.path().to_string_lossy()]).exits(0);
+}
