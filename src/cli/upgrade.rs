@@ -34,8 +34,11 @@ pub async fn run(global: &Global, args: &UpgradeArgs) -> Result<u8, OpError> {
     let options = RunOptions { stop_after: args.stop_after.map(Into::into), cut_power: args.cut_power };
     let upgraded = upgrade::run(&prepared, options, &mut printer).await?;
     printer.summary(&prepared, &upgraded, begin);
-    // Invalid measurements, as on a busy host, do not make the upgrade itself a failure.
-    Ok(exit::of_checks(upgraded.health.verdict() == Verdict::Pass && upgraded.measured != Some(DrillOutcome::Fail)))
+    Ok(match (upgraded.health.verdict(), upgraded.measured) {
+        (Verdict::Pass, None | Some(DrillOutcome::Pass)) => exit::OK,
+        (Verdict::Pass, Some(DrillOutcome::Invalid)) => exit::INVALID,
+        _ => exit::CHECK_FAILED,
+    })
 }
 
 struct Printer<'a> {
@@ -61,7 +64,7 @@ impl Printer<'_> {
                 render::print_line(&format!("      save snapshot {}", upgrade.snapshot().map_err(OpError::failed)?));
             }
             (1..).zip(steps).for_each(|(number, step)| render::print_line(&format!("  {number:>2}. {step}")));
-            render::print_line(if obstacles.is_empty() { "\nNo obstacles found.\n" } else { "" });
+            render::print_line(if obstacles.is_empty() && !prepared.is_midway { "\nNo obstacles found.\n" } else { "" });
         }
         Ok(())
     }
@@ -126,7 +129,7 @@ pub fn versions(global: &Global) -> Result<u8, OpError> {
         table.add_row([&line.product.to_string(), &version, yes(line.tested), yes(line.built)]);
     }
     render::print_line(&format!(
-        "{table}\n\nEach of these Kubernetes versions works with each of these etcd versions.\n\
+        "{table}\n\nEach tested Kubernetes version works with each tested etcd version.\n\
          You can also choose another patch release. A version is built when it is first used."
     ));
     Ok(exit::OK)

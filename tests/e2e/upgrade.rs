@@ -1,7 +1,7 @@
 //! One upgrade and the way back, on a cluster of its own. `full::upgrades` has the obstacles and interruptions.
 
 use crate::cluster::SIZE;
-use crate::excuses::healthy;
+use crate::excuses::{Consoles, healthy};
 use crate::rig::{Remove, Rig, command, eventually, step};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -51,15 +51,26 @@ fn a_cluster_is_upgraded_under_load_and_goes_back() {
     eventually("the web server answers", Duration::from_secs(60), answers);
     runs(&rig, "1.36", "3.6");
 
-    let results = std::thread::scope(|scope| {
-        let upgrading = scope.spawn(|| upgrade(&rig, &["--kubernetes", "1.37", "--etcd-version", "3.7"]));
-        let mut results = Vec::new();
-        while !upgrading.is_finished() {
-            results.push(answers());
-            std::thread::sleep(Duration::from_millis(500));
-        }
-        results
-    });
+    let consoles = Consoles::of(&rig);
+    let crashes = consoles.crashes();
+    let attempt = || {
+        std::thread::scope(|scope| {
+            let upgrading = scope.spawn(|| upgrade(&rig, &["--kubernetes", "1.37", "--etcd-version", "3.7"]));
+            let mut results = Vec::new();
+            while !upgrading.is_finished() {
+                results.push(answers());
+                std::thread::sleep(Duration::from_millis(500));
+            }
+            upgrading.join().map(|_| results)
+        })
+    };
+    let mut results = attempt();
+    if consoles.crashes() > crashes {
+        step("the test kernel crashed during the upgrade: going back for a second attempt");
+        rig.run(&["upgrade", "--back"]).exits(0);
+        results = attempt();
+    }
+    let results = results.expect("the upgrade succeeds");
     assert_eq!(results.iter().filter(|answered| !**answered).count(), 0, "failed requests, of {}", results.len());
     runs(&rig, "1.37", "3.7");
     rig.run(&["upgrade", "--etcd-version", "3.6"]).exits(2).says("storage version 3.7");

@@ -225,7 +225,8 @@ async fn import(guests: &dyn Guest, node: &NodeName, path: &Path, images: &[Arch
 }
 
 fn import_command(images: &[ArchivedImage], file: &str) -> String {
-    let mut line = "ctr -n k8s.io images import - >/dev/null".to_owned();
+    // Without `--local`, ctr streams the archive through containerd's transfer service, which takes half as long again.
+    let mut line = "ctr -n k8s.io images import --local - >/dev/null".to_owned();
     for ArchivedImage { reference, name } in images {
         let (short, name) = (quote(reference), quote(name));
         // containerd completes the names of some archives, but not of all.

@@ -2,6 +2,7 @@
 
 use crate::env::Env;
 use crate::error::OpError;
+use crate::upgrade::record::Upgrade;
 use ktcw_clients::libvirt::ObservedHost;
 use ktcw_image::{ImageEvent, Pruned};
 use ktcw_model::spec::ClusterName;
@@ -25,7 +26,7 @@ pub fn prune(env: &Env) -> Result<Pruned, OpError> {
 pub struct User {
     pub cluster: ClusterName,
     pub key: String,
-    /// Keys of its versions of Kubernetes and etcd.
+    /// Keys of its versions of Kubernetes and etcd, and of those before and after its last upgrade.
     release_keys: Vec<String>,
 }
 
@@ -57,10 +58,12 @@ fn users_in_other_state_dirs(parent: &Path, seen: &ObservedHost) -> Result<Vec<U
 }
 
 fn user(cluster: ClusterName, opened: Result<ClusterDir, ktcw_state::StoreError>) -> Result<Option<User>, OpError> {
-    match opened.and_then(|dir| dir.load_plan()) {
-        Ok(plan) => Ok(plan.map(|plan| {
-            let keys = Product::ALL.map(|product| ktcw_image::release::key(product, plan.releases().get(product)));
-            User { cluster, key: plan.resolved.image.key, release_keys: keys.into_iter().flatten().collect() }
+    match opened.and_then(|dir| Ok((dir.load_plan()?, dir.history()?))) {
+        Ok((plan, history)) => Ok(plan.map(|plan| {
+            let needed = Upgrade::last(&history).into_iter().flat_map(|last| [last.from, last.to]).chain([plan.releases()]);
+            let keys =
+                needed.flat_map(|releases| Product::ALL.map(|product| ktcw_image::release::key(product, releases.get(product))));
+            User { cluster, release_keys: keys.flatten().collect(), key: plan.resolved.image.key }
         })),
         Err(error) => {
             let error = OpError::from(error);

@@ -351,7 +351,9 @@ impl Condition {
 }
 
 pub fn unfinished_upgrade_hint(cluster: &str) -> String {
-    format!("to continue: ktcw-vm upgrade -c {cluster}; to restore its snapshot: ktcw-vm upgrade --back -c {cluster}")
+    format!(
+        "to continue: ktcw-vm upgrade -c {cluster}; to undo it and lose all writes since: ktcw-vm upgrade --back -c {cluster}"
+    )
 }
 
 /// The command that finishes an interrupted restore.

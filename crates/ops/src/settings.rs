@@ -288,12 +288,14 @@ pub fn rejected_args(spec: &ClusterSpec, programs: &Path) -> Vec<OpError> {
     let check = |(component, args): (&Component, &Vec<String>)| {
         let (name, table) = (component.program(), component.table());
         let program = programs.join(name);
-        let output = Command::new(&program).args(args).arg("--version").stdin(Stdio::null()).output();
+        // The kubelet checks its feature gates only after `--version`, but before it reads its configuration.
+        let last = if *component == Component::Kubelet { "--config=/dev/null/missing" } else { "--version" };
+        let output = Command::new(&program).args(args).arg(last).stdin(Stdio::null()).output();
         let output = output.map_err(|error| OpError::failed(format!("{}: {error}", program.display())))?;
-        if output.status.success() {
+        let reason = reason(&String::from_utf8_lossy(&output.stderr));
+        if output.status.success() || reason.contains("/dev/null/missing") {
             return Ok(());
         }
-        let reason = reason(&String::from_utf8_lossy(&output.stderr));
         Err(OpError::usage(format!("{name} rejects the arguments in [{table}]: {reason}"))
             .left("No changes were made.")
             .hint(format!("{} --help lists them", program.display())))
@@ -303,7 +305,9 @@ pub fn rejected_args(spec: &ClusterSpec, programs: &Path) -> Vec<OpError> {
 
 /// The reason in a component's output: after `Error: `, or in the field `err` of a log line.
 fn reason(output: &str) -> String {
-    let line = output.lines().find(|line| !line.trim().is_empty()).unwrap_or("it did not say why");
+    // Warnings about deprecated flags may come first.
+    let error = output.lines().find(|line| line.starts_with("Error: ") || line.contains("command failed"));
+    let line = error.or_else(|| output.lines().find(|line| !line.trim().is_empty())).unwrap_or("it did not say why");
     let logged = line.split_once("err=").and_then(|(_, quoted)| serde_json::from_str(quoted).ok());
     ktcw_model::sanitize::one_line(&logged.unwrap_or_else(|| line.trim_start_matches("Error: ").to_owned()))
 }

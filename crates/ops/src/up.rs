@@ -123,6 +123,7 @@ pub async fn create_or_update(
                 };
                 // Before the old cluster is deleted.
                 check_registries(request).await?;
+                build_releases(&draft, events)?;
                 check_args(&draft, events)?;
                 recreate.confirm(env, &why, events).await?;
                 if let (Some(dir), Some(lock)) = (existing, lock) {
@@ -192,15 +193,12 @@ pub async fn create_or_update(
         };
         tokio::task::spawn_blocking(resolve).await.map_err(OpError::failed)??
     };
-    // Existing nodes have their versions, so nothing must be built for them.
-    if spec.versions.cluster.is_some() && old.as_ref().is_none_or(|old| old.nodes.len() < draft.nodes.len()) {
-        let on_progress = |text: &str| {
-            events.send(Event::StepStatus { stage: Stage::Image, step: "image".to_owned(), node: None, status: text.to_owned() });
-        };
-        versions::ensure_built(&resolved.image, draft.releases(), &on_progress)?;
-    }
     let files = image.as_ref().map(|image| resolve::files(spec, Some(image)));
     let plan = Arc::new(plan(spec, &resolved));
+    // Existing nodes already have their versions.
+    if old.as_ref().is_none_or(|old| old.nodes.len() < plan.nodes.len()) {
+        build_releases(&plan, events)?;
+    }
     if old.as_ref().is_none_or(|old| old.spec.settings.args != spec.settings.args) {
         check_args(&plan, events)?;
     }
@@ -210,6 +208,15 @@ pub async fn create_or_update(
 
     let checked = CheckedPlan { existing: existing.zip(lock), was_planned: old.is_some(), bootstrap_etcd, plan, host, files };
     apply_checked_plan(env, request, checked, events).await
+}
+
+/// Builds the chosen versions, if they differ from those in the node image.
+fn build_releases(plan: &Plan, events: &Events) -> Result<(), OpError> {
+    let Some(releases) = plan.spec.versions.cluster else { return Ok(()) };
+    let on_progress = |text: &str| {
+        events.send(Event::StepStatus { stage: Stage::Image, step: "image".to_owned(), node: None, status: text.to_owned() });
+    };
+    versions::ensure_built(&plan.resolved.image, releases, &on_progress).map(drop)
 }
 
 fn check_args(plan: &Plan, events: &Events) -> Result<(), OpError> {

@@ -25,7 +25,9 @@ pub fn choose(raw: &RawSpec, mut spec: ClusterSpec, existing: Option<&ClusterDir
         let (Some(text), field) = (text, product.option()) else { continue };
         let version = text.parse().and_then(|request: VersionRequest| match running.map(|running| running.get(product)) {
             Some(version) if request.matches(version) => Ok(version),
-            Some(version) => Err(format!("the cluster runs {product} {version}; only `ktcw-vm upgrade` can change that")),
+            Some(version) => {
+                Err(format!("the cluster runs {product} {version}; only `ktcw-vm upgrade` or a new cluster changes that"))
+            }
             None => release::choose(product, request).map_err(|error| error.to_string()),
         });
         match version {
@@ -101,15 +103,15 @@ pub(crate) async fn install(guests: &dyn Guest, node: &NodeName, product: Produc
         Product::Etcd => ("usr/local/bin/etcd", "etcdctl"),
     };
     let image = product.container_image(version);
+    if !guests.run(node, Cmd::new(format!("podman image exists {image}"), LOAD_TIMEOUT)).await?.ok() {
+        let reason = format!("{product} {version} is not built; run: ktcw-vm image build --{} {version}", product.option());
+        let dir = release::find(&cache_dir(), product, version).ok_or(GuestError::Local { node: node.clone(), reason })?;
+        let output = guests.send_file(node, "podman load --quiet && sync", &dir.join(release::ARCHIVE), LOAD_TIMEOUT).await?;
+        succeeded(node, "podman load", output)?;
+    }
     let link = format!(
         "layer=$(podman image inspect --format '{{{{.GraphDriver.Data.UpperDir}}}}' {image}) && \
-         ln --force \"$layer/{binary}\" /usr/local/bin/{tool}"
+         ln --symbolic --force \"$layer/{binary}\" /usr/local/bin/{tool}"
     );
-    if run_ok(guests, node, Cmd::new(&link, LOAD_TIMEOUT)).await.is_ok() {
-        return Ok(());
-    }
-    let missing = format!("{product} {version} is not built; run: ktcw-vm image build --{} {version}", product.option());
-    let dir = release::find(&cache_dir(), product, version).ok_or(GuestError::Local { node: node.clone(), reason: missing })?;
-    let load = format!("podman load --quiet && {link} && sync");
-    succeeded(node, "podman load", guests.send_file(node, &load, &dir.join(release::ARCHIVE), LOAD_TIMEOUT).await?).map(drop)
+    run_ok(guests, node, Cmd::new(link, LOAD_TIMEOUT)).await.map(drop)
 }

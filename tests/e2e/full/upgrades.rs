@@ -14,7 +14,8 @@ fn obstacles_are_listed_together_and_nothing_changes() {
     let config = tempfile::NamedTempFile::new().expect("a file");
     let args =
         r#"["--runtime-config=scheduling.k8s.io/v1alpha2=true", "--feature-gates=GenericWorkload=true,GangScheduling=true"]"#;
-    std::fs::write(&config, format!("kubernetes = '1.36'\napiserver.args = {args}")).expect("written");
+    let gates = "['--feature-gates=SidecarContainers=true']";
+    std::fs::write(&config, format!("kubernetes = '1.36'\napiserver.args = {args}\nkubelet.args = {gates}")).expect("written");
     rig.up(&["--etcd", "1", "--workers", "0", "--config", &config.path().to_string_lossy()]).exits(0);
     let workload = json!({
         "apiVersion": "scheduling.k8s.io/v1alpha2", "kind": "Workload", "metadata": { "name": "training" },
@@ -30,6 +31,7 @@ fn obstacles_are_listed_together_and_nothing_changes() {
         .says("clients have requested scheduling.k8s.io/v1alpha2 workloads")
         .says("[apiserver] name scheduling.k8s.io/v1alpha2")
         .says("unrecognized feature gate: GangScheduling")
+        .says("unrecognized feature gate: SidecarContainers")
         .says("MiB of free disk space");
     rig.run(&["upgrade", "--kubernetes", "1.38"]).exits(2).says("upgrade to 1.37 first");
     rig.run(&["upgrade", "--kubernetes", "1.37.99"]).exits(1).says("cannot be downloaded");

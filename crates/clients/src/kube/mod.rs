@@ -99,18 +99,24 @@ impl Api {
         serde_json::from_str(&text).map_err(|error| ApiError::Invalid { what: path.to_owned(), reason: error.to_string() })
     }
 
-    /// Runs a watch and calls `on_event` whenever data arrives. Returns when the server ends it.
+    /// Runs a watch and calls `on_data` with each piece of the response. Returns when the server ends it.
     ///
     /// # Errors
     /// The watch was refused, its connection broke, or it was silent for `max_silence`.
-    pub async fn watch(&self, address: Ipv4Addr, path: &str, max_silence: Duration, on_event: impl Fn()) -> Result<(), ApiError> {
+    pub async fn watch(
+        &self,
+        address: Ipv4Addr,
+        path: &str,
+        max_silence: Duration,
+        on_data: impl Fn(&[u8]),
+    ) -> Result<(), ApiError> {
         let broken = |error: reqwest::Error| ApiError::NoAnswer { address, reason: error_chain(&error) };
         let silent = |_| ApiError::NoAnswer { address, reason: "the watch timed out".to_owned() };
         let request = self.client.get(format!("https://{address}:6443{path}")).send();
         let response = tokio::time::timeout(max_silence, request).await.map_err(silent)?;
         let mut response = response.and_then(reqwest::Response::error_for_status).map_err(broken)?;
-        while tokio::time::timeout(max_silence, response.chunk()).await.map_err(silent)?.map_err(broken)?.is_some() {
-            on_event();
+        while let Some(data) = tokio::time::timeout(max_silence, response.chunk()).await.map_err(silent)?.map_err(broken)? {
+            on_data(&data);
         }
         Ok(())
     }

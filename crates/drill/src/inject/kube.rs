@@ -41,6 +41,8 @@ pub struct ApiProbes {
     pub clock: fn() -> Timestamp,
     /// Address of the service that `with_load_balancer` created.
     pub load_balancer: Option<Ipv4Addr>,
+    /// Do not probe each API server at its own address.
+    pub only_vip: bool,
 }
 
 impl ApiProbes {
@@ -133,7 +135,7 @@ impl Kube for ApiProbes {
     }
 
     fn endpoints(&self) -> Vec<ApiEndpoint> {
-        let direct = self.plan.control_planes().map(|node| ApiEndpoint::Direct(node.name.clone()));
+        let direct = self.plan.control_planes().filter(|_| !self.only_vip).map(|node| ApiEndpoint::Direct(node.name.clone()));
         std::iter::once(ApiEndpoint::Vip).chain(direct).collect()
     }
 
@@ -155,7 +157,13 @@ impl Kube for ApiProbes {
         async move {
             let (list, name) = (PROBES.trim_end_matches('/'), probe_name(&ApiEndpoint::Vip));
             let path = format!("{list}?watch=true&fieldSelector=metadata.name%3D{name}");
-            self.fresh.watch(self.plan.network.vip, &path, self.timeout(), on_event).await.map_err(|error| error.to_string())
+            // Every new watch starts with an event for the existing object, even if no change gets through.
+            let on_data = |data: &[u8]| {
+                if String::from_utf8_lossy(data).contains("MODIFIED") {
+                    on_event();
+                }
+            };
+            self.fresh.watch(self.plan.network.vip, &path, self.timeout(), on_data).await.map_err(|error| error.to_string())
         }
         .boxed()
     }

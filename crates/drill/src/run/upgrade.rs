@@ -3,7 +3,7 @@
 use crate::model::clock::{At, Clock, Gap, sleep};
 use crate::model::drill::Drill;
 use crate::model::injector::{Injector, MemoryLog};
-use crate::model::kube::Kube;
+use crate::model::kube::{Kube, KubeLoad};
 use crate::model::record::Record;
 use crate::model::upgrade::{TimedStep, UpgradeRecord};
 use crate::run::etcd::EtcdCluster;
@@ -40,6 +40,8 @@ pub async fn measure<S: Display>(
     let mut finished = Vec::new();
     let work = async {
         phases.prepare().await?;
+        // The probes compete with starting servers for the host's CPUs.
+        phases.running.iter().flat_map(|running| &running.kube).for_each(KubeLoad::halve);
         phases.record.marks.inject = phases.clock.now();
         for step in steps {
             let (what, from) = (step.to_string(), phases.clock.now());

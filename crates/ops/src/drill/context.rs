@@ -70,7 +70,7 @@ impl DrillContext {
             switched_on: std::sync::Mutex::default(),
             domain_locks: std::sync::Mutex::default(),
         };
-        let kube = Arc::new(ApiProbes { plan: plan.clone(), kept, fresh, guest, clock, load_balancer: None });
+        let kube = Arc::new(ApiProbes { plan: plan.clone(), kept, fresh, guest, clock, load_balancer: None, only_vip: false });
         Ok(DrillContext { env: session.env, dir: session.dir, plan, machines, etcd_cluster, log, kube })
     }
 

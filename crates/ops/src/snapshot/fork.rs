@@ -42,7 +42,7 @@ pub async fn fork(env: &Env, name: &Name, new: &ClusterName) -> Result<(), OpErr
     })?;
     let record = named(&opened.session.dir, name)?;
     let old = opened.session.plan.clone();
-    let plan = forked(&old.with_versions(record.fits.versions.clone()), new);
+    let plan = forked(&record.restored_plan(&old), new);
     refuse(&opened, &record, &plan, parent).await?;
 
     let origin = Origin { host: opened.host.clone(), uri: opened.host.uri(), dir: &opened.session.dir, plan: &old };
@@ -126,7 +126,8 @@ async fn refuse(opened: &LockedCluster, record: &Record, plan: &Plan, parent: &P
     let host = opened.host.clone();
     let (facts, seen) = blocking(move || Ok((host.facts()?, host.observe()?))).await?;
     // A fork boots instead of restoring memory, so the QEMU version does not matter.
-    let now = Compatibility { qemu_version: record.fits.qemu_version.clone(), ..Compatibility::of(old, &facts) };
+    let now =
+        Compatibility { qemu_version: record.fits.qemu_version.clone(), ..Compatibility::of(&record.restored_plan(old), &facts) };
     let differs = record.fits.differs(&now);
     if !differs.is_empty() {
         return Err(OpError::host(format!("snapshot {} cannot be used any more: {}", record.name, differs.join("; ")))

@@ -208,9 +208,6 @@ pub fn restore_obstacle(record: Option<&Record>, old: &Plan, wanted: &Plan, fact
 /// Why the cluster in its present state cannot be restored from it.
 fn incompatibility(record: &Record, now: &Compatibility, parts: &Parts) -> Option<String> {
     let mut all = record.fits.differs(now);
-    if record.fits.versions != now.versions {
-        all.push("it has other versions of Kubernetes or etcd".to_owned());
-    }
     let missing = parts.missing(&record.name);
     if all.is_empty() && !missing.is_empty() {
         all.push(format!("it does not include the current VM of {}", snapshot::listed(&missing)));

@@ -50,8 +50,8 @@ async fn obstacles(env: &Env, dir: &ClusterDir, records: &[Record]) -> BTreeMap<
     let (Ok(facts), Ok(parts)) = (blocking(move || host.facts()).await, crate::snapshot::parts::parts(&machines).await) else {
         return BTreeMap::new();
     };
-    let now = Compatibility::of(&machines.plan, &facts);
-    complete.iter().filter_map(|record| Some((record.name.clone(), obstacle(record, &now, &parts)?))).collect()
+    let now = |record: &Record| Compatibility::of(&record.restored_plan(&machines.plan), &facts);
+    complete.iter().filter_map(|record| Some((record.name.clone(), obstacle(record, &now(record), &parts)?))).collect()
 }
 
 /// Why a complete snapshot cannot be restored; `None`: it can.

@@ -75,7 +75,7 @@ pub struct Compatibility {
     /// Nodes in the snapshot; empty in records of older versions.
     #[serde(default)]
     pub nodes: BTreeSet<NodeName>,
-    /// These may differ: a restore returns the cluster to them.
+    /// A restore returns the cluster to these versions, see `Record::restored_plan`.
     #[serde(default, skip_serializing_if = "VersionSpec::is_default")]
     pub versions: VersionSpec,
 }
@@ -83,7 +83,7 @@ pub struct Compatibility {
 impl Compatibility {
     pub fn of(plan: &Plan, facts: &HostFacts) -> Compatibility {
         // A plan has only strings, numbers and lists, so this cannot fail.
-        let text = serde_json::to_vec(&plan.with_versions(VersionSpec::default())).unwrap_or_default();
+        let text = serde_json::to_vec(plan).unwrap_or_default();
         let image = &plan.resolved.image;
         let kernel = plan.resolved.kernel.as_ref().map_or(&image.kernel_sha256, |kernel| &kernel.sha256);
         Compatibility {
@@ -111,6 +111,7 @@ impl Compatibility {
         let (came, went) = self.moved(now);
         all.extend(went.iter().map(|node| format!("{node} was removed since")));
         all.extend(came.iter().map(|node| format!("{node} was added since")));
+        all.extend((self.versions != now.versions).then(|| "it has other versions of Kubernetes or etcd".to_owned()));
         // A changed image, kernel or node also changes the plan; do not report that twice.
         if all.is_empty() && self.plan_sha256 != now.plan_sha256 {
             all.push("the plan changed: a node was added, removed or replaced since, or its files changed".to_owned());
@@ -150,6 +151,11 @@ pub struct Record {
 }
 
 impl Record {
+    /// The cluster's plan after a restore.
+    pub fn restored_plan(&self, current: &Plan) -> Plan {
+        current.with_versions(self.fits.versions.clone())
+    }
+
     /// Record of a snapshot that is about to be taken.
     pub fn begun(name: Name, fits: Compatibility, members: BTreeMap<NodeName, ObservedMember>, taken: Timestamp) -> Record {
         Record {

@@ -55,7 +55,7 @@ pub async fn may_restore(opened: &LockedCluster, name: &Name) -> Result<Record, 
     let record = named(&opened.session.dir, name)?;
     let host = opened.host.clone();
     let (facts, seen) = blocking(move || Ok((host.facts()?, host.observe()?))).await?;
-    ensure_compatible(&record, &Compatibility::of(&plan, &facts), plan.cluster.as_str())?;
+    ensure_compatible(&record, &Compatibility::of(&record.restored_plan(&plan), &facts), plan.cluster.as_str())?;
     crate::snapshot::parts::complete(&opened.machines, name).await?;
     let refusals = preflight::judge(&plan, &facts, &seen, Some(&opened.session.mark()), 0, opened.host.free_disk_mib());
     refuse(&refusals.into_iter().filter(|refusal| refusal.about == "memory").collect::<Vec<_>>())?;
@@ -88,7 +88,7 @@ fn ensure_compatible(record: &Record, now: &Compatibility, cluster: &str) -> Res
 /// Restores a record that `may_restore` returned.
 pub async fn restore_record(opened: &LockedCluster, record: Record, verify: bool) -> Result<Restored, OpError> {
     let (env, begin) = (&opened.session.env, Instant::now());
-    let plan = Arc::new(opened.session.plan.with_versions(record.fits.versions.clone()));
+    let plan = Arc::new(record.restored_plan(&opened.session.plan));
     let (cluster, name) = (&plan.cluster, &record.name);
     let (journal, history) = opened.journal("snapshot")?;
     if plan != opened.session.plan || Upgrade::unfinished(&history).is_some() {

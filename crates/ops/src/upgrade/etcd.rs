@@ -53,20 +53,22 @@ pub async fn release(context: &DrillContext, member: &NodeName) -> Result<(), St
 
 /// Succeeds once a server of the `older` version can start on the data of `member`. Starts etcd's own downgrade if necessary.
 pub async fn lower_storage_version(context: &DrillContext, member: &NodeName, older: Minor) -> Result<(), String> {
+    let mut answers = Vec::new();
+    let mut member_answers = Ok(());
     for node in context.plan.controllers() {
-        let now = match versions(context, &node.name).await {
-            // An interrupted step may have stopped it.
-            Err(_) if node.name == *member => continue,
-            answer => answer?,
-        };
-        if now.cluster.minor > older {
-            let enable =
-                Cmd::script(etcdctl::script(node.ip, &format!("downgrade enable {older}")), context.plan.timers.probe_deadline());
-            run_ok(&*context.machines.guest, &node.name, enable).await.map_err(|error| error.to_string())?;
-        }
-        if now.cluster.max(now.storage).minor > older {
-            return Err(format!("{} has storage version {}", node.name, now.storage.minor));
+        match versions(context, &node.name).await {
+            Err(error) if node.name == *member && context.plan.spec.etcd > 1 => member_answers = Err(error),
+            answer => answers.push((node, answer?)),
         }
     }
-    Ok(())
+    // If the member never started with the new version, the cluster version has not risen.
+    let Some((node, now)) = answers.iter().find(|(_, now)| now.cluster.max(now.storage).minor > older) else { return Ok(()) };
+    // Only a running member converts its data.
+    member_answers?;
+    if now.cluster.minor > older {
+        let enable =
+            Cmd::script(etcdctl::script(node.ip, &format!("downgrade enable {older}")), context.plan.timers.probe_deadline());
+        run_ok(&*context.machines.guest, &node.name, enable).await.map_err(|error| error.to_string())?;
+    }
+    Err(format!("{} has storage version {}", node.name, now.storage.minor))
 }

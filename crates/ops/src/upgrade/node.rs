@@ -8,7 +8,7 @@ use crate::error::OpError;
 use crate::upgrade::etcd;
 use crate::upgrade::record::Upgrade;
 use crate::upgrade::steps::{Phase, Step};
-use crate::{power, versions};
+use crate::versions;
 use futures::future::try_join_all;
 use ktcw_clients::kube::Pods;
 use ktcw_clients::ssh::{Cmd, put, run_ok};
@@ -51,12 +51,21 @@ impl NodeUpgrader<'_> {
 
     async fn etcd(&mut self, step: &Step) -> Result<String, OpError> {
         let (context, node, deadline) = (self.context, &step.node, self.plan.timers.etcd_deadline());
-        if step.to.minor < step.from.minor {
+        if step.to.minor < self.plan.releases_of(node).etcd.minor {
+            // An interrupted step may have stopped it.
+            self.run(node, "systemctl start --no-block etcd").await?;
             wait("downgraded: etcd's data", deadline, || etcd::lower_storage_version(context, node, step.to.minor)).await?;
+        }
+        // The restart keeps the node's CPU busy, and its API server would stall for seconds.
+        if context.kube.vip_holder().await.as_ref() == Some(node) {
+            self.release_vip(node).await?;
         }
         wait(format!("safe to stop: etcd on {node}"), deadline, || etcd::release(context, node)).await?;
         self.replace_containers(step).await?;
         await_healthy(&context.etcd_cluster, deadline).await.map_err(OpError::failed)?;
+        if self.cluster.session.node(node)?.control_plane {
+            self.run(node, "systemctl start keepalived").await?;
+        }
         let oldest = self.plan.controllers().map(|member| self.plan.releases_of(&member.name).etcd.minor).min();
         wait(format!("running: etcd {} on {node}", step.to), deadline, || async {
             let now = etcd::versions(context, node).await?;
@@ -69,6 +78,16 @@ impl NodeUpgrader<'_> {
     /// The controller manager and scheduler use only their own node's API server, so they are never newer than it.
     async fn control_plane(&mut self, step: &Step) -> Result<String, OpError> {
         let (api, node, timers) = (&self.context.kube.fresh, &step.node, &self.context.plan.timers);
+        self.release_vip(node).await?;
+        self.replace_containers(step).await?;
+        self.run(node, "systemctl start keepalived").await?;
+        let address = self.cluster.session.node(node)?.ip;
+        self.await_version("API server", step, || api.get_json(address, "/version", timers.probe_deadline()), "/gitVersion").await
+    }
+
+    /// Stops keepalived and waits until another node answers at the virtual IP, unless there is no other.
+    async fn release_vip(&self, node: &NodeName) -> Result<(), OpError> {
+        let (api, timers) = (&self.context.kube.fresh, &self.plan.timers);
         let others: Vec<_> = self.plan.control_planes().filter(|other| other.name != *node).map(|other| other.ip).collect();
         if !others.is_empty() {
             let ready = |address| api.ready(address, timers.probe_deadline());
@@ -77,10 +96,7 @@ impl NodeUpgrader<'_> {
             self.run(node, "systemctl stop keepalived").await?;
             wait("moved: the virtual IP", timers.apiserver_deadline(), || ready(self.plan.network.vip)).await?;
         }
-        self.replace_containers(step).await?;
-        self.run(node, "systemctl start keepalived").await?;
-        let address = self.cluster.session.node(node)?.ip;
-        self.await_version("API server", step, || api.get_json(address, "/version", timers.probe_deadline()), "/gitVersion").await
+        Ok(())
     }
 
     async fn worker(&mut self, step: &Step) -> Result<String, OpError> {
@@ -92,8 +108,8 @@ impl NodeUpgrader<'_> {
         let was_cordoned = self.upgrade.cordoned.contains(node);
 
         let ready_before = wait("listed: pods", deadline, ready_pods).await?;
-        // Pods of a single worker have nowhere to go. They keep running while the kubelet restarts.
-        if self.plan.spec.workers > 1 {
+        // Without another worker that accepts pods, they have nowhere to go. They keep running while the kubelet restarts.
+        if self.plan.workers().any(|other| other.name != *node && !self.upgrade.cordoned.contains(&other.name)) {
             context.env.status("      draining");
             cordon(true).await?;
             let drain = || async {
@@ -181,8 +197,7 @@ impl NodeUpgrader<'_> {
         machines.perform(&Act::PowerOn { node: node.clone() }).await.map_err(OpError::failed)?;
         let booted = || run_ok(&*machines.guest, node, Cmd::new("test -e /run/cloud-init/result.json", timers.probe_deadline()));
         wait(format!("booted: {node}"), timers.boot_deadline(), booted).await?;
-        let clocks = power::sync_clocks(&self.plan, &*machines.guest, machines.clock, std::slice::from_ref(node)).await;
-        clocks.into_iter().try_for_each(|(_, set)| set.map(drop).map_err(OpError::failed))
+        machines.perform(&Act::SetClock { node: node.clone() }).await.map_err(OpError::failed)
     }
 
     /// Waits until the object that `get` returns has the step's version at the JSON pointer `field`.

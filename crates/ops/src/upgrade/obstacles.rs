@@ -32,7 +32,7 @@ pub struct Inspection<'a> {
 }
 
 impl Inspection<'_> {
-    /// `is_midway`: an unfinished upgrade is rolled back, so one node may be broken.
+    /// `is_midway`: the upgrade has begun, so one node may be broken, and the snapshot exists.
     ///
     /// # Errors
     /// A release could not be built or run.
@@ -45,12 +45,12 @@ impl Inspection<'_> {
         if !is_midway {
             found.extend([self.health().await, self.disk_space().await]);
         }
-        if source.kubernetes != target.kubernetes {
+        if plan.control_planes().any(|node| plan.releases_of(&node.name).kubernetes != target.kubernetes) {
             let (old, new) = (kinds(&build(source)?)?, kinds(&programs)?);
             let removed = Removed::between(&old, &new);
             found.push(self.stored_objects(&removed).await);
             // In a rollback, Kubernetes' own controllers have used every new API.
-            if !self.ignore_requests && !self.upgrade.rollback {
+            if !self.ignore_requests && !self.upgrade.rollback && !is_midway {
                 found.push(self.requests(&removed).await);
             }
             found.extend([Ok(self.configured_apis(&removed)), Ok(settings::rejected_args(&plan.spec, &programs))]);

@@ -96,7 +96,11 @@ async fn inspect(
         return Ok((Leaders::default(), obstacles));
     }
     let context = drill_context(cluster)?;
-    if !continues {
+    // An interrupted step must be finished first, and its node may not answer.
+    let is_between_steps = steps(plan, upgrade, &Leaders::default(), |step| history.is_unfinished(step))
+        .first()
+        .is_some_and(|step| !history.is_unfinished(&step.id()));
+    if !continues || is_between_steps {
         env.status("checking the cluster");
         let (guests, etcd) = (&*context.machines.guest, &context.etcd_cluster);
         obstacles.extend(Inspection { cluster, guests, etcd, upgrade, ignore_requests }.obstacles(unfinished.is_some()).await?);

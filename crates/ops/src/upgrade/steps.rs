@@ -117,7 +117,7 @@ impl fmt::Display for Step {
     }
 }
 
-/// Nodes that go last in their phase, so that clients have to move only once.
+/// Nodes that go last in their phase, so that clients have to move less often.
 #[derive(Debug, Default)]
 pub(super) struct Leaders {
     pub etcd: Option<NodeName>,
@@ -143,8 +143,8 @@ pub(super) fn steps(plan: &Plan, upgrade: &Upgrade, leaders: &Leaders, is_interr
     }
     steps.sort_by_key(|step| {
         let phase = if upgrade.rollback { -(step.phase as i8) } else { step.phase as i8 };
-        let leader = if step.phase == Phase::Etcd { &leaders.etcd } else { &leaders.vip };
-        (!is_interrupted(&step.id()), phase, leader.as_ref() == Some(&step.node))
+        let leads_etcd = step.phase == Phase::Etcd && leaders.etcd.as_ref() == Some(&step.node);
+        (!is_interrupted(&step.id()), phase, leads_etcd, leaders.vip.as_ref() == Some(&step.node))
     });
     steps
 }
@@ -169,7 +169,7 @@ mod tests {
         let order: Vec<_> =
             steps(&plan, &upgrade, &leaders, |_| false).iter().map(|step| (step.phase, step.node.index())).collect();
         let (etcd, plane, worker) = (Phase::Etcd, Phase::ControlPlane, Phase::Worker);
-        assert_eq!(order, [(etcd, 1), (etcd, 2), (etcd, 0), (plane, 0), (plane, 2), (plane, 1), (worker, 0), (worker, 1)]);
+        assert_eq!(order, [(etcd, 2), (etcd, 1), (etcd, 0), (plane, 0), (plane, 2), (plane, 1), (worker, 0), (worker, 1)]);
     }
 
     #[test]
