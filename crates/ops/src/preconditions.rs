@@ -352,7 +352,7 @@ impl Condition {
 
 pub fn unfinished_upgrade_hint(cluster: &str) -> String {
     format!(
-        "to continue: ktcw-vm upgrade -c {cluster}; to undo it and lose all writes since: ktcw-vm upgrade --back -c {cluster}"
+        "ktcw-vm upgrade -c {cluster} continues; ktcw-vm upgrade --back -c {cluster} restores the snapshot and loses later writes"
     )
 }
 

@@ -47,7 +47,7 @@ fn a_large_cluster_is_upgraded_although_the_command_dies_in_each_phase() {
     rig.up(&[&["--etcd", "5", "--workers", "3", "--addons", "none"][..], &OLD].concat()).exits(0);
     rig.killed_at(&["upgrade"], "restarting etcd");
     rig.run(&["node", "add"]).exits(1).says("is not finished");
-    assert!(rig.interrupted_at(&["upgrade"], "restarting kube-apiserver").contains("to continue"));
+    assert!(rig.interrupted_at(&["upgrade"], "restarting kube-apiserver").contains("is not finished"));
     rig.killed_at(&["upgrade"], "restarting kubelet");
     virsh(&["destroy", "large-worker-0"]).exits(0);
     upgrade(&rig, &[]);

@@ -226,6 +226,7 @@ fn what_a_lab_needs_is_enough_for_whom_it_hits() {
         vip_holder: Some(NodeName::controller(0)),
         ..ClusterView::default()
     };
+    let base = built_in().into_iter().find(|lab| lab.name == "expired-certificate").expect("built in");
     use Target::*;
     let of_members = [Leader, Follower, LeaderAndFollower, TwoFollowers, Minority, Majority, AllMembers];
     let of_others = [ControllerManagerHolder, SchedulerHolder, VipHolder, Worker, BusiestWorker, Everything];
@@ -235,8 +236,8 @@ fn what_a_lab_needs_is_enough_for_whom_it_hits() {
         let of = |members, workers| Lab {
             hit,
             needs: Needs { members, workers },
-            faults: vec![Step { expire: None, run: Some("true".to_owned()), ..built_in()[7].faults[0].clone() }],
-            ..built_in().swap_remove(7)
+            faults: vec![Step { expire: None, run: Some("true".to_owned()), ..base.faults[0].clone() }],
+            ..base.clone()
         };
         let draws = |lab: &Lab| choose(&as_drill(lab, Fault::Freeze {}), &view(lab.needs.members, lab.needs.workers), 1).is_ok();
         let enough = of(members, workers);
