@@ -12,10 +12,11 @@ fn obstacles_are_listed_together_and_nothing_changes() {
     let rig = Rig::native("obstacles");
     let _guard = Remove(&rig);
     let config = tempfile::NamedTempFile::new().expect("a file");
-    let args =
-        r#"["--runtime-config=scheduling.k8s.io/v1alpha2=true", "--feature-gates=GenericWorkload=true,GangScheduling=true"]"#;
-    let gates = "['--feature-gates=SidecarContainers=true']";
-    std::fs::write(&config, format!("kubernetes = '1.36'\napiserver.args = {args}\nkubelet.args = {gates}")).expect("written");
+    let settings = "kubernetes = '1.36'
+        apiserver.args.runtime-config = 'scheduling.k8s.io/v1alpha2=true'
+        apiserver.args.feature-gates = 'GenericWorkload=true,GangScheduling=true'
+        kubelet.args.feature-gates = 'SidecarContainers=true'";
+    std::fs::write(&config, settings).expect("written");
     rig.up(&["--etcd", "1", "--workers", "0", "--config", &config.path().to_string_lossy()]).exits(0);
     let workload = json!({
         "apiVersion": "scheduling.k8s.io/v1alpha2", "kind": "Workload", "metadata": { "name": "training" },
