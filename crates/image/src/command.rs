@@ -116,7 +116,7 @@ impl Tool {
             return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
         }
         let errors = String::from_utf8_lossy(&output.stderr);
-        let last = errors.trim().lines().last().unwrap_or("").to_owned();
+        let last = errors.trim().lines().last().unwrap_or("").trim().to_owned();
         Err(if last.is_empty() { describe(output.status) } else { last })
     }
 

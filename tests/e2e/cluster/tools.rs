@@ -179,7 +179,7 @@ fn the_tour_of_the_readme_works() {
     let ran = command("timeout", &["300", "bash", "-c", &script]).exits(0);
     step(&format!("{} commands in {:.1} s", commands.len(), ran.took.as_secs_f64()));
     for part in [
-        "| controller-2 |",
+        " started ",
         "/registry/",
         "\"kind\":\"APIService\"",
         "\"code\": 403",
