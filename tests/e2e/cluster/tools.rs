@@ -178,15 +178,9 @@ fn the_tour_of_the_readme_works() {
     }
     let ran = command("timeout", &["300", "bash", "-c", &script]).exits(0);
     step(&format!("{} commands in {:.1} s", commands.len(), ran.took.as_secs_f64()));
-    for part in [
-        " started ",
-        "/registry/",
-        "\"kind\":\"APIService\"",
-        "\"code\": 403",
-        "\"APIVersions\"",
-        "--leader-elect",
-        PROGRAMS,
-    ] {
+    for part in
+        [" started ", "/registry/", "\"kind\":\"APIService\"", "\"code\": 403", "\"APIVersions\"", "--leader-elect", PROGRAMS]
+    {
         assert!(ran.out.contains(part), "{part} is not in\n{}", ran.out);
     }
     // In the table of `endpoint status` one member is the leader: IS LEADER is the first column with a truth value.
