@@ -60,7 +60,7 @@ fn users_in_other_state_dirs(parent: &Path, seen: &ObservedHost) -> Result<Vec<U
 fn user(cluster: ClusterName, opened: Result<ClusterDir, ktcw_state::StoreError>) -> Result<Option<User>, OpError> {
     match opened.and_then(|dir| Ok((dir.load_plan()?, dir.history()?))) {
         Ok((plan, history)) => Ok(plan.map(|plan| {
-            let needed = Upgrade::last(&history).into_iter().flat_map(|last| [last.from, last.to]).chain([plan.releases()]);
+            let needed = Upgrade::newest_first(&history).flat_map(|upgrade| [upgrade.from, upgrade.to]).chain([plan.releases()]);
             let keys =
                 needed.flat_map(|releases| Product::ALL.map(|product| ktcw_image::release::key(product, releases.get(product))));
             User { cluster, release_keys: keys.flatten().collect(), key: plan.resolved.image.key }

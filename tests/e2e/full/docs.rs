@@ -1,4 +1,4 @@
-//! Runs every line of the documentation that starts with `$`, on one cluster. Each must succeed.
+//! Runs every line of the documentation that starts with `$`. Each must succeed.
 
 use crate::cluster::SIZE;
 use crate::rig::{Remove, Rig, command, command_with, image_programs, step};
@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 /// The pages in an order that lets each use what the earlier ones left, and the commands that prepare each page.
-const PAGES: [(&str, &str); 11] = [
+const GUIDE: [(&str, &str); 9] = [
     ("drills.md", "true"),
     ("troubleshooting.md", "true"),
     ("addons/metrics.md", "true"),
@@ -17,9 +17,12 @@ const PAGES: [(&str, &str); 11] = [
     ("snapshots.md", "ktcw-vm snapshot restore golden"),
     ("settings.md", "ktcw-vm lab reset --yes"),
     ("using.md", "true"),
-    ("formats.md", "true"),
-    ("upgrades.md", "for name in ktcw small copy moved lab; do ktcw-vm down -c $name; done"),
 ];
+
+/// Pages that need nothing from the others.
+const STANDALONE: [(&str, &str); 2] = [("formats.md", "true"), ("upgrades.md", "ktcw-vm down")];
+
+const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/");
 
 /// Where the test differs from the text.
 const REPLACEMENTS: [(&str, &str); 13] = [
@@ -68,14 +71,27 @@ impl Drop for Background {
 }
 
 #[test]
-fn every_command_of_the_documentation_succeeds() {
-    let docs = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/");
-    for page in command("grep", &["-rl", "--include=*.md", r"^\$ ", docs]).exits(0).out.lines() {
-        assert!(PAGES.iter().any(|(name, _)| page == format!("{docs}{name}")), "add {page} to PAGES");
+fn every_page_with_commands_is_tested() {
+    for page in command("grep", &["-rl", "--include=*.md", r"^\$ ", DOCS]).exits(0).out.lines() {
+        assert!(GUIDE.iter().chain(&STANDALONE).any(|(name, _)| page == format!("{DOCS}{name}")), "{page} is in no list");
     }
+}
+
+#[test]
+fn the_commands_of_the_guide_succeed() {
+    run_pages(&SIZE, &GUIDE);
+}
+
+#[test]
+fn the_commands_of_standalone_pages_succeed() {
+    run_pages(&["--etcd", "1", "--workers", "0"], &STANDALONE);
+}
+
+/// `size`: the options of the default cluster.
+fn run_pages(size: &[&str], pages: &[(&str, &str)]) {
     let clusters = ["ktcw", "small", "copy", "moved", "lab", "old"].map(Rig::native);
     let (_guards, rig) = (clusters.each_ref().map(Remove), &clusters[0]);
-    rig.up_with_golden(&SIZE).exits(0);
+    rig.up_with_golden(size).exits(0);
 
     let directory = tempfile::tempdir().expect("a directory");
     let (place, program) = (directory.path().display(), Path::new(env!("CARGO_BIN_EXE_ktcw-vm")));
@@ -89,8 +105,8 @@ fn every_command_of_the_documentation_succeeds() {
     shell(READER_FILES).exits(0);
 
     let mut failed = Vec::new();
-    for (name, preparation) in PAGES {
-        let page = std::fs::read_to_string(format!("{docs}{name}")).expect("a page");
+    for (name, preparation) in pages.iter().copied() {
+        let page = std::fs::read_to_string(format!("{DOCS}{name}")).expect("a page");
         write_files(&page, directory.path());
         let mut background = Vec::new();
         for line in [preparation].into_iter().chain(page.lines().filter_map(|line| line.strip_prefix("$ "))) {

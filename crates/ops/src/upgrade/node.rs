@@ -108,8 +108,7 @@ impl NodeUpgrader<'_> {
         let was_cordoned = self.upgrade.cordoned.contains(node);
 
         let ready_before = wait("listed: pods", deadline, ready_pods).await?;
-        // Without another worker that accepts pods, they have nowhere to go. They keep running while the kubelet restarts.
-        if self.plan.workers().any(|other| other.name != *node && !self.upgrade.cordoned.contains(&other.name)) {
+        if self.upgrade.drains(&self.plan, node) {
             context.env.status("      draining");
             cordon(true).await?;
             let drain = || async {

@@ -54,7 +54,7 @@ impl Inspection<'_> {
                 found.push(self.requests(&removed).await);
             }
             found.extend([Ok(self.configured_apis(&removed)), Ok(settings::rejected_args(&plan.spec, &programs))]);
-            if plan.spec.workers > 1 && !is_midway {
+            if !is_midway && plan.workers().any(|node| self.upgrade.drains(plan, &node.name)) {
                 found.push(self.disruption_budgets().await);
             }
         }

@@ -69,19 +69,16 @@ pub async fn prepare(env: &Env, goal: Goal, ignore_requests: bool) -> Result<Pre
     if upgrade.from == upgrade.to {
         return Ok(Prepared { cluster, upgrade, is_midway, steps: Vec::new(), obstacles: Vec::new() });
     }
-    let inspecting = inspect(&cluster, &upgrade, &history, ignore_requests);
+    let inspecting = inspect(&cluster, &mut upgrade, &history, ignore_requests);
     let (leaders, obstacles) = or_interrupted(&cluster.stop, UNCHANGED, inspecting).await??;
-    if !is_midway && obstacles.is_empty() {
-        upgrade.cordoned = cordoned_workers(&cluster.session).await?;
-    }
     let steps = steps(&plan, &upgrade, &leaders, |step| history.is_unfinished(step));
     Ok(Prepared { cluster, upgrade, is_midway, steps, obstacles })
 }
 
-/// Finds the leaders and the obstacles.
+/// Finds the leaders and the obstacles, and notes in a new `upgrade` which workers are cordoned.
 async fn inspect(
     cluster: &LockedCluster,
-    upgrade: &Upgrade,
+    upgrade: &mut Upgrade,
     history: &History,
     ignore_requests: bool,
 ) -> Result<(Leaders, Vec<OpError>), OpError> {
@@ -94,6 +91,12 @@ async fn inspect(
         // An upgrade that continues starts the VMs itself.
         obstacles.extend((!continues).then_some(error));
         return Ok((Leaders::default(), obstacles));
+    }
+    if unfinished.is_none() {
+        match cordoned_workers(&cluster.session).await {
+            Ok(cordoned) => upgrade.cordoned = cordoned,
+            Err(error) => obstacles.push(error),
+        }
     }
     let context = drill_context(cluster)?;
     // An interrupted step must be finished first, and its node may not answer.
@@ -135,11 +138,11 @@ fn decide(goal: Goal, plan: &Plan, history: &History) -> Result<Upgrade, OpError
     }
 }
 
-/// The last upgrade, unless it has already been undone.
+/// The last upgrade that has not been undone.
 fn upgrade_to_undo(plan: &Plan, history: &History) -> Result<Upgrade, OpError> {
     let restoring = crate::snapshot::open_restore(history).map(|open| open.snapshot);
     let in_effect = |last: &Upgrade| last.to == plan.releases() || last.snapshot().ok().map(String::from) == restoring;
-    Upgrade::unfinished(history).or_else(|| Upgrade::last(history).filter(in_effect)).ok_or_else(|| {
+    Upgrade::unfinished(history).or_else(|| Upgrade::newest_first(history).find(in_effect)).ok_or_else(|| {
         OpError::usage(format!("there is no upgrade to undo; cluster {} runs {}", plan.cluster, plan.releases()))
             .hint(format!("ktcw-vm snapshot list -c {}", plan.cluster))
     })

@@ -1,6 +1,7 @@
-//! What the journal knows about the last upgrade.
+//! What the journal knows about upgrades.
 
 use crate::snapshot::record::Name;
+use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
 use ktcw_model::step::{ClusterStep, NodeStep, StepId};
 use ktcw_model::version::Releases;
@@ -19,9 +20,9 @@ pub struct Upgrade {
 }
 
 impl Upgrade {
-    /// The upgrade that began last, finished or not.
-    pub fn last(history: &History) -> Option<Upgrade> {
-        history.records.iter().rev().find_map(|record| match &record.entry {
+    /// All upgrades that have begun, finished or not.
+    pub fn newest_first(history: &History) -> impl Iterator<Item = Upgrade> {
+        history.records.iter().rev().filter_map(|record| match &record.entry {
             Entry::Step { step, phase: Phase::Begin, detail, .. } if *step == ClusterStep::Upgrade => {
                 Upgrade::deserialize(detail).ok()
             }
@@ -30,7 +31,7 @@ impl Upgrade {
     }
 
     pub fn unfinished(history: &History) -> Option<Upgrade> {
-        Upgrade::last(history).filter(|_| history.is_unfinished(&ClusterStep::Upgrade.into()))
+        Upgrade::newest_first(history).next().filter(|_| history.is_unfinished(&ClusterStep::Upgrade.into()))
     }
 
     pub(super) fn begin(&self, journal: &Journal) -> Result<(), JournalError> {
@@ -44,6 +45,11 @@ impl Upgrade {
     /// The versions that the nodes leave.
     pub fn source(&self) -> Releases {
         if self.rollback { self.to } else { self.from }
+    }
+
+    /// Whether another worker accepts the pods of `node`. If not, they keep running while its kubelet restarts.
+    pub fn drains(&self, plan: &Plan, node: &NodeName) -> bool {
+        plan.workers().any(|other| other.name != *node && !self.cordoned.contains(&other.name))
     }
 
     /// Name of the snapshot that is taken first.
