@@ -12,7 +12,7 @@ fn a_killed_down_is_repeated_and_leaves_nothing() {
         let kept = command("qemu-img", &["snapshot", "-l", "-U", &disk]).exits(0).out;
         assert!(!kept.contains("ktcw."), "{disk}: {kept}");
     }
-    cluster.killed_at(&["down", "--yes"], "deleting VM ha3-controller-1");
+    cluster.killed_at(&["down", "--yes"], "deleting network");
     cluster.run(&["down", "--yes"]).exits(0);
     assert_eq!(libvirt_names(), cluster.creation().names_before);
     assert!(!cluster.dir().exists());

@@ -1,6 +1,7 @@
 //! Deletes everything in libvirt that has a cluster's ownership mark, and the shared images with the last cluster.
 //! Needs no plan, so it also works for incomplete clusters.
 
+use futures::future::join_all;
 use ktcw_clients::libvirt::{Host, HostError, ObservedHost, Owner, blocking, is_cluster_volume};
 use ktcw_model::plan::{IMAGE_POOL, POOL_PREFIX, StoragePlan, is_image};
 use std::sync::Arc;
@@ -36,12 +37,13 @@ pub async fn remove(host: Arc<dyn Host>, mark: &Owner, mut on_progress: impl FnM
     let seen: ObservedHost = blocking(move || observer.observe()).await?;
     let ours = |other: &Option<Owner>| other.as_ref().is_some_and(|m| m.instance == mark.instance && m.cluster == mark.cluster);
     let mut removed = Removed::default();
-    for domain in seen.domains.iter().filter(|domain| ours(&domain.mark)) {
+    // In parallel, because libvirt waits a second or two for each QEMU to exit.
+    let removals = seen.domains.iter().filter(|domain| ours(&domain.mark)).map(|domain| {
         on_progress(&format!("deleting VM {}", domain.name));
         let (host, name, uuid, mark) = (host.clone(), domain.name.clone(), domain.uuid, mark.clone());
-        blocking(move || host.remove_domain(&name, uuid, &mark)).await?;
-        removed.domains.push(domain.name.clone());
-    }
+        blocking(move || host.remove_domain(&name, uuid, &mark).map(|_| name))
+    });
+    removed.domains = join_all(removals).await.into_iter().collect::<Result<_, _>>()?;
     for network in seen.networks.iter().filter(|network| ours(&network.mark)) {
         on_progress(&format!("deleting network {}", network.name));
         let (host, name, mark) = (host.clone(), network.name.clone(), mark.clone());
