@@ -148,11 +148,17 @@ fn etcd_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) {
     }
 }
 
-/// Under TCG, the node whose API server must be ready before this one starts. Starting one keeps a CPU busy for over a minute, so
-/// the first starts alone and the others two at a time, because hosts have at least two CPUs.
-fn predecessor<'a>(plan: &Plan, existing: &[&'a NodePlan], node: &NodePlan) -> Option<&'a NodeName> {
-    let at = existing.iter().position(|other| other.name == node.name).filter(|&at| plan.timers.staged && at > 0)?;
-    Some(&existing[at.saturating_sub(2)].name)
+/// The node whose API server must be ready before that of `node` starts.
+fn predecessor<'a>(plan: &Plan, seen: &Inventory, existing: &[&'a NodePlan], node: &NodePlan) -> Option<&'a NodeName> {
+    let at = existing.iter().position(|other| other.name == node.name).filter(|&at| at > 0)?;
+    if plan.timers.staged {
+        // Emulated, a start keeps a CPU busy for over a minute. The first starts alone and the others two at a time, because hosts have at
+        // least two CPUs.
+        return Some(&existing[at.saturating_sub(2)].name);
+    }
+    // Workers need only one API server, so it gets the host's CPUs first. During a repair, no node waits for one that may be broken.
+    let all_are_starting = existing.iter().all(|other| !seen.node(&other.name).ssh);
+    (all_are_starting && plan.spec.workers > 0).then(|| &existing[0].name)
 }
 
 fn control_plane_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) {
@@ -164,7 +170,7 @@ fn control_plane_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) {
         let observed = seen.node(name);
         let etcd = if is_joining(plan, node) { vec![NodeStep::Promote.of(name)] } else { members.clone() };
         let mut after = etcd.clone();
-        if let Some(before) = predecessor(plan, &existing, node) {
+        if let Some(before) = predecessor(plan, seen, &existing, node) {
             after.extend([NodeStep::ApiserverReady.of(before), NodeStep::ControlPlane.of(before)]);
         }
         // Start keepalived together with the API server, so that the VIP works as soon as the first API server answers. On a
@@ -346,9 +352,9 @@ mod tests {
     }
 
     #[test]
-    fn under_tcg_api_servers_start_in_pairs_after_the_first_and_under_kvm_all_at_once() {
-        let awaited = |accel| -> Vec<Option<u32>> {
-            let list = steps(&samples::plan("ktcw", 5, 0, accel), &Inventory::default());
+    fn the_first_api_server_starts_alone_under_tcg_or_if_workers_wait_for_it() {
+        let awaited = |accel, workers| -> Vec<Option<u32>> {
+            let list = steps(&samples::plan("ktcw", 5, workers, accel), &Inventory::default());
             let of = |node: u32| {
                 let step =
                     list.iter().find(|step| step.id.to_string() == format!("apiserver controller-{node}")).expect("planned");
@@ -356,8 +362,9 @@ mod tests {
             };
             (0..5).map(of).collect()
         };
-        assert_eq!(awaited(Accel::Tcg), [None, Some(0), Some(0), Some(1), Some(2)]);
-        assert_eq!(awaited(kvm()), [None; 5]);
+        assert_eq!(awaited(Accel::Tcg, 0), [None, Some(0), Some(0), Some(1), Some(2)]);
+        assert_eq!(awaited(kvm(), 0), [None; 5]);
+        assert_eq!(awaited(kvm(), 2), [None, Some(0), Some(0), Some(0), Some(0)]);
     }
 
     #[test]
