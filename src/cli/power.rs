@@ -3,6 +3,7 @@
 use super::args::{Format, Global, Pause, Resume, Stop};
 use super::{exit, render};
 use ktcw_model::event::Verdict;
+use ktcw_model::plural::counted;
 use ktcw_ops::power::clocks::{clocks_lines, micros};
 use ktcw_ops::power::{Shift, StopMethod, Stopped};
 use ktcw_ops::snapshot::post_resume::clock_sync_hint;
@@ -56,7 +57,7 @@ pub async fn pause(global: &Global, args: &Pause) -> Result<u8, OpError> {
                 true => "already paused".to_owned(),
                 false => format!("paused within {:.1} ms", micros(paused.skew)),
             };
-            format!("cluster {name}: {} {how}; to continue: ktcw-vm resume -c {name}", count(paused.nodes.len()))
+            format!("cluster {name}: {} {how}; to continue: ktcw-vm resume -c {name}", counted(paused.nodes.len(), "VM"))
         }
     });
     Ok(exit::OK)
@@ -85,7 +86,7 @@ pub async fn resume(global: &Global, args: &Resume) -> Result<u8, OpError> {
             clocks_lines(&resumed.clocks).iter().for_each(|line| render::print_line(line));
             let what = match resumed.nodes.len() {
                 0 => "clocks checked".to_owned(),
-                nodes => format!("{} resumed within {skew:.1} ms", count(nodes)),
+                nodes => format!("{} resumed within {skew:.1} ms", counted(nodes, "VM")),
             };
             render::print_line(&format!("cluster {name}: {what}; all VMs {}", resumed.machines));
         }
@@ -94,8 +95,4 @@ pub async fn resume(global: &Global, args: &Resume) -> Result<u8, OpError> {
         return Err(OpError::failed("could not set all clocks").hint(clock_sync_hint(name)));
     }
     Ok(exit::of_checks(resumed.report.is_none_or(|report| report.verdict() == Verdict::Pass)))
-}
-
-fn count(nodes: usize) -> String {
-    if nodes == 1 { "1 VM".to_owned() } else { format!("{nodes} VMs") }
 }

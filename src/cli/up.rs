@@ -5,6 +5,7 @@ use super::spec::{RequestedSpec, spec_of};
 use super::{down, exit, render};
 use crate::progress;
 use ktcw_model::event::{Events, Verdict};
+use ktcw_model::plural::counted;
 use ktcw_model::spec::ClusterName;
 use ktcw_ops::outcome::Golden;
 use ktcw_ops::outcome::Outcome;
@@ -112,14 +113,14 @@ fn summary(outcome: &Outcome, elapsed: std::time::Duration) -> String {
         _ => String::new(),
     };
     format!(
-        "\ncluster {name}: {} controllers, {} workers; {result}, {:.1} s\n\
+        "\ncluster {name}: {}, {}; {result}, {:.1} s\n\
          {golden}API https://{}:6443\n\n  \
          ktcw-vm{flag} status\n  \
          ktcw-vm{flag} kubectl get nodes -o wide\n  \
          ktcw-vm{flag} etcdctl member list\n  \
          ktcw-vm{flag} ssh {}\n",
-        plan.spec.etcd,
-        plan.spec.workers,
+        counted(plan.spec.etcd.into(), "controller"),
+        counted(plan.spec.workers.into(), "worker"),
         elapsed.as_secs_f64(),
         plan.network.vip,
         plan.controllers().next().map_or_else(String::new, |node| node.name.to_string()),

@@ -5,6 +5,7 @@ pub mod digest;
 pub mod event;
 pub mod input_file;
 pub mod plan;
+pub mod plural;
 pub mod sanitize;
 pub mod secret;
 pub mod spec;

@@ -3,6 +3,7 @@
 use crate::apply::action::Step;
 use ktcw_model::event::Stage;
 use ktcw_model::plan::{Accel, Content, DiskKind, NodePlan, Plan};
+use ktcw_model::plural::counted;
 use std::fmt::Write;
 
 /// The plan as text. `steps`: the steps for a new cluster.
@@ -131,10 +132,6 @@ fn write(plan: &Plan, steps: &[Step], out: &mut String) -> std::fmt::Result {
         }
     }
     Ok(())
-}
-
-fn counted(count: usize, what: &str) -> String {
-    format!("{count} {what}{}", if count == 1 { "" } else { "s" })
 }
 
 fn roles(node: &NodePlan) -> &'static str {

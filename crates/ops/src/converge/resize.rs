@@ -10,6 +10,7 @@ use ktcw_clients::kube::Pods;
 use ktcw_clients::libvirt::{HostFacts, ObservedHost, blocking};
 use ktcw_model::event::{Event, Events, Stage};
 use ktcw_model::plan::{DiskKind, DiskPlan, DomainPlan, NodePlan, Plan};
+use ktcw_model::plural::counted;
 use ktcw_model::spec::{NodeName, Role};
 use ktcw_model::step::NodeStep;
 use ktcw_state::ClusterDir;
@@ -86,7 +87,12 @@ impl Run {
             let seen = blocking(move || host.observe()).await?;
             if let Some(node) = plan.node(&name).filter(|node| !has_size(node, plan, &seen)) {
                 events.send(Event::Note {
-                    text: format!("resizing {name} to {} CPUs and {} MiB", node.domain.cpus, node.domain.memory_mib),
+                    text: format!(
+                        "resizing {name} to {}, {} MiB of memory and a root disk of {} GiB",
+                        counted(node.domain.cpus.into(), "CPU"),
+                        node.domain.memory_mib,
+                        plan.spec.machines.root_disk_gib
+                    ),
                 });
                 self.resize(dir, plan, node, world, events).await?;
             }

@@ -76,5 +76,8 @@ fn settings(old: &Plan, new: &Plan) -> Vec<String> {
     let shown = old.map_or_else(image, |kernel| kernel.path.display().to_string());
     check(new.map(files) == old.map(files), "kernel, --initrd", shown);
     check(new.and_then(args) == old.and_then(args), "kernel-args", old.and_then(args).unwrap_or_else(|| "empty".to_owned()));
+    if wanted.machines.root_disk_gib < current.machines.root_disk_gib {
+        problems.push(format!("--root-disk can only grow (currently {} GiB)", current.machines.root_disk_gib));
+    }
     problems
 }

@@ -10,6 +10,7 @@ use crate::upgrade::record::Upgrade;
 use crate::{node_memory, preconditions};
 use ktcw_drill::inject;
 use ktcw_model::plan::{Content, Plan};
+use ktcw_model::plural::counted;
 use ktcw_model::spec::{NodeName, failure_tolerance};
 use ktcw_model::step::{ClusterStep, NamedStep, NodeStep, StepId};
 use ktcw_state::journal::Entry;
@@ -256,11 +257,6 @@ fn tolerated(members: usize) -> String {
         some => counted(some, "failure"),
     };
     format!("{} {verb} {failures}", counted(members, "etcd member"))
-}
-
-/// `1 failure`, `2 failures`
-fn counted(count: usize, what: &str) -> String {
-    if count == 1 { format!("1 {what}") } else { format!("{count} {what}s") }
 }
 
 /// Operations that were interrupted and not finished yet.

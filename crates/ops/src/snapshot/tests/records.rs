@@ -84,7 +84,10 @@ fn another_image_kernel_qemu_or_plan_is_named() {
     let old: Compatibility = serde_json::from_value(old).expect("still read");
     assert_eq!(old.differs(&then), Vec::<String>::new());
     let plan = old.differs(&Compatibility::of(&sample(2), &facts));
-    assert!(plan.len() == 1 && plan[0].starts_with("the plan changed: a node was added, removed"), "{plan:?}");
+    assert!(
+        plan.len() == 1 && plan[0].starts_with("the cluster's nodes, their sizes or their settings have changed"),
+        "{plan:?}"
+    );
     let image = Compatibility { image_key: "f".repeat(64), kernel_sha256: "e".repeat(64), ..then.clone() };
     assert_eq!(then.differs(&image).len(), 2);
 }
