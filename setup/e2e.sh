@@ -12,6 +12,7 @@
 #   KTCW_E2E_KERNEL     the unpacked test kernel, in mode kvm-test-kernel only
 #   KTCW_E2E_ARTEFACTS  a directory that is kept if a test fails; results to keep in any case go to `bench` next to it
 #   KTCW_CONFORMANCE, KTCW_SHOP   the directories of setup/test-images.sh, in the suites `e2e` and `full`
+#   KTCW_OLD_PROGRAM    the program of setup/baseline.sh, in the suite `bench`
 #   XDG_STATE_HOME      an empty directory
 #
 # Variables for the caller: KTCW_E2E_MODE (default: detected), KTCW_TEST_KERNEL (default: ../shared/kernel/vmlinux.zst, if it exists) and
@@ -57,6 +58,10 @@ if [ "${KTCW_E2E_BUILT:-}" != 1 ]; then
     export KTCW_CONFORMANCE KTCW_SHOP
     ;;
   esac
+  if [ "$suite" = bench ]; then
+    KTCW_OLD_PROGRAM=$("$root/setup/baseline.sh")
+    export KTCW_OLD_PROGRAM
+  fi
   if [ "$EUID" -ne 0 ]; then
     KTCW_E2E_BUILT=1 as_root "$root/setup/e2e.sh" "$suite" "$@"
     exit

@@ -134,7 +134,8 @@ fn every_node_of_every_sample_is_valid_and_says_what_the_plan_says() {
             assert_eq!(routes[0], json!({ "to": "0.0.0.0/0", "via": plan.network.gateway }));
             // A next hop that is the node itself is refused by the kernel.
             assert!(routes.iter().all(|route| route["via"] != node.ip.to_string()));
-            assert_eq!(read[2], json!({ "instance-id": seed.instance_id, "local-hostname": node.name.to_string() }));
+            let meta_data = json!({ "instance-id": seed.instance_id, "local-hostname": node.name, "system-uuid": node.uuid });
+            assert_eq!(read[2], meta_data);
         }
     }
 }

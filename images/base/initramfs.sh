@@ -12,3 +12,12 @@ FSTYPE=ext4
 RESUME=none
 CONF
 printf '%s\n' virtio_pci virtio_blk virtio_net virtio_rng ext4 button > "$root/etc/initramfs-tools/modules"
+
+# The kernel generates the boot ID on first use. If the initrd's udev used it, all VMs that start from one memory image would share it.
+# These scripts run in alphabetical order.
+install -D -m 0755 /dev/stdin "$root/etc/initramfs-tools/scripts/init-top/boot-id" <<'SCRIPT'
+#!/bin/sh
+[ "${1:-}" != prereqs ] && [ "${init:-}" = /usr/local/sbin/ktcw-memory-image ] || exit 0
+cat /proc/sys/kernel/random/uuid >/run/initramfs/boot-id
+mount -o bind /run/initramfs/boot-id /proc/sys/kernel/random/boot_id
+SCRIPT

@@ -1,6 +1,7 @@
 //! The command line as clap types: commands, flags and help texts. `values.rs` parses single values.
 
 mod cluster;
+mod fork;
 mod output;
 mod practice;
 mod tools;
@@ -8,6 +9,7 @@ mod upgrade;
 mod values;
 
 pub use cluster::*;
+pub use fork::*;
 pub use output::*;
 pub use practice::*;
 pub use tools::*;
@@ -112,6 +114,10 @@ pub enum Verb {
     Versions,
     /// Save and restore the whole cluster
     Snapshot(SnapshotArgs),
+    /// Create independent clusters from a snapshot
+    Fork(ForkArgs),
+    /// Run a command against a fork, then delete the fork
+    Run(RunArgs),
     /// Show nodes, etcd members and lease holders
     Status(Output),
     /// Show a live view of the cluster (press q to quit)

@@ -10,6 +10,9 @@ use ktcw_ops::down::{self, DownOutcome};
 pub async fn run(global: &Global, args: &Down) -> Result<u8, OpError> {
     let env = global.env()?;
     let name = &env.cluster;
+    if let Some(prefix) = &args.prefix {
+        return by_prefix(global, prefix).await;
+    }
     if args.keep_golden {
         let bytes = down::keep_golden(&env).await?;
         render::print_line(&match global.format {
@@ -39,6 +42,27 @@ pub async fn run(global: &Global, args: &Down) -> Result<u8, OpError> {
         }
     }
     Ok(exit::OK)
+}
+
+async fn by_prefix(global: &Global, prefix: &str) -> Result<u8, OpError> {
+    let results = down::down_by_prefix(&global.env()?, prefix).await?;
+    if results.is_empty() {
+        render::status(&format!("no cluster name starts with {prefix}; nothing to do"));
+    }
+    let mut failed = Vec::new();
+    for (name, result) in &results {
+        match result {
+            Ok(removed) => print_removed(global, name, removed),
+            Err(error) => {
+                render::error(error);
+                failed.push(name.as_str());
+            }
+        }
+    }
+    if failed.is_empty() {
+        return Ok(exit::OK);
+    }
+    Err(OpError::failed(format!("could not delete {}", failed.join(", "))).hint(format!("ktcw-vm down --prefix {prefix}")))
 }
 
 pub fn print_removed(global: &Global, name: &ClusterName, removed: &Removed) {

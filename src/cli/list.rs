@@ -33,7 +33,8 @@ fn table(rows: Vec<Row>) -> comfy_table::Table {
             // The cluster has no VMs yet, or its directory cannot be read.
             (None, None) => "-".to_owned(),
         };
-        let note = row.problem.or(row.api).unwrap_or_else(|| "not created yet".to_owned());
+        let of_fork = row.namespace.map(|namespace| format!("fork, in namespace {namespace}"));
+        let note = row.problem.or(of_fork).or(row.api).unwrap_or_else(|| "not created yet".to_owned());
         table.add_row([row.name, format!("{} + {}", row.etcd, row.workers), state, note, row.created.unwrap_or_default()]);
     }
     table

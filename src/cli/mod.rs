@@ -11,6 +11,7 @@ mod doctor;
 mod down;
 mod drill;
 pub mod exit;
+mod fork;
 mod frontend;
 mod image;
 mod lab;
@@ -36,9 +37,10 @@ mod up;
 mod upgrade;
 mod verify;
 
-use args::{Cli, ImageCommand, Verb};
+use args::{Cli, ImageCommand, SnapshotCommand, Verb};
 use clap::Parser;
 use ktcw_ops::OpError;
+use ktcw_ops::fork::namespace;
 use std::process::ExitCode;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
@@ -60,9 +62,11 @@ fn run(cli: &Cli) -> Result<u8, OpError> {
         cli.global.check_address()?;
     }
     // Before tokio starts: a network namespace belongs to a thread, and new threads inherit it.
+    namespace::leave()
+        .map_err(|error| OpError::failed(format!("the `ktcw-vm run` that started this command has ended: {error}")))?;
     if connects_to_nodes(&cli.verb) {
         // A wrong name or directory is reported by the command itself.
-        cli.global.env().map_or(Ok(()), |env| ktcw_ops::snapshot::fork::enter(&env))?;
+        cli.global.env().map_or(Ok(()), |env| namespace::enter(&env))?;
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().map_err(OpError::failed)?;
     let result = runtime.block_on(dispatch(cli));
@@ -81,6 +85,9 @@ fn works_without_libvirt(verb: &Verb) -> bool {
 fn connects_to_nodes(verb: &Verb) -> bool {
     match verb {
         Verb::Down(_) | Verb::Plan(_) | Verb::Completions { .. } | Verb::List(_) | Verb::Versions => false,
+        // These enter the namespace of the new cluster themselves.
+        Verb::Fork(_) | Verb::Run(_) => false,
+        Verb::Snapshot(args) => !matches!(args.command, SnapshotCommand::Fork(_)),
         Verb::Doctor(args) => args.running,
         Verb::Image(args) => matches!(args.command, ImageCommand::Load { .. } | ImageCommand::Unload { .. }),
         _ => true,
@@ -132,6 +139,8 @@ async fn dispatch(cli: &Cli) -> Result<u8, OpError> {
         Verb::Resume(args) => power::resume(global, args).await,
         Verb::Node(args) => node::run(global, &args.command).await,
         Verb::Snapshot(args) => snapshot::run(global, &args.command).await,
+        Verb::Fork(args) => fork::fork(global, args).await,
+        Verb::Run(args) => fork::run(global, args).await,
         Verb::Drill(args) => drill::run(global, &args.command).await,
         Verb::Top(args) => top::run(global, args).await,
         Verb::Tour(args) => tour::run(global, args).await,

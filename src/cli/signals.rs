@@ -2,7 +2,7 @@
 //! operation waits for, ends the process at once.
 
 use super::{exit, render};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{LazyLock, Mutex, PoisonError};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
@@ -16,7 +16,14 @@ pub fn set_abort_message(words: Option<String>) {
 
 /// Becomes true at the first signal. A lost SSH connection sends SIGHUP; under `nohup` it stays ignored.
 pub fn interrupted() -> watch::Receiver<bool> {
-    let (sender, receiver) = watch::channel(false);
+    // One for the process: a command may consist of several operations.
+    static SENDER: LazyLock<watch::Sender<bool>> = LazyLock::new(forward_signals);
+    SENDER.subscribe()
+}
+
+fn forward_signals() -> watch::Sender<bool> {
+    let shared = watch::Sender::new(false);
+    let sender = shared.clone();
     // Install the handlers now: a signal may arrive before the task starts.
     let installed = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()));
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -35,7 +42,7 @@ pub fn interrupted() -> watch::Receiver<bool> {
         #[expect(clippy::exit, clippy::disallowed_methods, reason = "a second Ctrl-C ends the process at once")]
         std::process::exit(i32::from(exit::INTERRUPTED));
     });
-    receiver
+    shared
 }
 
 /// Never returns for `None`.

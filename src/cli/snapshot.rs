@@ -2,12 +2,11 @@
 
 mod list;
 
-use super::args::{Format, Global, SnapshotCommand, SnapshotFork, SnapshotSave};
-use super::{backup, exit, render};
+use super::args::{Format, Global, SnapshotCommand, SnapshotSave};
+use super::{backup, exit, fork, render};
 use ktcw_model::event::Verdict;
 use ktcw_ops::power::clocks::micros;
 use ktcw_ops::snapshot::etcd::{self, EtcdSnapshot};
-use ktcw_ops::snapshot::fork;
 use ktcw_ops::snapshot::lookup::millis;
 use ktcw_ops::snapshot::lookup::shown_time;
 use ktcw_ops::snapshot::rewind::{self, Restored};
@@ -16,8 +15,6 @@ use ktcw_ops::snapshot::saved::delete;
 use ktcw_ops::snapshot::saved::of_etcd;
 use ktcw_ops::{Env, OpError};
 use serde_json::json;
-use std::os::unix::process::CommandExt;
-use std::process::Command;
 use std::time::Instant;
 
 pub async fn run(global: &Global, command: &SnapshotCommand) -> Result<u8, OpError> {
@@ -39,10 +36,7 @@ pub async fn run(global: &Global, command: &SnapshotCommand) -> Result<u8, OpErr
                 Ok(exit::of_checks(restored.is_healthy()))
             }
         },
-        SnapshotCommand::Fork(args) => {
-            fork::fork(&env, &args.name, &args.new).await?;
-            start_fork(global, &env, args)
-        }
+        SnapshotCommand::Fork(args) => fork::fork(global, args).await,
         SnapshotCommand::Export(args) => backup::export(global, args).await,
         SnapshotCommand::Import(args) => backup::import(global, args).await,
         SnapshotCommand::Delete { name } => {
@@ -129,24 +123,4 @@ async fn restore_etcd(global: &Global, env: &Env, snapshot: &EtcdSnapshot, verif
         }
     }
     Ok(exit::of_checks(report.is_none_or(|report| report.verdict() == Verdict::Pass)))
-}
-
-/// Starts the new cluster in a new process, because only a new process can enter that cluster's network namespace.
-fn start_fork(global: &Global, env: &Env, args: &SnapshotFork) -> Result<u8, OpError> {
-    let new = &args.new;
-    let mut command = Command::new("/proc/self/exe");
-    command.arg0("ktcw-vm").args(["start", "--cluster", new.as_str()]).arg("--state-dir").arg(&env.state_dir);
-    if let Some(uri) = &global.connect {
-        command.args(["--connect", uri]);
-    }
-    if global.format == Format::Json {
-        command.args(["--format", "json"]);
-    }
-    let spawned = fork::in_original_namespace(|| command.spawn()).and_then(|child| child);
-    let ended = spawned.and_then(|mut child| child.wait()).map_err(|error| {
-        OpError::failed(format!("could not run ktcw-vm start: {error}"))
-            .left(format!("cluster {new}, complete but not started"))
-            .hint(format!("ktcw-vm start -c {new}"))
-    })?;
-    Ok(ended.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(exit::FAILED))
 }

@@ -31,6 +31,13 @@ pub fn kubeconfig(global: &Global, args: &Kubeconfig) -> Result<u8, OpError> {
         render::print_line(&format!("switched to context ktcw-{} in {}", session.plan.cluster, path.display()));
     } else {
         render::print(tools::kubeconfig(&session)?.expose());
+        if session.plan.network.namespace {
+            render::status(&format!(
+                "warning: cluster {} is a fork. Outside its network namespace, this kubeconfig connects to the original cluster\n\
+                 hint: ip netns exec {} kubectl …",
+                session.plan.cluster, session.plan.network.name
+            ));
+        }
     }
     Ok(exit::OK)
 }

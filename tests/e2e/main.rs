@@ -25,6 +25,7 @@ mod drill_runs;
 mod emulated;
 mod excuses;
 mod full;
+mod identities;
 mod killed_drills;
 mod lab_runs;
 mod random;

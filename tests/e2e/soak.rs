@@ -109,7 +109,7 @@ fn an_hour_of_everything_loses_and_leaks_nothing() {
     let rig = Rig::native("soak");
     let _guard = Remove(&rig);
     let up = rig.up(&["--etcd", "3", "--workers", "1"]).exits(0);
-    slow(up.took, Duration::from_secs(50));
+    slow(up.took, Duration::from_secs(40));
     healthy(&rig);
     let first = Sizes::now(&rig);
 

@@ -3,6 +3,7 @@
 #![cfg_attr(test, expect(clippy::disallowed_methods, reason = "tests start processes, sleep and read the clock"))]
 
 pub mod etcd;
+pub mod ksm;
 pub mod kube;
 pub mod libvirt;
 pub mod netns;

@@ -8,6 +8,7 @@ use ktcw_model::spec::ClusterName;
 use nix::sched::{CloneFlags, setns};
 use std::fs::File;
 use std::net::Ipv4Addr;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -21,6 +22,8 @@ const CURRENT_NAMESPACE: &str = "/proc/thread-self/ns/net";
 /// The network namespace of the user's shell, if a wrapper script (bin/ktcw-vm, setup/libvirt.sh) has entered another one before
 /// it started this program. Either the number of an inherited file descriptor or, because sudo closes those, a path.
 const CALLER_NETNS_VAR: &str = "KTCW_CALLER_NETNS";
+/// Path of the namespace with the bridges, for a ktcw-vm that runs as part of `ktcw-vm run`, inside a fork's namespace.
+const ORIGINAL_NETNS_VAR: &str = "KTCW_ORIGINAL_NETNS";
 /// Name of the veth interface inside the namespace.
 const INNER_INTERFACE: &str = "eth0";
 
@@ -226,6 +229,21 @@ fn is_same_file(a: &Path, b: &Path) -> bool {
     id(a).is_some_and(|a| id(b) == Some(a))
 }
 
+/// Variables for a child process in the calling thread's namespace, with which it can run ktcw-vm. Valid while the thread exists.
+pub fn child_environment() -> Vec<(&'static str, String)> {
+    let process = std::process::id();
+    let original = ORIGINAL_NAMESPACE.get().map(|file| (ORIGINAL_NETNS_VAR, format!("/proc/{process}/fd/{}", file.as_raw_fd())));
+    original.into_iter().chain([(CALLER_NETNS_VAR, format!("/proc/{process}/task/{}/ns/net", nix::unistd::gettid()))]).collect()
+}
+
+/// Moves the calling thread out of the namespace that it has inherited with `child_environment`, if any.
+pub fn return_to_original_namespace() -> std::io::Result<()> {
+    match std::env::var_os(ORIGINAL_NETNS_VAR) {
+        Some(path) => Ok(setns(File::open(path)?, CloneFlags::CLONE_NEWNET)?),
+        None => Ok(()),
+    }
+}
+
 /// Runs `work` in the namespace that the process was started in. Sockets and processes created there stay in it.
 pub fn in_original_namespace<T: Send>(work: impl FnOnce() -> T + Send) -> std::io::Result<T> {
     match ORIGINAL_NAMESPACE.get() {
@@ -247,7 +265,11 @@ pub fn in_caller_network<T: Send>(work: impl FnOnce() -> T + Send) -> std::io::R
 
 /// Whether this process runs in the network namespace of the user's shell, so that the same addresses are reachable from there.
 pub fn runs_in_caller_network() -> bool {
-    is_current(std::env::var(CALLER_NETNS_VAR).ok().as_deref())
+    match std::env::var(CALLER_NETNS_VAR) {
+        Ok(value) => is_current(Some(&value)),
+        // Without a wrapper, the user's shell is where this process started.
+        Err(_) => ORIGINAL_NAMESPACE.get().is_none(),
+    }
 }
 
 fn is_current(value: Option<&str>) -> bool {

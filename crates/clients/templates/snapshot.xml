@@ -7,4 +7,9 @@
     <disk name='{{ disk.target }}' snapshot='{{ disk.how }}'/>
 {%- endfor %}
   </disks>
+{%- if let Some(domain_xml) = domain_xml %}
+  <state>paused</state>
+  <creationTime>1</creationTime>
+  {{ domain_xml|safe }}
+{%- endif %}
 </domainsnapshot>

@@ -143,7 +143,10 @@ pub struct Pruned {
     pub bytes: u64,
 }
 
-/// Removes images and build stages. Keeps those with a key in `in_use` and, with `keep_current`, the image that [`find`] returns
+/// The directory in an image's directory where `up` keeps its memory images.
+pub const MEMORY_IMAGES: &str = "memory";
+
+/// Removes images, build stages and all memory images. Keeps those with a key in `in_use` and, with `keep_current`, the image that [`find`] returns
 /// and the stages that the next build can reuse. Does not affect running clusters: their disks are copies in libvirt volumes.
 pub fn prune(cache: &Path, keep_current: bool, in_use: &[String]) -> Result<Pruned, ImageError> {
     if !cache.exists() {
@@ -161,7 +164,10 @@ pub fn prune(cache: &Path, keep_current: bool, in_use: &[String]) -> Result<Prun
     for below in ["images", "stages"] {
         for dir in directories(&cache.root.join(below))? {
             let name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            if keep.iter().any(|key| name == *key || name.ends_with(&format!("-{key}"))) {
+            let is_kept = keep.iter().any(|key| name == *key || name.ends_with(&format!("-{key}")));
+            // Nothing shows which sizes and kernels are still wanted, and `up` captures them again in seconds.
+            let dir = if is_kept { dir.join(MEMORY_IMAGES) } else { dir };
+            if !dir.exists() {
                 continue;
             }
             let bytes = disk_bytes(&dir);

@@ -194,11 +194,12 @@ fn pruning_keeps_the_current_image_and_its_stages() {
     };
     cache.make_stage("guest-os", &keys.guest_os, write).unwrap();
     cache.make_stage("guest-os", "old", write).unwrap();
+    fs::create_dir(cache.image_dir(&keys.image).join(MEMORY_IMAGES)).unwrap();
     drop(cache);
 
     let pruned = prune(directory.path(), true, &[]).unwrap();
     let names: Vec<_> = pruned.directories.iter().map(|dir| dir.file_name().unwrap().to_str().unwrap()).collect();
-    assert_eq!(names, ["old", "guest-os-old"]);
+    assert_eq!(names, [MEMORY_IMAGES, "old", "guest-os-old"]);
     assert!(pruned.bytes > 0);
     let left = list(directory.path()).unwrap();
     assert_eq!(left.len(), 1);

@@ -35,7 +35,7 @@ use ktcw_model::version::{Minor, Product, Version};
 use serde::{Deserialize, Serialize};
 
 pub use build::{build, build_release};
-pub use cache::{CachedImage, Pruned, cache_dir, find, find_key, list, modified_since_build, prune, verify_image};
+pub use cache::{CachedImage, MEMORY_IMAGES, Pruned, cache_dir, find, find_key, list, modified_since_build, prune, verify_image};
 pub use command::installed;
 pub use inputs::{ImageNames, Inputs};
 pub use preflight::{MissingTool, preflight};

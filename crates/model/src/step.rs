@@ -55,6 +55,8 @@ words! {
 words! {
     /// Steps of one node.
     NodeStep {
+        // Until this is done, the VM and its disks may be incomplete, and have no data.
+        Memory = "memory",
         Disks = "disks",
         Seed = "seed",
         Define = "define",

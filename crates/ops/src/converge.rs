@@ -2,10 +2,11 @@
 
 mod drain;
 mod edited_files;
+mod memory_image;
 pub mod resize;
 mod run;
 
-pub use run::StageTimer;
+pub use run::{StageTimer, ensure_ssh};
 
 use crate::apply;
 use crate::env::Env;

@@ -132,6 +132,9 @@ fn libvirt(
             format!("{} MiB free of {}: enough for {machines}", facts.free_memory_mib, facts.memory_mib),
         ));
     }
+    if let saved @ 1.. = ktcw_clients::ksm::Ksm::of_host().saved_mib() {
+        findings.push(Finding::ok("ksm", format!("VMs share equal memory, which saves {saved} MiB")));
+    }
     if !refusals.iter().any(|refusal| refusal.about == "disk")
         && let Some(free) = host.free_disk_mib()
     {

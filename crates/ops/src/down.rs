@@ -4,9 +4,10 @@
 use crate::context::LockedCluster;
 use crate::env::Env;
 use crate::error::{OpError, chain};
+use crate::fork::{namespace, sharing};
 use crate::preconditions::{self, Command};
 use crate::session::{self, Session};
-use crate::snapshot::{etcd, fork, golden, golden_record};
+use crate::snapshot::{etcd, golden, golden_record};
 use crate::{apply, snapshot, tools};
 use ktcw_clients::libvirt::{Host, Owner, blocking};
 use ktcw_model::plan::Ca;
@@ -44,8 +45,40 @@ pub async fn down(env: &Env) -> Result<DownOutcome, OpError> {
         return Err(OpError::failed("the cluster was not deleted")
             .hint(format!("to delete it without a question: ktcw-vm down -c {name} --yes")));
     }
+    Ok(DownOutcome::Cluster(remove_confirmed(env, dir, lock).await?))
+}
+
+/// Deletes all clusters whose names start with `prefix`, after one question. Continues after a failure, and returns each result.
+pub async fn down_by_prefix(env: &Env, prefix: &str) -> Result<Vec<(ClusterName, Result<apply::Removed, OpError>)>, OpError> {
+    ktcw_state::finish_removals(&env.state_dir)?;
+    let names = ktcw_state::list(&env.state_dir)?.into_iter().map(|listed| listed.name);
+    let names: Vec<ClusterName> = names.filter(|name| name.as_str().starts_with(prefix)).collect();
+    let list = names.iter().map(ClusterName::as_str).collect::<Vec<_>>().join(", ");
+    if !names.is_empty()
+        && !env.frontend.assumes_yes()
+        && !env.frontend.confirm(&format!("delete {list} (VMs, disks and keys)?"))?
+    {
+        return Err(OpError::failed("no cluster was deleted"));
+    }
+    let mut results = Vec::new();
+    for name in names {
+        let result = match ClusterDir::open_locked(&env.state_dir, &name, "down") {
+            Ok((dir, lock)) => remove_confirmed(&env.of(&name), dir, lock).await,
+            Err(error) => Err(error.into()),
+        };
+        results.push((name, result));
+    }
+    Ok(results)
+}
+
+async fn remove_confirmed(env: &Env, dir: ClusterDir, lock: Lock) -> Result<apply::Removed, OpError> {
+    let is_fork = dir.load_plan().ok().flatten().is_some_and(|plan| plan.resolved.fork_of.is_some());
     let host = env.connect_to(&dir)?;
-    Ok(DownOutcome::Cluster(remove(env, dir, lock, host, tools::users_kubeconfig().ok().as_deref()).await?))
+    let removed = remove(env, dir, lock, host.clone(), tools::users_kubeconfig().ok().as_deref()).await?;
+    if is_fork {
+        sharing::end_if_unused(env, &*host);
+    }
+    Ok(removed)
 }
 
 /// The entries that `kubeconfig --merge` added to the user's kubeconfig. They are recognized by the cluster's CA.
@@ -101,7 +134,7 @@ pub async fn remove(
             .left(format!("Cluster {name} is partly deleted."))
             .hint(format!("to continue: ktcw-vm down -c {name}"))
     })?;
-    fork::remove_namespace(env, plan.as_ref(), &mark)?;
+    namespace::remove(env, plan.as_ref(), &mark)?;
     if let Some(journal) = journal {
         ignore_disk_full(env, journal.done(ClusterStep::RemoveCluster, None).map_err(StoreError::from))?;
     }
@@ -199,7 +232,7 @@ async fn orphans(env: &Env) -> Result<DownOutcome, OpError> {
     let mut found = Vec::new();
     for mark in orphans {
         let removed = apply::remove(host.clone(), mark, |text| env.status(text)).await?;
-        fork::remove_namespace(env, None, mark)?;
+        namespace::remove(env, None, mark)?;
         found.push(removed);
     }
     Ok(DownOutcome::Orphans { found, libvirt_error: None })

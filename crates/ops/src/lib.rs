@@ -16,6 +16,7 @@ pub mod down;
 pub mod drill;
 pub mod env;
 pub mod error;
+pub mod fork;
 pub mod image;
 pub mod lab;
 pub mod list;

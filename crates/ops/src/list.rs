@@ -16,6 +16,9 @@ pub struct Row {
     pub etcd: u8,
     pub workers: u8,
     pub api: Option<String>,
+    /// Set for a fork: the network namespace in which `api` is its address, and not the original's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
     /// Running machines, when libvirt answers.
     pub running: Option<usize>,
     /// All machines in one word, when libvirt answers.
@@ -63,6 +66,7 @@ fn row(listed: Listed, ask: &mut dyn FnMut(&ClusterDir) -> Answer) -> Row {
         name,
         etcd: dir.spec().etcd,
         workers: dir.spec().workers,
+        namespace: plan.as_ref().filter(|plan| plan.network.namespace).map(|plan| plan.network.name.clone()),
         api: plan.map(|plan| format!("https://{}:6443", plan.network.vip)),
         running: power.as_ref().map(running),
         machines: power.map(|power| power.summary()),

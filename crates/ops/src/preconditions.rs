@@ -89,7 +89,7 @@ impl Command {
             Command::SaveSnapshot => "snapshot save",
             Command::RestoreSnapshot => "snapshot restore",
             Command::DeleteSnapshot => "snapshot delete",
-            Command::Fork => "snapshot fork",
+            Command::Fork => "fork",
             Command::Export => "snapshot export",
             Command::Import => "snapshot import",
             Command::LoadImage => "image load",
@@ -111,7 +111,7 @@ impl Command {
 pub enum Condition {
     /// Shut down with `down --keep-golden`, and not restored since.
     GoldenOnly,
-    /// A fork whose disks are incomplete.
+    /// A fork that is being created, or whose command was killed.
     InterruptedFork,
     /// The cluster does not have all data of its backup yet.
     InterruptedImport,
@@ -144,7 +144,7 @@ pub enum Condition {
 fn refuses(condition: &Condition, command: Command) -> bool {
     use Command as C;
     match condition {
-        Condition::GoldenOnly => !matches!(command, C::Up | C::RestoreSnapshot | C::DownKeepGolden | C::Down),
+        Condition::GoldenOnly => !matches!(command, C::Up | C::Fork | C::RestoreSnapshot | C::DownKeepGolden | C::Down),
         Condition::InterruptedFork => command != C::Down,
         Condition::InterruptedImport => !matches!(command, C::Import | C::Down),
         Condition::InterruptedRestore(_) => !matches!(command, C::RestoreSnapshot | C::DownKeepGolden | C::Down),
@@ -302,7 +302,7 @@ impl Condition {
         match self {
             Condition::GoldenOnly => format!("cluster {cluster} was deleted except for its golden snapshot"),
             Condition::InterruptedFork => {
-                format!("the fork that creates cluster {cluster} was interrupted: its disks are incomplete")
+                format!("the fork that creates cluster {cluster} has not finished")
             }
             Condition::InterruptedImport => format!("the import of cluster {cluster} has not finished"),
             Condition::InterruptedRestore(snapshot) | Condition::InterruptedLabReset(snapshot) => restore(snapshot, false),
@@ -401,7 +401,7 @@ fn samples() -> [(&'static str, Condition); 13] {
     ]
 }
 
-/// Whether copying the disks of a fork was interrupted: some may be empty.
+/// Whether the creation of a fork has not finished: its disks may be empty, or its VMs may have the original's keys.
 pub fn is_interrupted_fork(history: &History) -> bool {
     history.is_unfinished(&ClusterStep::Fork.into())
 }

@@ -26,7 +26,7 @@ impl fmt::Display for Refusal {
 }
 
 /// Memory of a QEMU process in addition to the guest's memory.
-const QEMU_OVERHEAD_MIB: u64 = 96;
+pub const QEMU_OVERHEAD_MIB: u64 = 96;
 /// Memory that a controller uses until large workloads are installed.
 const CONTROLLER_AT_REST_MIB: u32 = 1280;
 /// Expected growth of a root overlay on the first day: journals, container layers.

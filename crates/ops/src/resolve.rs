@@ -21,6 +21,8 @@ pub struct Files {
     pub base: PathBuf,
     pub kernel: PathBuf,
     pub initrd: Option<PathBuf>,
+    /// Directory of the memory images. `None`: new VMs boot.
+    pub memory_images: Option<PathBuf>,
 }
 
 /// Finds the image for this version of ktcw-vm, or builds it.
@@ -185,11 +187,20 @@ fn is_bzimage(head: &[u8]) -> bool {
 /// The files from which the image volumes are created. Empty paths without an image, because then nothing is uploaded.
 pub fn files(spec: &ClusterSpec, image: Option<&Image>) -> Files {
     let Some(image) = image else {
-        return Files { base: PathBuf::new(), kernel: PathBuf::new(), initrd: None };
+        return Files { base: PathBuf::new(), kernel: PathBuf::new(), initrd: None, memory_images: None };
     };
-    match &spec.kernel {
-        Some(kernel) => Files { base: image.disk.clone(), kernel: kernel.path.clone(), initrd: kernel.initrd.clone() },
-        None => Files { base: image.disk.clone(), kernel: image.kernel.clone(), initrd: Some(image.initrd.clone()) },
+    let (kernel, initrd) = match &spec.kernel {
+        Some(kernel) => (kernel.path.clone(), kernel.initrd.clone()),
+        None => (image.kernel.clone(), Some(image.initrd.clone())),
+    };
+    // The user's own initrd may use the boot ID, which all VMs would then share.
+    let must_boot =
+        spec.kernel.as_ref().is_some_and(|kernel| kernel.initrd.is_some()) || std::env::var_os("KTCW_NO_MEMORY_IMAGE").is_some();
+    Files {
+        base: image.disk.clone(),
+        kernel,
+        initrd,
+        memory_images: (!must_boot).then(|| image.dir.join(ktcw_image::MEMORY_IMAGES)),
     }
 }
 

@@ -3,6 +3,7 @@
 use super::cluster::ClusterDir;
 use super::files::{self, FileError};
 use super::{Lock, StoreError};
+use ktcw_model::spec::NodeName;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -13,6 +14,15 @@ impl ClusterDir {
         self.check_lock(lock)?;
         for part in ["pki", "ssh"] {
             copy_dir(&from.path().join(part), &self.path().join(part))?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the SSH host keys of `nodes`, so that `ensure_ssh` generates new ones.
+    pub fn remove_host_keys<'a>(&self, lock: &Lock, nodes: impl Iterator<Item = &'a NodeName>) -> Result<(), StoreError> {
+        self.check_lock(lock)?;
+        for path in nodes.map(|node| super::ssh::host_path(&self.path().join("ssh"), node)) {
+            fs::remove_file(&path).map_err(|source| FileError::Io { action: "remove", path, source })?;
         }
         Ok(())
     }

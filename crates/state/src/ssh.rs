@@ -27,7 +27,7 @@ pub struct SshKeys {
 fn client_path(dir: &Path) -> PathBuf {
     dir.join("id_ed25519")
 }
-fn host_path(dir: &Path, node: &NodeName) -> PathBuf {
+pub(super) fn host_path(dir: &Path, node: &NodeName) -> PathBuf {
     dir.join(format!("host-{node}"))
 }
 fn public_path(private: &Path) -> PathBuf {

@@ -36,6 +36,9 @@ pub struct Down {
     /// Deletes everything written since that snapshot, all other snapshots of the VMs, and the progress of an open lab.
     #[arg(long)]
     pub keep_golden: bool,
+    /// Delete all clusters whose names start with this
+    #[arg(long, conflicts_with = "keep_golden", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub prefix: Option<String>,
 }
 
 #[derive(Debug, Clone, Args)]

@@ -1,10 +1,10 @@
 //! Options of the commands for a running cluster: snapshots, drills, labs, the tour and the live view.
 
 use super::cluster::HostArgs;
+use super::fork::ForkArgs;
 use super::output::Output;
 use super::values::{count, number, tour_step};
 use clap::{Args, Subcommand};
-use ktcw_model::spec::ClusterName;
 use ktcw_ops::snapshot::Name;
 use std::path::PathBuf;
 
@@ -31,8 +31,8 @@ pub enum SnapshotCommand {
         #[arg(long)]
         no_verify: bool,
     },
-    /// Create a second, separate cluster from the disks of a snapshot
-    Fork(SnapshotFork),
+    /// The same as `ktcw-vm fork`
+    Fork(ForkArgs),
     /// Write an encrypted backup of the running cluster to a file
     Export(BackupFile),
     /// Create a cluster from a backup
@@ -61,16 +61,6 @@ pub struct SnapshotImport {
     pub backup: BackupFile,
     #[command(flatten)]
     pub host: HostArgs,
-}
-
-#[derive(Debug, Clone, Args)]
-pub struct SnapshotFork {
-    /// Snapshot name
-    #[arg(value_parser = Name::parse)]
-    pub name: Name,
-    /// Name of the new cluster
-    #[arg(long = "as", value_name = "CLUSTER", value_parser = ClusterName::parse)]
-    pub new: ClusterName,
 }
 
 #[derive(Debug, Clone, Args)]

@@ -173,7 +173,7 @@ pub enum ImageCommand {
         #[arg(long)]
         sbom: bool,
     },
-    /// Delete unused VM images
+    /// Delete unused VM images, and all memory images
     Prune,
     /// Load a container image onto all workers
     #[command(

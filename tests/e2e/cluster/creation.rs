@@ -1,9 +1,11 @@
 //! What `up` makes, and that a second `up` changes nothing.
 
 use super::{Cluster, NODES, SIZE, ready};
-use crate::rig::{Rig, program, step};
+use crate::identities::{all_differ, lease_holders, of_machines};
+use crate::rig::{Rig, clocks_are_right, program, step};
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
 
 /// Services of all roles.
 const UNITS: &str = "etcd kube-apiserver kube-controller-manager kube-scheduler keepalived ktcw-apiserver-ready containerd kubelet \
@@ -15,6 +17,24 @@ fn a_new_cluster_passes_verify() {
     cluster.verifies();
     let ran = cluster.run(&["verify"]).exits(0).says("controller-0…2");
     step(&format!("verify took {:.1} s", ran.took.as_secs_f64()));
+    cluster.unchanged();
+}
+
+#[test]
+fn vms_start_from_memory_and_share_no_identity() {
+    let cluster = ready();
+    let steps = cluster.creation().steps;
+    assert!(NODES.iter().all(|node| steps.contains(&format!("load memory image {node}"))), "{steps:?}");
+    all_differ(of_machines(&cluster, &NODES));
+    all_differ(cluster.on_each(&NODES, "cat /sys/class/net/eth0/address"));
+    all_differ(lease_holders(&cluster));
+    clocks_are_right(&cluster, &NODES);
+    // The first message of systemd, before `up` could set the clock. A late clock would show the time of the capture.
+    let first_message = "journalctl --quiet --output short-unix --boot 0 | head -n 1 | cut -d . -f 1";
+    let created = std::fs::metadata(cluster.dir().join("ssh/id_ed25519")).expect("a key");
+    for time in cluster.on_each(&NODES, first_message) {
+        assert!(time.parse::<i64>().expect("seconds") >= created.mtime() - 1, "{time} is before the cluster was created");
+    }
     cluster.unchanged();
 }
 

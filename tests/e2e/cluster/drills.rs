@@ -10,7 +10,7 @@ use crate::running_drill::{RunningDrill, residue};
 use std::time::Duration;
 
 /// What `up` takes where machines run at native speed.
-const NATIVELY: Duration = Duration::from_secs(60);
+const NATIVELY: Duration = Duration::from_secs(45);
 
 #[test]
 fn refused_drills_inject_nothing() {

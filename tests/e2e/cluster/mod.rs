@@ -11,6 +11,7 @@ mod application;
 mod conformance;
 mod creation;
 mod drills;
+mod forks;
 mod images;
 mod labs;
 mod ports;
@@ -67,6 +68,8 @@ pub struct Creation {
     pub took: Duration,
     /// The arguments of all processes that ran on this computer meanwhile.
     pub arguments: BTreeSet<String>,
+    /// The names of its steps, as `--timings` lists them.
+    pub steps: Vec<String>,
     /// What libvirt and the host had before.
     pub names_before: Vec<String>,
 }
@@ -178,7 +181,9 @@ impl Cluster {
         let golden = summary["golden"]["kept_ms"].as_u64().expect("up has saved a golden snapshot");
         let took = up.took.saturating_sub(Duration::from_millis(golden));
         step(&format!("up took {:.1} s, the golden snapshot {:.1} s", took.as_secs_f64(), golden as f64 / 1000.0));
-        self.shared.creation = Some(Creation { took, arguments, names_before });
+        let timings = summary["timings"].as_array().expect("timings");
+        let steps = timings.iter().filter_map(|timing| timing["step"].as_str().map(str::to_owned)).collect();
+        self.shared.creation = Some(Creation { took, arguments, steps, names_before });
         self.shared.attempts = 0;
         self.shared.state = State::Golden;
     }

@@ -20,15 +20,17 @@ const GUIDE: [(&str, &str); 9] = [
 ];
 
 /// Pages that need nothing from the others.
-const STANDALONE: [(&str, &str); 2] = [("formats.md", "true"), ("upgrades.md", "ktcw-vm down")];
+const STANDALONE: [(&str, &str); 3] = [("formats.md", "true"), ("forks.md", "true"), ("upgrades.md", "ktcw-vm down")];
 
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/");
 
 /// Where the test differs from the text.
-const REPLACEMENTS: [(&str, &str); 13] = [
+const REPLACEMENTS: [(&str, &str); 14] = [
     // `full::drills` runs all drills and the long series.
     ("drill run all", "drill run bridge"),
     ("--repeat 30", "--repeat 1"),
+    // `bench::from_memory` runs ten clusters.
+    ("--count 10", "--count 2"),
     // There is no internet, and no second computer.
     ("--image nginx:1.29", "--image hello:1"),
     ("web --type LoadBalancer --port 80", "web --type LoadBalancer --port 80 --target-port 8080"),

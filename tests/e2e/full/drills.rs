@@ -29,7 +29,7 @@ fn undone_from_outside() -> [&'static str; 2] {
 }
 
 /// What `up` of 3 + 2 takes where machines run at native speed.
-const NATIVELY: Duration = Duration::from_secs(60);
+const NATIVELY: Duration = Duration::from_secs(45);
 
 #[test]
 fn every_drill_of_the_catalogue_passes() {

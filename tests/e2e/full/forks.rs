@@ -1,7 +1,8 @@
-//! A fork of a cluster: a second one with the same machines, addresses and keys.
+//! Forks beside their original and without it, many at once, and killed.
 
 use crate::excuses::healthy;
-use crate::rig::{Remove, Rig, command, eventually, mode, step, virsh};
+use crate::identities::{all_differ, lease_holders, of_machines};
+use crate::rig::{Remove, Rig, command, eventually, libvirt_names, mode, program, step, virsh};
 use crate::running_drill::CONTROLLERS;
 use crate::writer::{get, put};
 use serde_json::Value;
@@ -25,9 +26,7 @@ fn a_fork_runs_beside_the_first_cluster() {
     put(&fork, "lab", "of the fork");
     put(rig, "lab", "of the first");
     assert_eq!((get(rig, "lab"), get(&fork, "lab")), ("of the first".into(), "of the fork".into()));
-    let ids = |rig: &Rig| CONTROLLERS.map(|node| rig.on(node, "cat /proc/sys/kernel/random/boot_id"));
-    let (first, second) = (ids(rig), ids(&fork));
-    assert!(first.iter().all(|id| !second.contains(id)), "six machines: {first:?} {second:?}");
+    all_differ([of_machines(rig, &CONTROLLERS), of_machines(&fork, &CONTROLLERS)].concat());
     // Six emulated machines share what two cores can do.
     let timeout = Duration::from_secs(if mode() == "tcg" { 600 } else { 120 });
     let both = std::thread::scope(|scope| {
@@ -62,4 +61,50 @@ fn examined_each_for_itself(rig: &Rig, fork: &Rig) {
     assert!(code == 3 && failed > 0, "a member of the fork is down: {code}, {failed} lines");
     assert_eq!(sick(rig).1, 0, "none of the first one's is");
     fork.on("controller-1", "systemctl start etcd");
+}
+
+#[test]
+fn many_forks_are_independent_and_leave_nothing() {
+    let clusters = ["class", "student-1", "student-2", "booted"].map(Rig::native);
+    let (_guards, [class, first, second, booted]) = (clusters.each_ref().map(Remove), &clusters);
+    class.up_with_golden(&["--etcd", "1", "--workers", "0"]).exits(0);
+    let before = libvirt_names();
+
+    step("two runs at once, and one that is killed");
+    std::thread::scope(|scope| {
+        for code in [0, 7] {
+            let script = format!("kubectl create configmap only-once && ktcw-vm verify && exit {code}");
+            scope.spawn(move || class.run(&["run", "--", "sh", "-c", &script]).exits(code));
+        }
+    });
+    assert_eq!(libvirt_names(), before);
+    class.run(&["run", "--", "no-such-program"]).exits(2).says("program not found");
+    class.interrupted_at(&["run", "--", "sh", "-c", "echo started >&2; exec sleep 600"], "started");
+    assert_eq!(libvirt_names(), before, "an interrupted run waits for the cleanup");
+    for moment in ["copying snapshot", "resuming"] {
+        class.killed_at(&["run", "--", "true"], moment);
+        eventually("the fork of a killed run is deleted", Duration::from_secs(60), || {
+            !program(&["list"]).out.contains("run-") && libvirt_names() == before
+        });
+    }
+
+    step("a killed series is continued");
+    let series = ["fork", "golden", "--count", "2", "--prefix", "student-"];
+    class.killed_at(&series, "student-2: resuming");
+    second.run(&["start"]).exits(1).says("has not finished");
+    class.run(&series).exits(0).says("keeping the existing fork student-1");
+    class.run(&["fork", "golden", "--as", "booted", "--boot"]).exits(0);
+    all_differ(clusters.iter().flat_map(|rig| of_machines(rig, &["controller-0"])).collect());
+    all_differ([lease_holders(class), lease_holders(booted)].concat());
+
+    step("the forks outlive the original");
+    put(first, "owner", "first");
+    class.run(&["down", "--yes"]).exits(0);
+    for verb in ["stop", "start"] {
+        first.run(&[verb]).exits(0);
+    }
+    assert_eq!((get(first, "owner"), get(second, "owner")), ("first".into(), String::new()));
+    program(&["down", "--yes", "--prefix", "student-"]).exits(0);
+    assert!(!libvirt_names().concat().contains("student-"));
+    booted.verifies();
 }

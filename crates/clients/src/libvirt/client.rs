@@ -14,7 +14,7 @@ mod transfer;
 mod volumes;
 
 use super::{
-    Console, Done, Host, HostError, HostFacts, ObservedHost, ObservedNetwork, Owner, Progress, VolumeFormat,
+    Console, Done, Host, HostError, HostFacts, ObservedHost, ObservedNetwork, Owner, Progress, SnapshotSize, VolumeFormat,
     watch::{self, tracked_call},
     xml::{self, Layout},
 };
@@ -24,6 +24,7 @@ use connection::Connection;
 pub use connection::is_local;
 use ktcw_model::plan::{DomainPlan, NetworkPlan, StoragePlan};
 use ktcw_model::spec::NodeName;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -184,17 +185,33 @@ impl Host for LibvirtHost {
         self.call("ensure content", |conn| volumes::ensure_content(conn, plan, volume, bytes, mark))
     }
 
-    fn ensure_copy(
+    fn upload_disk(&self, plan: &StoragePlan, volume: &str, file: &Path, mark: &Owner) -> Result<Done, HostError> {
+        self.long_call("upload disk", |conn| volumes::upload_disk(conn, plan, volume, file, mark))
+    }
+
+    fn download_disk(&self, plan: &StoragePlan, volume: &str, to: &mut dyn Write, mark: &Owner) -> Result<(), HostError> {
+        self.long_call("download disk", |conn| volumes::download_disk(conn, plan, volume, to, mark))
+    }
+
+    fn copy_snapshot(
         &self,
         from: &StoragePlan,
         to: &StoragePlan,
         volume: &str,
         snapshot: &str,
-        base: Option<&str>,
         mark: &Owner,
     ) -> Result<Done, HostError> {
-        let copy = copies::Copy { from, to, volume, snapshot: &snapshots::full_name(snapshot), base };
-        self.long_call("ensure copy", |conn| copies::ensure(conn, &copy, mark))
+        self.long_call("copy snapshot", |conn| copies::copy(conn, from, to, volume, &snapshots::full_name(snapshot), mark))
+    }
+
+    fn snapshot_size(&self, plan: &StoragePlan, volume: &str, snapshot: &str) -> Result<SnapshotSize, HostError> {
+        self.call("snapshot size", |conn| copies::size(conn, plan, volume, &snapshots::full_name(snapshot)))
+    }
+
+    fn discard_saved_memory(&self, plan: &StoragePlan, volume: &str, snapshot: &str, mark: &Owner) -> Result<Done, HostError> {
+        self.long_call("discard saved memory", |conn| {
+            copies::discard_memory(conn, plan, volume, &snapshots::full_name(snapshot), mark)
+        })
     }
 
     fn remove_volume(&self, plan: &StoragePlan, volume: &str, mark: &Owner) -> Result<Done, HostError> {
@@ -236,6 +253,10 @@ impl Host for LibvirtHost {
 
     fn ensure_snapshot(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
         self.long_call("ensure snapshot", |conn| snapshots::ensure(conn, domain, name, mark))
+    }
+
+    fn adopt_snapshot(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
+        self.call("adopt snapshot", |conn| snapshots::adopt(conn, domain, name, mark))
     }
 
     fn revert(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {

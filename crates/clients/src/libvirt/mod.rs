@@ -7,6 +7,7 @@ pub mod fake;
 pub mod firewall;
 mod owner;
 mod program;
+mod qcow2;
 pub mod route;
 #[cfg(test)]
 pub(crate) mod samples;
@@ -19,9 +20,10 @@ pub use owner::{MARK_VOLUME, check_owner, describe_owner, is_cluster_volume};
 pub use subnet::{HostRoute, SubnetError, choose_subnet, host_routes, interface_exists};
 pub use watch::{CALL_TIMEOUT, blocking};
 
-use ktcw_model::plan::{DomainPlan, NetworkPlan, Plan, StoragePlan};
+use ktcw_model::plan::{DiskKind, DomainPlan, NetworkPlan, Plan, StoragePlan};
 use ktcw_model::spec::{ClusterName, NodeName};
 use serde::{Deserialize, Serialize};
+use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
 use uuid::Uuid;
@@ -124,6 +126,14 @@ pub struct HostFacts {
     pub cpus: u32,
 }
 
+/// Bytes that a snapshot takes in a disk.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct SnapshotSize {
+    pub disk: u64,
+    /// The VM's memory without its empty pages: what it uses after a restore.
+    pub memory: u64,
+}
+
 /// Whether an idempotent call changed anything.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Done {
@@ -190,17 +200,23 @@ pub trait Host: Send + Sync {
     fn grow_disk(&self, plan: &StoragePlan, volume: &str, size_bytes: u64, mark: &Owner) -> Result<Done, HostError>;
     /// Creates a raw volume with exactly these bytes. An existing volume with other content is replaced.
     fn ensure_content(&self, plan: &StoragePlan, volume: &str, bytes: &[u8], mark: &Owner) -> Result<Done, HostError>;
-    /// Copies a disk of another cluster, in its state at `snapshot`, to the pool in `to`, atomically. The copy has no memory and
-    /// no snapshots. `base`: the image volume that the disk is an overlay of. Requires a local libvirt.
-    fn ensure_copy(
+    /// Creates or replaces a disk with a local qcow2 file. Not atomic.
+    fn upload_disk(&self, plan: &StoragePlan, volume: &str, file: &Path, mark: &Owner) -> Result<Done, HostError>;
+    /// Reads the qcow2 file of a VM that is off.
+    fn download_disk(&self, plan: &StoragePlan, volume: &str, to: &mut dyn Write, mark: &Owner) -> Result<(), HostError>;
+    /// Copies a disk of another cluster, which may be running, in its state at `snapshot`. The copy has that snapshot and no other.
+    /// Not atomic. This and the next two calls open the files, so they require root and a local libvirt.
+    fn copy_snapshot(
         &self,
         from: &StoragePlan,
         to: &StoragePlan,
         volume: &str,
         snapshot: &str,
-        base: Option<&str>,
         mark: &Owner,
     ) -> Result<Done, HostError>;
+    fn snapshot_size(&self, plan: &StoragePlan, volume: &str, snapshot: &str) -> Result<SnapshotSize, HostError>;
+    /// Frees the disk space of a snapshot's memory. The snapshot must be deleted next.
+    fn discard_saved_memory(&self, plan: &StoragePlan, volume: &str, snapshot: &str, mark: &Owner) -> Result<Done, HostError>;
     /// Deletes a volume from the cluster's pool.
     fn remove_volume(&self, plan: &StoragePlan, volume: &str, mark: &Owner) -> Result<Done, HostError>;
 
@@ -218,6 +234,8 @@ pub trait Host: Send + Sync {
     fn snapshots(&self, domain: &DomainPlan, mark: &Owner) -> Result<Vec<String>, HostError>;
     /// Saves memory and all writable disks of a paused VM. It stays paused. `Unchanged` if a snapshot of that name exists.
     fn ensure_snapshot(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError>;
+    /// Tells libvirt about a snapshot that came with the VM's disks.
+    fn adopt_snapshot(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError>;
     /// Restores a snapshot, whether the VM is running or off, and discards its current state. The VM is paused afterwards.
     fn revert(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError>;
     /// Deletes one snapshot; later ones are kept. `Unchanged` if the snapshot or the VM does not exist.
@@ -260,4 +278,29 @@ pub enum VolumeFormat {
 pub fn ensure_pools_and_network(host: &dyn Host, plan: &Plan, mark: &Owner) -> Result<Done, HostError> {
     host.ensure_pools(&plan.storage, mark)?;
     host.ensure_network(&plan.network, mark)
+}
+
+/// Creates the missing disks of a VM. Only the seed has content that a crash can truncate, so it is created first: if the others exist,
+/// it is complete.
+pub fn ensure_disks(
+    host: &dyn Host,
+    storage: &StoragePlan,
+    domain: &DomainPlan,
+    seed: &[u8],
+    mark: &Owner,
+) -> Result<Done, HostError> {
+    let mut done = Done::Unchanged;
+    for disk in domain.disks.iter().filter(|disk| disk.kind == DiskKind::Seed).chain(domain.writable_disks()) {
+        let one = match disk.kind {
+            DiskKind::Root { size_gib } => {
+                host.ensure_overlay(storage, &disk.volume, &storage.base_volume, u64::from(size_gib) << 30, mark)
+            }
+            DiskKind::Etcd { size_gib } => host.ensure_blank(storage, &disk.volume, u64::from(size_gib) << 30, mark),
+            DiskKind::Seed => host.ensure_content(storage, &disk.volume, seed, mark),
+        };
+        if one? == Done::Changed {
+            done = Done::Changed;
+        }
+    }
+    Ok(done)
 }

@@ -131,6 +131,7 @@ struct SnapshotTemplate<'a> {
     name: &'a str,
     description: String,
     disks: Vec<SnapshotDisk<'a>>,
+    domain_xml: Option<&'a str>,
 }
 
 /// Renders a domain. The metadata contains a digest of the XML, which shows whether the definition has changed; the XML that
@@ -207,14 +208,17 @@ pub fn pool_xml(name: &str, uuid: Uuid, path: &str) -> Result<String, HostError>
     PoolTemplate { name, uuid, path }.render().map_err(|error| render_error(name, &error))
 }
 
-/// Renders an internal snapshot of memory and disks. The seed is excluded because it is read-only.
-pub fn snapshot_xml(plan: &DomainPlan, name: &str, mark: &Owner) -> Result<String, HostError> {
+/// Renders an internal snapshot of memory and disks. The seed is excluded because it is read-only. With `domain_xml`, it describes a snapshot
+/// that already exists.
+pub fn snapshot_xml(plan: &DomainPlan, name: &str, mark: &Owner, domain_xml: Option<&str>) -> Result<String, HostError> {
     let disks = plan.disks.iter().map(|disk| SnapshotDisk {
         target: &disk.target,
         how: if matches!(disk.kind, DiskKind::Seed) { "no" } else { "internal" },
     });
     let description = format!("Created by ktcw-vm for cluster {}, together with snapshots of its other VMs", mark.cluster);
-    SnapshotTemplate { name, description, disks: disks.collect() }.render().map_err(|error| render_error(name, &error))
+    SnapshotTemplate { name, description, disks: disks.collect(), domain_xml }
+        .render()
+        .map_err(|error| render_error(name, &error))
 }
 
 pub fn volume_xml(volume: &NewVolume<'_>) -> Result<String, HostError> {

@@ -245,6 +245,13 @@ pub struct DomainPlan {
     pub network: String,
 }
 
+impl DomainPlan {
+    /// The disks that snapshots include: all but the seed.
+    pub fn writable_disks(&self) -> impl Iterator<Item = &DiskPlan> {
+        self.disks.iter().filter(|disk| disk.kind != DiskKind::Seed)
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskPlan {
     /// Device name in the guest: `vda`, `vdb`, ….

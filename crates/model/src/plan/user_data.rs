@@ -90,7 +90,7 @@ fn documents(
     let network_config = yaml(node, "network-config", &NetworkConfig::new(node, network, routes))?;
     let digest = Sha256::new().chain_update(user_data.expose()).chain_update([0]).chain_update(&network_config).finalize();
     let instance_id: String = digest.iter().take(16).map(|byte| format!("{byte:02x}")).collect();
-    let meta = MetaData { instance_id: &instance_id, local_hostname: node.name.to_string() };
+    let meta = MetaData { instance_id: &instance_id, local_hostname: node.name.to_string(), system_uuid: node.uuid };
     let meta_data = yaml(node, "meta-data", &meta)?;
     Ok(Seed { meta_data, user_data, network_config, instance_id })
 }
@@ -110,6 +110,8 @@ fn yaml(node: &NodePlan, document: &'static str, value: &impl Serialize) -> Resu
 struct MetaData<'a> {
     instance_id: &'a str,
     local_hostname: String,
+    /// For `ktcw-memory-image` in the guest; cloud-init ignores it.
+    system_uuid: uuid::Uuid,
 }
 
 /// Gives sshd priority on the CPU. An emulated CPU needs a second for a login, and several after a restore, so a busy node would

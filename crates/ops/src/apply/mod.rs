@@ -27,6 +27,6 @@ pub use run::{
     Applied, ApplyError, Failure, certificates_pending, journal_new_nodes, mark_finished_steps, mark_nodes_added,
     nodes_being_added, nodes_being_resized, run, settings_pending,
 };
-pub use seeds::update_seeds;
+pub use seeds::{seed_documents, update_seeds};
 pub use step::{only, steps};
 pub use world::World;

@@ -5,7 +5,7 @@ use crate::apply::inventory::{INSPECT, cloud_init_errors};
 use crate::apply::world::{StepError, World, seen, timeout, wait};
 use crate::apply::{etcd_member, rollout_effects};
 use crate::{container_images, versions};
-use ktcw_clients::libvirt::{Done, HostError, Progress, VolumeFormat, blocking};
+use ktcw_clients::libvirt::{Done, HostError, Progress, VolumeFormat, blocking, ensure_disks};
 use ktcw_clients::ssh::{Cmd, GuestError, clock};
 use ktcw_model::event::{Event, Events};
 use ktcw_model::plan::{DiskKind, NodePlan, Plan};
@@ -220,29 +220,7 @@ fn kernel_volumes(world: &World, plan: &Plan, on_progress: &mut Progress<'_>) ->
 async fn disks(plan: &Arc<Plan>, node: &NodePlan, world: &Arc<World>) -> Result<bool, StepError> {
     let seed = world.seed(plan, node)?;
     let node = node.clone();
-    on_host(world, plan, move |world, plan| {
-        let mut done = Done::Unchanged;
-        // A later run considers this step done if all volumes exist. Only the seed has content that a crash can truncate, so it
-        // is created first: if the others exist, it is complete.
-        let (seeds, others): (Vec<_>, Vec<_>) = node.domain.disks.iter().partition(|disk| disk.kind == DiskKind::Seed);
-        for disk in seeds.into_iter().chain(others) {
-            let (storage, volume) = (&plan.storage, &disk.volume);
-            let one = match &disk.kind {
-                DiskKind::Root { size_gib } => {
-                    world.host.ensure_overlay(storage, volume, &storage.base_volume, u64::from(*size_gib) << 30, &world.mark)?
-                }
-                DiskKind::Etcd { size_gib } => {
-                    world.host.ensure_blank(storage, volume, u64::from(*size_gib) << 30, &world.mark)?
-                }
-                DiskKind::Seed => world.host.ensure_content(storage, volume, &seed, &world.mark)?,
-            };
-            if one == Done::Changed {
-                done = Done::Changed;
-            }
-        }
-        Ok(done)
-    })
-    .await
+    on_host(world, plan, move |world, plan| ensure_disks(&*world.host, &plan.storage, &node.domain, &seed, &world.mark)).await
 }
 
 /// Detects another machine at a node's address by its SSH host key. A booting VM may have a temporary key for a moment, so the

@@ -3,7 +3,7 @@
 use crate::context::LockedCluster;
 use crate::error::OpError;
 use ktcw_clients::libvirt::blocking;
-use ktcw_model::plan::user_data::{self, SshKeys as SeedKeys};
+use ktcw_model::plan::user_data::{self, Seed, SshKeys as SeedKeys};
 use ktcw_model::plan::{DiskKind, NodePlan, PkiItem, Plan};
 use ktcw_model::spec::NodeName;
 use ktcw_pki::Keyring;
@@ -11,12 +11,16 @@ use ktcw_state::SshKeys;
 
 /// Builds the cloud-init ISO of a node. It contains private keys, so it exists only in memory.
 pub(super) fn iso(plan: &Plan, node: &NodePlan, keyring: &Keyring, ssh: &SshKeys) -> Result<Vec<u8>, String> {
+    ktcw_image::seed::iso(&seed_documents(plan, node, keyring, ssh)?).map_err(|error| error.to_string())
+}
+
+/// The files on that ISO.
+pub fn seed_documents(plan: &Plan, node: &NodePlan, keyring: &Keyring, ssh: &SshKeys) -> Result<Seed, String> {
     let host = ssh.hosts.get(&node.name).ok_or("its SSH host key is missing")?;
     let keys =
         SeedKeys { authorized: ssh.client.public.clone(), host_private: host.private.clone(), host_public: host.public.clone() };
     let secrets = |item: &PkiItem| keyring.item(item).cloned();
-    let seed = user_data::seed(node, &plan.network, &plan.pod_routes(), &secrets, &keys).map_err(|error| error.to_string())?;
-    ktcw_image::seed::iso(&seed).map_err(|error| error.to_string())
+    user_data::seed(node, &plan.network, &plan.pod_routes(), &secrets, &keys).map_err(|error| error.to_string())
 }
 
 /// Makes the seed of one node, or of all nodes, match `plan`.

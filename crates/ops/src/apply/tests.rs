@@ -3,6 +3,7 @@
 //! deletes everything.
 
 mod foreign_objects;
+mod from_memory;
 mod full;
 mod grown;
 mod killed;

@@ -1,6 +1,7 @@
 //! Applies one plan: creates its keys, observes the cluster, runs the missing steps, and explains their failures.
 
 use crate::apply::{self, ApplyError, World};
+use crate::converge::memory_image::{self, MemoryStart};
 use crate::env::Env;
 use crate::error::{Kind, OpError};
 use crate::power::state::Power;
@@ -68,12 +69,27 @@ impl Run {
         let (world, created) = self.world(dir, lock, plan)?;
         stage.done(created);
         events.send(Event::Note { text: "checking the current state of the cluster".to_owned() });
+        let journal = self.journal.clone();
+        let from_memory = MemoryStart { plan, world: &world, journal: &journal, events };
+        from_memory.discard_unfinished(&dir.history()?).await?;
         let mut inventory = self.observe(plan, &world).await?;
         // Pools are inactive after a host reboot, and an inactive pool hides its disks: activate it and observe again. A new
         // cluster has no disks yet.
         if !inventory.pools_active && !self.history.records.is_empty() {
             let pools = apply::steps(plan, &inventory).into_iter().filter(|step| step.action == apply::Action::Pools).collect();
             self.run_steps(plan, pools, &world, events).await?;
+            inventory = self.observe(plan, &world).await?;
+        }
+        if let Some(images) = self.files.as_ref().and_then(|files| files.memory_images.clone())
+            && self.only.is_none()
+            && !memory_image::new_nodes(plan, &inventory).is_empty()
+        {
+            let on_host =
+                apply::steps(plan, &inventory).into_iter().filter(|step| step.stage == Stage::Network && step.node.is_none());
+            self.run_steps(plan, on_host.collect(), &world, events).await?;
+            // Only now is it certain that the pool is active and lists its disks.
+            let new_nodes = memory_image::new_nodes(plan, &self.observe(plan, &world).await?);
+            or_stop(plan, self.stop.clone(), from_memory.create(&new_nodes, &images)).await??;
             inventory = self.observe(plan, &world).await?;
         }
         let mut steps = apply::steps(plan, &inventory);
@@ -185,7 +201,8 @@ fn prepend_paused(plan: &Plan, power: &Power, mut error: OpError) -> OpError {
     error
 }
 
-fn ensure_ssh(dir: &ClusterDir, lock: &Lock, plan: &Plan) -> Result<(SshKeys, usize), OpError> {
+/// Creates missing SSH keys. Also returns their number.
+pub fn ensure_ssh(dir: &ClusterDir, lock: &Lock, plan: &Plan) -> Result<(SshKeys, usize), OpError> {
     // Nodes being removed still need SSH access.
     let names: Vec<NodeName> = plan.nodes.iter().chain(&plan.leaving).map(|node| node.name.clone()).collect();
     Ok(dir.ensure_ssh(lock, &names, |comment| {
@@ -211,7 +228,7 @@ fn ensure_keys(dir: &ClusterDir, plan: &Plan, changes_settings: bool, now: jiff:
     Ok((keyring, ensured.made.len()))
 }
 
-/// Stops read-only work on Ctrl-C. Steps handle Ctrl-C themselves, because they change the cluster.
+/// Stops work on Ctrl-C that is safe to drop. Steps handle Ctrl-C themselves, because they change the cluster.
 pub(super) async fn or_stop<T>(
     plan: &Plan,
     mut stop: tokio::sync::watch::Receiver<bool>,

@@ -3,7 +3,6 @@
 pub mod compare;
 pub mod error;
 pub mod etcd;
-pub mod fork;
 pub mod golden;
 pub mod golden_record;
 pub mod listing;

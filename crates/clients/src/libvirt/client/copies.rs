@@ -1,79 +1,77 @@
-//! Copies a disk from a snapshot to another cluster's pool with `qemu-img`, under a temporary name until it is complete.
-//! Requires a local libvirt. The source VM may be running, because that does not change its snapshots.
+//! Copies a snapshot of a disk to another cluster's pool. Opens the files themselves, because libvirt has no call for this.
 
-use super::connection::{if_exists, libvirt_error, sleep};
-use super::{pools, volumes};
-use crate::libvirt::{Done, HostError, Owner};
+use super::connection::sleep;
+use super::pools;
+use crate::libvirt::qcow2::Snapshot;
+use crate::libvirt::{Done, HostError, Owner, SnapshotSize};
 use ktcw_model::plan::StoragePlan;
-use std::fs::OpenOptions;
-use std::io::Read as _;
+use std::fs::File;
+use std::io::{self, Read as _};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use virt::connect::Connect;
 
-/// Timeout for one disk, which holds a few GiB of data at most. Must be shorter than `LONG_CALL_TIMEOUT`.
-const COPY_TIMEOUT: Duration = Duration::from_secs(1800);
+/// Timeout for each `qemu-img`. Both together must be shorter than `LONG_CALL_TIMEOUT`.
+const COPY_TIMEOUT: Duration = Duration::from_secs(600);
 
-pub struct Copy<'a> {
-    pub from: &'a StoragePlan,
-    pub to: &'a StoragePlan,
-    pub volume: &'a str,
-    pub snapshot: &'a str,
-    /// The volume in the image pool that the disk is an overlay of.
-    pub base: Option<&'a str>,
+pub fn size(conn: &Connect, plan: &StoragePlan, volume: &str, snapshot: &str) -> Result<SnapshotSize, HostError> {
+    let found = open(conn, plan, volume, snapshot)?;
+    Ok(SnapshotSize { disk: found.disk_bytes(), memory: found.memory_bytes() })
 }
 
-/// Copies the disk, unless the target pool already has a volume of that name.
-pub fn ensure(conn: &Connect, copy: &Copy<'_>, mark: &Owner) -> Result<Done, HostError> {
-    let target = pools::own(conn, copy.to, mark)?;
-    if if_exists(target.lookup_storage_vol_by_name(copy.volume), volumes::KIND, copy.volume)?.is_some() {
-        return Ok(Done::Unchanged);
+pub fn copy(
+    conn: &Connect,
+    from: &StoragePlan,
+    to: &StoragePlan,
+    volume: &str,
+    snapshot: &str,
+    mark: &Owner,
+) -> Result<Done, HostError> {
+    pools::own(conn, to, mark)?;
+    let source = open(conn, from, volume, snapshot)?;
+    with_path(conn, to, volume, |path| write_copy(&source, snapshot, path).map(|()| Done::Changed))
+}
+
+pub fn discard_memory(conn: &Connect, plan: &StoragePlan, volume: &str, snapshot: &str, mark: &Owner) -> Result<Done, HostError> {
+    pools::own(conn, plan, mark)?;
+    with_path(conn, plan, volume, |path| {
+        Snapshot::find(File::options().read(true).write(true).open(path)?, snapshot)?.discard_memory().map(|()| Done::Changed)
+    })
+}
+
+fn open(conn: &Connect, plan: &StoragePlan, volume: &str, snapshot: &str) -> Result<Snapshot, HostError> {
+    with_path(conn, plan, volume, |path| Snapshot::find(File::open(path)?, snapshot))
+}
+
+fn with_path<T>(
+    conn: &Connect,
+    plan: &StoragePlan,
+    volume: &str,
+    work: impl FnOnce(&str) -> io::Result<T>,
+) -> Result<T, HostError> {
+    let path = format!("{}/{volume}", pools::directories(conn, plan)?.0);
+    work(&path).map_err(|source| HostError::File { path, source })
+}
+
+fn write_copy(source: &Snapshot, snapshot: &str, path: &str) -> io::Result<()> {
+    // Disks and memory contain keys.
+    source.copy_to(&File::options().create(true).write(true).truncate(true).mode(0o600).open(path)?)?;
+    // The repair prints a line for each cluster.
+    for (args, stderr) in [(["check", "-r", "all"], Stdio::null()), (["snapshot", "-a", snapshot], Stdio::piped())] {
+        run_with_timeout(Command::new("qemu-img").args(args).arg(path).stderr(stderr), COPY_TIMEOUT)
+            .map_err(|reason| io::Error::other(format!("qemu-img {} failed: {reason}", args[0])))?;
     }
-    let source = conn
-        .lookup_storage_pool_by_name(&copy.from.pool)
-        .and_then(|pool| pool.lookup_storage_vol_by_name(copy.volume))
-        .and_then(|volume| volume.path())
-        .map_err(|error| libvirt_error("find", volumes::KIND, copy.volume, &error))?;
-    let (pool_dir, image_dir) = pools::directories(conn, copy.to)?;
-    let (temporary, path) = (format!("{pool_dir}/.{}.part", copy.volume), format!("{pool_dir}/{}", copy.volume));
-    let failed =
-        |reason: String| HostError::Libvirt { action: "copy", kind: volumes::KIND, name: copy.volume.to_owned(), reason };
-    // Disks contain keys, so the file must be private from the start. qemu-img writes to the existing file.
-    OpenOptions::new()
-        .create(true)
-        .write(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&temporary)
-        .and_then(|file| file.sync_all())
-        .map_err(|error| failed(format!("{temporary}: {error}")))?;
-    let mut convert = Command::new("qemu-img");
-    // -U: the source may be in use by a running VM.
-    convert.args(["convert", "-U", "-l", &format!("snapshot.name={}", copy.snapshot), "-O", "qcow2"]);
-    if let Some(base) = copy.base {
-        convert.args(["-F", "qcow2", "-B", &format!("{image_dir}/{base}")]);
-    }
-    if let Err(reason) = run_with_timeout(convert.args([source.as_str(), temporary.as_str()]), COPY_TIMEOUT) {
-        let _ = std::fs::remove_file(&temporary);
-        return Err(failed(format!("qemu-img: {reason}")));
-    }
-    let commit = || -> std::io::Result<()> {
-        std::fs::File::open(&temporary)?.sync_all()?;
-        std::fs::rename(&temporary, &path)?;
-        std::fs::File::open(Path::new(&pool_dir))?.sync_all()
-    };
-    commit().map_err(|error| failed(format!("{path}: {error}")))?;
-    pools::when_idle(|| target.refresh(0)).map_err(|error| libvirt_error("refresh", pools::KIND, &copy.to.pool, &error))?;
-    Ok(Done::Changed)
+    Ok(())
 }
 
 /// Runs a program and kills it after `timeout`. `Err` holds its error output. The program must print less than a pipe holds (64
 /// KiB), because the output is read after it has exited.
 fn run_with_timeout(command: &mut Command, timeout: Duration) -> Result<(), String> {
+    // In its own process group, Ctrl-C in the terminal does not turn into a failure of the program.
     let mut child =
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().map_err(|error| error.to_string())?;
+        command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).spawn().map_err(|error| error.to_string())?;
     let begin = Instant::now();
     let status = loop {
         match child.try_wait().map_err(|error| error.to_string())? {
@@ -83,14 +81,18 @@ fn run_with_timeout(command: &mut Command, timeout: Duration) -> Result<(), Stri
                 let _ = child.wait();
                 return Err(format!("timed out after {} s", timeout.as_secs()));
             }
-            None => sleep(Duration::from_millis(100)),
+            None => sleep(Duration::from_millis(10)),
         }
     };
     let mut message = String::new();
     if let Some(stderr) = child.stderr.take() {
         let _ = stderr.take(4096).read_to_string(&mut message);
     }
-    if status.success() { Ok(()) } else { Err(message.trim().to_owned()) }
+    match message.trim() {
+        _ if status.success() => Ok(()),
+        "" => Err(status.to_string()),
+        message => Err(message.to_owned()),
+    }
 }
 
 #[cfg(test)]
@@ -98,8 +100,36 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_copy_has_the_data_and_memory_of_one_snapshot() -> io::Result<()> {
+        for version in ["0.10", "1.1"] {
+            let dir = tempfile::tempdir()?;
+            let shell =
+                |script: &str| Command::new("sh").args(["-ec", script]).current_dir(&dir).output().expect("sh").status.success();
+            let find = |file, name| Snapshot::find(File::options().read(true).write(true).open(dir.path().join(file))?, name);
+            // With -b, qemu-io accesses the saved memory. With -P, it writes or expects a pattern.
+            assert!(shell(&format!(
+                "qemu-img create -f qcow2 -o compat={version} source 1G
+                 qemu-io source -c 'write -P 1 0 2M'; qemu-img snapshot -c unwanted source
+                 qemu-io source -c 'write -P 2 1M 1M' -c 'write -P 3 1023M 1M' -c 'write -b -P 4 0 5M'; qemu-img snapshot -c wanted source
+                 qemu-io source -c 'write -P 5 0 9M'; qemu-img snapshot -c later source"
+            )));
+            let source = find("source", "wanted")?;
+            assert_eq!((source.disk_bytes() >> 20, source.memory_bytes() >> 20), (3, 5));
+            write_copy(&source, "wanted", &dir.path().join("copy").to_string_lossy())?;
+            let has_data = "qemu-img check copy; qemu-io copy -c 'read -P 1 0 1M' -c 'read -P 2 1M 1M' -c 'read -P 0 2M 9M' -c 'read -P 3 1023M 1M'";
+            let has_memory = "qemu-io copy -c 'read -b -P 4 0 5M'";
+            assert!(shell(has_data) && shell(has_memory));
+            assert!(find("copy", "unwanted").is_err() && find("copy", "later").is_err());
+
+            find("copy", "wanted")?.discard_memory()?;
+            assert!(shell("qemu-img snapshot -d wanted copy") && shell(has_data) && !shell(has_memory));
+        }
+        Ok(())
+    }
+
+    #[test]
     fn a_hanging_program_is_killed_and_a_failing_one_returns_its_error_output() {
-        let shell = |line: &str, timeout| run_with_timeout(Command::new("sh").args(["-c", line]), timeout);
+        let shell = |line: &str, timeout| run_with_timeout(Command::new("sh").args(["-c", line]).stderr(Stdio::piped()), timeout);
         assert_eq!(shell("exit 0", COPY_TIMEOUT), Ok(()));
         assert_eq!(shell("echo broken >&2; exit 1", COPY_TIMEOUT), Err("broken".to_owned()));
         let begin = Instant::now();

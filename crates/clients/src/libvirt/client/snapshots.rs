@@ -36,9 +36,18 @@ pub fn ensure(conn: &Connect, plan: &DomainPlan, name: &str, mark: &Owner) -> Re
     if state != DomainState::Paused {
         return Err(not_paused("snapshot", &plan.name, state));
     }
-    let text = xml::snapshot_xml(plan, &full_name(name), mark)?;
+    let text = xml::snapshot_xml(plan, &full_name(name), mark, None)?;
     let made = retry_schema_load(|| domain.create_snapshot_xml(&text, sys::VIR_DOMAIN_SNAPSHOT_CREATE_VALIDATE));
     made.map(|_| Done::Changed).map_err(|error| libvirt_error("snapshot", KIND, &plan.name, &error))
+}
+
+/// Creates libvirt's metadata for a snapshot that is already in the disks, as if this VM had saved it.
+pub fn adopt(conn: &Connect, plan: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
+    let domain = domains::required(conn, plan, mark)?;
+    let failed = |error| libvirt_error("define a snapshot of", KIND, &plan.name, &error);
+    let definition = domain.xml_desc(sys::VIR_DOMAIN_XML_INACTIVE).map_err(failed)?;
+    let text = xml::snapshot_xml(plan, &full_name(name), mark, Some(&definition))?;
+    domain.create_snapshot_xml(&text, sys::VIR_DOMAIN_SNAPSHOT_CREATE_REDEFINE).map(|_| Done::Changed).map_err(failed)
 }
 
 /// Restores the snapshot. The VM is paused afterwards, also if it was off.

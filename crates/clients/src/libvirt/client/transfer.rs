@@ -1,6 +1,6 @@
 //! Uploads and downloads volume data through libvirt's streams. Does not resume failed transfers.
 
-use std::io::Read;
+use std::io::{Read, Write};
 use virt::error::Error;
 use virt::storage_pool::StoragePool;
 use virt::storage_vol::StorageVol;
@@ -97,4 +97,18 @@ pub fn download(pool: &StoragePool, volume: &StorageVol, offset: u64, length: u6
         stream.finish()?
     }
     Ok(bytes)
+}
+
+/// Writes all of `volume` to `target`.
+pub fn download_to(pool: &StoragePool, volume: &StorageVol, target: &mut dyn Write) -> Result<(), Box<dyn std::error::Error>> {
+    let stream = Stream::new(&pool.connect()?, 0)?;
+    volume.download(&stream, 0, 0, 0)?;
+    let mut buffer = vec![0; CHUNK];
+    while let got @ 1.. = usize::try_from(stream.recv(&mut buffer)?)? {
+        if let Err(error) = target.write_all(&buffer[..got]) {
+            let _ = stream.abort();
+            return Err(error.into());
+        }
+    }
+    Ok(stream.finish()?)
 }

@@ -10,7 +10,7 @@ use crate::libvirt::{Done, HostError, ObservedVolume, Owner, Progress, VolumeFor
 use ktcw_model::plan::{StoragePlan, is_image};
 use sha2::{Digest, Sha256};
 use std::fs::{File, TryLockError};
-use std::io::Read;
+use std::io::{Read, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
 use virt::connect::Connect;
@@ -272,6 +272,28 @@ pub fn ensure_content(conn: &Connect, plan: &StoragePlan, name: &str, bytes: &[u
     }
 }
 
+pub fn upload_disk(conn: &Connect, plan: &StoragePlan, name: &str, file: &Path, mark: &Owner) -> Result<Done, HostError> {
+    let pool = pools::own(conn, plan, mark)?;
+    let file_error = |source| HostError::File { path: file.display().to_string(), source };
+    let mut source = File::open(file).map_err(file_error)?;
+    let length = source.metadata().map_err(file_error)?.len();
+    // libvirt detects the format at the next refresh of the pool.
+    let volume = replace(&pool, &NewVolume { name, capacity: length, format: VolumeFormat::Raw, backing: None, public: false })?;
+    transfer::upload(&pool, &volume, &mut source, length, &mut |_, _| ()).map_err(|error| upload_error(name, file, error))?;
+    Ok(Done::Changed)
+}
+
+pub fn download_disk(conn: &Connect, plan: &StoragePlan, name: &str, to: &mut dyn Write, mark: &Owner) -> Result<(), HostError> {
+    let pool = pools::own(conn, plan, mark)?;
+    let volume = if_exists(pool.lookup_storage_vol_by_name(name), KIND, name)?.ok_or_else(|| missing(name))?;
+    transfer::download_to(&pool, &volume, to).map_err(|error| HostError::Libvirt {
+        action: "download",
+        kind: KIND,
+        name: name.to_owned(),
+        reason: error.to_string(),
+    })
+}
+
 pub fn remove(conn: &Connect, plan: &StoragePlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
     let pool = pools::own(conn, plan, mark)?;
     // libvirt does not yet know files created without it, such as console logs, or files left over from a crash.
@@ -428,7 +450,6 @@ fn missing(name: &str) -> HostError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::io::Write as _;
 
     #[test]
     fn the_hashing_reader_computes_the_digest_and_keeps_the_last_bytes() {

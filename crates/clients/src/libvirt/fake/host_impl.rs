@@ -3,10 +3,11 @@
 use super::{Echo, FakeDomain, FakeHost, FakeNetwork, FakePool, FakeVolume, RESIDENT_BYTES, ensure_disk, libvirt_error, missing};
 use crate::libvirt::{
     Console, DomainState, Done, Host, HostError, HostFacts, MARK_VOLUME, ObservedDomain, ObservedHost, ObservedNetwork,
-    ObservedPool, ObservedVolume, Owner, Progress, VolumeFormat, check_owner, is_cluster_volume,
+    ObservedPool, ObservedVolume, Owner, Progress, SnapshotSize, VolumeFormat, check_owner, is_cluster_volume,
 };
 use ktcw_model::plan::{DomainPlan, NetworkPlan, StoragePlan};
 use ktcw_model::spec::NodeName;
+use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
 use uuid::Uuid;
@@ -201,24 +202,40 @@ impl Host for FakeHost {
         })
     }
 
-    fn ensure_copy(
+    fn upload_disk(&self, plan: &StoragePlan, volume: &str, file: &Path, mark: &Owner) -> Result<Done, HostError> {
+        self.change("upload_disk", volume, |world| {
+            let disk = std::fs::read(file).ok().and_then(|json| serde_json::from_slice(&json).ok());
+            let disk = disk.ok_or_else(|| libvirt_error("upload", "volume", volume, "the file is not a disk"))?;
+            world.own_pool(plan, mark)?.volumes.insert(volume.to_owned(), disk);
+            Ok(Done::Changed)
+        })
+    }
+
+    fn download_disk(&self, plan: &StoragePlan, volume: &str, to: &mut dyn Write, mark: &Owner) -> Result<(), HostError> {
+        let disk = self.lock().own_pool(plan, mark)?.volumes.get(volume).cloned().ok_or_else(|| missing("volume", volume))?;
+        serde_json::to_writer(to, &disk).map_err(|error| libvirt_error("download", "volume", volume, &error.to_string()))
+    }
+
+    fn copy_snapshot(
         &self,
         from: &StoragePlan,
         to: &StoragePlan,
         volume: &str,
-        snapshot: &str,
-        base: Option<&str>,
+        _: &str,
         mark: &Owner,
     ) -> Result<Done, HostError> {
-        self.change("ensure_copy", volume, |world| {
+        self.change("copy_snapshot", volume, |world| {
             let source = world.pools.get(&from.pool).and_then(|pool| pool.volumes.get(volume)).cloned();
-            let source = source.ok_or_else(|| missing("volume", volume))?;
-            let overlay = matches!(source, FakeVolume::Overlay { .. });
-            if overlay != base.is_some() {
-                return Err(libvirt_error("copy", "volume", volume, &format!("snapshot {snapshot} has another base image")));
-            }
-            ensure_disk(world.own_pool(to, mark)?, volume, source)
+            ensure_disk(world.own_pool(to, mark)?, volume, source.ok_or_else(|| missing("volume", volume))?)
         })
+    }
+
+    fn snapshot_size(&self, _: &StoragePlan, _: &str, _: &str) -> Result<SnapshotSize, HostError> {
+        self.read(|_| Ok(SnapshotSize { disk: 0, memory: RESIDENT_BYTES }))
+    }
+
+    fn discard_saved_memory(&self, plan: &StoragePlan, volume: &str, _: &str, mark: &Owner) -> Result<Done, HostError> {
+        self.change("discard_saved_memory", volume, |world| world.own_pool(plan, mark).map(|_| Done::Changed))
     }
 
     fn remove_volume(&self, plan: &StoragePlan, volume: &str, mark: &Owner) -> Result<Done, HostError> {
@@ -357,6 +374,13 @@ impl Host for FakeHost {
         })
     }
 
+    fn adopt_snapshot(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
+        self.change("adopt_snapshot", &domain.name, |world| {
+            world.domain(domain, mark)?.snapshots.insert(name.to_owned(), 0);
+            Ok(Done::Changed)
+        })
+    }
+
     fn revert(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
         self.change("revert", &domain.name, |world| {
             let found = world.domain(domain, mark)?;
@@ -402,7 +426,10 @@ impl Host for FakeHost {
     fn console_tail(&self, storage: &StoragePlan, domain: &DomainPlan, lines: usize) -> Result<String, HostError> {
         self.read(|world| {
             world.pools.get(&storage.pool).ok_or_else(|| missing("storage pool", &storage.pool))?;
-            let text = format!("fake console of {}\nlogin:", domain.name);
+            let defined = world.domains.get(&domain.name).and_then(|found| found.plan.as_ref());
+            let is_captured = defined.is_some_and(|(plan, _)| plan.cmdline.contains("ktcw-memory-image"));
+            let last_line = if is_captured { "ktcw: ready for the memory image" } else { "login:" };
+            let text = format!("fake console of {}\n{last_line}", domain.name);
             Ok(text.lines().rev().take(lines).collect::<Vec<_>>().into_iter().rev().collect::<Vec<_>>().join("\n"))
         })
     }

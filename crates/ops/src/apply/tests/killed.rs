@@ -92,7 +92,8 @@ impl TestHost {
         let was_planned = existing.as_ref().is_some_and(|(dir, _)| matches!(dir.load_plan(), Ok(Some(_))));
         let bootstrap_etcd = apply::etcd_data_lost(&plan(&target, &first.resolved), &lab.host_seen());
         let target = if bootstrap_etcd { target.as_initial_cluster() } else { target };
-        let files = Some(Files { base: FILE.into(), kernel: FILE.into(), initrd: Some(FILE.into()) });
+        let memory_images = Some(self.0.join(MEMORY_IMAGES)).filter(|dir| dir.exists());
+        let files = Some(Files { base: FILE.into(), kernel: FILE.into(), initrd: Some(FILE.into()), memory_images });
         let plan = Arc::new(plan(&target, &first.resolved));
         let request = UpRequest {
             spec: &target,
@@ -252,6 +253,8 @@ clusters:
     server: https://theirs:6443
 ";
 pub(super) const EVENTS: &str = "events";
+/// New VMs start from memory if the test has created this directory.
+pub(super) const MEMORY_IMAGES: &str = "memory-images";
 
 pub(super) fn mark(dir: &ClusterDir) -> Owner {
     Owner { cluster: dir.name().clone(), instance: dir.instance(), state_dir: dir.path().display().to_string() }

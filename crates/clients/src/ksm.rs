@@ -1,0 +1,73 @@
+//! Kernel Samepage Merging, with which VMs share equal memory pages. QEMU offers all guest memory to it, but it is off on many hosts.
+//! See `Documentation/admin-guide/mm/ksm.rst` in Linux.
+
+use std::path::PathBuf;
+use std::{fs, io};
+
+/// Pages for each 20 ms: up to 200 MB/s. With the default of 100, one pass over two clusters takes more than three minutes.
+const PAGES_TO_SCAN: &str = "1000";
+
+pub struct Ksm {
+    sysfs: PathBuf,
+    /// Exists if ktcw-vm has switched KSM on, and holds the earlier `pages_to_scan`. A reboot resets both.
+    marker: PathBuf,
+}
+
+impl Ksm {
+    pub fn of_host() -> Ksm {
+        Ksm { sysfs: "/sys/kernel/mm/ksm".into(), marker: "/run/ktcw-vm.ksm".into() }
+    }
+
+    pub fn is_on(&self) -> bool {
+        self.number("run") == Some(1)
+    }
+
+    /// Memory that merged pages save.
+    pub fn saved_mib(&self) -> u64 {
+        self.number("pages_sharing").unwrap_or(0) * 4 / 1024
+    }
+
+    /// Requires root. Returns `false`, and keeps the host's settings, if KSM was already on.
+    pub fn switch_on(&self) -> io::Result<bool> {
+        if self.is_on() {
+            return Ok(false);
+        }
+        if !self.marker.exists() {
+            fs::write(&self.marker, fs::read(self.sysfs.join("pages_to_scan"))?)?;
+        }
+        fs::write(self.sysfs.join("pages_to_scan"), PAGES_TO_SCAN)?;
+        fs::write(self.sysfs.join("run"), "1").map(|()| true)
+    }
+
+    /// Undoes `switch_on`. Merged pages stay merged. Returns whether there was anything to undo.
+    pub fn restore(&self) -> io::Result<bool> {
+        if !self.marker.exists() {
+            return Ok(false);
+        }
+        fs::write(self.sysfs.join("run"), "0")?;
+        fs::write(self.sysfs.join("pages_to_scan"), fs::read(&self.marker)?)?;
+        fs::remove_file(&self.marker).map(|()| true)
+    }
+
+    fn number(&self, name: &str) -> Option<u64> {
+        fs::read_to_string(self.sysfs.join(name)).ok()?.trim().parse().ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_our_own_changes_are_undone() -> io::Result<()> {
+        for was_on in [false, true] {
+            let dir = tempfile::tempdir()?;
+            let ksm = Ksm { sysfs: dir.path().to_owned(), marker: dir.path().join("marker") };
+            fs::write(dir.path().join("run"), u8::from(was_on).to_string())?;
+            fs::write(dir.path().join("pages_to_scan"), "77\n")?;
+            assert_eq!((ksm.switch_on()?, ksm.switch_on()?, ksm.is_on()), (!was_on, false, true));
+            assert_eq!((ksm.restore()?, ksm.is_on(), ksm.number("pages_to_scan")), (!was_on, was_on, Some(77)));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,31 @@
+//! A fork of the shared cluster. `full::forks` has the longer cases.
+
+use super::{NODES, ready};
+use crate::identities::{all_differ, of_machines};
+use crate::rig::{Remove, Rig, clocks_are_right, command, libvirt_names, step};
+use crate::writer::{get, put};
+
+#[test]
+fn a_fork_continues_from_memory_with_its_own_identities() {
+    let (cluster, fork) = (ready(), Rig::native("copy"));
+    let (_guard, before) = (Remove(&fork), libvirt_names());
+    let forked = cluster.run(&["snapshot", "fork", "golden", "--as", "copy", "--format", "json"]).exits(0);
+    step(&format!("forked and verified in {:.1} s", forked.took.as_secs_f64()));
+    assert_eq!(forked.json()["from_memory"], true);
+    let started = |rig: &Rig| rig.on("controller-0", "systemctl show --value --property InvocationID ktcw-memory");
+    assert_eq!(started(&fork), started(&cluster), "the fork did not boot");
+
+    all_differ([of_machines(&cluster, &NODES), of_machines(&fork, &NODES)].concat());
+    clocks_are_right(&fork, &NODES);
+    step("podman accepts the new boot ID");
+    fork.on("worker-0", "systemctl restart kube-proxy && podman exec kube-proxy true");
+    step("the fork's addresses would lead to the original, so `open` forwards a port");
+    let open = ["5", env!("CARGO_BIN_EXE_ktcw-vm"), "open", "-c", "copy", "front"];
+    fork.run(&["kubectl", "create", "service", "nodeport", "front", "--tcp", "80"]).exits(0);
+    command("timeout", &open).says("is forwarded to service front");
+    put(&fork, "owner", "fork");
+    assert_eq!((get(&fork, "owner"), get(&cluster, "owner")), ("fork".into(), String::new()));
+    fork.run(&["down", "--yes"]).exits(0);
+    assert_eq!(libvirt_names(), before);
+    cluster.put_back();
+}
