@@ -302,7 +302,7 @@ impl Condition {
         match self {
             Condition::GoldenOnly => format!("cluster {cluster} was deleted except for its golden snapshot"),
             Condition::InterruptedFork => {
-                format!("the fork that creates cluster {cluster} has not finished")
+                format!("fork {cluster} is incomplete")
             }
             Condition::InterruptedImport => format!("the import of cluster {cluster} has not finished"),
             Condition::InterruptedRestore(snapshot) | Condition::InterruptedLabReset(snapshot) => restore(snapshot, false),

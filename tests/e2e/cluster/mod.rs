@@ -24,7 +24,7 @@ mod snapshots;
 mod tools;
 mod workloads;
 
-pub use images::save_image_of;
+pub use images::{save_image, save_image_of};
 pub use repairs::any_controller_may_lose_power;
 pub use snapshots::disks;
 

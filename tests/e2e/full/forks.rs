@@ -8,7 +8,7 @@ use crate::writer::{get, put};
 use serde_json::Value;
 use std::time::Duration;
 
-/// A second cluster from the snapshot: the same addresses, no packet between the two, both well at once.
+/// A second cluster from the snapshot: the same addresses, no packet between the two, and both healthy.
 #[test]
 fn a_fork_runs_beside_the_first_cluster() {
     let first = Rig::native("lab");
@@ -45,10 +45,10 @@ fn a_fork_runs_beside_the_first_cluster() {
     assert_eq!(get(&fork, "lab"), "of the fork");
     fork.run(&["down", "--yes"]).exits(0);
     assert!(!command("ip", &["netns", "list"]).exits(0).out.contains("ktcw-lab2"));
-    assert_eq!(get(rig, "lab"), "of the first", "the first one is none the worse for it");
+    assert_eq!(get(rig, "lab"), "of the first", "the original is unchanged");
 }
 
-/// The first one's machines have the fork's addresses and keys, and are asked nothing when the fork is examined.
+/// The original has the same addresses, so `doctor` could examine the wrong cluster.
 fn examined_each_for_itself(rig: &Rig, fork: &Rig) {
     fork.on("controller-1", "systemctl stop etcd");
     let sick = |rig: &Rig| {
@@ -91,7 +91,7 @@ fn many_forks_are_independent_and_leave_nothing() {
     step("a killed series is continued");
     let series = ["fork", "golden", "--count", "2", "--prefix", "student-"];
     class.killed_at(&series, "student-2: resuming");
-    second.run(&["start"]).exits(1).says("has not finished");
+    second.run(&["start"]).exits(1).says("fork student-2 is incomplete");
     class.run(&series).exits(0).says("keeping the existing fork student-1");
     class.run(&["fork", "golden", "--as", "booted", "--boot"]).exits(0);
     all_differ(clusters.iter().flat_map(|rig| of_machines(rig, &["controller-0"])).collect());

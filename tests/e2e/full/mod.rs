@@ -10,3 +10,4 @@ mod labs;
 mod outages;
 mod sizes;
 mod upgrades;
+mod workloads;

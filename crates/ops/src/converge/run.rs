@@ -228,7 +228,7 @@ fn ensure_keys(dir: &ClusterDir, plan: &Plan, changes_settings: bool, now: jiff:
     Ok((keyring, ensured.made.len()))
 }
 
-/// Stops work on Ctrl-C that is safe to drop. Steps handle Ctrl-C themselves, because they change the cluster.
+/// On Ctrl-C, cancels work that is safe to drop. Steps handle Ctrl-C themselves, because they change the cluster.
 pub(super) async fn or_stop<T>(
     plan: &Plan,
     mut stop: tokio::sync::watch::Receiver<bool>,

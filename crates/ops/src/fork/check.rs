@@ -45,7 +45,7 @@ pub async fn host(origin: &LockedCluster, record: &Record, plan: &Plan) -> Resul
     let host = origin.host.clone();
     let (facts, seen) = blocking(move || Ok((host.facts()?, host.observe()?))).await?;
     let mut refusals = preflight::judge_start(plan, &facts, &seen, None, None);
-    // That is an estimate; the snapshot shows the real need.
+    // The preflight only estimates the memory; the snapshot shows the real need.
     refusals.retain(|refusal| refusal.about != "memory");
     preflight::refuse(&refusals)?;
 

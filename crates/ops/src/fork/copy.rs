@@ -7,7 +7,7 @@ use crate::error::OpError;
 use crate::power::Machines;
 use crate::session::Session;
 use crate::snapshot::{Name, Record};
-use futures::stream::{self, StreamExt as _};
+use futures::future::join_all;
 use jiff::Timestamp;
 use ktcw_clients::libvirt::{blocking, ensure_pools_and_network};
 use ktcw_model::plan::{NodePlan, Plan, Resolved, plan};
@@ -24,7 +24,7 @@ pub fn forked(of: &Plan, name: &ClusterName) -> Plan {
     plan(&spec, &Resolved { fork_of: Some(origin), ..of.resolved.clone() })
 }
 
-/// The detail of a fork's first journal record. The time tells it from a later snapshot with the same name.
+/// The detail of a fork's first journal record. The time distinguishes it from a later snapshot with the same name.
 fn source(origin: &ClusterName, snapshot: &Record) -> Value {
     json!({ "of": origin, "snapshot": snapshot.name, "taken": snapshot.taken })
 }
@@ -60,25 +60,25 @@ pub async fn machines(origin: &Plan, fork: &LockedCluster, snapshot: &Name, with
     let copy_node = |node: NodePlan| {
         let (Machines { plan, host, mark }, from, snapshot) = (machines.clone(), origin.storage.clone(), snapshot.to_string());
         blocking(move || {
-            let (domain, storage) = (&node.domain, &plan.storage);
-            for disk in domain.writable_disks() {
-                host.copy_snapshot(&from, storage, &disk.volume, &snapshot, &mark)?;
+            for disk in node.domain.writable_disks() {
+                host.copy_snapshot(&from, &plan.storage, &disk.volume, &snapshot, &mark)?;
             }
-            host.ensure_domain(domain, storage, &node.name, &mark)?;
-            host.adopt_snapshot(domain, &snapshot, &mark)?;
-            let load_error = if with_memory { host.revert(domain, &snapshot, &mark).err() } else { None };
-            for disk in domain.writable_disks() {
-                host.discard_saved_memory(storage, &disk.volume, &snapshot, &mark)?;
-            }
-            host.remove_snapshot(domain, &snapshot, &mark)?;
-            Ok(load_error)
+            host.ensure_domain(&node.domain, &plan.storage, &node.name, &mark)?;
+            host.adopt_snapshot(&node.domain, &snapshot, &mark)
         })
     };
-    // One VM for each CPU: its copy of the saved memory is then usually discarded before the host has to write it to disk.
-    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-    let copies: Vec<_> = stream::iter(machines.nodes(None)).map(copy_node).buffer_unordered(cpus).collect().await;
-    let load_errors = copies.into_iter().collect::<Result<Vec<_>, _>>()?;
-    let Some(error) = load_errors.into_iter().flatten().next() else { return Ok(with_memory) };
+    join_all(machines.nodes(None).into_iter().map(copy_node)).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+
+    // All VMs begin at the same moment: while one loads its memory, libvirt 9 delays those that come later.
+    let (storage, snapshot) = (machines.plan.storage.clone(), snapshot.to_string());
+    let loads = machines.each(machines.nodes(None), move |host, domain, mark| {
+        let load_error = if with_memory { host.revert(domain, &snapshot, mark).err() } else { None };
+        for disk in domain.writable_disks() {
+            host.discard_saved_memory(&storage, &disk.volume, &snapshot, mark)?;
+        }
+        host.remove_snapshot(domain, &snapshot, mark).map(|_| load_error)
+    });
+    let Some(error) = loads.await?.into_values().find_map(|(load_error, _)| load_error) else { return Ok(with_memory) };
     env.status(&format!("could not load the snapshot's memory; booting from its disks: {error}"));
     machines.each(machines.nodes(None), |host, domain, mark| host.power_off(domain, mark)).await?;
     Ok(false)

@@ -55,7 +55,7 @@ pub fn is_fork_of(env: &Env, snapshot: &Name, name: &ClusterName) -> bool {
     compare().unwrap_or(false)
 }
 
-/// Refuses the name of an existing cluster, unless that is what a killed fork has left.
+/// Refuses the name of an existing cluster, unless it is an incomplete fork.
 pub fn check_name(env: &Env, name: &ClusterName) -> Result<(), OpError> {
     if !ClusterDir::exists(&env.state_dir, name) || is_leftover(&ClusterDir::open(&env.state_dir, name)?)? {
         return Ok(());
@@ -111,7 +111,7 @@ async fn lock_origin(env: &Env, snapshot: &Name) -> Result<LockedCluster, OpErro
         preconditions::check(Command::Fork, &session.dir).and_then(|()| check::has_machines(&session.dir, snapshot))
     };
     let locking = until(
-        format!("free: cluster {}", env.cluster),
+        "unlocked",
         LOCK_TIMEOUT,
         Duration::from_millis(250),
         |text| env.status(text),
@@ -124,7 +124,7 @@ async fn lock_origin(env: &Env, snapshot: &Name) -> Result<LockedCluster, OpErro
     );
     or_interrupted(&env.frontend.interrupted(), "No changes were made.", locking)
         .await?
-        .map_err(|late| OpError::busy(late.to_string()))?
+        .map_err(|late| OpError::busy(format!("cluster {} is still busy after {} s", env.cluster, late.after.as_secs())))?
 }
 
 /// Deletes the cluster of `env` if it is an incomplete fork.

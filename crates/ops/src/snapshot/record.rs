@@ -114,7 +114,7 @@ impl Compatibility {
         all.extend((self.versions != now.versions).then(|| "it has other versions of Kubernetes or etcd".to_owned()));
         // A changed image, kernel or node also changes the plan; do not report that twice.
         if all.is_empty() && self.plan_sha256 != now.plan_sha256 {
-            all.push("the cluster's nodes, their sizes or their settings have changed since".to_owned());
+            all.push("the cluster's nodes, their sizes or their settings have changed since the snapshot".to_owned());
         }
         all
     }
