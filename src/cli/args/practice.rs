@@ -31,7 +31,7 @@ pub enum SnapshotCommand {
         #[arg(long)]
         no_verify: bool,
     },
-    /// The same as `ktcw-vm fork`
+    /// The same as the top-level command `fork`
     Fork(ForkArgs),
     /// Write an encrypted backup of the running cluster to a file
     Export(BackupFile),
