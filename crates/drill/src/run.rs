@@ -24,7 +24,7 @@ pub mod telemetry;
 pub mod upgrade;
 
 use crate::model::clock::{At, human, sleep};
-use crate::model::drill::Drill;
+use crate::model::drill::{Drill, Fault};
 use crate::model::history::Restored;
 use crate::model::injector::{FaultLog, InjectError, Injector, Proof};
 use crate::model::kube::KubeLoad;
@@ -196,7 +196,8 @@ impl Phases<'_> {
             // Start with a member that is not a target, so that this client only fails over when it has to.
             first: self.untargeted_member(),
         };
-        let sampling = telemetry::pace(median, election);
+        let is_upgrade = matches!(drill.fault, Fault::Upgrade {});
+        let sampling = if is_upgrade { telemetry::SLOWEST_PACE } else { telemetry::pace(median, election) };
         self.record.baseline.interval = interval;
         self.record.baseline.sampling = sampling;
         self.running = Some(Running {

@@ -34,8 +34,9 @@ pub fn drill(name: &str, title: String) -> Drill {
             .to_owned(),
         fault: Fault::Upgrade {},
         target: Target::Everything,
-        // Slower than in a drill, because this load competes with starting servers for minutes.
-        load: Load { interval_ms: 100, api: true, ..Load::default() },
+        // Much slower than in a drill, because this load competes with starting servers for minutes. The writers take turns, so
+        // a cluster of three still gets ten writes a second.
+        load: Load { interval_ms: 400, api: true, ..Load::default() },
         hold: Bound::seconds(1.0),
         expect: Expect::default(),
         min_members: 1,

@@ -15,6 +15,8 @@ use tokio::task::JoinSet;
 
 /// Shortest time between two status requests to one member.
 const SAMPLE_EVERY: Duration = Duration::from_millis(100);
+/// Longest time between them. Upgrades always use it: they do not time elections, and need the CPU for starting servers.
+pub const SLOWEST_PACE: Duration = Duration::from_secs(1);
 /// Interval of the timer that detects stalls of this process, and the delay that counts as a stall.
 const STALL_BEAT: Duration = Duration::from_millis(20);
 const STALL: Duration = Duration::from_millis(100);
@@ -23,7 +25,7 @@ const WATCH_SILENCE: Duration = Duration::from_secs(2);
 
 /// Time between two status requests to one member. Longer on slow clusters: every request costs an emulated member CPU time.
 pub fn pace(median: Duration, election: Duration) -> Duration {
-    SAMPLE_EVERY.max(median / 4).max(election / 20).min(Duration::from_secs(1))
+    SAMPLE_EVERY.max(median / 4).max(election / 20).min(SLOWEST_PACE)
 }
 
 pub struct Telemetry {
