@@ -54,23 +54,26 @@ fn audit(deny: &str, vulncheck: &str) -> (i32, String) {
 fn a_failed_query_is_reported_as_not_checked_and_never_as_clean() {
     let (code, message) = audit(&deny(false, true), &vulncheck(false, true));
     assert_eq!(code, NOT_CHECKED, "{message}");
-    assert!(!message.contains("nothing known") && message.matches("not checked").count() == 2, "{message}");
+    let mut messages = vec![message];
     // One tool's result does not make up for the other's missing result.
     for (rust, go) in [((true, true), (false, true)), ((false, true), (true, true))] {
         let (code, message) = audit(&deny(rust.0, rust.1), &vulncheck(go.0, go.1));
         assert_eq!(code, NOT_CHECKED, "{message}");
-        assert!(message.contains("not checked") && message.contains("nothing known"), "{message}");
+        messages.push(message);
     }
+    insta::assert_snapshot!(messages.join("\n"));
 }
 
 #[test]
 fn a_known_advisory_outweighs_a_failed_query() {
+    let mut messages = Vec::new();
     for (rust, go) in [((true, false), (false, true)), ((false, true), (true, false)), ((true, false), (true, false))] {
         let (code, message) = audit(&deny(rust.0, rust.1), &vulncheck(go.0, go.1));
         assert_eq!(code, KNOWN, "{message}");
-        assert!(message.contains("VULNERABLE"), "{message}");
+        messages.push(message);
     }
     let (code, message) = audit(&deny(true, true), &vulncheck(true, true));
     assert_eq!(code, CHECKED, "{message}");
-    assert!(!message.contains("not checked") && !message.contains("VULNERABLE"), "{message}");
+    messages.push(message);
+    insta::assert_snapshot!(messages.join("\n"));
 }

@@ -207,7 +207,8 @@ fn a_missing_key_is_named_and_no_key_is_printed() {
     let missing = node.files.iter().find(|file| matches!(&file.content, Content::Pki { item } if item.is_secret()));
     assert_eq!(Some(path), missing.map(|file| &file.path));
     let printed = format!("{:?} {:?}", seed_of(&plan, node), ssh());
-    assert!(printed.contains("<redacted>") && !printed.contains("host/key") && !printed.contains("write_files"), "{printed}");
+    let redacted = format!("{:?}", Secret::new("any"));
+    assert!(printed.contains(&redacted) && !printed.contains("host/key") && !printed.contains("write_files"), "{printed}");
 }
 
 #[test]
@@ -218,7 +219,12 @@ fn the_preview_needs_no_key_and_every_file_can_be_read_in_it() {
         let shown = preview(node, &plan.network, &[]).expect("made");
         let read = loaded(python, &[shown.user_data.expose()]);
         assert_eq!(problems(&user, &read[0]), [""; 0]);
-        assert!(shown.user_data.expose().contains("    <private key "), "{}", shown.user_data.expose());
+        let key = node.files.iter().find_map(|file| match &file.content {
+            Content::Pki { item: item @ PkiItem::Key { .. } } => Some(item),
+            _ => None,
+        });
+        let placeholder = format!("    <{}>", key.expect("every node has a key"));
+        assert!(shown.user_data.expose().contains(&placeholder), "{}", shown.user_data.expose());
         for (file, planned) in read[0]["write_files"].as_array().expect("files").iter().zip(&node.files) {
             if let Content::Text { text } = &planned.content {
                 let readable = text.bytes().all(|byte| byte == b'\n' || byte == b'\t' || (b' '..=b'~').contains(&byte));

@@ -11,7 +11,7 @@ mod host_plan;
 use host_plan::{network, storage};
 use ktcw_clients::libvirt::client::LibvirtHost;
 use ktcw_clients::libvirt::fake::FakeHost;
-use ktcw_clients::libvirt::{DomainState, Done, Host, HostError, Owner, VolumeFormat};
+use ktcw_clients::libvirt::{DomainState, Done, Host, HostError, Owner, VolumeFormat, describe_owner};
 use ktcw_model::plan::{Accel, CpuModel, DiskKind, DiskPlan, DomainPlan, NetworkPlan, StoragePlan, identity};
 use ktcw_model::spec::{ClusterName, NodeName};
 use std::io::Write as _;
@@ -222,7 +222,7 @@ fn a_foreign_domain_of_our_name_is_refused_and_stays_as_it_was() {
         host.remove_domain(&lab.domain.name, domain.uuid().expect("uuid"), &lab.mark),
     ] {
         let error = refusal.expect_err("foreign");
-        assert!(matches!(&error, HostError::NotOurs { whose, .. } if whose.contains("not created by ktcw-vm")), "{error}");
+        assert!(matches!(&error, HostError::NotOurs { whose, .. } if *whose == describe_owner(None)), "{error}");
     }
     assert_eq!(domain.xml_desc(0).expect("still there"), before);
     domain.undefine().expect("undefined");
@@ -413,6 +413,7 @@ fn a_vm_runs_pauses_stops_and_is_removed_with_its_snapshots() {
 /// count as ours.
 #[test]
 fn a_vm_reverts_to_a_snapshot_and_stays_paused() {
+    let mut messages = Vec::new();
     for (host, real) in [(&test_host() as &dyn Host, true), (&FakeHost::new(), false)] {
         let conn = libvirt();
         let lab = lab(if real { "snapped" } else { "snapped-fake" }, Accel::Tcg);
@@ -424,7 +425,8 @@ fn a_vm_reverts_to_a_snapshot_and_stays_paused() {
             host.observe().expect("observe").domains.into_iter().find(|found| found.name == domain.name).map(|found| found.state)
         };
         let error = host.ensure_snapshot(domain, "early", mark).expect_err("it is off");
-        assert!(error.to_string().contains("must be paused"), "{error}");
+        assert!(matches!(error, HostError::Libvirt { .. }), "{error}");
+        messages.push(error.to_string());
         if real {
             host.ensure_running(domain, mark).expect("running");
             let theirs = conn.lookup_domain_by_name(&domain.name).expect("there");
@@ -464,6 +466,7 @@ fn a_vm_reverts_to_a_snapshot_and_stays_paused() {
         assert_eq!(host.remove_domain(&domain.name, domain.uuid, mark).expect("removed"), Done::Changed);
         assert_eq!(host.remove_snapshot(domain, "two", mark).expect("gone with it"), Done::Unchanged);
     }
+    insta::assert_snapshot!(messages.join("\n"));
 }
 
 #[test]
@@ -484,7 +487,8 @@ fn overlays_need_a_finished_base_and_keep_it() {
     assert!(matches!(error, HostError::Missing { kind: "volume", .. }), "{error}");
     make(&format!("{base}.complete"), 0);
     let error = ensure(base, 1 << 30).expect_err("smaller than its base");
-    assert!(error.to_string().contains("smaller than its base"), "{error}");
+    let HostError::Libvirt { action: "create", reason, .. } = &error else { panic!("{error}") };
+    assert!([1_u64 << 30, 3 << 30].iter().all(|bytes| reason.contains(&bytes.to_string())), "both sizes are named: {error}");
     assert_eq!(ensure(base, 10 << 30).expect("made"), Done::Changed);
     assert_eq!(ensure(base, 10 << 30).expect("there"), Done::Unchanged);
     make("another-base.qcow2", 3 << 30);
@@ -508,8 +512,8 @@ fn an_upload_that_fails_leaves_nothing_on_the_disk() {
     let fails = || {
         let begin = Instant::now();
         let done = host.ensure_image_volume(&lab.storage, image, VolumeFormat::Raw, file.path(), &mut |_, _| ());
-        let error = done.expect_err("there are no streams").to_string();
-        assert!(error.contains(&format!("could not upload volume {image}")), "{error}");
+        let error = done.expect_err("there are no streams");
+        assert!(matches!(&error, HostError::Libvirt { action: "upload", name, .. } if name == image), "{error}");
         let left = images.lookup_storage_vol_by_name(image).and_then(|volume| volume.path());
         assert!(left.is_err(), "{left:?} is left");
         begin.elapsed()

@@ -12,7 +12,7 @@ mod host_plan;
 
 use host_plan::{network, storage};
 use ktcw_clients::libvirt::client::LibvirtHost;
-use ktcw_clients::libvirt::{Console, DomainState, Done, Host, HostError, Owner, VolumeFormat};
+use ktcw_clients::libvirt::{Console, DomainState, Done, Host, HostError, Owner, UPLOAD_TAKEN_OVER, VolumeFormat};
 use ktcw_image::accel::{self, Verdict};
 use ktcw_model::plan::{Accel, DiskKind, DiskPlan, DomainPlan, identity};
 use ktcw_model::spec::{ClusterName, NodeName};
@@ -240,7 +240,8 @@ fn full_vm_lifecycle_on_a_real_libvirt() {
     std::fs::write(&broken, vec![7; 4096]).expect("write");
     let error =
         host.ensure_image_volume(&storage, "broken.qcow2", VolumeFormat::Qcow2, &broken, &mut |_, _| ()).expect_err("no qcow2");
-    assert!(error.to_string().contains("not a qcow2"), "{error}");
+    let HostError::Libvirt { action: "upload", reason, .. } = &error else { panic!("{error}") };
+    assert!(reason.contains(&broken.display().to_string()), "{error}");
     assert!(!pools.join("images/broken.qcow2").exists(), "what was refused is not left on the disk");
 
     // A file that is truncated during the upload leaves no hidden volume behind.
@@ -252,7 +253,7 @@ fn full_vm_lifecycle_on_a_real_libvirt() {
         }
     };
     let error = host.ensure_image_volume(&storage, "cut", VolumeFormat::Raw, &cut, &mut shorten).expect_err("too short");
-    assert!(error.to_string().contains("truncated"), "{error}");
+    assert!(matches!(&error, HostError::File { source, .. } if source.kind() == std::io::ErrorKind::UnexpectedEof), "{error}");
     assert!(!pools.join("images/cut").exists());
 
     // Another process considered the upload abandoned and restarted it: we neither mark its volume complete nor delete it.
@@ -264,8 +265,8 @@ fn full_vm_lifecycle_on_a_real_libvirt() {
         }
     };
     let error = host.ensure_image_volume(&storage, "taken", VolumeFormat::Raw, &base, &mut take_over).expect_err("not ours");
-    assert!(error.to_string().contains("another upload took over"), "{error}");
-    assert!(error.hint().is_some_and(|hint| hint.contains("again")), "{error}");
+    assert!(matches!(&error, HostError::Libvirt { reason, .. } if reason.starts_with(UPLOAD_TAKEN_OVER)), "{error}");
+    assert!(error.hint().is_some(), "{error}");
     assert!(taken.exists() && !marked.exists());
     assert_eq!(upload("taken", VolumeFormat::Raw, &base).0, Done::Changed);
     assert!(marked.exists());

@@ -179,8 +179,9 @@ fn root_builds_the_image_where_an_ordinary_user_may_not() {
     let asked = ["image build --mirror M N for nobody", "sudo", &format!("image build --mirror M N for {owner}")];
     assert_eq!(place.asked(), asked, "{message}");
     // This is not an error yet, so the error's hint is not shown either.
-    assert!(message.starts_with("first\n") && message.contains("sudo may ask") && !message.contains("error:"), "{message}");
+    assert!(message.starts_with("first\n") && !message.contains("error:"), "{message}");
     assert!(!message.contains("hint:"), "{message}");
+    insta::assert_snapshot!(message.lines().find(|line| line.starts_with("images.sh: ")).expect("it announces sudo"));
     // The user creates these first; otherwise root would own them and their parents.
     for made in [".cache", ".cache/ktcw-vm", "go", "go/GOCACHE", "go/GOMODCACHE"] {
         assert_eq!(std::fs::metadata(place.home().join(made)).expect(made).uid(), home.uid(), "{made}");

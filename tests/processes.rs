@@ -104,9 +104,9 @@ fn files(dir: &Path) -> Vec<PathBuf> {
     all
 }
 
-/// The holder's pid, as reported by a process that was refused.
+/// The holder's pid, from the hint of a process that was refused.
 fn told_of(text: &str) -> Option<u32> {
-    text.split("in use by process ").nth(1)?.split(' ').next()?.parse().ok()
+    text.split("kill -INT ").nth(1)?.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }
 
 /// One process works at a time: it waits for libvirt and gives up after 20 s. If the host is so busy that not all fifty have started by
@@ -153,8 +153,9 @@ fn race(test_host: &TestHost, cluster: &str, verb: impl Fn(usize) -> &'static [&
         match status.code() {
             Some(HOST) => worked.push(pid),
             Some(BUSY) => {
-                assert!(text.contains("kill -INT "), "{text}");
-                message.push(told_of(&text).unwrap_or_else(|| panic!("it names nobody: {text}")));
+                let holder = told_of(&text).unwrap_or_else(|| panic!("it names nobody: {text}"));
+                assert!(text.lines().any(|line| !line.contains("kill -INT") && line.contains(&holder.to_string())), "{text}");
+                message.push(holder);
             }
             other => panic!("{:?}: {other:?}: {text}", verb(i)),
         }
@@ -191,11 +192,16 @@ fn different_clusters_do_not_block_each_other_and_a_hanging_libvirt_times_out() 
     let all = || names.iter().zip(&children).all(|(name, child)| test_host.signed(name, child)).then_some(());
     eventually("all eight clusters signed for", all);
     println!("8 clusters in the hands of 8 processes after {} ms", begin.elapsed().as_millis());
+    let mut messages = Vec::new();
     for child in children {
         let Output { status, stderr, .. } = child.wait_with_output().expect("ended");
         let text = String::from_utf8_lossy(&stderr);
         assert_eq!(status.code(), Some(HOST), "{text}");
-        assert!(text.contains("cannot be reached: no response for 20 s") && text.contains("hint: "), "{text}");
+        let error: Vec<&str> = text.lines().skip_while(|line| !line.starts_with("error: ")).collect();
+        assert!(!error.is_empty(), "{text}");
+        messages.push(error.join("\n").replace(&test_host.dir.path().display().to_string(), "[DIR]"));
     }
     assert!(begin.elapsed() < Duration::from_secs(90), "{} s", begin.elapsed().as_secs());
+    messages.dedup();
+    insta::assert_snapshot!(messages.join("\n"));
 }

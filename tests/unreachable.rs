@@ -5,10 +5,11 @@
 #![expect(clippy::expect_used, clippy::print_stderr, reason = "a test fails where it finds a fault, and says what it leaves out")]
 #![expect(clippy::disallowed_methods, reason = "it makes a program of its own")]
 
+use ktcw_image::ImageError;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 /// Loopback port 1 is reserved and refuses connections.
 const NOWHERE: &str = "http://127.0.0.1:1";
@@ -52,7 +53,7 @@ impl Build {
         let begin = Instant::now();
         let ran = self.run(&["image", "build", "--mirror", &format!("{NOWHERE}/debian")], first);
         let message = String::from_utf8_lossy(&ran.stderr).into_owned();
-        if ran.status.code() == Some(69) && message.contains("create the namespaces") {
+        if ran.status.code() == Some(69) && lacks_namespaces(&message) {
             assert!(std::env::var_os("CI").is_none(), "CI needs root, or namespaces of a user's own: {message}");
             eprintln!("not run: {message}");
             return None;
@@ -71,10 +72,28 @@ impl Build {
         names
     }
 
-    fn lists_nothing(&self) {
-        let listed = self.run(&["image", "list"], None);
-        assert_eq!(String::from_utf8_lossy(&listed.stdout), "no images; to build one: ktcw-vm image build\n");
+    /// When each finished stage was made.
+    fn stage_times(&self) -> Vec<SystemTime> {
+        let made = |stage: &String| std::fs::metadata(self.cache().join("stages").join(stage).join("stage.json"))?.modified();
+        self.finished().iter().map(|stage| made(stage).expect("a finished stage")).collect()
     }
+
+    fn logs(&self) -> String {
+        self.cache().join("logs").display().to_string()
+    }
+
+    fn lists_nothing(&self) {
+        let listed = self.run(&["image", "list", "--format", "json"], None);
+        assert_eq!(String::from_utf8_lossy(&listed.stdout), "[]\n");
+    }
+}
+
+/// Whether the message is that of `ImageError::Namespaces`, with any reason.
+fn lacks_namespaces(message: &str) -> bool {
+    [true, false].into_iter().any(|root| {
+        let error = ImageError::Namespaces { root, reason: "\0".to_owned(), sudo_command: String::new() };
+        error.to_string().split('\0').all(|part| message.contains(part))
+    })
 }
 
 fn tells(message: &str, parts: &[&str]) {
@@ -88,7 +107,7 @@ fn a_module_proxy_that_does_not_answer_is_named_and_nothing_is_left() {
     let build = Build::new();
     let Some(message) = build.fails(None) else { return };
     // The message has the module's step, Go's own error, and a hint.
-    tells(&message, &["hyperkube", "go build", "127.0.0.1:1", "connection refused", "log: ", "hint: ", "GOPROXY"]);
+    tells(&message, &["hyperkube", "go build", "127.0.0.1:1", "connection refused", &build.logs(), "GOPROXY"]);
     assert_eq!(build.finished(), Vec::<String>::new());
     build.lists_nothing();
     // Build again: leftovers from the first attempt must not interfere.
@@ -106,13 +125,15 @@ fn a_debian_archive_that_does_not_answer_is_named_and_what_was_finished_is_kept(
     std::fs::write(quick.join("go"), go).expect("written");
     std::fs::set_permissions(quick.join("go"), std::fs::Permissions::from_mode(0o755)).expect("a program");
     let Some(message) = build.fails(Some(&quick)) else { return };
-    tells(&message, &["container base", "127.0.0.1:1", "log: ", "hint: ", "--mirror"]);
+    tells(&message, &["container-packages.log", "127.0.0.1:1", &build.logs(), "--mirror"]);
     let finished = build.finished();
     assert!(finished.iter().any(|stage| stage.starts_with("etcd-")), "{finished:?}");
     assert!(!finished.iter().any(|stage| stage.starts_with("container-os") || stage.starts_with("guest-os")), "{finished:?}");
     assert!(std::fs::read_dir(build.cache().join("images")).is_ok_and(|mut all| all.next().is_none()), "no image");
     build.lists_nothing();
     // The next build resumes where this one stopped.
+    let before = build.stage_times();
     let again = build.fails(Some(&quick)).expect("as before");
-    tells(&again, &["cached", "container base"]);
+    tells(&again, &["container-packages.log"]);
+    assert_eq!(build.stage_times(), before, "no finished stage was made again");
 }

@@ -4,7 +4,7 @@ use super::args::{BackupFile, Format, Global, SnapshotImport};
 use super::{exit, render, up};
 use ktcw_model::input_file;
 use ktcw_model::secret::Secret;
-use ktcw_ops::{OpError, backup};
+use ktcw_ops::{OpError, Reason, backup};
 use std::io::IsTerminal as _;
 
 pub async fn export(global: &Global, args: &BackupFile) -> Result<u8, OpError> {
@@ -43,7 +43,9 @@ fn passphrase(args: &BackupFile) -> Result<Secret, OpError> {
 
 fn prompt(text: &str) -> Result<Secret, OpError> {
     if !std::io::stdin().is_terminal() {
-        return Err(OpError::usage("cannot ask for the passphrase without a terminal").hint("add --passphrase-file FILE"));
+        return Err(OpError::usage("cannot ask for the passphrase without a terminal")
+            .reason(Reason::NeedsTerminal)
+            .hint("add --passphrase-file FILE"));
     }
     rpassword::prompt_password(text).map(Secret::from).map_err(OpError::failed)
 }

@@ -57,8 +57,8 @@ mod tests {
             (Some(60), Some(dir.path().join("vmlinux").as_path()))
         );
         let problem = |field| Problem { field, message: "no".to_owned() };
-        let expected = format!("--config: {}: line 2: workers: no", path.display());
-        assert_eq!(config.locate(&problem("workers"), &RawSpec::default()), Some(expected));
+        let located = config.locate(&problem("workers"), &RawSpec::default()).expect("set by the file");
+        insta::assert_snapshot!(located.replace(&dir.path().display().to_string(), "DIR"));
         let flags = RawSpec { workers: Some(70), ..RawSpec::default() };
         assert_eq!(config.locate(&problem("workers"), &flags), None, "set by an option");
         assert_eq!(config.locate(&problem("etcd"), &RawSpec::default()), None, "not set");

@@ -51,7 +51,10 @@ pub async fn pause(global: &Global, args: &Pause) -> Result<u8, OpError> {
     let env = global.env()?;
     let (name, paused) = (&env.cluster, ops::pause(&env, args.node.as_ref(), args.force).await?);
     render::print_line(&match global.format {
-        Format::Json => json!({ "cluster": name, "paused": paused.nodes, "skew_at_most_ms": micros(paused.skew) }).to_string(),
+        Format::Json => json!({
+            "cluster": name, "paused": paused.nodes, "was_paused": paused.was_paused, "skew_at_most_ms": micros(paused.skew),
+        })
+        .to_string(),
         Format::Text => {
             let how = match paused.was_paused {
                 true => "already paused".to_owned(),

@@ -3,7 +3,7 @@
 
 use super::exit;
 use comfy_table::{ContentArrangement, Table, presets};
-use ktcw_ops::OpError;
+use ktcw_ops::{OpError, Reason};
 use std::io::{self, IsTerminal, Write};
 use std::sync::OnceLock;
 
@@ -66,8 +66,10 @@ pub fn error(error: &OpError) {
 
 /// The last line of `--format json`, an event like the lines before it.
 pub fn error_json(error: &OpError) -> String {
-    let OpError { kind, message, left, hint } = error;
-    serde_json::json!({ "event": "error", "message": message, "left": left, "hint": hint, "exit": exit::of(*kind) }).to_string()
+    let OpError { kind, reason, message, left, hint } = error;
+    let exit = exit::of(*kind);
+    serde_json::json!({ "event": "error", "reason": reason, "message": message, "left": left, "hint": hint, "exit": exit })
+        .to_string()
 }
 
 /// Fails if standard input is not a terminal. Commands call it before any work that ends with a question.
@@ -75,7 +77,9 @@ pub fn needs_terminal(question: &str) -> Result<(), OpError> {
     if io::stdin().is_terminal() {
         return Ok(());
     }
-    Err(OpError::usage(format!("{question} (standard input is not a terminal)")).hint("add --yes to confirm"))
+    Err(OpError::usage(format!("{question} (standard input is not a terminal)"))
+        .reason(Reason::NeedsTerminal)
+        .hint("add --yes to confirm"))
 }
 
 /// Asks on the terminal. Fails without one.
@@ -93,11 +97,12 @@ mod tests {
 
     #[test]
     fn the_json_error_has_the_same_fields_as_the_text() {
-        let error = OpError::host("no room").left("No changes were made.").hint("free some");
-        assert_eq!(error.text(), "error: no room\nNo changes were made.\nhint: free some");
+        let error = OpError::host("no room").reason(Reason::HostUnfit).left("No changes were made.").hint("free some");
+        insta::assert_snapshot!(error.text());
         let value: serde_json::Value = serde_json::from_str(&error_json(&error)).expect("one line of JSON");
         let expected = serde_json::json!({
-            "event": "error", "message": "no room", "left": "No changes were made.", "hint": "free some", "exit": 69,
+            "event": "error", "reason": "host-unfit", "message": "no room", "left": "No changes were made.",
+            "hint": "free some", "exit": 69,
         });
         assert_eq!(value, expected);
         let plain: serde_json::Value = serde_json::from_str(&error_json(&OpError::failed("two\nlines"))).expect("JSON");

@@ -5,7 +5,7 @@ use crate::cli::config::Config;
 use ktcw_model::spec::{ClusterName, ClusterSpec, RawSpec};
 use ktcw_ops::settings::{self, SettingsFiles};
 use ktcw_ops::up::{ClusterDir, existing};
-use ktcw_ops::{OpError, resolve, versions};
+use ktcw_ops::{OpError, Reason, resolve, versions};
 
 /// What a command was asked for.
 pub struct RequestedSpec {
@@ -41,7 +41,7 @@ pub fn spec_of(global: &Global, args: &SpecArgs) -> Result<RequestedSpec, OpErro
         Ok((spec, files)) if messages.is_empty() => Ok(RequestedSpec { spec, existing: cluster, files }),
         _ => {
             let help = if args.config.is_some() { "ktcw-vm plan --config-schema" } else { "ktcw-vm up --help" };
-            Err(OpError::usage(messages.join("\n       ")).hint(help))
+            Err(OpError::usage(messages.join("\n       ")).reason(Reason::InvalidSettings).hint(help))
         }
     }
 }

@@ -17,7 +17,7 @@ pub async fn status(global: &Global, output: &Output) -> Result<u8, OpError> {
     Ok(exit::OK)
 }
 
-fn text(status: &Status) -> String {
+fn node_table(status: &Status) -> comfy_table::Table {
     let mut table = render::table(["node", "role", "address", "VM", "etcd", "units"]);
     for node in &status.nodes {
         let machine = word(node.machine).to_owned();
@@ -42,6 +42,10 @@ fn text(status: &Status) -> String {
         };
         table.add_row([&node.name, &node.role, &node.address, &machine, &etcd, &format!("{units}{ready}")]);
     }
+    table
+}
+
+fn text(status: &Status) -> String {
     let holder = holder_name(status.vip_holder.as_deref(), "unknown, no node responded");
     let mut out = format!("cluster {}  {}  (VIP holder: {holder})\n", status.cluster, status.api);
     let next_command = if status.golden_only { Some("up") } else { status.machines.command_to_run() };
@@ -57,7 +61,7 @@ fn text(status: &Status) -> String {
     if let Some(RouteConflict { message, hint, .. }) = &status.detour {
         out.push_str(&format!("{message}\n  → {hint}\n"));
     }
-    out.push_str(&format!("{table}\n"));
+    out.push_str(&format!("{}\n", node_table(status)));
     out.push_str(&match status.upgrading_to {
         None => format!("versions: {}\n", status.versions),
         Some(target) => format!("versions: changing to {target}\n  {}\n", unfinished_upgrade_hint(&status.cluster)),
@@ -92,6 +96,14 @@ mod tests {
     use ktcw_ops::power::state::ClusterPower;
     use ktcw_ops::status::{DomainState, NodeStatus};
 
+    /// The text without what depends on the terminal's width and on the pinned versions.
+    fn transcript(status: &Status) -> String {
+        let mut table = node_table(status);
+        let fitted = table.to_string();
+        table.set_width(200);
+        text(status).replace(&fitted, &table.to_string()).replace(&status.versions.to_string(), "VERSIONS")
+    }
+
     #[test]
     fn a_missing_answer_is_not_shown_as_no_holder() {
         let plan = samples::plan("ktcw", 3, 1, Accel::Tcg);
@@ -111,18 +123,7 @@ mod tests {
             interrupted_stops: vec![NodeName::worker(0)],
             warnings: Vec::new(),
         };
-        let shown = text(&status);
-        assert!(
-            shown.contains("(VIP holder: unknown, no node responded)\n") && shown.contains("kube-scheduler: no answer\n"),
-            "{shown}"
-        );
-        assert!(shown.ends_with("add-ons: metrics (not ready), storage\n"), "{shown}");
-        assert_eq!(shown.matches("no answer, no answer from the API").count(), 1, "{shown}");
-        assert!(
-            shown.contains("worker-0: its stop was interrupted") && shown.contains("ktcw-vm start -c ktcw --node worker-0"),
-            "{shown}"
-        );
-        assert!(!shown.contains("none\n") && !shown.contains("not Ready"), "{shown}");
+        let no_answer = transcript(&status);
         let json = serde_json::to_value(&status).expect("JSON");
         let missing = ["/vip_holder", "/leases/kube-scheduler", "/nodes/3/kubernetes_ready"].map(|at| json.pointer(at).cloned());
         assert_eq!(missing, [const { Some(serde_json::Value::Null) }; 3]);
@@ -130,9 +131,7 @@ mod tests {
         status.vip_holder = Some(String::new());
         status.leases = ELECTIONS.map(|name| (name.to_owned(), Some(String::new()))).into();
         status.nodes.iter_mut().filter(|node| node.role == WORKER).for_each(|node| node.kubernetes_ready = Some(false));
-        let shown = text(&status);
-        assert!(shown.contains("(VIP holder: none)\n") && shown.contains("kube-scheduler: none\n"), "{shown}");
-        assert!(shown.contains(", not Ready") && !shown.contains("from the API"), "{shown}");
+        let no_holder = transcript(&status);
 
         status.detour = Some(RouteConflict {
             interfaces: vec!["vpn0".to_owned()],
@@ -141,8 +140,7 @@ mod tests {
             message: "vpn0 has the route to 192.168.77.0/24".to_owned(),
             hint: "disconnect it".to_owned(),
         });
-        let shown = text(&status);
-        assert!(shown.contains("\nvpn0 has the route to 192.168.77.0/24\n  → disconnect it\n"), "{shown}");
+        insta::assert_snapshot!([no_answer, no_holder, transcript(&status)].join("\n"));
         let json = serde_json::to_value(&status).expect("JSON");
         assert_eq!(json.pointer("/detour/interfaces/0"), Some(&"vpn0".into()));
     }

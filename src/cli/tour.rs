@@ -4,8 +4,8 @@
 use super::args::{Format, Global, Tour};
 use super::columns::paragraph;
 use super::{exit, render};
-use ktcw_ops::OpError;
 use ktcw_ops::tour::{Guide, Step, TourProgress, begin, kept, steps};
+use ktcw_ops::{OpError, Reason};
 use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::process::Stdio;
@@ -22,9 +22,9 @@ pub async fn run(global: &Global, args: &Tour) -> Result<u8, OpError> {
     }
     let count = u16::try_from(steps.len()).unwrap_or(u16::MAX);
     if !global.yes && !std::io::stdin().is_terminal() {
-        return Err(
-            OpError::usage("standard input is not a terminal").hint("to run all steps without waiting: ktcw-vm tour --yes")
-        );
+        return Err(OpError::usage("standard input is not a terminal")
+            .reason(Reason::NeedsTerminal)
+            .hint("to run all steps without waiting: ktcw-vm tour --yes"));
     }
     let env = global.env()?;
     let (guide, cluster) = (Guide::open(&env)?, &env.cluster);

@@ -103,8 +103,7 @@ fn before_the_first_answer_the_holder_is_unknown() {
     let mut first = state();
     first.leases.clear();
     first.nodes.iter_mut().for_each(Node::clear_readings);
-    let text = shown(&first, 80, 24);
-    assert!(text.contains("VIP holder: unknown") && !text.contains("none"), "{text}");
+    insta::assert_snapshot!(shown(&first, 80, 24));
 }
 
 #[test]
@@ -137,14 +136,21 @@ fn listed(text: &str) -> Vec<&str> {
     text.lines().filter_map(|line| line.split(' ').next()).filter(is_node).collect()
 }
 
+/// The lines with text after the last node.
+fn below_the_table(text: &str) -> String {
+    let last = listed(text).pop();
+    let after = text.lines().skip_while(|line| line.split(' ').next() != last).skip(1);
+    after.map(str::trim_end).filter(|line| !line.is_empty()).collect::<Vec<_>>().join("\n")
+}
+
 #[test]
 fn nodes_that_do_not_fit_are_counted() {
     let text = shown(&largest(), 80, 24);
     let names = listed(&text);
     assert_eq!((names.len(), names[0], names[15]), (16, "controller-0", "worker-8"), "{text}");
-    assert!(text.contains("\n… and 41 more, all healthy\n"), "{text}");
-    assert!(text.contains("VIP holder: controller-0"), "the lines below the table are still shown: {text}");
-    assert!(!shown(&largest(), 80, 100).contains("more"), "all of it fits");
+    let tall = shown(&largest(), 80, 100);
+    assert_eq!(listed(&tall).len(), 57, "all of it fits: {tall}");
+    insta::assert_snapshot!([below_the_table(&text), below_the_table(&tall)].join("\n\n"));
 }
 
 #[test]
@@ -157,18 +163,17 @@ fn unhealthy_nodes_are_shown_first() {
     broken.nodes[56].units = Reading::NotPolled;
     let text = shown(&broken, 80, 24);
     assert_eq!(listed(&text)[..5], ["controller-6", "worker-33", "worker-43", "worker-49", "controller-0"], "{text}");
-    assert!(text.contains("… and 41 more, all healthy"), "{text}");
+    let all_healthy = below_the_table(&text);
     for node in &mut broken.nodes[20..] {
         node.ready = Reading::Value(false);
     }
-    let text = shown(&broken, 80, 24);
-    assert!(text.contains("… and 41 more, 22 unhealthy"), "{text}");
+    let some_unhealthy = below_the_table(&shown(&broken, 80, 24));
     for node in &mut broken.nodes {
         node.clear_readings();
         node.machine.clear();
     }
-    let text = shown(&broken, 80, 24);
-    assert!(text.contains("… and 41 more, 41 unknown"), "before the first answer: {text}");
+    let before_the_first_answer = below_the_table(&shown(&broken, 80, 24));
+    insta::assert_snapshot!([all_healthy, some_unhealthy, before_the_first_answer].join("\n\n"));
 }
 
 #[test]
@@ -179,7 +184,7 @@ fn height_of_all_shows_every_node() {
     let text = plain(&frame(&all, 80, full_height(&all)));
     let names = listed(&text);
     assert_eq!((names.len(), names[56]), (57, "worker-49"), "in the usual order: {text}");
-    assert!(text.contains("active faults: drill leader-kill") && !text.contains("more"), "{text}");
+    insta::assert_snapshot!(below_the_table(&text));
 }
 
 /// A node, a change to it, and the expected health.
@@ -233,14 +238,7 @@ fn a_change_is_reported_once_and_only_if_the_old_state_is_known() {
     if let Reading::Value(etcd) = &mut now.nodes[0].etcd {
         etcd.errors = vec!["alarm:NOSPACE".to_owned()];
     }
-    assert_eq!(
-        changes(&before, &now),
-        [
-            "etcd: controller-2 leads in term 8, previously controller-1",
-            "controller-0: etcd: alarm:NOSPACE",
-            "the API's address is on controller-1, previously on controller-0"
-        ]
-    );
+    let moved = changes(&before, &now);
     // The first answers are not changes.
     let mut unknown = before.clone();
     unknown.nodes.iter_mut().for_each(|node| {
@@ -253,14 +251,9 @@ fn a_change_is_reported_once_and_only_if_the_old_state_is_known() {
         state.nodes[1].etcd = Reading::NoAnswer;
         state
     };
-    assert_eq!(
-        changes(&before, &silent(before.clone())),
-        ["etcd: no leader (previously controller-1)", "controller-1: etcd does not answer"]
-    );
-    assert_eq!(
-        changes(&silent(before.clone()), &before),
-        ["etcd: controller-1 leads in term 7", "controller-1: etcd answers again"]
-    );
+    let lost = changes(&before, &silent(before.clone()));
+    let back = changes(&silent(before.clone()), &before);
+    insta::assert_snapshot!([moved, lost, back].map(|changes| changes.join("\n")).join("\n\n"));
 }
 
 /// After a holder dies, the VIP or lease has no holder for some frames.
@@ -275,13 +268,7 @@ fn a_move_is_reported_even_after_a_time_without_holder() {
     now.nodes[2].holds_vip = true;
     now.leases.insert("kube-scheduler".to_owned(), Some("controller-0".to_owned()));
     let message = |state: State| state.after(&between).events.into_iter().map(|(_, text)| text).collect::<Vec<_>>();
-    assert_eq!(
-        message(now),
-        [
-            "the API's address is on controller-2, previously on controller-0",
-            "kube-scheduler: controller-0 leads, previously controller-1"
-        ]
-    );
+    insta::assert_snapshot!(message(now).join("\n"));
     assert_eq!(message(first), Vec::<String>::new(), "it is back on its previous holder");
 }
 

@@ -6,6 +6,7 @@ use crate::faulty_store::{FaultyStore, StoreFault};
 use crate::injector::Native;
 use crate::passes::{DATA, NETWORKS, PROCESSES};
 use crate::runs::{drill, drilled};
+use ktcw_drill::judge::checker::Violation;
 use ktcw_drill::judge::{DrillOutcome, Judgement};
 use ktcw_drill::run::admin::await_healthy;
 use std::sync::Arc;
@@ -80,7 +81,9 @@ fn a_store_that_drops_acknowledged_writes_fails() {
     let drills = ["follower-kill", "leader-kill", "isolate-leader", "quorum-loss"];
     all_fail(StoreFault::Drops { every: 40 }, &drills, |name, judgement| {
         assert!(judgement.figures.lost_acknowledged_writes.is_some_and(|lost| lost > 0), "{name}");
-        let named = judgement.reasons.iter().any(|reason| reason.starts_with("I1") && reason.contains("is lost"));
+        let lost = judgement.checked.violations.iter().filter(|violation| matches!(violation, Violation::LostWrite { .. }));
+        let names_loss = |reason: &String| lost.clone().any(|violation| reason.contains(&violation.to_string()));
+        let named = judgement.reasons.iter().any(|reason| reason.starts_with("I1") && names_loss(reason));
         assert!(named, "{name}: {:?}", judgement.reasons);
     });
 }

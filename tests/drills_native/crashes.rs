@@ -29,52 +29,52 @@ enum Next {
 }
 use Next::{Drill, KilledRepair, Repair};
 
-/// Drill, progress line at which to kill it, which occurrence of that line, delay in milliseconds, and what happens next.
+/// Drill, step at which to kill it, which occurrence of that step, delay in milliseconds, and what happens next.
 type Row = (&'static str, &'static str, usize, u64, Next);
 
 const PROCESSES: [Row; 7] = [
     ("leader-kill", "baseline", 1, 0, Repair),
-    ("leader-kill", "kill etcd", 1, 0, Repair),
-    ("leader-stop", "stop etcd", 1, 0, Drill("move-leader")),
-    ("leader-pause", "keeping the fault active for", 1, 0, Repair),
-    ("leader-pause", "continue etcd", 1, 0, Repair),
-    ("move-leader", "move leadership", 1, 0, Repair),
-    ("quorum-loss", "kill etcd", 2, 0, KilledRepair(150)),
+    ("leader-kill", "down", 1, 0, Repair),
+    ("leader-stop", "down", 1, 0, Drill("move-leader")),
+    ("leader-pause", "hold", 1, 0, Repair),
+    ("leader-pause", "continue", 1, 0, Repair),
+    ("move-leader", "move-leader", 1, 0, Repair),
+    ("quorum-loss", "down", 2, 0, KilledRepair(150)),
 ];
 
 /// Drills that repeat their fault, and so take longest.
 const SERIES: [Row; 3] = [
-    ("rolling-restart", "wait until all members follow", 1, 0, Drill("follower-kill")),
-    ("rolling-restart", "stop etcd", 2, 2, Repair),
-    ("leader-flap", "kill the leader", 1, 2500, Repair),
+    ("rolling-restart", "await-healthy", 1, 0, Drill("follower-kill")),
+    ("rolling-restart", "down", 2, 2, Repair),
+    ("leader-flap", "flap", 1, 2500, Repair),
 ];
 
 const NETWORKS: [Row; 7] = [
-    ("isolate-leader", "keeping the fault active for", 1, 0, Drill("move-leader")),
-    ("split-all", "drop packets", 2, 0, Repair),
-    ("split-all", "keeping the fault active for", 1, 500, KilledRepair(60)),
-    ("split-all", "remove packet rules", 2, 0, Repair),
-    ("deaf-leader", "keeping the fault active for", 1, 1000, Repair),
-    ("mute-leader", "drop packets", 1, 0, Repair),
-    ("bridge", "keeping the fault active for", 1, 0, Drill("leader-kill")),
+    ("isolate-leader", "hold", 1, 0, Drill("move-leader")),
+    ("split-all", "cut", 2, 0, Repair),
+    ("split-all", "hold", 1, 500, KilledRepair(60)),
+    ("split-all", "uncut", 2, 0, Repair),
+    ("deaf-leader", "hold", 1, 1000, Repair),
+    ("mute-leader", "cut", 1, 0, Repair),
+    ("bridge", "hold", 1, 0, Drill("leader-kill")),
 ];
 
 const DATA: [Row; 7] = [
-    ("full-quota", "with a quota of", 2, 10, Repair),
-    ("full-quota", "fill the etcd database", 1, 300, KilledRepair(300)),
-    ("full-quota", "compact", 1, 20, Drill("move-leader")),
-    ("full-quota", "with its normal quota", 2, 10, Repair),
-    ("replace-member", "from the etcd cluster", 1, 0, Repair),
-    ("replace-member", "delete etcd's data", 1, 0, KilledRepair(400)),
-    ("replace-member", "to the etcd cluster again", 1, 400, Repair),
+    ("full-quota", "quota", 2, 10, Repair),
+    ("full-quota", "fill", 1, 300, KilledRepair(300)),
+    ("full-quota", "free-space", 1, 20, Drill("move-leader")),
+    ("full-quota", "normal-quota", 2, 10, Repair),
+    ("replace-member", "remove-member", 1, 0, Repair),
+    ("replace-member", "wipe", 1, 0, KilledRepair(400)),
+    ("replace-member", "rejoin", 1, 400, Repair),
 ];
 
 const LOSSES: [Row; 5] = [
-    ("disaster-restore", "save a snapshot", 1, 0, Repair),
-    ("disaster-restore", "kill etcd", 2, 0, Repair),
-    ("disaster-restore", "delete etcd's data", 2, 0, KilledRepair(300)),
-    ("disaster-restore", "restore the snapshot", 1, 40, Repair),
-    ("disaster-restore", "start etcd", 2, 0, Drill("follower-kill")),
+    ("disaster-restore", "save-snapshot", 1, 0, Repair),
+    ("disaster-restore", "down", 2, 0, Repair),
+    ("disaster-restore", "wipe", 2, 0, KilledRepair(300)),
+    ("disaster-restore", "restore-data", 1, 40, Repair),
+    ("disaster-restore", "start", 2, 0, Drill("follower-kill")),
 ];
 
 #[test]

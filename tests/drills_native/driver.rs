@@ -7,6 +7,8 @@ use crate::runs::{drill, options};
 use ktcw_drill::inject::log::JournalLog;
 use ktcw_drill::judge::{DrillOutcome, judge};
 use ktcw_drill::model::injector::FaultLog;
+use ktcw_drill::model::script_actions::Act;
+use ktcw_drill::run::options::{Options, Stage};
 use ktcw_drill::run::repair::repair;
 use ktcw_drill::run::run;
 use ktcw_state::journal::Journal;
@@ -45,7 +47,8 @@ fn run_command() {
         }
         let mut drill = drill(&command);
         drill.load.baseline = "0.4 s".parse().expect("a bound");
-        let options = ktcw_drill::run::options::Options { progress: Arc::new(move |text| say(text)), ..options(&cluster) };
+        let progress = move |stage: Stage, text: &str| say(&format!("{}: {text}", step_name(&stage)));
+        let options = Options { progress: Arc::new(progress), ..options(&cluster) };
         let record =
             run(&drill, &etcd_cluster, &native, &log, &options).await.unwrap_or_else(|error| panic!("{command}: {error}"));
         let judgement = judge(&record);
@@ -53,6 +56,17 @@ fn run_command() {
         assert!(judgement.result != DrillOutcome::Fail || safe(&judgement.reasons), "{command}: {:?}", judgement.reasons);
         say("judged");
     });
+}
+
+/// The name by which `crashes` waits for a step. Acts have the names that they have in the journal.
+fn step_name(stage: &Stage) -> String {
+    match stage {
+        Stage::BaselineMeasured => "baseline".to_owned(),
+        Stage::Hold(_) => "hold".to_owned(),
+        Stage::Act(Act::Quota { mib: None, .. }) => "normal-quota".to_owned(),
+        Stage::Act(act) => serde_json::to_value(act).expect("json")["act"].as_str().expect("a name").to_owned(),
+        _ => "other".to_owned(),
+    }
 }
 
 fn safe(reasons: &[String]) -> bool {
@@ -82,12 +96,12 @@ impl Driver {
         Driver { child, output, lines: Vec::new() }
     }
 
-    /// Waits until the process has reported a step `nth` times.
+    /// Waits until the process has reported a step `nth` times. For the names, see `step_name`.
     #[track_caller]
     pub fn wait_for(&mut self, what: &str, nth: usize) {
-        let mut times = 0;
+        let (prefix, mut times) = (format!("{MARK}{what}: "), 0);
         while let Some(Ok(line)) = self.output.next() {
-            times += usize::from(line.strip_prefix(MARK).is_some_and(|step| step.contains(what)));
+            times += usize::from(line.starts_with(&prefix));
             self.lines.push(line);
             if times == nth {
                 return;

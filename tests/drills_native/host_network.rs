@@ -23,6 +23,8 @@ static NEXT: AtomicU32 = AtomicU32::new(0);
 const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
 /// Timeout for a packet within the host. Dropped packets take all of it.
 const PATIENCE: Duration = Duration::from_millis(1500);
+/// Exit code: the host does not meet a requirement, and nothing was changed.
+const HOST_UNFIT: i32 = 69;
 
 /// A host with a cluster's bridge, two machines and Internet access. Removed when dropped.
 struct TestHost {
@@ -223,16 +225,15 @@ fn a_conflicting_route_is_named_and_the_hint_fixes_it() {
     test_host.connect_vpn();
     assert!(!reached());
     let taken = found().expect("a detour");
-    assert!(taken.message.starts_with(&format!("vpn0 has the route to {}", test_host.halves()[0])), "{taken}");
-    let (_, command) = taken.hint.rsplit_once(": ").expect("a command");
-    test_host.run_commands(command);
+    assert!(taken.interfaces == ["vpn0"] && taken.routes.contains(&test_host.halves()[0]), "{taken}");
+    test_host.run_commands(&taken.hint[taken.hint.find("sudo ").expect("a command")..]);
     assert!(reached());
     assert_eq!(found(), None);
 
     // The kill switch of a VPN blocks all traffic outside the VPN.
     test_host.run_commands(&format!("ip route add unreachable {} table 77; ip rule add priority 7 lookup 77", network.subnet));
     assert!(!reached());
-    assert!(found().is_some_and(|blocked| blocked.message.contains("no usable route") && blocked.interfaces.is_empty()));
+    assert!(found().is_some_and(|blocked| blocked.routes.is_empty() && blocked.interfaces.is_empty()));
 }
 
 /// The cluster exists only as a directory. libvirt's test driver has none of its machines.
@@ -248,9 +249,10 @@ fn commands_that_cannot_reach_machines_name_the_conflicting_route() {
             .env("HOME", home.path());
         command.env("KTCW_STATE_DIR", home.path().join("clusters")).env("KTCW_CACHE_DIR", home.path().join("cache"));
         let output = test_host.inside("hub", || command.output()).expect("the program");
-        [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat()
+        let text = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
+        (output.status.code(), text)
     };
-    let named = format!("vpn0 has the route to {}", test_host.halves()[0]);
+    let names_the_route = |text: &str| text.contains("vpn0") && text.contains(&test_host.halves()[0]);
     let verbs: [&[&str]; 6] = [
         &["status"],
         &["status", "-o", "json"],
@@ -260,15 +262,16 @@ fn commands_that_cannot_reach_machines_name_the_conflicting_route() {
         &["doctor", "--running"],
     ];
     for verb in verbs {
-        let text = printed(verb);
+        let (_, text) = printed(verb);
         assert!(!text.contains("vpn0"), "{verb:?}: {text}");
     }
     test_host.connect_vpn();
     for verb in verbs {
-        let text = printed(verb);
-        assert!(text.contains(&named), "{verb:?}: {text}");
+        let (_, text) = printed(verb);
+        assert!(names_the_route(&text), "{verb:?}: {text}");
     }
     // `up` must stop because of the route before it builds an image.
-    let refused = printed(&["up"]);
-    assert!(refused.contains("No changes were made.") && refused.contains(&named), "{refused}");
+    let (code, refused) = printed(&["up"]);
+    assert_eq!(code, Some(HOST_UNFIT), "{refused}");
+    assert!(names_the_route(&refused), "{refused}");
 }

@@ -3,9 +3,12 @@
 use crate::cluster::Cluster;
 use crate::injector::Native;
 use crate::runs::{drill, options};
+use ktcw_drill::model::drill::Process;
 use ktcw_drill::model::injector::{FaultLog, Injector, MemoryLog, Pending};
 use ktcw_drill::model::script_actions::Act;
+use ktcw_drill::model::target::NoTarget;
 use ktcw_drill::run::admin::await_healthy;
+use ktcw_drill::run::options::RunError;
 use ktcw_drill::run::repair::repair;
 use ktcw_drill::run::run;
 use std::sync::Arc;
@@ -23,31 +26,31 @@ fn refused_drills_change_nothing() {
         let before = processes();
         let log = MemoryLog::default();
         let refused = async |name: &str, log: &MemoryLog| {
-            run(&drill(name), &etcd_cluster, &native, log, &options(&cluster)).await.expect_err("refused").to_string()
+            run(&drill(name), &etcd_cluster, &native, log, &options(&cluster)).await.expect_err("refused")
         };
-        assert_eq!(refused("kubelet-stop", &log).await, "no fault was injected: kubelet-stop needs 1 worker, the cluster has 0");
-        assert!(refused("apiserver-kill", &log).await.contains("needs 2 control planes, the cluster has 0"));
+        let error = refused("kubelet-stop", &log).await;
+        assert!(matches!(error, RunError::NoTarget(NoTarget::Workers { needs: 1, has: 0, .. })), "{error}");
+        let error = refused("apiserver-kill", &log).await;
+        assert!(matches!(error, RunError::NoTarget(NoTarget::ControlPlanes { needs: 2, has: 0, .. })), "{error}");
         let other = Pending { run: "earlier".to_owned(), drill: "bridge".to_owned(), repair: vec![], tidy: vec![] };
         let active = MemoryLog::default();
         active.record(&other).expect("recorded");
         let error = refused("leader-kill", &active).await;
-        assert!(error.contains("bridge (run earlier)") && error.contains("drill repair"), "{error}");
+        assert!(matches!(&error, RunError::Active { drill, run } if drill == "bridge" && run == "earlier"), "{error}");
+        assert!(error.to_string().contains("ktcw-vm drill repair"), "{error}");
         assert_eq!(processes(), before);
         assert!(log.pending().expect("a list").is_empty());
 
         // An unhealthy cluster. A stopped member counts as a leftover, which a repair starts again.
-        native
-            .perform(&Act::Down {
-                node: etcd_cluster.members[2].node.clone(),
-                process: ktcw_drill::model::drill::Process::Etcd,
-                graceful: true,
-            })
-            .await
-            .expect("down");
+        let node = etcd_cluster.members[2].node.clone();
+        native.perform(&Act::Down { node: node.clone(), process: Process::Etcd, graceful: true }).await.expect("down");
+        let found = native.leftovers().await.expect("a look");
+        let [stopped] = &found[..] else { panic!("{found:?}") };
+        assert_eq!(stopped.undo, Act::Start { node, process: Process::Etcd });
         let error = refused("leader-kill", &log).await;
-        assert!(error.contains("stopped etcd on controller-2"), "{error}");
+        assert!(matches!(&error, RunError::Leftovers(what) if *what == stopped.to_string()), "{error}");
         let done = repair(&etcd_cluster, &native, &log).await.expect("repaired");
-        assert_eq!(done, ["a stopped etcd on controller-2"]);
+        assert_eq!(done, [stopped.to_string()]);
         assert_eq!(repair(&etcd_cluster, &native, &log).await.expect("repaired again"), Vec::<String>::new());
     });
 }

@@ -18,7 +18,7 @@ const PROBE: &str = r##"<script>addEventListener("load", () => {
   const box = (s) => { const r = document.querySelector(s).getBoundingClientRect(); return [r.width, r.height]; };
   const shown = [...document.querySelectorAll("svg rect, svg path")].filter((e) => { const r = e.getBoundingClientRect(); return r.width > 0 && r.height > 0; });
   const lanes = [...document.querySelectorAll("#timeline rect.leader, #timeline rect.follower")].filter((e) => e.getBoundingClientRect().width > 0);
-  const seen = { timeline: box("#timeline"), figures: box("#figures"), checks: box("#checks"), verdict: document.querySelector("#verdict").innerText,
+  const seen = { timeline: box("#timeline"), figures: box("#figures"), checks: box("#checks"), verdict: document.querySelector("#verdict.pass")?.innerText,
     shown: shown.length, lanes: lanes.length, svgs: document.querySelectorAll("svg").length,
     wide: document.documentElement.scrollWidth <= innerWidth, rows: document.querySelectorAll("#checks tbody tr").length,
     asked: performance.getEntriesByType("resource").map((e) => e.name), colour: getComputedStyle(document.querySelector("rect.leader")).fill };
@@ -126,7 +126,7 @@ fn the_report_renders_without_console_messages_or_requests() {
     assert_eq!(seen["wide"], true, "no horizontal scrolling: {seen}");
     assert_eq!(seen["asked"], serde_json::json!([]), "{seen}");
     assert_ne!(seen["colour"], "rgb(0, 0, 0)", "the style sheet applies: {seen}");
-    assert_eq!(seen["verdict"].as_str().map(str::to_lowercase).as_deref(), Some("pass"), "{seen}");
+    assert!(seen["verdict"].as_str().is_some_and(|text| !text.is_empty()), "it is shown as passed: {seen}");
     eprintln!("page: {seen} → {}", picture.display());
 }
 

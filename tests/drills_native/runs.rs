@@ -1,6 +1,7 @@
 //! Runs single drills for the tests of this suite, and prints one line for each.
 
 use crate::cluster::Cluster;
+use ktcw_drill::judge::limit::STALLED;
 use ktcw_drill::judge::{DrillOutcome, Judgement, judge};
 use ktcw_drill::model::catalogue::find;
 use ktcw_drill::model::clock::human;
@@ -39,7 +40,7 @@ pub fn options(cluster: &Cluster) -> Options {
         directory: cluster.path(""),
         cancel: CancellationToken::new(),
         kube: None,
-        progress: Arc::new(|text| {
+        progress: Arc::new(|_, text| {
             if std::env::var_os("KTCW_DRILL").is_some() {
                 eprintln!("· {text}");
             }
@@ -92,7 +93,7 @@ pub async fn steadily(drill: &Drill, etcd_cluster: &EtcdCluster, injector: &dyn 
 
 /// Whether the run is invalid only because the host stalled.
 fn stalled(judgement: &Judgement) -> bool {
-    judgement.reasons.iter().all(|reason| reason.contains("ktcw-vm itself was paused"))
+    judgement.reasons.iter().all(|reason| reason.contains(STALLED))
 }
 
 fn line(record: &Record, judgement: &Judgement) -> String {

@@ -1,6 +1,7 @@
 //! What cannot be: each a clear error, its documented exit code, and nothing made.
 
-use crate::rig::{libvirt_names, program, step, virsh};
+use crate::rig::{JSON, libvirt_names, program, step, virsh};
+use ktcw_ops::Reason;
 
 #[test]
 fn what_cannot_be_is_refused_before_anything_is_made() {
@@ -8,31 +9,39 @@ fn what_cannot_be_is_refused_before_anything_is_made() {
     let state = std::env::temp_dir().join(format!("ktcw-bad-{}", std::process::id()));
     let long = "a".repeat(300);
     let state_text = state.display().to_string();
-    let ran = |words: &[&str]| program(&[words, &["--state-dir", &state_text]].concat());
+    let ran = |words: &[&str]| program(&[words, &["--state-dir", &state_text], &JSON[..]].concat());
 
-    for (words, code, says) in [
-        (vec!["up", "--etcd", "2"], 2, "--etcd"),
-        (vec!["up", "--etcd", "0"], 2, "accepted: 1, 3, 5 or 7"),
-        (vec!["up", "--etcd", "3", "--control-planes", "5"], 2, "--control-planes"),
-        (vec!["up", "-c", "a/b"], 2, "--cluster"),
-        (vec!["up", "-c", "ünïcode"], 2, "--cluster"),
-        (vec!["up", "-c", &long], 2, "--cluster"),
-        (vec!["up", "--subnet", "10.96.0.0/24"], 2, "overlaps"),
-        (vec!["up", "--kernel", "/nonexistent"], 2, "--kernel"),
-        (vec!["up", "--config", "/nonexistent.toml"], 2, "--config"),
-        (vec!["up", "--connect", "qemu+unix:///system?socket=/nonexistent"], 69, "cannot be reached"),
-        (vec!["up", "--workers", "50", "--worker-mem", "65536"], 69, "memory: "),
-        (vec!["up", "--etcd-disk", "64", "--etcd", "7", "--workers", "50", "--worker-mem", "512"], 69, "disk: "),
-        (vec!["status", "-c", "nobody"], 2, "no cluster nobody"),
+    for (words, code, reason, data) in [
+        (vec!["up", "--etcd", "2"], 2, Reason::InvalidSettings, "--etcd"),
+        (vec!["up", "--etcd", "0"], 2, Reason::InvalidSettings, "--etcd"),
+        (vec!["up", "--etcd", "3", "--control-planes", "5"], 2, Reason::InvalidSettings, "--control-planes"),
+        (vec!["up", "-c", "a/b"], 2, Reason::InvalidSettings, "--cluster"),
+        (vec!["up", "-c", "ünïcode"], 2, Reason::InvalidSettings, "--cluster"),
+        (vec!["up", "-c", &long], 2, Reason::InvalidSettings, "--cluster"),
+        (vec!["up", "--subnet", "10.96.0.0/24"], 2, Reason::InvalidSettings, "--service-cidr 10.96.0.0/16"),
+        (vec!["up", "--kernel", "/nonexistent"], 2, Reason::InvalidSettings, "--kernel"),
+        (vec!["up", "--config", "/nonexistent.toml"], 2, Reason::InvalidSettings, "--config"),
+        (vec!["up", "--connect", "qemu+unix:///system?socket=/nonexistent"], 69, Reason::Unreachable, "socket=/nonexistent"),
+        // The option in the hint tells a lack of memory from a lack of disk space.
+        (vec!["up", "--workers", "50", "--worker-mem", "65536"], 69, Reason::HostUnfit, "--worker-mem"),
+        (
+            vec!["up", "--etcd-disk", "64", "--etcd", "7", "--workers", "50", "--worker-mem", "512"],
+            69,
+            Reason::HostUnfit,
+            "--etcd-disk",
+        ),
+        (vec!["status", "-c", "nobody"], 2, Reason::NotFound, "nobody"),
     ] {
         step(&words.join(" ").chars().take(80).collect::<String>());
-        ran(&words).exits(code).says(says);
+        ran(&words).exits(code).fails_with(reason).mentions(data);
     }
 
     step("an unknown key in the config file names its line");
     let config = std::env::temp_dir().join(format!("ktcw-bad-{}.toml", std::process::id()));
     std::fs::write(&config, "etcd = 3\nworkerz = 2\n").expect("write");
-    ran(&["up", "--config", &config.display().to_string()]).exits(2).says("line 2").says("workerz");
+    let path = config.display().to_string();
+    let unknown = ran(&["up", "--config", &path]).exits(2).fails_with(Reason::InvalidSettings).mentions("workerz");
+    assert!(unknown.err.replace(&path, "").split(|c: char| !c.is_alphanumeric()).any(|word| word == "2"), "{}", unknown.err);
     std::fs::remove_file(&config).expect("remove");
 
     step("a network that is taken is refused with its holder's name");
@@ -44,12 +53,12 @@ fn what_cannot_be_is_refused_before_anything_is_made() {
     let foreign = virsh(&["net-define", &path.display().to_string()]);
     virsh(&["net-undefine", "somebody-elses"]).exits(0);
     std::fs::remove_file(&path).expect("remove");
-    taken.exits(69).says("somebody-elses");
+    taken.exits(69).fails_with(Reason::HostUnfit).mentions("somebody-elses");
     assert_ne!(foreign.code, 0, "the other network was still there, untouched");
 
     step("a stranger's machine of our name, and a cluster of that name in another state directory, stay as they are");
-    for (name, says, metadata) in [
-        ("taken-controller-0", "was not created by ktcw-vm", String::new()),
+    for (name, data, metadata) in [
+        ("taken-controller-0", "-c taken-2", String::new()),
         (
             "shared-controller-0",
             "/home/ann/clusters/shared",
@@ -71,7 +80,8 @@ fn what_cannot_be_is_refused_before_anything_is_made() {
         let after = virsh(&["dumpxml", name]).out;
         virsh(&["undefine", name]).exits(0);
         std::fs::remove_file(&path).expect("remove");
-        refused.exits(69).says(name).says(says);
+        let refused = refused.exits(69).fails_with(Reason::HostUnfit).mentions(name).mentions(data);
+        assert_eq!(refused.err.contains("--state-dir"), !metadata.is_empty(), "only ours has a state directory: {}", refused.err);
         assert_eq!(after, defined, "{name} was not touched");
     }
 

@@ -68,8 +68,7 @@ fn figures_of_the_main_job() {
 pub fn back_from_memory(rig: &Rig, size: &[&str]) -> f64 {
     rig.run(&["snapshot", "save", "golden"]).exits(0);
     rig.run(&["down", "--yes", "--keep-golden"]).exits(0);
-    let up = rig.up_with_golden(size).exits(0).says("restored from the golden snapshot");
-    up.took.as_secs_f64()
+    rig.up_from_golden(size).took.as_secs_f64()
 }
 
 /// Keeps the JSON and says what was met; in `make bench`, which is about the figures, fails when something was not.

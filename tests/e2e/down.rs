@@ -2,20 +2,23 @@
 
 use crate::cluster::{disks, ready};
 use crate::rig::{command, libvirt_names};
+use serde_json::{Value, json};
 
 #[test]
 fn a_killed_down_is_repeated_and_leaves_nothing() {
     let cluster = ready();
     cluster.run(&["snapshot", "delete", "golden"]).exits(0);
-    cluster.run(&["snapshot", "list"]).exits(0).says("no snapshots");
+    assert_eq!(cluster.snapshots(), Vec::<Value>::new());
     for disk in disks() {
         let kept = command("qemu-img", &["snapshot", "-l", "-U", &disk]).exits(0).out;
         assert!(!kept.contains("ktcw."), "{disk}: {kept}");
     }
-    cluster.killed_at(&["down", "--yes"], "deleting network");
+    // The network is named when its turn has come, after the VMs.
+    cluster.killed_at(&["down", "--yes"], "ktcw-ha3");
     cluster.run(&["down", "--yes"]).exits(0);
     assert_eq!(libvirt_names(), cluster.creation().names_before);
     assert!(!cluster.dir().exists());
-    cluster.run(&["down", "--yes"]).exits(0).says("nothing to do");
+    let again = cluster.run_json(&["down", "--yes"]).exits(0).json();
+    assert!(["domains", "networks", "pools"].iter().all(|kind| again[*kind] == json!([])), "{again}");
     cluster.removed();
 }

@@ -84,9 +84,9 @@ pub fn killed_and_repaired(rig: &Rig, row: Row) {
     let ran = if let (Drill(_), 4) = (next, ran.code) { ran } else { ran.exits(0) };
     // The repair may have finished before it was killed.
     if !matches!(next, KilledRepair(_)) {
-        ran.says(name);
+        ran.mentions(name);
     }
-    rig.run(&["drill", "repair"]).exits(0).says("nothing to repair");
+    assert_eq!(rig.repair(), Vec::<String>::new());
     healthy(rig);
     assert_eq!(residue(rig), Vec::<String>::new(), "{row:?}");
     step(&format!(

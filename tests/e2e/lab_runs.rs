@@ -2,6 +2,7 @@
 
 use crate::excuses::healthy;
 use crate::rig::{Ran, Rig, command, eventually, step};
+use ktcw_ops::Reason;
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
@@ -47,9 +48,11 @@ pub fn solved(rig: &Rig, name: &str) -> String {
     eventually("the cluster is well before it", PATIENCE, || rig.not_passing().0 == 0);
     let started = rig.run(&["lab", "start", name, "--format", "json"]).exits(0);
     assert_eq!(started.json()["snapshot"], format!("lab-{name}"));
-    rig.run(&["lab", "start", name]).exits(1).says("is open").says("lab reset");
-    rig.run(&["lab", "hint"]).exits(0).says("hint 1 of");
-    rig.run(&["lab", "status"]).exits(0).says("hint 1: ").says("not checked yet");
+    rig.refuses(&["lab", "start", name], Reason::LabOpen).exits(1).mentions("lab reset");
+    assert_eq!(rig.run_json(&["lab", "hint"]).exits(0).json()["number"], 1);
+    rig.run(&["lab", "status"]).exits(0).mentions(name);
+    let status = rig.run_json(&["lab", "status"]).exits(0).json();
+    assert!(status["open"]["hints"] == 1 && status["open"]["looks"] == 0, "{status}");
     let before = rig.run(&["lab", "check", "--format", "json"]).exits(3);
     let (got, of) = score(&before);
     assert!(got < of, "{got} of {of} before anything is done");
@@ -67,13 +70,16 @@ pub fn solved(rig: &Rig, name: &str) -> String {
     }));
     assert!(done.is_ok(), "lab {name} was solved and is not:\n{last}");
     let took = begun.elapsed();
-    rig.run(&["lab", "check"]).exits(0).says("solved with 1 hint");
-    let reset = rig.run(&["lab", "reset"]).exits(0).says("the cluster is restored");
+    assert_eq!(rig.run_json(&["lab", "check"]).exits(0).json()["hints"], 1);
+    let reset = rig.run_json(&["lab", "reset"]).exits(0);
+    assert_eq!(reset.json()["restored"], true);
     rig.run(&["snapshot", "list"]).exits(0);
     let kept = rig.run(&["snapshot", "list", "-o", "json"]).exits(0).out;
     assert!(!kept.contains(&format!("lab-{name}")), "{kept}");
-    rig.run(&["lab", "check"]).exits(2).says("no lab is open");
-    rig.run(&["lab", "list"]).exits(0).says("solved with 1 hint");
+    rig.refuses(&["lab", "check"], Reason::NotFound).exits(2);
+    let labs = rig.run_json(&["lab", "list"]).exits(0).json();
+    let done = &labs.as_array().expect("labs").iter().find(|lab| lab["name"] == name).expect("the lab")["done"];
+    assert!(done["solved"] == true && done["hints"] == 1, "{done}");
     // The VMs' clocks have jumped: a controller that lost its lease as a result restarts ten seconds later.
     healthy(rig);
     let seconds = |time: Duration| time.as_secs_f64();

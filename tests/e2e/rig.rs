@@ -1,10 +1,15 @@
 //! Runs the program as a user would and looks at the host beside it.
 
+use ktcw_model::step::StepId;
+use ktcw_ops::Reason;
+use ktcw_state::journal::{self, Entry, Phase, Record};
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 use std::process::{Child, ChildStderr, Command, Stdio};
 use std::time::{Duration, Instant};
+
+pub const JSON: [&str; 2] = ["--format", "json"];
 
 /// One cluster's name and the flags every `up` of it gets.
 pub struct Rig {
@@ -31,8 +36,37 @@ impl Ran {
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.out).unwrap_or_else(|error| panic!("{}: {error}\n{}", self.what, self.out))
     }
+    /// The first line of a command that prints one line of JSON for each event.
     #[track_caller]
-    pub fn says(self, part: &str) -> Ran {
+    pub fn first_event(&self) -> Value {
+        self.event(self.out.lines().next())
+    }
+    /// The last line of such a command: its summary, or its error.
+    #[track_caller]
+    pub fn last_event(&self) -> Value {
+        self.event(self.out.lines().last())
+    }
+    #[track_caller]
+    fn event(&self, line: Option<&str>) -> Value {
+        serde_json::from_str(line.unwrap_or_default())
+            .unwrap_or_else(|error| panic!("{}: {error}\n{}\n{}", self.what, self.out, self.err))
+    }
+    /// The run, with `--format json`, must have failed for this reason.
+    #[track_caller]
+    pub fn fails_with(self, reason: Reason) -> Ran {
+        assert_eq!(self.last_event()["reason"], serde_json::json!(reason), "{}\n{}\n{}", self.what, self.out, self.err);
+        self
+    }
+    /// Whether an `up` with `--format json` found nothing to do.
+    #[track_caller]
+    pub fn changed_nothing(&self) -> bool {
+        let summary = self.last_event();
+        summary["changed"] == 0 && summary["golden"] != "used"
+    }
+    /// The output must contain `part`. Only for data: names, options, versions, commands in hints, and the output of other
+    /// programs such as kubectl. Our own wording is checked only by the transcripts.
+    #[track_caller]
+    pub fn mentions(self, part: &str) -> Ran {
         let all = format!("{}\n{}", self.out, self.err);
         assert!(all.contains(part), "{}: {part:?} is not in\n{all}", self.what);
         self
@@ -103,6 +137,41 @@ impl Rig {
         program(&all)
     }
 
+    /// Like `run`, with `--format json`.
+    pub fn run_json(&self, words: &[&str]) -> Ran {
+        let (verb, rest) = words.split_at(1);
+        self.run(&[verb, &JSON[..], rest].concat())
+    }
+
+    /// Runs a command that must fail for this reason.
+    #[track_caller]
+    pub fn refuses(&self, words: &[&str], reason: Reason) -> Ran {
+        self.run_json(words).fails_with(reason)
+    }
+
+    #[track_caller]
+    pub fn status(&self) -> Value {
+        self.run_json(&["status"]).exits(0).json()
+    }
+
+    /// The rows of `snapshot list`.
+    #[track_caller]
+    pub fn snapshots(&self) -> Vec<Value> {
+        self.run_json(&["snapshot", "list"]).exits(0).json().as_array().expect("rows").clone()
+    }
+
+    /// Runs `drill repair`, and returns what it has repaired.
+    #[track_caller]
+    pub fn repair(&self) -> Vec<String> {
+        serde_json::from_value(self.run_json(&["drill", "repair"]).exits(0).json()["repaired"].clone()).expect("a list")
+    }
+
+    /// The journal, which records every side effect before it starts.
+    #[track_caller]
+    pub fn journal(&self) -> Vec<Record> {
+        journal::read(&self.dir().join("journal.jsonl")).expect("the journal").records
+    }
+
     pub fn accel(&self) -> &[String] {
         &self.accel
     }
@@ -117,6 +186,40 @@ impl Rig {
         words.extend(flags);
         words.extend(self.accel.iter().map(String::as_str));
         self.run(&words)
+    }
+
+    /// An `up` that must find nothing to do.
+    #[track_caller]
+    pub fn up_changes_nothing(&self, flags: &[&str]) -> Ran {
+        let up = self.up(&[flags, &JSON[..]].concat()).exits(0);
+        assert!(up.changed_nothing(), "{}", up.out);
+        up
+    }
+
+    /// An `up` that must restore the golden snapshot.
+    #[track_caller]
+    pub fn up_from_golden(&self, flags: &[&str]) -> Ran {
+        let up = self.up_with_golden(&[flags, &JSON[..]].concat()).exits(0);
+        assert_eq!(up.last_event()["golden"], "used", "{}", up.out);
+        up
+    }
+
+    /// Starts a verb and kills it as soon as the journal shows that it has begun a step.
+    #[track_caller]
+    pub fn killed_in(&self, words: &[&str], wanted: impl Into<StepId>) {
+        let (wanted, earlier): (StepId, _) = (wanted.into(), self.journal());
+        let begins = |record: &Record| {
+            matches!(&record.entry, Entry::Step { step, phase: Phase::Begin, .. } if *step == wanted) && !earlier.contains(record)
+        };
+        // A read may meet a record that is half written.
+        let has_begun = || journal::read(&self.dir().join("journal.jsonl")).is_ok_and(|now| now.records.iter().any(begins));
+        let mut child = self.spawn(words, Stdio::inherit());
+        while !has_begun() {
+            assert!(child.try_wait().expect("its state").is_none(), "{words:?} ended before the step {wanted}");
+            std::thread::sleep(Duration::from_millis(2));
+        }
+        child.kill().expect("kill it");
+        child.wait().expect("it ends");
     }
 
     /// Starts a verb and kills it with no word of warning when a line on standard error says `moment`.
@@ -137,20 +240,24 @@ impl Rig {
         rest
     }
 
-    #[track_caller]
-    fn run_until(&self, words: &[&str], moment: &str) -> (Child, BufReader<ChildStderr>) {
+    fn spawn(&self, words: &[&str], stderr: Stdio) -> Child {
         let (verb, rest) = words.split_first().expect("a verb");
-        let mut child = Command::new(env!("CARGO_BIN_EXE_ktcw-vm"))
+        Command::new(env!("CARGO_BIN_EXE_ktcw-vm"))
             .args([verb, "-c", self.cluster])
             .args(rest)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(Stdio::piped())
+            .stderr(stderr)
             .spawn()
-            .expect("the program starts");
+            .expect("the program starts")
+    }
+
+    #[track_caller]
+    fn run_until(&self, words: &[&str], moment: &str) -> (Child, BufReader<ChildStderr>) {
+        let mut child = self.spawn(words, Stdio::piped());
         let (mut stderr, mut printed) = (BufReader::new(child.stderr.take().expect("piped")), String::new());
         while !printed.contains(moment) && stderr.read_line(&mut printed).expect("text") > 0 {}
-        assert!(printed.contains(moment), "{verb} ended with {:?} and did not print {moment:?}:\n{printed}", child.wait());
+        assert!(printed.contains(moment), "{words:?} ended with {:?} and did not print {moment:?}:\n{printed}", child.wait());
         (child, stderr)
     }
 

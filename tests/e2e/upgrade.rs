@@ -3,6 +3,7 @@
 use crate::cluster::SIZE;
 use crate::excuses::{Consoles, healthy};
 use crate::rig::{Remove, Rig, command, eventually, step};
+use ktcw_ops::Reason;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -73,14 +74,14 @@ fn a_cluster_is_upgraded_under_load_and_goes_back() {
     let results = results.expect("the upgrade succeeds");
     assert_eq!(results.iter().filter(|answered| !**answered).count(), 0, "failed requests, of {}", results.len());
     runs(&rig, "1.37", "3.7");
-    rig.run(&["upgrade", "--etcd-version", "3.6"]).exits(2).says("storage version 3.7");
+    rig.refuses(&["upgrade", "--etcd-version", "3.6"], Reason::VersionSkew).exits(2).mentions("3.7").mentions("upgrade --back");
 
     rig.run(&["kubectl", "create", "configmap", "later"]).exits(0);
     let back = rig.run(&["upgrade", "--back"]).exits(0);
     step(&format!("{} requests were answered; --back took {:.1} s", results.len(), back.took.as_secs_f64()));
     runs(&rig, "1.36", "3.6");
-    rig.run(&["kubectl", "get", "configmap", "later"]).exits(1).says("NotFound");
-    rig.run(&["upgrade", "--back"]).exits(2).says("no upgrade to undo");
+    rig.run(&["kubectl", "get", "configmap", "later"]).exits(1).mentions("NotFound");
+    rig.refuses(&["upgrade", "--back"], Reason::NotFound).exits(2);
 }
 
 pub struct Upgraded {
@@ -112,7 +113,7 @@ pub fn runs(rig: &Rig, kubernetes: &str, etcd: &str) {
     for images in rig.on_each(&nodes, "podman ps --format '{{.Image}}'") {
         assert!(!images.is_empty() && images.lines().all(|image| expected.iter().any(|tag| image.contains(tag))), "{images}");
     }
-    rig.run(&["kubectl", "version", "--client"]).exits(0).says(&format!("v{kubernetes}."));
+    rig.run(&["kubectl", "version", "--client"]).exits(0).mentions(&format!("v{kubernetes}."));
     assert!(!rig.run(&["kubectl", "get", "nodes"]).exits(0).out.contains("SchedulingDisabled"));
 }
 

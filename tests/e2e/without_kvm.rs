@@ -4,6 +4,8 @@ use crate::cluster;
 use crate::excuses::healthy;
 use crate::rig::{Remove, Rig, mode, step, suite_is};
 use crate::writer::{get, put};
+use ktcw_ops::Reason;
+use serde_json::json;
 
 #[test]
 fn a_small_cluster_comes_up_under_emulation_with_the_images_own_kernel() {
@@ -21,8 +23,8 @@ fn a_small_cluster_comes_up_under_emulation_with_the_images_own_kernel() {
     let verify = rig.run(&["verify", "--format", "json"]).exits(0);
     step(&format!("verify under TCG took {:.1} s", verify.took.as_secs_f64()));
     step("a drill whose target is not there is refused");
-    rig.run(&["drill", "run", "leader-kill"]).exits(2).says("no fault was injected").says("needs 3 etcd members");
-    rig.run(&["drill", "run", "kubelet-stop"]).exits(2).says("no fault was injected").says("needs 1 worker");
+    rig.refuses(&["drill", "run", "leader-kill"], Reason::TooFewControllers).exits(2);
+    rig.refuses(&["drill", "run", "kubelet-stop"], Reason::TooFewWorkers).exits(2);
     // With KVM, clusters of three members show all of this and more.
     if mode() == "tcg" && !suite_is("full") {
         nothing_to_do_frozen_and_rewound(&rig);
@@ -33,10 +35,10 @@ fn a_small_cluster_comes_up_under_emulation_with_the_images_own_kernel() {
 /// What can be had in minutes of the life of a lab whose machines are emulated.
 fn nothing_to_do_frozen_and_rewound(rig: &Rig) {
     step("a second up has nothing to do");
-    rig.up(&["--etcd", "1", "--workers", "0"]).exits(0).says("nothing to do");
+    rig.up_changes_nothing(&["--etcd", "1", "--workers", "0"]);
     step("frozen and woken");
-    rig.run(&["pause"]).exits(0).says("1 VM paused");
-    rig.run(&["verify"]).exits(3).says("the VM is paused").says("ktcw-vm resume");
+    assert_eq!(rig.run_json(&["pause"]).exits(0).json()["paused"], json!(["controller-0"]));
+    rig.run_json(&["verify"]).exits(3).mentions("machine.running").mentions("ktcw-vm resume");
     rig.run(&["resume"]).exits(0);
     healthy(rig);
     step("what is written after a save is gone after its restore");

@@ -24,7 +24,7 @@ pub mod windows;
 use crate::judge::checker::{Checked, Violation, check};
 use crate::judge::figures::{Figures, acks, client_failures, confirmed, end, observed, old_leader, silence};
 use crate::judge::invariants::{Check, examples};
-use crate::judge::limit::TOO_SLOW;
+use crate::judge::limit::{STALLED, TOO_SLOW};
 use crate::judge::windows::{
     Lane, full_membership, gaps_longer_than, lanes, longest_gap, new_leader, percentile, possible_restarts,
 };
@@ -276,11 +276,7 @@ fn v2_load_ran(record: &Record) -> Check {
         .filter(|stall| stall.to > marks.baseline && stall.from < marks.end)
         .max_by_key(|stall| stall.length());
     if let Some(stall) = stall.filter(|stall| stall.length() > MAX_STALL.max(baseline.p99 * 2)) {
-        let seen = format!(
-            "ktcw-vm itself was paused for {} at {}: this host is too busy or was suspended",
-            human(stall.length()),
-            stall.from
-        );
+        let seen = format!("{STALLED} for {} at {}: this host is too busy or was suspended", human(stall.length()), stall.from);
         return Check::new("V2", title, Verdict::Unknown, seen);
     }
     let seen = format!(

@@ -35,7 +35,7 @@ use crate::model::time_bounds::Timing;
 use crate::run::admin::perform;
 use crate::run::etcd::{EtcdCluster, read_prefix};
 use crate::run::load::Load;
-use crate::run::options::{Options, RunError};
+use crate::run::options::{Options, RunError, Stage};
 use crate::run::phases::{Phases, Running, names};
 use crate::run::repair::{disarm_if_repaired, leftovers, perform_each, undo};
 use crate::run::settle::kube_timeout;
@@ -71,7 +71,7 @@ pub async fn run(
     };
     let mut phases = Phases::new(drill, etcd_cluster, injector, log, options, found);
     let chosen = &phases.record.chosen;
-    (options.progress)(&format!("{} targets {} ({})", drill.name, names(chosen), chosen.why));
+    (options.progress)(Stage::TargetsChosen, &format!("{} targets {} ({})", drill.name, names(chosen), chosen.why));
     // Write the repair script to the journal before changing anything.
     log.record(&phases.pending())?;
     let ended = {
@@ -120,7 +120,7 @@ impl Phases<'_> {
         let text = |error: InjectError| error.to_string();
         self.prepared = true;
         for act in &self.record.script.prepare.clone() {
-            self.report_progress(&act.to_string());
+            self.report_act(act);
             perform(&self.etcd_cluster, self.injector, act).await.map_err(text)?;
         }
         self.record.incarnations = final_state::incarnations(&self.etcd_cluster, self.injector).await;
@@ -142,7 +142,7 @@ impl Phases<'_> {
         self.record.marks.inject = self.clock.now();
         let fault = if self.injector.skips_injection() { &[][..] } else { &script.inject };
         for act in fault {
-            self.report_progress(&act.to_string());
+            self.report_act(act);
             if matches!(act, Act::RestoreData { .. } | Act::SaveSnapshot { .. }) {
                 self.record_snapshot_revision().await?;
             }
@@ -161,7 +161,7 @@ impl Phases<'_> {
         self.record.marks.injected = self.clock.now();
         self.check_claims(&script, false).await;
         self.record.marks.proven = self.clock.now();
-        self.report_progress(&format!("keeping the fault active for {}", human(hold)));
+        self.report_stage(Stage::Hold(hold), &format!("keeping the fault active for {}", human(hold)));
         sleep(hold).await;
         self.check_claims(&script, true).await;
         Ok(())
@@ -253,7 +253,7 @@ impl Phases<'_> {
                 restored.at = self.record.marks.repair;
             }
         }
-        let report_progress = |act: &Act| self.report_progress(&act.to_string());
+        let report_progress = |act: &Act| self.report_act(act);
         let mut done = vec![];
         let work = undo(&self.etcd_cluster, self.injector, &script.repair, &script.tidy, &mut done, &report_progress);
         let undone = self.with_load_backoff(work).await;
@@ -310,7 +310,7 @@ impl Phases<'_> {
         }
         let tidy = self.record.script.tidy.clone();
         let tidied = if self.prepared {
-            perform_each(&self.etcd_cluster, self.injector, &tidy, &|act| self.report_progress(&act.to_string()))
+            perform_each(&self.etcd_cluster, self.injector, &tidy, &|act| self.report_act(act))
                 .await
                 .map_err(|(_, error)| error.to_string())
         } else {

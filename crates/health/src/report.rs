@@ -197,8 +197,7 @@ mod tests {
 
     #[test]
     fn lists_are_joined_with_commas_and_and() {
-        assert_eq!(list(["a", "b", "c"]), "a, b and c");
-        assert_eq!((list(["a"]), list(Vec::<&str>::new())), ("a".to_owned(), "none".to_owned()));
+        insta::assert_snapshot!([list(["a", "b", "c"]), list(["a"]), list(Vec::<&str>::new())].join("\n"));
     }
 
     #[test]

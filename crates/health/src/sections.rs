@@ -110,8 +110,8 @@ mod tests {
         let all = parse(COMPLETE);
         assert_eq!(all.get("a"), Ok(&Section { body: "one\ntwo\n".to_owned(), exit: 0 }));
         assert_eq!(all.get("b"), Ok(&Section { body: String::new(), exit: 3 }));
-        assert_eq!(all.ok("b"), Err("b exited with status 3".to_owned()));
-        assert_eq!(all.get("c"), Err("no c data from the node: not in the output".to_owned()));
+        let messages = [all.ok("b").expect_err("it failed"), all.get("c").expect_err("it is missing")];
+        insta::assert_snapshot!(messages.join("\n"));
     }
 
     #[test]
@@ -130,29 +130,31 @@ mod tests {
 
     #[test]
     fn invalid_output_is_an_error_with_a_reason() {
-        for (text, why) in [
-            ("", "the output is empty"),
-            ("bash: line 1: fork: Cannot allocate memory\n", "the output is invalid"),
-            ("@@other begin a\nx\n@@other end a 0\n", "the output is invalid"),
-            ("@@t begin a\nx\n@@t end a zero\n", "invalid exit status \"zero\""),
-            ("@@t begin a\nx\n@@t end b 0\n", "truncated"),
-            ("@@t begin a\nx\n@@t begin b\n\n@@t end b 0\n", "its end marker is missing"),
-            ("@@t begin a\n\n@@t end a 0\n@@t begin a\n\n@@t end a 0\n", "duplicate"),
-            ("@@t end a 0\n", "the output is invalid"),
+        let mut messages = Vec::new();
+        for text in [
+            "",
+            "bash: line 1: fork: Cannot allocate memory\n",
+            "@@other begin a\nx\n@@other end a 0\n",
+            "@@t begin a\nx\n@@t end a zero\n",
+            "@@t begin a\nx\n@@t end b 0\n",
+            "@@t begin a\nx\n@@t begin b\n\n@@t end b 0\n",
+            "@@t begin a\n\n@@t end a 0\n@@t begin a\n\n@@t end a 0\n",
+            "@@t end a 0\n",
         ] {
-            assert_eq!(parse(text).get("a"), Err(format!("no a data from the node: {why}")), "{text:?}");
+            messages.push(format!("{text:?}: {}", parse(text).get("a").expect_err(text)));
         }
+        insta::assert_snapshot!(messages.join("\n"));
     }
 
     #[test]
     fn an_oversized_section_does_not_affect_the_others() {
         let flood = "x\n".repeat(MAX_BYTES);
         let all = parse(&format!("@@t begin flood\n{flood}\n@@t end flood 0\n{COMPLETE}"));
-        assert_eq!(all.get("flood"), Err("no flood data from the node: longer than 1024 KiB".to_owned()));
         assert!(all.get("a").is_ok() && all.get("b").is_ok());
         let truncated = Sections::parse(b"@@t begin a\nxx", "t", true);
         assert!(truncated.get("a").is_err());
-        assert_eq!(truncated.get("b"), Err("no b data from the node: the output is too long".to_owned()));
+        let messages = [all.get("flood").expect_err("too long"), truncated.get("b").expect_err("cut off")];
+        insta::assert_snapshot!(messages.join("\n"));
     }
 
     #[test]

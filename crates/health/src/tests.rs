@@ -522,12 +522,7 @@ async fn a_unit_with_many_restarts_passes_with_a_hint() {
     let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
     let at = lines.iter().position(|line| line.starts_with(&["pass", "unit.kubelet"])).expect("a line");
     let shown: Vec<String> = lines[at..at + 3].iter().map(|line| line.join(" ")).collect();
-    let expected = [
-        "pass unit.kubelet worker-1 active (running) for 260 s",
-        "pass unit.kubelet worker-0 active (running) for 37 s, 7 restarts: caused by drills or a slow crash loop",
-        "hint: ktcw-vm logs worker-0 kubelet",
-    ];
-    assert_eq!(shown, expected);
+    insta::assert_snapshot!(shown.join("\n"));
 }
 
 #[test]

@@ -154,22 +154,26 @@ fn a_loaded_image_has_absolute_paths() {
 fn a_damaged_image_is_detected_and_the_hint_says_how_to_rebuild_it() {
     type Damage = fn(&Path);
     let cases: [(&str, Damage, &str); 5] = [
-        ("truncated disk", |dir| fs::write(dir.join("base.qcow2"), "di").unwrap(), "2 bytes, expected 4"),
+        ("truncated disk", |dir| fs::write(dir.join("base.qcow2"), "di").unwrap(), "base.qcow2"),
         ("missing disk", |dir| fs::remove_file(dir.join("base.qcow2")).unwrap(), "base.qcow2"),
         ("missing image.json", |dir| fs::remove_file(dir.join("image.json")).unwrap(), "image.json"),
         ("truncated image.json", |dir| fs::write(dir.join("image.json"), "{\"key\":").unwrap(), "image.json"),
-        ("modified disk", |dir| fs::write(dir.join("base.qcow2"), "dusk").unwrap(), "base.qcow2 has checksum"),
+        ("modified disk", |dir| fs::write(dir.join("base.qcow2"), "dusk").unwrap(), "base.qcow2"),
     ];
-    for (name, damage, expected) in cases {
+    let mut messages = Vec::new();
+    for (name, damage, file) in cases {
         let directory = tempfile::tempdir().unwrap();
         let cache = open(directory.path());
         let dir = store_image(&cache, "k1", "disk");
         damage(&dir);
         let error = load(&dir).and_then(|image| verify_image(&image.unwrap())).expect_err(name);
-        assert!(error.to_string().contains(expected), "{name}: {error}");
-        assert_eq!(error.hint().unwrap(), "rebuild it: ktcw-vm image build --force", "{name}");
+        let ImageError::Damaged { what, .. } = &error else { panic!("{name}: {error}") };
+        assert!(what.contains(file), "{name}: {error}");
+        messages.push(format!("{name}: {what}"));
+        assert!(error.hint().unwrap().contains("ktcw-vm image build --force"), "{name}");
         assert!(list(directory.path()).unwrap()[0].key == "k1", "{name}: still listed");
     }
+    insta::assert_snapshot!(messages.join("\n"));
 }
 
 #[test]

@@ -246,7 +246,7 @@ mod tests {
         let error = shell("seq 1 100; echo no space left >&2; exit 7").run("guest disk", &log, &mut |_| {}).unwrap_err();
         let ImageError::Tool { step, how, last, .. } = &error else { panic!("{error}") };
         assert_eq!(step, "guest disk");
-        assert_eq!(how, "failed with exit code 7");
+        insta::assert_snapshot!(how);
         assert_eq!(last.len(), TAIL);
         assert_eq!(last.last().unwrap(), "no space left");
         assert!(error.to_string().contains("no space left"));
@@ -256,7 +256,8 @@ mod tests {
     fn a_signal_is_not_reported_as_an_exit_code() {
         let directory = tempfile::tempdir().unwrap();
         let error = shell("kill -9 $$").run("step", &directory.path().join("log"), &mut |_| {}).unwrap_err();
-        assert!(error.to_string().contains("signal 9"), "{error}");
+        let ImageError::Tool { how, .. } = &error else { panic!("{error}") };
+        insta::assert_snapshot!(how);
     }
 
     #[test]

@@ -171,25 +171,22 @@ mod tests {
     #[test]
     fn each_family_has_an_install_command_with_its_own_package_names() {
         let programs = ["libvirtd", "qemu-system-x86_64", "qemu-img", "ip", "unshare", "setpriv"];
-        let hints = ALL.map(|family| family.install(&programs));
+        let [commands @ .., other] = ALL.map(|family| family.install(&programs));
         let expected = [
             "sudo apt-get install iproute2 libvirt-daemon-system qemu-system-x86 qemu-utils util-linux",
             "sudo dnf install iproute libvirt-daemon-kvm qemu-img qemu-kvm util-linux",
             "sudo dnf install iproute libvirt-daemon-kvm qemu-img qemu-kvm util-linux",
             "sudo pacman -S iproute2 libvirt qemu-img qemu-system-x86 util-linux",
             "sudo zypper install iproute2 libvirt-daemon-qemu qemu-img qemu-x86 util-linux",
-            "install with your package manager: libvirtd, qemu-system-x86_64, qemu-img, ip, unshare, setpriv",
         ];
-        assert_eq!(hints, expected);
+        assert_eq!(commands, expected);
+        insta::assert_snapshot!(other);
     }
 
     #[test]
     fn programs_without_a_known_package_are_named() {
-        assert_eq!(
-            Family::Arch.install(&["mmdebstrap", "go"]),
-            "sudo pacman -S go; this distribution has no known package for mmdebstrap"
-        );
-        assert_eq!(Family::Suse.install(&["mmdebstrap"]), "this distribution has no known package for mmdebstrap");
+        let messages = [Family::Arch.install(&["mmdebstrap", "go"]), Family::Suse.install(&["mmdebstrap"])];
+        insta::assert_snapshot!(messages.join("\n"));
     }
 
     #[test]

@@ -98,12 +98,7 @@ mod tests {
         for program in TOOLS.iter().chain(TOOLS_WITHOUT_ROOT) {
             assert!(message.contains(program), "{program} is not in: {message}");
         }
-        let hint = error.hint().unwrap();
-        assert_eq!(
-            hint,
-            "sudo apt-get install apt debian-archive-keyring e2fsprogs \
-             golang-go mmdebstrap qemu-utils tar uidmap util-linux (or install a newer Go from go.dev)"
-        );
+        insta::assert_snapshot!(error.hint().unwrap());
     }
 
     #[test]
@@ -113,12 +108,8 @@ mod tests {
             install_hint(&missing, family)
         };
         assert_eq!(hint(Family::Fedora, &["mmdebstrap", "qemu-img"]), "sudo dnf install mmdebstrap qemu-img");
-        assert_eq!(
-            hint(Family::Arch, &["mmdebstrap", "setpriv"]),
-            "sudo pacman -S util-linux; this distribution has no known package for mmdebstrap: \
-             build the image on Debian or Ubuntu, and copy ~/.cache/ktcw-vm/images from there"
-        );
-        assert_eq!(hint(Family::Other, &["tar"]), "install with your package manager: tar");
+        let messages = [hint(Family::Arch, &["mmdebstrap", "setpriv"]), hint(Family::Other, &["tar"])];
+        insta::assert_snapshot!(messages.join("\n"));
     }
 
     #[test]
@@ -133,8 +124,8 @@ mod tests {
             let missing = missing_tools(family, true, |other| program != other, true);
             ImageError::MissingTools { missing, family }.to_string()
         };
-        assert_eq!(message(Family::Debian, "mmdebstrap"), "a tool needed to build the image is missing: mmdebstrap");
-        assert_eq!(message(Family::Debian, "mke2fs"), "a tool needed to build the image is missing: mke2fs (package e2fsprogs)");
+        let messages = [message(Family::Debian, "mmdebstrap"), message(Family::Debian, "mke2fs")];
+        insta::assert_snapshot!(messages.join("\n"));
     }
 
     #[test]

@@ -13,14 +13,14 @@ pub fn open(path: &Path) -> io::Result<File> {
     if metadata.is_dir() {
         return Err(io::ErrorKind::IsADirectory.into());
     }
-    if metadata.is_file() { Ok(file) } else { Err(io::Error::other("not a regular file")) }
+    if metadata.is_file() { Ok(file) } else { Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file")) }
 }
 
 /// Reads a text file. A file longer than `limit` bytes is an error.
 pub fn read_text(path: &Path, limit: u64) -> io::Result<String> {
     let mut text = String::new();
     if open(path)?.take(limit + 1).read_to_string(&mut text)? as u64 > limit {
-        return Err(io::Error::other(format!("longer than {} KiB", limit >> 10)));
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, format!("longer than {} KiB", limit >> 10)));
     }
     Ok(text)
 }
@@ -42,16 +42,15 @@ mod tests {
             assert_eq!(read_text(&at(name), 2048).expect(name).len(), 2048);
         }
         let begin = std::time::Instant::now();
-        for (path, reason) in [
-            (at("longer"), "longer than 2 KiB"),
-            (at("pipe"), "not a regular file"),
-            (at("socket"), "No such device"),
-            ("/dev/zero".into(), "not a regular file"),
-            (at(""), "is a directory"),
-            (at("nowhere"), "No such file"),
+        for (path, kind) in [
+            (at("longer"), io::ErrorKind::FileTooLarge),
+            (at("pipe"), io::ErrorKind::InvalidInput),
+            (at("socket"), io::Error::from(nix::errno::Errno::ENXIO).kind()),
+            ("/dev/zero".into(), io::ErrorKind::InvalidInput),
+            (at(""), io::ErrorKind::IsADirectory),
+            (at("nowhere"), io::ErrorKind::NotFound),
         ] {
-            let error = read_text(&path, 2048).expect_err(reason);
-            assert!(error.to_string().contains(reason), "{}: {error}", path.display());
+            assert_eq!(read_text(&path, 2048).map_err(|error| error.kind()), Err(kind), "{}", path.display());
         }
         assert!(begin.elapsed().as_secs() < 5);
     }

@@ -61,7 +61,7 @@ mod tests {
         let secret = Secret::new("hunter2");
         let printed = format!("{secret} {secret:?} {:?} {secret:>12}", Some(&secret));
         assert!(!printed.contains("hunter"), "{printed}");
-        assert!(printed.contains("<redacted>"));
+        insta::assert_snapshot!(printed);
         assert_eq!((secret.expose(), secret.len()), ("hunter2", 7));
     }
 }

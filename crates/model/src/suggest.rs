@@ -34,7 +34,7 @@ mod tests {
         ] {
             assert_eq!(nearest(word, known), name, "{word}");
         }
-        assert_eq!(did_you_mean("nospce", known), "; did you mean nospace?");
+        assert!(did_you_mean("nospce", known).contains("nospace"));
         assert_eq!(did_you_mean("nothing", known) + &did_you_mean("nospce", []), "");
     }
 }

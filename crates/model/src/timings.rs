@@ -142,19 +142,7 @@ mod tests {
 
     #[test]
     fn the_table_lists_stages_and_steps_by_start_time() {
-        let expected = "
-   began     took  stage
-                     node           step
-    0.0s     0.2s  preflight
-    0.3s     2.4s  network and volumes
-    0.3s     0.4s    cluster        pools
-    0.8s     1.9s    cluster        base volume
-    2.3s    15.3s  machines
-    2.3s     0.3s    controller-0   start
-    2.6s    15.0s    controller-0   ssh
-   17.7s     3.8s  golden snapshot
-";
-        assert_eq!(sample().table(), expected);
+        insta::assert_snapshot!(sample().table());
     }
 
     #[test]
@@ -165,7 +153,7 @@ mod tests {
         let (stage, step, error) = (Stage::Workers, "ready worker-1".to_owned(), "not ready".to_owned());
         timings.record(&Event::StepFailed { stage, step, node, elapsed: ms(900), error }, ms(1000));
         assert_eq!(timings.stages(), [Span { stage, began: ms(100), took: ms(900) }]);
-        assert!(timings.table().contains("    0.1s     0.9s    worker-1       ready\n"), "{}", timings.table());
+        insta::assert_snapshot!(timings.table());
     }
 
     /// Durations are objects with seconds and nanoseconds.

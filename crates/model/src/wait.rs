@@ -83,7 +83,7 @@ mod tests {
         .await
         .expect_err("must time out");
         assert_eq!(error.after, Duration::from_secs(10));
-        assert_eq!(error.to_string(), "not ready after 10 s; last seen: no leader (the last probe did not answer)");
+        insta::assert_snapshot!(error.to_string());
         assert_eq!(statuses, ["no leader"]);
     }
 

@@ -150,38 +150,38 @@ mod tests {
 
         let check = local_check(&dir, &plan, now());
         assert_eq!((check.verdict, check.hint.as_deref()), (Verdict::Pass, None), "{check:?}");
-        assert_eq!(check.summary, "5 certificates in the cluster directory are valid");
-        assert!(check.evidence.contains("admin: valid\netcd-admin: valid"), "{check:?}");
+        let mut checks = vec![check];
 
         let check = local_check(&dir, &plan, later(360));
         assert_eq!(check.verdict, Verdict::Pass, "{check:?}");
-        assert!(check.summary.contains("valid; admin: expires at "), "{check:?}");
+        checks.push(check);
 
         let check = local_check(&dir, &plan, later(366));
         assert_eq!((check.verdict, check.hint.as_deref()), (Verdict::Fail, Some("ktcw-vm certs renew -c lab")), "{check:?}");
-        assert!(check.summary.starts_with("admin: expired at ") && check.summary.ends_with(" (and 1 more)"), "{check:?}");
-        assert!(check.evidence.contains("etcd-admin: expired at ") && check.evidence.contains("etcd-ca: valid"), "{check:?}");
-        assert!(!check.evidence.contains("admin: valid"), "{check:?}");
+        checks.push(check);
 
         // Another key usage than planned.
         let mut other = plan.clone();
         other.certs.iter_mut().filter(|cert| cert.id == "admin").for_each(|cert| cert.usages = vec![Usage::Server]);
         let check = local_check(&dir, &other, now());
-        assert_eq!(check.summary, "admin: extended key usage is client, expected server");
         assert_eq!((check.verdict, check.hint.as_deref()), (Verdict::Fail, Some("ktcw-vm up -c lab")));
+        checks.push(check);
 
         // Signed by another CA, for another key.
         let (admin, etcd) = (dir.join("admin.pem"), dir.join("etcd-admin.pem"));
         let kept = std::fs::read(&admin).expect("read");
         std::fs::copy(&etcd, &admin).expect("copied");
         let check = local_check(&dir, &plan, now());
-        assert!(check.verdict == Verdict::Fail && check.summary.starts_with("admin: not signed by kubernetes-ca"), "{check:?}");
-        assert!(check.evidence.contains("\netcd-admin: valid"), "{check:?}");
+        assert_eq!(check.verdict, Verdict::Fail, "{check:?}");
+        checks.push(check);
         std::fs::write(&admin, kept).expect("put back");
 
         std::fs::remove_file(dir.join("etcd-admin-key.pem")).expect("removed");
         let check = local_check(&dir, &plan, now());
-        assert_eq!((check.verdict, check.summary.as_str()), (Verdict::Fail, "private key etcd-admin: missing"));
-        assert!(!check.evidence.contains("etcd-admin: valid"), "{check:?}");
+        assert_eq!(check.verdict, Verdict::Fail, "{check:?}");
+        checks.push(check);
+
+        let texts: Vec<String> = checks.iter().map(|check| format!("== {}\n{}", check.summary, check.evidence)).collect();
+        insta::assert_snapshot!(texts.join("\n"));
     }
 }

@@ -4,6 +4,7 @@ use crate::context::{LockedCluster, or_interrupted};
 use crate::env::Env;
 use crate::error::OpError;
 use crate::preconditions::{self, Command};
+use crate::reason::Reason;
 use crate::resolve;
 use crate::session::Session;
 use futures::future::join_all;
@@ -157,6 +158,8 @@ fn read_source(dir: &ClusterDir, lock: &Lock, source: &str) -> Result<(PathBuf, 
                 archive::ArchiveError::Unnamed { .. } => {
                     message.hint("give the image a name and save it by that name: docker tag ID hello:1")
                 }
+                archive::ArchiveError::Damaged { .. } => message.reason(Reason::Damaged),
+                archive::ArchiveError::Platform { .. } => message.reason(Reason::Incompatible),
                 _ => message,
             }
         })?;
@@ -206,6 +209,7 @@ fn save_from_tool(dir: &ClusterDir, name: &str, to: &File) -> Result<(), OpError
         false => refusals.join("; "),
     };
     Err(OpError::usage(format!("there is no file {name}; {asked}"))
+        .reason(Reason::NotFound)
         .hint("build or pull the image first, or pass an archive of it"))
 }
 

@@ -4,7 +4,7 @@ use crate::env::Env;
 use crate::error::OpError;
 use crate::preconditions::command_to_finish;
 use crate::preflight::firewall::Obstacle;
-use crate::preflight::{self, Refusal};
+use crate::preflight::{self, Refusal, Subject};
 use crate::session;
 use crate::snapshot::{self, Record, State};
 use crate::{network, resolve};
@@ -120,12 +120,12 @@ fn libvirt(
     };
     let (mut resolved, mut refusals) = resolve::draft(spec, &facts, &seen, image);
     // Already reported by `accel`.
-    refusals.retain(|refusal| !["kvm", "qemu"].contains(&refusal.about));
+    refusals.retain(|refusal| ![Subject::Kvm, Subject::Qemu].contains(&refusal.about));
     resolved.accel = accel;
     let plan = plan(spec, &resolved);
     let base_mib = resolve::base_mib(image);
     refusals.extend(preflight::judge(&plan, &facts, &seen, mark.as_ref(), base_mib, host.free_disk_mib()));
-    if !refusals.iter().any(|refusal| refusal.about == "memory") {
+    if !refusals.iter().any(|refusal| refusal.about == Subject::Memory) {
         let machines = format!("{} + {} VMs", spec.etcd, spec.workers);
         findings.push(Finding::ok(
             "memory",
@@ -135,7 +135,7 @@ fn libvirt(
     if let saved @ 1.. = ktcw_clients::ksm::Ksm::of_host().saved_mib() {
         findings.push(Finding::ok("ksm", format!("VMs share equal memory, which saves {saved} MiB")));
     }
-    if !refusals.iter().any(|refusal| refusal.about == "disk")
+    if !refusals.iter().any(|refusal| refusal.about == Subject::Disk)
         && let Some(free) = host.free_disk_mib()
     {
         findings.push(Finding::ok("disk", format!("{free} MiB free for the disks")));
@@ -143,7 +143,7 @@ fn libvirt(
     if let Some(text) = preflight::golden(&plan, &seen, mark.as_ref(), base_mib, host.free_disk_mib()) {
         findings.push(Finding::note("golden", text, "free disk space, or use up --no-golden"));
     }
-    findings.extend(refusals.into_iter().map(|refusal| Finding::missing(refusal.about, refusal.message, refusal.hint)));
+    findings.extend(refusals.into_iter().map(|refusal| Finding::missing(refusal.about.as_str(), refusal.message, refusal.hint)));
     findings.extend(reachability(env, &plan, &facts, &seen, host)?);
     Ok(findings)
 }
@@ -156,9 +156,9 @@ fn reachability(
     seen: &ObservedHost,
     host: &dyn Host,
 ) -> Result<Vec<Finding>, OpError> {
-    let finding = |Obstacle { prevents, refusal: Refusal { about, message, hint } }: Obstacle| match prevents {
-        true => Finding::missing(about, message, hint),
-        false => Finding::note(about, message, hint),
+    let finding = |Obstacle { prevents, refusal: Refusal { about, message, hint }, .. }: Obstacle| match prevents {
+        true => Finding::missing(about.as_str(), message, hint),
+        false => Finding::note(about.as_str(), message, hint),
     };
     let mut findings: Vec<Finding> = network::obstacles(facts, &seen.networks, plan).into_iter().map(finding).collect();
     // A new cluster gets a free subnet, so only an existing one can conflict with a route.
@@ -256,7 +256,7 @@ fn judge_kvm(choice: AccelChoice, verdict: &Verdict, listed: bool) -> (Accel, Fi
     let toward_kvm = resolve::kvm_hint(verdict, listed);
     match (resolve::choose_accel(choice, verdict, listed), verdict) {
         (Err(refusal), _) => {
-            let finding = Finding::missing(refusal.about, refusal.message, refusal.hint);
+            let finding = Finding::missing(refusal.about.as_str(), refusal.message, refusal.hint);
             (Accel::Kvm { cpu: CpuModel::HostPassthrough }, finding)
         }
         (Ok(accel), Verdict::Boots(cpu)) => (accel, booted(*cpu)),
@@ -323,17 +323,16 @@ mod tests {
         let some = ["virtqemud", "/usr/libexec/qemu-kvm", "qemu-img", "nft", "ip"];
         assert_eq!(message(Family::Suse, &some), Some(Some("sudo zypper install dnsmasq".to_owned())));
         let most = ["qemu-system-x86_64", "qemu-img", "dnsmasq", "iptables", "ip"];
-        let expected = "sudo dnf install libvirt-daemon-kvm; then: sudo systemctl enable --now libvirtd";
-        assert_eq!(message(Family::Fedora, &most), Some(Some(expected.to_owned())));
-        let own = programs(Family::Fedora, Init::None, |name| most.contains(&name)).and_then(|finding| finding.solution);
-        assert_eq!(own.as_deref(), Some("sudo dnf install libvirt-daemon-kvm; then: make setup"));
+        let with_systemd = message(Family::Fedora, &most).flatten();
+        let without = programs(Family::Fedora, Init::None, |name| most.contains(&name)).and_then(|finding| finding.solution);
+        insta::assert_snapshot!([with_systemd, without].map(|solution| solution.expect("libvirt is missing")).join("\n"));
         assert_eq!(programs(Family::Other, Init::None, |_| true).map(|finding| finding.message), None);
     }
 
     #[test]
     fn a_successful_test_boot_names_the_cpu_model() {
         let message = booted(CpuModel::HostPassthroughNoArchCapabilities).message;
-        assert_eq!(message, "a test guest booted, with CPU host-passthrough without arch-capabilities");
+        insta::assert_snapshot!(message);
     }
 
     /// For example a user outside the group kvm must not get a hint about firmware settings.
@@ -344,16 +343,15 @@ mod tests {
         let (accel, finding) = judge_kvm(AccelChoice::Auto, &forbidden, true);
         assert_eq!((accel, finding.ok, finding.optional), (Accel::Tcg, false, true));
         assert!(finding.message.contains(why), "{finding:?}");
-        let solution = finding.solution.expect("a way out");
-        assert!(solution.contains("usermod -aG kvm") && solution.contains("log in again"), "{solution}");
-        assert!(solution.contains("10-15 times slower") && !solution.contains("firmware"), "{solution}");
-        let (_, finding) = judge_kvm(AccelChoice::Kvm, &forbidden, true);
-        assert!(!finding.ok && finding.message.starts_with("could not verify KVM"), "{finding:?}");
+        let (_, unverified) = judge_kvm(AccelChoice::Kvm, &forbidden, true);
+        assert!(!unverified.ok, "{unverified:?}");
         let unlisted = Verdict::Unusable("libvirt reports no KVM support for x86_64".to_owned());
-        let (_, finding) = judge_kvm(AccelChoice::Auto, &unlisted, false);
-        assert!(finding.optional && finding.solution.is_some_and(|solution| solution.contains("firmware")));
-        let (_, finding) = judge_kvm(AccelChoice::Kvm, &unlisted, false);
-        assert!(!finding.ok && !finding.optional && finding.message.contains("reports no KVM"), "{finding:?}");
+        let (_, emulated) = judge_kvm(AccelChoice::Auto, &unlisted, false);
+        assert!(emulated.optional, "{emulated:?}");
+        let (_, refused) = judge_kvm(AccelChoice::Kvm, &unlisted, false);
+        assert!(!refused.ok && !refused.optional, "{refused:?}");
+        let shown = |finding: Finding| format!("{}\n  {}", finding.message, finding.solution.unwrap_or_default());
+        insta::assert_snapshot!([finding, unverified, emulated, refused].map(shown).join("\n"));
     }
 
     #[test]
@@ -361,7 +359,7 @@ mod tests {
         assert!(newer_qemu(Family::Debian).contains("bookworm-backports"));
         assert!(newer_qemu(Family::Arch).contains("pacman -S"));
         for family in [Family::Debian, Family::Fedora, Family::Rhel, Family::Arch, Family::Suse, Family::Other] {
-            assert!(newer_qemu(family).starts_with("QEMU 8.2 or later"));
+            assert!(newer_qemu(family).contains("8.2"));
         }
     }
 }

@@ -287,7 +287,7 @@ mod tests {
         let messages = std::cell::RefCell::new(Vec::new());
         context.report(context.remove(), &|text: &str| messages.borrow_mut().push(text.to_owned()));
         let text = messages.into_inner().join("\n");
-        assert!(text.contains("could not remove context ktcw-lab") && text.contains("kubectl config delete-context"), "{text}");
+        assert!(text.contains("ktcw-lab") && text.contains("kubectl config delete-context"), "{text}");
         assert_eq!(std::fs::read_to_string(&path).expect("there"), "not a kubeconfig");
     }
 

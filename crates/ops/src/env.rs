@@ -2,6 +2,7 @@
 
 use crate::certs::stored::item;
 use crate::error::OpError;
+use crate::reason::Reason;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
@@ -109,6 +110,7 @@ impl Env {
                 dir.name(),
                 host.uri()
             ))
+            .reason(Reason::OtherLibvirt)
             .hint(format!("use --connect '{recorded}', or leave it out"))),
             _ => Ok(host),
         }

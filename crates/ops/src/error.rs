@@ -2,6 +2,7 @@
 //! Converts errors of the other crates and adds hints.
 
 use crate::power::error::PowerError;
+use crate::reason::Reason;
 use crate::snapshot::error::SnapshotError;
 use ktcw_clients::kube::ApiError;
 use ktcw_clients::libvirt::HostError;
@@ -35,6 +36,8 @@ pub enum Kind {
 #[derive(Debug)]
 pub struct OpError {
     pub kind: Kind,
+    /// `None` if nobody needs to tell this error from others of its kind.
+    pub reason: Option<Reason>,
     pub message: String,
     /// What the failed operation left behind: a sentence, printed on a line of its own.
     pub left: Option<String>,
@@ -44,7 +47,7 @@ pub struct OpError {
 
 impl OpError {
     pub fn new(kind: Kind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), left: None, hint: None }
+        Self { kind, reason: None, message: message.into(), left: None, hint: None }
     }
     pub fn failed(message: impl ToString) -> Self {
         Self::new(Kind::Failed, message.to_string())
@@ -61,6 +64,10 @@ impl OpError {
     }
     pub fn host(message: impl ToString) -> Self {
         Self::new(Kind::Host, message.to_string())
+    }
+    pub fn reason(mut self, reason: Reason) -> Self {
+        self.reason = Some(reason);
+        self
     }
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
@@ -111,7 +118,13 @@ impl From<StoreError> for OpError {
             StoreError::NoCluster { .. } | StoreError::NoHome => Kind::Usage,
             _ => Kind::Failed,
         };
-        OpError { kind, hint: error.hint(), ..OpError::because(&error) }
+        let reason = match &error {
+            StoreError::NoCluster { .. } => Some(Reason::NotFound),
+            StoreError::Exists { .. } => Some(Reason::AlreadyExists),
+            StoreError::Damaged { .. } => Some(Reason::Damaged),
+            _ => None,
+        };
+        OpError { kind, reason, hint: error.hint(), ..OpError::because(&error) }
     }
 }
 
@@ -138,7 +151,9 @@ impl From<HostError> for OpError {
                 let solution =
                     hint_without_systemd(uri, reason, distro::init_system()).map(str::to_owned).or_else(|| error.hint());
                 let solution = solution.unwrap_or_else(|| "`ktcw-vm doctor` shows what is missing".to_owned());
-                OpError::host(&error).hint(format!("{solution}; to use another libvirt: --connect URI"))
+                OpError::host(&error)
+                    .reason(Reason::Unreachable)
+                    .hint(format!("{solution}; to use another libvirt: --connect URI"))
             }
             HostError::Address { .. } => OpError::usage(error.to_string()).with_hint(error.hint()),
             HostError::NotOurs { .. } => OpError::host(&error).hint("choose another cluster name with -c NAME"),
@@ -175,7 +190,9 @@ impl From<SnapshotError> for OpError {
             SnapshotError::Host(error) => error.into(),
             SnapshotError::Store(error) => error.into(),
             SnapshotError::Journal(error) => error.into(),
-            SnapshotError::MissingParts { .. } => OpError::host(&error).left("No changes were made.").with_hint(error.hint()),
+            SnapshotError::MissingParts { .. } => {
+                OpError::host(&error).reason(Reason::Incompatible).left("No changes were made.").with_hint(error.hint())
+            }
         }
     }
 }
@@ -210,7 +227,12 @@ impl From<ImageError> for OpError {
             // The rest are unmet host requirements: tools, namespaces, disk space.
             _ => Kind::Host,
         };
-        OpError::new(kind, chain(&error)).with_hint(error.hint())
+        let reason = match &error {
+            ImageError::Unavailable { .. } => Some(Reason::Unavailable),
+            ImageError::Damaged { .. } => Some(Reason::Damaged),
+            _ => None,
+        };
+        OpError { reason, hint: error.hint(), ..OpError::new(kind, chain(&error)) }
     }
 }
 
@@ -225,7 +247,7 @@ mod tests {
         let hint = |uri, reason, init| hint_without_systemd(uri, reason, init);
         for reason in [missing, dead] {
             let text = hint("qemu:///system", reason, Init::None).expect("a hint");
-            assert!(text.contains("`make setup`") && text.contains("bin/ktcw-vm") && !text.contains("systemctl"));
+            assert!(text.contains("make setup") && text.contains("bin/ktcw-vm") && !text.contains("systemctl"));
             assert_eq!(hint("qemu:///system", reason, Init::Systemd), None);
             assert_eq!(hint("qemu+ssh://root@lab/system", reason, Init::None), None);
         }

@@ -122,8 +122,7 @@ mod tests {
         assert_eq!(names(&users(parent.path()).expect("read")), ["one", "two"]);
         std::fs::write(two.path().join("plan.json"), "{").expect("written");
         let error = users(parent.path()).expect_err("unreadable");
-        assert!(error.message.contains("cluster two") && error.hint.is_some(), "{error:?}");
-        assert_eq!(error.left.as_deref(), Some("No changes were made."));
+        insta::assert_snapshot!(error.text().replace(&parent.path().display().to_string(), "DIR"));
     }
 
     #[test]

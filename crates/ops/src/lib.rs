@@ -32,6 +32,7 @@ pub mod power;
 pub mod preconditions;
 pub mod preflight;
 pub mod proxy;
+pub mod reason;
 pub mod resolve;
 pub mod samples;
 pub mod session;
@@ -52,3 +53,4 @@ pub mod versions;
 
 pub use env::{Env, Frontend};
 pub use error::{Kind, OpError};
+pub use reason::Reason;

@@ -173,14 +173,8 @@ mod tests {
             let message = chosen(node, Some(component)).expect_err(component);
             assert_eq!(chosen(component, Some(node)).expect_err(component), message);
         }
-        assert!(chosen("etcd", Some("controller-9")).expect_err("no such").starts_with("no node controller-9; accepted: "));
-        let slip = chosen("etcd", Some("controler-1")).expect_err("mistyped");
-        assert!(
-            slip.starts_with("unknown node or component controler-1; ") && slip.contains("did you mean controller-"),
-            "{slip}"
-        );
-        let both = "kubelet and etcd are both components; accepted: one of them, or one and a node";
-        assert_eq!(chosen("kubelet", Some("etcd")).expect_err("two components"), both);
+        let refused = [("etcd", "controller-9"), ("etcd", "controler-1"), ("kubelet", "etcd")];
+        insta::assert_snapshot!(refused.map(|(what, other)| chosen(what, Some(other)).expect_err(other)).join("\n"));
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! Reads this host's packet filter and routes, and finds rules and routes that would block a cluster.
 
 use crate::error::OpError;
-use crate::preflight::Refusal;
 use crate::preflight::firewall::{Obstacle, Setting};
+use crate::preflight::{Refusal, Subject};
 use ktcw_clients::libvirt::client::is_local;
 use ktcw_clients::libvirt::firewall::{self, Backend};
 use ktcw_clients::libvirt::route::{RouteConflict, route_conflict};
@@ -45,7 +45,7 @@ pub async fn route_of(uri: Option<String>, plan: Arc<Plan>) -> Option<RouteConfl
 }
 
 pub fn refusal(conflict: RouteConflict) -> Refusal {
-    Refusal { about: "route", message: conflict.message, hint: conflict.hint }
+    Refusal { about: Subject::Route, message: conflict.message, hint: conflict.hint }
 }
 
 /// Firewall rules and routes that prevent the cluster from working. Lesser problems are sent as notes.

@@ -9,6 +9,7 @@ use crate::error::OpError;
 use crate::node::loss::RemoveRequest;
 use crate::outcome::Outcome;
 use crate::preconditions::{self, Command};
+use crate::reason::Reason;
 use crate::session::Session;
 use crate::settings::SettingsFiles;
 use crate::snapshot::golden_record;
@@ -111,6 +112,7 @@ fn spec_without(session: &Session, args: &RemoveRequest) -> Result<ClusterSpec, 
     }
     settled.without(node, args.force).map_err(|why| {
         OpError::usage(format!("{node} cannot be removed: {why}"))
+            .reason(Reason::NotRemovable)
             .hint(format!("to delete the whole cluster: ktcw-vm down -c {}", stored.name))
     })
 }
@@ -139,10 +141,13 @@ fn check_quorum(plan: &Plan, node: &NodeName, silent: &[(NodeName, String)]) -> 
     let votes = |member: &&NodeName| !joining(member) || !silent.iter().any(|(other, _)| other == *member);
     let members: Vec<&NodeName> = plan.controllers().map(|member| &member.name).filter(votes).collect();
     let refused = |why: String| {
-        OpError::failed(format!("{node} cannot be removed: {why}")).left("No changes were made.").hint(format!(
-            "to see details: ktcw-vm verify -c {0}; to start members that are off: ktcw-vm up -c {0}",
-            plan.cluster
-        ))
+        OpError::failed(format!("{node} cannot be removed: {why}"))
+            .reason(Reason::WouldLoseQuorum)
+            .left("No changes were made.")
+            .hint(format!(
+                "to see details: ktcw-vm verify -c {0}; to start members that are off: ktcw-vm up -c {0}",
+                plan.cluster
+            ))
     };
     let answers = |member: &NodeName| !silent.iter().any(|(other, _)| other == member);
     let why = || silent.iter().map(|(node, why)| format!("{node}: {why}")).collect::<Vec<_>>().join("; ");
@@ -224,11 +229,9 @@ mod tests {
         let check = |node, members: &[u8]| check_quorum(&plan, &NodeName::controller(node), &silent(members));
         assert!(check(2, &[]).is_ok());
         assert!(check(1, &[1]).is_ok(), "a failed member can be removed");
-        let text = check(2, &[1]).expect_err("the remaining two have no quorum").text();
-        let expected = "only 1 of the 2 remaining etcd members answer; quorum is 2 (controller-1: connection refused)";
-        assert!(text.contains(expected), "{text}");
-        let text = check(1, &[1, 2]).expect_err("there is no quorum").text();
-        assert!(text.contains("only 1 of 3 etcd members answer; quorum is 2"), "{text}");
+        let would_lose = check(2, &[1]).expect_err("the remaining two have no quorum");
+        let has_lost = check(1, &[1, 2]).expect_err("there is no quorum");
+        insta::assert_snapshot!([would_lose.text(), has_lost.text()].join("\n"));
 
         // A second member was added but never started, so it is at most a learner.
         let one = samples::plan("ktcw", 1, 0, Accel::Tcg);

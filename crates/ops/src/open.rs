@@ -3,6 +3,7 @@
 use crate::env::Env;
 use crate::error::OpError;
 use crate::proxy::{Target, forward_all, listen_for_user};
+use crate::reason::Reason;
 use crate::session::Session;
 use ktcw_clients::kube::ApiError;
 use ktcw_clients::netns;
@@ -87,7 +88,9 @@ pub async fn open(env: &Env, namespace: &str, name: &str, port: Option<u16>) -> 
             Ok(object) => object,
             Err(ApiError::Status { status: 404, .. }) => {
                 let missing = format!("there is no service {name} in namespace {namespace}");
-                return Readiness::Ready(Err(OpError::usage(missing).hint(format!("ktcw-vm kubectl {flag} get services"))));
+                return Readiness::Ready(Err(OpError::usage(missing)
+                    .reason(Reason::NotFound)
+                    .hint(format!("ktcw-vm kubectl {flag} get services"))));
             }
             Err(error) => return Readiness::Ready(Err(error.into())),
         };
@@ -182,6 +185,6 @@ mod tests {
         assert_eq!(find("LoadBalancer", json!([]), 30080, None), Err(NO_ADDRESS.to_owned()));
         assert_eq!(find("NodePort", json!([]), 30080, None).as_deref(), Ok("192.168.77.101:30080"));
         assert_eq!(find("ClusterIP", json!([]), 0, Some(443)).as_deref(), Ok("10.96.0.7:443"));
-        assert_eq!(find("ClusterIP", json!([]), 0, Some(8080)), Err("has no port 8080; its ports: 80, 443".to_owned()));
+        insta::assert_snapshot!(find("ClusterIP", json!([]), 0, Some(8080)).expect_err("no such port"));
     }
 }

@@ -36,7 +36,7 @@ pub fn preview(env: &Env, spec: &ClusterSpec, existing: Option<&ClusterDir>) -> 
         immutable_fields::check(old, dir.spec(), &plan)?;
     }
     if let Some((facts, networks)) = &host {
-        notes.extend(network::obstacles(facts, networks, &plan).into_iter().map(|Obstacle { prevents, refusal }| {
+        notes.extend(network::obstacles(facts, networks, &plan).into_iter().map(|Obstacle { prevents, refusal, .. }| {
             let consequence = if prevents { "`up` will refuse this cluster: " } else { "" };
             format!("{consequence}{}; {}", refusal.message, refusal.hint)
         }));

@@ -6,6 +6,7 @@ use crate::lab::{LabRecords, Refused};
 use crate::power::state::{ClusterPower, Power};
 use crate::power::stopped_or_paused;
 use crate::preconditions;
+use crate::reason::Reason;
 use crate::snapshot::{OpenRestore, golden_record, open_restore};
 use ktcw_clients::libvirt::DomainState;
 use ktcw_drill::inject;
@@ -292,7 +293,24 @@ pub fn check_machines(command: Command, power: &Power, cluster: &str) -> Result<
 
 impl Condition {
     fn refusal(&self, command: Command, cluster: &str) -> OpError {
-        OpError::failed(self.message(cluster)).with_hint(self.solution(command, cluster))
+        OpError::failed(self.message(cluster)).reason(self.reason()).with_hint(self.solution(command, cluster))
+    }
+
+    fn reason(&self) -> Reason {
+        match self {
+            Condition::GoldenOnly => Reason::GoldenOnly,
+            Condition::InterruptedFork
+            | Condition::InterruptedImport
+            | Condition::InterruptedRestore(_)
+            | Condition::InterruptedLabReset(_)
+            | Condition::InterruptedEtcdRestore(_)
+            | Condition::UnfinishedUpgrade => Reason::Unfinished,
+            Condition::ActiveFault { .. } => Reason::ActiveFault,
+            Condition::OpenLab(open) => open.reason(),
+            Condition::Paused | Condition::Off | Condition::PartlyRunning(_) | Condition::StoppedNodes { .. } => {
+                Reason::NotRunning
+            }
+        }
     }
 
     pub fn message(&self, cluster: &str) -> String {

@@ -4,6 +4,7 @@ pub mod firewall;
 
 use crate::error::OpError;
 use crate::preflight;
+use crate::reason::Reason;
 use crate::snapshot::{SpaceEstimate, at_most};
 use ktcw_clients::libvirt::client::is_local;
 use ktcw_clients::libvirt::{DomainState, HostFacts, ObservedDomain, ObservedHost, ObservedPool, Owner};
@@ -14,14 +15,47 @@ use std::fmt;
 /// A reason why the cluster cannot run on this host, and what to do about it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
-    pub about: &'static str,
+    pub about: Subject,
     pub message: String,
     pub hint: String,
 }
 
+/// The part of the host that a refusal is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Subject {
+    Libvirt,
+    Memory,
+    Disk,
+    Name,
+    Subnet,
+    Route,
+    Firewall,
+    Image,
+    Qemu,
+    Kvm,
+}
+
+impl Subject {
+    /// The label in errors and in the findings of `doctor`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Subject::Libvirt => "libvirt",
+            Subject::Memory => "memory",
+            Subject::Disk => "disk",
+            Subject::Name => "name",
+            Subject::Subnet => "subnet",
+            Subject::Route => "route",
+            Subject::Firewall => "firewall",
+            Subject::Image => "image",
+            Subject::Qemu => "qemu",
+            Subject::Kvm => "kvm",
+        }
+    }
+}
+
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}\n  {}", self.about, self.message, self.hint)
+        write!(f, "{}: {}\n  {}", self.about.as_str(), self.message, self.hint)
     }
 }
 
@@ -88,7 +122,7 @@ fn all_refusals(
 /// VMs on another host are behind its NAT, so SSH from here cannot reach them.
 fn remote_libvirt(facts: &HostFacts) -> Option<Refusal> {
     (!is_local(&facts.uri)).then(|| Refusal {
-        about: "libvirt",
+        about: Subject::Libvirt,
         message: format!("{} is on another host, whose VMs cannot be reached from here", facts.uri),
         hint: "run ktcw-vm on that host, without --connect".to_owned(),
     })
@@ -97,7 +131,7 @@ fn remote_libvirt(facts: &HostFacts) -> Option<Refusal> {
 /// Found early: otherwise creating the network would fail after the directory and keys were created.
 fn no_bridges(facts: &HostFacts) -> Option<Refusal> {
     (!facts.bridges).then(|| Refusal {
-        about: "libvirt",
+        about: Subject::Libvirt,
         message: format!("{} is a user session, which cannot create the bridge that the VMs need", facts.uri),
         hint: "use --connect qemu:///system; `make setup` gives you access".to_owned(),
     })
@@ -112,7 +146,7 @@ fn memory(plan: &Plan, facts: &HostFacts, seen: &ObservedHost, mark: Option<&Own
     let new: Vec<_> = plan.nodes.iter().filter(|node| wanted(node) && !runs(&node.domain.name)).collect();
     let need: u64 = new.iter().map(|node| resident_mib(node)).sum();
     (need > facts.free_memory_mib).then(|| Refusal {
-        about: "memory",
+        about: Subject::Memory,
         message: format!(
             "{} {need} MiB to start, but the host has only {} of {} MiB free",
             if new.len() == 1 { "1 VM needs".to_owned() } else { format!("{} VMs need", new.len()) },
@@ -189,7 +223,7 @@ fn disks(plan: &Plan, seen: &ObservedHost, mark: Option<&Owner>, base_mib: u64, 
 fn disk(plan: &Plan, seen: &ObservedHost, mark: Option<&Owner>, base_mib: u64, free_disk_mib: Option<u64>) -> Option<Refusal> {
     let Disks { base, machines, need, free } = disks(plan, seen, mark, base_mib, free_disk_mib)?;
     (need > free).then(|| Refusal {
-        about: "disk",
+        about: Subject::Disk,
         message: format!(
             "the disks need up to {need} MiB (image {base}, VMs {machines}, reserve {DISK_RESERVE_MIB}), but the pool has only {free} MiB \
              free"
@@ -221,7 +255,7 @@ fn names(plan: &Plan, seen: &ObservedHost, mark: Option<&Owner>) -> Vec<Refusal>
                 format!("use another cluster name: -c {}-2", plan.cluster),
             ),
         };
-        refusals.push(Refusal { about: "name", message, hint });
+        refusals.push(Refusal { about: Subject::Name, message, hint });
     };
     for domain in &seen.domains {
         if plan.nodes.iter().any(|node| node.domain.name == domain.name || node.uuid == domain.uuid) {
@@ -238,7 +272,7 @@ fn names(plan: &Plan, seen: &ObservedHost, mark: Option<&Owner>) -> Vec<Refusal>
     let (name, uuid) = (&plan.storage.image_pool, plan.storage.image_pool_uuid);
     for pool in seen.pools.iter().filter(|pool| (pool.name == *name) != (pool.uuid == uuid)) {
         refusals.push(Refusal {
-            about: "name",
+            about: Subject::Name,
             message: format!("pool {} conflicts with the image pool {name} of ktcw-vm, and was not created by it", pool.name),
             hint: format!("rename the pool or remove it: virsh pool-undefine {}", pool.name),
         });
@@ -253,7 +287,7 @@ fn ranges(plan: &Plan, seen: &ObservedHost) -> Vec<Refusal> {
     others
         .filter(|network| network.subnets.iter().any(|subnet| overlaps(subnet, &plan.network.subnet)))
         .map(|network| Refusal {
-            about: "subnet",
+            about: Subject::Subnet,
             message: format!("{} is already used by libvirt network {}", plan.network.subnet, network.name),
             hint: "use another --subnet, or omit it to have a free one chosen".to_owned(),
         })
@@ -264,7 +298,7 @@ fn ranges(plan: &Plan, seen: &ObservedHost) -> Vec<Refusal> {
 pub fn judge_accel(accel: &Accel, qemu_refusal: Option<String>) -> Option<Refusal> {
     match (accel, qemu_refusal) {
         (Accel::Tcg, Some(message)) => Some(Refusal {
-            about: "qemu",
+            about: Subject::Qemu,
             message,
             hint: "install QEMU 8.2 or later (Debian 12: from bookworm-backports), or use a host with KVM".to_owned(),
         }),
@@ -278,7 +312,9 @@ pub fn refuse(refusals: &[preflight::Refusal]) -> Result<(), OpError> {
         return Ok(());
     }
     let all: Vec<String> = refusals.iter().map(ToString::to_string).collect();
-    Err(OpError::host(format!("this host cannot run the cluster:\n{}", all.join("\n"))).left("No changes were made."))
+    Err(OpError::host(format!("this host cannot run the cluster:\n{}", all.join("\n")))
+        .reason(Reason::HostUnfit)
+        .left("No changes were made."))
 }
 
 #[cfg(test)]

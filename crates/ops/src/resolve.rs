@@ -3,7 +3,7 @@
 //! reads.
 
 use crate::error::{OpError, chain};
-use crate::preflight::{Refusal, judge_accel};
+use crate::preflight::{Refusal, Subject, judge_accel};
 use ipnet::Ipv4Net;
 use ktcw_clients::libvirt::{HostFacts, HostRoute, ObservedHost, ObservedNetwork, SubnetError, choose_subnet, host_routes};
 use ktcw_image::accel::{self, Verdict};
@@ -83,7 +83,7 @@ fn has(seen: &ObservedHost, storage: &StoragePlan, volume: &str) -> bool {
 /// this verifies its checksum, which takes a second or two.
 pub fn damaged(found: &Result<Option<Image>, ImageError>, storage: &StoragePlan, seen: &ObservedHost) -> Option<Refusal> {
     let refusal = |error: &ImageError| Refusal {
-        about: "image",
+        about: Subject::Image,
         message: chain(error),
         hint: error.hint().unwrap_or_else(|| "to see the images: ktcw-vm image list".to_owned()),
     };
@@ -252,7 +252,7 @@ pub fn choose_accel(choice: AccelChoice, verdict: &Verdict, listed: bool) -> Res
         (AccelChoice::Tcg, _) => Ok(Accel::Tcg),
         (_, Verdict::Boots(cpu)) => Ok(Accel::Kvm { cpu: *cpu }),
         (AccelChoice::Kvm, Verdict::Unusable(why)) => Err(Refusal {
-            about: "kvm",
+            about: Subject::Kvm,
             message: format!("guests do not boot under KVM on this host: {why}"),
             hint: format!("use --accel tcg (slow), or {}", kvm_hint(verdict, listed)),
         }),
@@ -327,7 +327,7 @@ pub fn draft(spec: &ClusterSpec, facts: &HostFacts, seen: &ObservedHost, image: 
     };
     refusals.extend(judge_accel(&accel, accel::check_qemu(&facts.qemu_version, &accel).err().map(|refusal| refusal.to_string())));
     let subnet = subnet(spec, &seen.networks).unwrap_or_else(|error| {
-        refusals.push(Refusal { about: "subnet", message: error.to_string(), hint: ANOTHER_SUBNET.to_owned() });
+        refusals.push(Refusal { about: Subject::Subnet, message: error.to_string(), hint: ANOTHER_SUBNET.to_owned() });
         // A placeholder (RFC 5737, TEST-NET-1) that conflicts with nothing: the problem is already reported.
         Ipv4Net::new_assert(std::net::Ipv4Addr::new(192, 0, 2, 0), 24)
     });
@@ -496,9 +496,7 @@ mod tests {
         let warnings = of(&["10.244.7.0/24", "10.96.0.0/16"]);
         assert_eq!(warnings.len(), 2, "{warnings:?}");
         assert!(
-            warnings[0].contains("10.244.7.0/24 ")
-                && warnings[0].contains("--pod-cidr")
-                && warnings[1].contains("--service-cidr"),
+            warnings[0].contains("10.244.7.0/24") && warnings[0].contains("--pod-cidr") && warnings[1].contains("--service-cidr"),
             "{warnings:?}"
         );
     }
@@ -511,8 +509,8 @@ mod tests {
         let wanted = |accel| spec(RawSpec { subnet: Some("192.168.237.0/24".into()), accel: Some(accel), ..RawSpec::default() });
         facts.qemu_version = "7.2.0".to_owned();
         let about = |accel| draft(&wanted(accel), &facts, &seen, None).1.iter().map(|refusal| refusal.about).collect::<Vec<_>>();
-        assert_eq!(about(AccelChoice::Tcg), ["qemu", "subnet"]);
-        assert_eq!(about(AccelChoice::Auto), ["subnet"], "whether KVM works is still unknown");
+        assert_eq!(about(AccelChoice::Tcg), [Subject::Qemu, Subject::Subnet]);
+        assert_eq!(about(AccelChoice::Auto), [Subject::Subnet], "whether KVM works is still unknown");
         let (_, refusals) = draft(&wanted(AccelChoice::Kvm), &facts, &seen, None);
         assert!(refusals[0].message.contains("192.168.237.0/24") && refusals[0].message.contains("around"), "{refusals:?}");
     }
@@ -527,13 +525,12 @@ mod tests {
             let (resolved, refusals) = draft(&wanted(accel), facts, &seen, None);
             (resolved.accel, refusals.iter().map(|refusal| refusal.about).collect::<Vec<_>>())
         };
-        assert_eq!(drafted(AccelChoice::Auto, &facts), (Accel::Tcg, vec!["qemu"]));
+        assert_eq!(drafted(AccelChoice::Auto, &facts), (Accel::Tcg, vec![Subject::Qemu]));
         let newer = HostFacts { qemu_version: "10.0.2".to_owned(), ..facts.clone() };
         assert_eq!(drafted(AccelChoice::Auto, &newer), (Accel::Tcg, vec![]));
-        assert_eq!(drafted(AccelChoice::Kvm, &facts).1, ["kvm"]);
+        assert_eq!(drafted(AccelChoice::Kvm, &facts).1, [Subject::Kvm]);
         let (_, refusals) = draft(&wanted(AccelChoice::Kvm), &newer, &seen, None);
-        let text = refusals[0].to_string();
-        assert!(text.contains("reports no KVM") && text.contains("--accel tcg") && text.contains("firmware"), "{text}");
+        insta::assert_snapshot!(refusals[0].to_string());
     }
 
     /// After a host reboot, pools are inactive and do not list their volumes.
@@ -561,18 +558,15 @@ mod tests {
         let forbidden = Verdict::Forbidden("no permission to open /dev/kvm; add your user to the group kvm".to_owned());
         assert_eq!(choose_accel(AccelChoice::Auto, &forbidden, true), Ok(Accel::Tcg));
         let note = accel_note(AccelChoice::Auto, &forbidden).expect("a note");
-        for words in ["10-15 times slower", "no permission to open /dev/kvm", "usermod -aG kvm", "keep TCG"] {
-            assert!(note.contains(words), "{words}: {note}");
-        }
         let trusted = Accel::Kvm { cpu: CpuModel::HostPassthrough };
         assert_eq!(choose_accel(AccelChoice::Kvm, &forbidden, true), Ok(trusted));
-        assert!(accel_note(AccelChoice::Kvm, &forbidden).is_some_and(|note| note.contains("because of --accel kvm")));
+        let unverified = accel_note(AccelChoice::Kvm, &forbidden).expect("a note");
         let boots = Verdict::Boots(CpuModel::Nehalem);
         assert_eq!(choose_accel(AccelChoice::Auto, &boots, true), Ok(Accel::Kvm { cpu: CpuModel::Nehalem }));
         assert_eq!(accel_note(AccelChoice::Auto, &boots), None);
         // If KVM exists but the guest does not boot, the kernel is the likely cause, not the firmware.
         let hangs = Verdict::Unusable("not booted after 45 s".to_owned());
         let refusal = choose_accel(AccelChoice::Kvm, &hangs, true).expect_err("asked for");
-        assert!(refusal.hint.contains("try another --kernel") && !refusal.hint.contains("firmware"), "{refusal}");
+        insta::assert_snapshot!([note, unverified, refusal.to_string()].join("\n"));
     }
 }

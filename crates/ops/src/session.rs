@@ -2,6 +2,7 @@
 
 use crate::env::{self, Env};
 use crate::error::OpError;
+use crate::reason::Reason;
 use ktcw_clients::kube::Api;
 use ktcw_clients::libvirt::Owner;
 use ktcw_clients::ssh::client::SshGuests;
@@ -64,6 +65,7 @@ impl Session {
         self.plan.node(name).ok_or_else(|| {
             let all: Vec<String> = self.plan.nodes.iter().map(|node| node.name.to_string()).collect();
             OpError::usage(format!("cluster {} has no node {name}; it has {}", self.plan.cluster, all.join(", ")))
+                .reason(Reason::NotFound)
         })
     }
 }
@@ -119,6 +121,7 @@ mod tests {
         fresh.dir.save_plan(&lock, &planned("192.168.78.0/24")).expect("saved");
         drop(lock);
         let error = late.lock("stop", |_| Ok(())).err().expect("another plan");
-        assert!(error.kind == Kind::Busy && error.hint.is_some_and(|hint| hint.contains("again")), "{}", error.message);
+        let changed = StoreError::Changed { path: fresh.dir.path().to_owned() };
+        assert_eq!((error.kind, error.text()), (Kind::Busy, OpError::from(changed).text()));
     }
 }

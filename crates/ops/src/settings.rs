@@ -2,6 +2,7 @@
 //! Kubernetes components with the components themselves.
 
 use crate::error::OpError;
+use crate::reason::Reason;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use ktcw_model::digest;
@@ -98,6 +99,7 @@ pub fn check_registries(urls: &[String]) -> Result<(), OpError> {
         });
         if let Err(error) = connected {
             return Err(OpError::usage(format!("registries: cannot connect to {url}: {error}"))
+                .reason(Reason::Unreachable)
                 .left("No changes were made.")
                 .hint("start the registry, or remove it from the config file"));
         }
@@ -297,6 +299,7 @@ pub fn rejected_args(spec: &ClusterSpec, programs: &Path) -> Vec<OpError> {
             return Ok(());
         }
         Err(OpError::usage(format!("{name} rejects the arguments in [{table}]: {reason}"))
+            .reason(Reason::InvalidSettings)
             .left("No changes were made.")
             .hint(format!("{} --help lists them", program.display())))
     };
@@ -370,17 +373,16 @@ mod tests {
         assert_eq!(text(&spec, &contents, "/etc/containerd/certs.d/docker.io/hosts.toml"), expected);
         toml::from_str::<toml::Table>(expected).expect("TOML");
         assert!(!format!("{spec:?}").contains("amFuZ"), "the specification has no secrets");
-        for (bad, reason) in [
-            ("[registries.\"*\"]\nusername = \"a\"\npassword-file = \"token\"", "sent to every registry"),
-            ("[registries.\"a.b\"]\nusername = \"a\"", "needed together"),
-            ("[registries.\"a.b\"]\nca = \"token\"", "no PEM certificate"),
-            ("[registries.\"a.b\"]\nmirrors = [\"mirror\"]", "is not the URL of a mirror"),
-            ("[registries.\"https://a.b\"]", "is not a registry"),
-            ("[pull-proxy]\nurl = \"proxy:3128\"", "is not the URL of a proxy"),
-        ] {
-            let found = read(dir.path(), bad, None).expect_err(bad);
-            assert!(found.contains(reason), "{found}");
-        }
+        let invalid = [
+            "[registries.\"*\"]\nusername = \"a\"\npassword-file = \"token\"",
+            "[registries.\"a.b\"]\nusername = \"a\"",
+            "[registries.\"a.b\"]\nca = \"token\"",
+            "[registries.\"a.b\"]\nmirrors = [\"mirror\"]",
+            "[registries.\"https://a.b\"]",
+            "[pull-proxy]\nurl = \"proxy:3128\"",
+        ];
+        let errors = invalid.map(|config| read(dir.path(), config, None).expect_err(config));
+        insta::assert_snapshot!(errors.concat().replace(&dir.path().display().to_string(), "DIR"));
     }
 
     #[test]

@@ -6,6 +6,7 @@ use crate::env::Env;
 use crate::error::OpError;
 use crate::power::{self, Stopped};
 use crate::preconditions::{self, Command};
+use crate::reason::Reason;
 use crate::verify::members;
 use ktcw_clients::libvirt::DomainState;
 use ktcw_clients::ssh::Guest;
@@ -75,10 +76,13 @@ fn judge_quorum(plan: &Plan, silent: &[(NodeName, String)], how: PowerAction, no
             PowerAction::Stop => "stop",
             PowerAction::Pause => "pause",
         };
-        OpError::failed(format!("{}{why}", quorum_error(node, left, needed))).left("No changes were made.").hint(format!(
-            "to {verb} all VMs: ktcw-vm {verb} -c {0}; to {verb} {node} anyway: ktcw-vm {verb} --node {node} -c {0} --force",
-            plan.cluster
-        ))
+        OpError::failed(format!("{}{why}", quorum_error(node, left, needed)))
+            .reason(Reason::WouldLoseQuorum)
+            .left("No changes were made.")
+            .hint(format!(
+                "to {verb} all VMs: ktcw-vm {verb} -c {0}; to {verb} {node} anyway: ktcw-vm {verb} --node {node} -c {0} --force",
+                plan.cluster
+            ))
     })
 }
 
@@ -102,20 +106,13 @@ mod tests {
         assert_eq!(check(1, &[], PowerAction::Stop), Ok(()));
         assert_eq!(check(2, &[2], PowerAction::Stop), Ok(()), "it has no vote anyway");
         assert_eq!(check(1, &[0, 2], PowerAction::Pause), Ok(()), "quorum is already lost");
-        let text = check(1, &[2], PowerAction::Stop).expect_err("one of three is left");
-        let expected = "error: without controller-1, etcd would lose quorum: 1 member left, 2 needed (controller-2: connection refused)\n\
-                        No changes were made.\n\
-                        hint: to stop all VMs: ktcw-vm stop -c ktcw; to stop controller-1 anyway: ktcw-vm stop --node controller-1 \
-                        -c ktcw --force";
-        assert_eq!(text, expected);
-        let text = check(1, &[2], PowerAction::Pause).expect_err("one of three is left");
-        assert!(text.ends_with("to pause controller-1 anyway: ktcw-vm pause --node controller-1 -c ktcw --force"), "{text}");
+        let errors = [PowerAction::Stop, PowerAction::Pause].map(|how| check(1, &[2], how).expect_err("one of three is left"));
+        insta::assert_snapshot!(errors.join("\n"));
     }
 
     #[test]
     fn the_quorum_error_uses_singular_and_plural() {
         let text = |left| quorum_error(&NodeName::controller(1), left, 3);
-        assert_eq!(text(1), "without controller-1, etcd would lose quorum: 1 member left, 3 needed");
-        assert_eq!(text(2), "without controller-1, etcd would lose quorum: 2 members left, 3 needed");
+        insta::assert_snapshot!([1, 2].map(text).join("\n"));
     }
 }

@@ -5,6 +5,7 @@ use crate::certs::stored::item;
 use crate::error::OpError;
 use crate::power::Machines;
 use crate::power::state::ClusterPower;
+use crate::reason::Reason;
 use crate::session::Session;
 use ktcw_clients::netns;
 use ktcw_model::plan::{Ca, PkiItem, Plan};
@@ -126,7 +127,8 @@ pub fn merge_kubeconfig(session: &Session) -> Result<PathBuf, OpError> {
         (false, true) => None,
     };
     if let Some((why, solution)) = apart {
-        return Err(OpError::failed(format!("cluster {cluster} {why}")).left("Your kubeconfig was not changed.").hint(solution));
+        let error = OpError::failed(format!("cluster {cluster} {why}")).left("Your kubeconfig was not changed.").hint(solution);
+        return Err(OpError { reason: session.plan.network.namespace.then_some(Reason::IsFork), ..error });
     }
     let path = users_kubeconfig()?;
     let plan = session.plan.kubeconfigs.iter().find(|kubeconfig| kubeconfig.id == "admin");

@@ -217,13 +217,13 @@ mod tests {
         assert_eq!(begin(None, at(15), 14), Ok(None));
         assert_eq!(begin(Some(3), at(15), 14), Ok(Some(3)));
         assert_eq!((kept(5, false), kept(15, true)), (at(5), None));
-        assert_eq!(begin(Some(15), None, 14), Err("--step: 15; accepted: 1 to 14".to_owned()));
+        insta::assert_snapshot!(begin(Some(15), None, 14).expect_err("no such step"));
     }
 
     #[test]
     fn what_a_cluster_lacks_is_said() {
         let step = steps().expect("parses").into_iter().find(|step| step.needs.members == 3).expect("the election");
-        assert_eq!(step.missing(1, 0).as_deref(), Some("it needs 3 etcd members"));
+        insta::assert_snapshot!(step.missing(1, 0).expect("too small"));
         assert_eq!(step.missing(3, 0), None);
     }
 }

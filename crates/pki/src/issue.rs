@@ -2,7 +2,7 @@
 //! Uses `x509-cert`, because `rcgen` supports only one organization in a subject.
 
 use super::make::{self, BACK_DATED, KeyCert, Lifetimes};
-use super::request::{CLIENT_AUTH, Content, Signer, extensions, validate_request};
+use super::request::{CLIENT_AUTH, Content, Refusal, Signer, extensions, validate_request};
 use super::{Keyring, PkiError, check};
 use jiff::Timestamp;
 use ktcw_model::plan::Ca;
@@ -42,7 +42,7 @@ pub struct Request<'a> {
 
 impl Request<'_> {
     /// Why the request cannot be issued. `None`: it can.
-    pub fn refusal(&self) -> Option<String> {
+    pub fn refusal(&self) -> Option<Refusal> {
         validate_request(self.signer, self.pem, self.usages).err()
     }
 }
@@ -61,7 +61,7 @@ pub struct Issued {
 pub enum RequestError {
     /// The request breaks a rule of its signer and can never be issued.
     #[error("{0}")]
-    Refused(String),
+    Refused(Refusal),
     /// Issuing failed. A retry may succeed.
     #[error(transparent)]
     Pki(#[from] PkiError),

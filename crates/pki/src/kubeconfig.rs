@@ -316,23 +316,25 @@ current-context: lab
 
     #[test]
     fn invalid_kubeconfigs_are_rejected_with_a_reason() {
-        for (text, reason) in [
-            ("just text", "top level"),
-            ("- a\n- b\n", "top level"),
-            ("kind: Pod\napiVersion: v1\n", "kind is not Config"),
-            ("apiVersion: v2\n", "apiVersion is not v1"),
-            ("clusters: none\n", "clusters is not a list"),
-            ("users:\n- user: {token: hunter2}\n", "an entry of users has no name"),
-            ("contexts: {a: b}\n", "contexts is not a list"),
-            ("clusters: [\n", "line 1"),
-            ("a: b\n---\nc: d\n", "rewritten"),
-            ("\0\u{1}", "rewritten"),
+        let mut messages = Vec::new();
+        for text in [
+            "just text",
+            "- a\n- b\n",
+            "kind: Pod\napiVersion: v1\n",
+            "apiVersion: v2\n",
+            "clusters: none\n",
+            "users:\n- user: {token: hunter2}\n",
+            "contexts: {a: b}\n",
+            "clusters: [\n",
+            "a: b\n---\nc: d\n",
+            "\0\u{1}",
         ] {
             let error = merged(text, "CERT", true).expect_err(text);
-            assert!(error.to_string().contains(reason), "{text:?}: {error}");
+            messages.push(format!("{text:?}: {error}"));
             assert!(remove(text, &lab(), CA).is_err());
             assert!(!error.to_string().contains("hunter2"));
         }
+        insta::assert_snapshot!(messages.join("\n"));
         for empty in ["", "\n\n", "apiVersion: v1\nkind: Config\nclusters: null\n"] {
             assert!(merged(empty, "CERT", true).expect("empty is fine").contains("current-context: ktcw-lab"));
         }

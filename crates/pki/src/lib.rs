@@ -13,7 +13,7 @@ mod tree;
 pub use issue::{Issued, Request, RequestError, User};
 pub use keyring::{Ensured, Keyring};
 pub use make::{KeyCert, Lifetimes};
-pub use request::Signer;
+pub use request::{Refusal, Signer};
 
 use check::{Finding, Problem};
 use ktcw_model::plan::Ca;

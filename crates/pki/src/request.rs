@@ -42,6 +42,47 @@ impl Signer {
     }
 }
 
+/// The rule that a request breaks.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    #[error("the request is not PEM")]
+    NotPem,
+    /// Holds the block's label.
+    #[error("the request's PEM block is a {0:?}, not a CERTIFICATE REQUEST")]
+    OtherPemBlock(String),
+    /// Holds the parser's error, if it has a useful one.
+    #[error("the request is not PKCS#10{}", .0.as_ref().map(|error| format!(": {error}")).unwrap_or_default())]
+    NotPkcs10(Option<String>),
+    #[error("unsupported key type; supported: RSA with at least 2048 bits, ECDSA P-256 and P-384, Ed25519")]
+    UnsupportedKey,
+    #[error("the request is not signed with its own key")]
+    WrongSignature,
+    #[error("the subject contains a name that is not text")]
+    SubjectNotText,
+    #[error("the requested extensions cannot be read: {0}")]
+    UnreadableExtensions(String),
+    #[error("unknown usage {0:?}")]
+    UnknownUsage(String),
+    #[error("a client certificate must not be for the group system:masters")]
+    MastersGroup,
+    #[error("a client certificate must not have the usage {0:?}")]
+    ForbiddenUsage(String),
+    #[error("a client certificate needs the usage {:?}", CLIENT_AUTH)]
+    NoClientAuth,
+    #[error("a kubelet's certificate must be for the organization system:nodes and no other")]
+    KubeletOrganization,
+    #[error("the common name of a kubelet's certificate must start with system:node:")]
+    KubeletName,
+    #[error("the usages must be {:?} and {purpose:?}, with or without {:?}", SIGNATURE, ENCIPHERMENT)]
+    KubeletUsages { purpose: &'static str },
+    #[error("a kubelet's client certificate must have no subject alternative names")]
+    ClientWithNames,
+    #[error("a kubelet's serving certificate needs a DNS name or an IP address")]
+    ServerWithoutNames,
+    #[error("a kubelet's serving certificate must have only DNS names and IP addresses")]
+    ServerWithOtherNames,
+}
+
 /// Content of a certificate, except for its issuer, dates and serial number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Content {
@@ -56,9 +97,9 @@ pub(super) struct Content {
 
 /// Validates a request (PKCS#10, PEM) and its `spec.usages` and returns the content of the certificate. The error names the
 /// broken rule. Also verifies the request's signature, which proves that the requester has the private key.
-pub(super) fn validate_request(signer: Signer, pem: &str, usages: &[String]) -> Result<Content, String> {
+pub(super) fn validate_request(signer: Signer, pem: &str, usages: &[String]) -> Result<Content, Refusal> {
     let der = decode(pem)?;
-    let request = CertReq::from_der(&der).map_err(|error| format!("the request is not PKCS#10: {error}"))?;
+    let request = CertReq::from_der(&der).map_err(|error| Refusal::NotPkcs10(Some(error.to_string())))?;
     let subject = Subject::read(&request.info.subject)?;
     let alternative_names = alternative_names(&request)?;
     verify_signature(&der)?;
@@ -68,7 +109,7 @@ pub(super) fn validate_request(signer: Signer, pem: &str, usages: &[String]) -> 
         Signer::KubeletClient => {
             check_kubelet(&subject, &usages, CLIENT_AUTH)?;
             if !alternative_names.is_empty() {
-                return Err("a kubelet's client certificate must have no subject alternative names".to_owned());
+                return Err(Refusal::ClientWithNames);
             }
         }
         Signer::KubeletServing => {
@@ -118,7 +159,7 @@ const PURPOSES: [(&str, ObjectIdentifier); 13] = [
 ];
 
 /// Splits usages into the key usage and extended key usage extensions.
-pub(super) fn extensions(usages: &BTreeSet<&str>) -> Result<(FlagSet<KeyUsages>, Vec<ObjectIdentifier>), String> {
+pub(super) fn extensions(usages: &BTreeSet<&str>) -> Result<(FlagSet<KeyUsages>, Vec<ObjectIdentifier>), Refusal> {
     let mut key_usages = FlagSet::default();
     let mut purposes = BTreeSet::new();
     for usage in usages {
@@ -127,28 +168,26 @@ pub(super) fn extensions(usages: &BTreeSet<&str>) -> Result<(FlagSet<KeyUsages>,
         } else if let Some((_, purpose)) = PURPOSES.iter().find(|(name, _)| name == usage) {
             purposes.insert(*purpose);
         } else {
-            return Err(format!("unknown usage {usage:?}"));
+            return Err(Refusal::UnknownUsage((*usage).to_owned()));
         }
     }
     Ok((key_usages, purposes.into_iter().collect()))
 }
 
-fn decode(pem: &str) -> Result<Vec<u8>, String> {
-    let (_, block) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).map_err(|_| "the request is not PEM".to_owned())?;
+fn decode(pem: &str) -> Result<Vec<u8>, Refusal> {
+    let (_, block) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).map_err(|_| Refusal::NotPem)?;
     if block.label != "CERTIFICATE REQUEST" {
-        return Err(format!("the request's PEM block is a {:?}, not a CERTIFICATE REQUEST", block.label));
+        return Err(Refusal::OtherPemBlock(block.label));
     }
     Ok(block.contents)
 }
 
 /// Checks that the request is signed with the private key that belongs to its public key.
-fn verify_signature(der: &[u8]) -> Result<(), String> {
-    let (_, request) = X509CertificationRequest::from_der(der).map_err(|_| "the request is not PKCS#10".to_owned())?;
+fn verify_signature(der: &[u8]) -> Result<(), Refusal> {
+    let (_, request) = X509CertificationRequest::from_der(der).map_err(|_| Refusal::NotPkcs10(None))?;
     request.verify_signature().map_err(|error| match error {
-        X509Error::SignatureUnsupportedAlgorithm => {
-            "unsupported key type; supported: RSA with at least 2048 bits, ECDSA P-256 and P-384, Ed25519".to_owned()
-        }
-        _ => "the request is not signed with its own key".to_owned(),
+        X509Error::SignatureUnsupportedAlgorithm => Refusal::UnsupportedKey,
+        _ => Refusal::WrongSignature,
     })
 }
 
@@ -159,19 +198,19 @@ struct Subject {
 }
 
 impl Subject {
-    fn read(name: &Name) -> Result<Subject, String> {
-        let texts = |oid: ObjectIdentifier| -> Result<Vec<String>, String> {
+    fn read(name: &Name) -> Result<Subject, Refusal> {
+        let texts = |oid: ObjectIdentifier| -> Result<Vec<String>, Refusal> {
             let values = name.iter().filter(|attribute| attribute.oid == oid);
             let texts = values.map(|attribute| DirectoryString::try_from(&attribute.value).map(String::from));
-            texts.collect::<Result<_, _>>().map_err(|_| "the subject contains a name that is not text".to_owned())
+            texts.collect::<Result<_, _>>().map_err(|_| Refusal::SubjectNotText)
         };
         Ok(Subject { common_names: texts(COMMON_NAME)?, organizations: texts(ORGANIZATION_NAME)? })
     }
 }
 
 /// The requested DNS names, IP addresses, email addresses and URIs. Like Kubernetes, ignores other kinds of names.
-fn alternative_names(request: &CertReq) -> Result<GeneralNames, String> {
-    let unreadable = |error: x509_cert::der::Error| format!("the requested extensions cannot be read: {error}");
+fn alternative_names(request: &CertReq) -> Result<GeneralNames, Refusal> {
+    let unreadable = |error: x509_cert::der::Error| Refusal::UnreadableExtensions(error.to_string());
     let mut names = GeneralNames::new();
     for attribute in request.info.attributes.iter().filter(|attribute| attribute.oid == ExtensionReq::OID) {
         for value in attribute.values.iter() {
@@ -188,43 +227,43 @@ fn alternative_names(request: &CertReq) -> Result<GeneralNames, String> {
     Ok(names)
 }
 
-fn check_client(subject: &Subject, usages: &BTreeSet<&str>) -> Result<(), String> {
+fn check_client(subject: &Subject, usages: &BTreeSet<&str>) -> Result<(), Refusal> {
     // Kubernetes rejects this group with the admission plugin CertificateSubjectRestriction, because its rights cannot be
     // revoked.
     if subject.organizations.iter().any(|group| group == "system:masters") {
-        return Err("a client certificate must not be for the group system:masters".to_owned());
+        return Err(Refusal::MastersGroup);
     }
     if let Some(usage) = usages.iter().find(|usage| ![SIGNATURE, ENCIPHERMENT, CLIENT_AUTH].contains(usage)) {
-        return Err(format!("a client certificate must not have the usage {usage:?}"));
+        return Err(Refusal::ForbiddenUsage((*usage).to_owned()));
     }
     if !usages.contains(CLIENT_AUTH) {
-        return Err(format!("a client certificate needs the usage {CLIENT_AUTH:?}"));
+        return Err(Refusal::NoClientAuth);
     }
     Ok(())
 }
 
 /// The rules that both signers for kubelets share. `purpose` is the only allowed extended key usage.
-fn check_kubelet(subject: &Subject, usages: &BTreeSet<&str>, purpose: &str) -> Result<(), String> {
+fn check_kubelet(subject: &Subject, usages: &BTreeSet<&str>, purpose: &'static str) -> Result<(), Refusal> {
     if subject.organizations != ["system:nodes"] {
-        return Err("a kubelet's certificate must be for the organization system:nodes and no other".to_owned());
+        return Err(Refusal::KubeletOrganization);
     }
     if !matches!(subject.common_names.as_slice(), [name] if name.starts_with("system:node:")) {
-        return Err("the common name of a kubelet's certificate must start with system:node:".to_owned());
+        return Err(Refusal::KubeletName);
     }
     let required = BTreeSet::from([SIGNATURE, purpose]);
     let with_encipherment = BTreeSet::from([SIGNATURE, ENCIPHERMENT, purpose]);
     if *usages != required && *usages != with_encipherment {
-        return Err(format!("the usages must be {SIGNATURE:?} and {purpose:?}, with or without {ENCIPHERMENT:?}"));
+        return Err(Refusal::KubeletUsages { purpose });
     }
     Ok(())
 }
 
-fn check_server_names(names: &GeneralNames) -> Result<(), String> {
+fn check_server_names(names: &GeneralNames) -> Result<(), Refusal> {
     if names.is_empty() {
-        return Err("a kubelet's serving certificate needs a DNS name or an IP address".to_owned());
+        return Err(Refusal::ServerWithoutNames);
     }
     if !names.iter().all(|name| matches!(name, GeneralName::DnsName(_) | GeneralName::IpAddress(_))) {
-        return Err("a kubelet's serving certificate must have only DNS names and IP addresses".to_owned());
+        return Err(Refusal::ServerWithOtherNames);
     }
     Ok(())
 }

@@ -219,22 +219,21 @@ mod tests {
 
     #[test]
     fn unsafe_documents_are_rejected_with_the_line_but_without_their_content() {
-        for (text, line) in [
-            ("a: hunter2\nb: 1.10\n", 2),
-            ("a: hunter2\nb: [\n", 2),
-            ("a: hunter2\na: x\n", 2),
-            ("a: hunter2\nb: 0123\n", 2),
-            ("a: hunter2\nb: [1_000]\n", 0),
-            ("a: hunter2\n---\nb: x\n", 3),
-            ("a: 99999999999999999999999\nb: hunter2", 1),
-            ("\thunter2: [", 1),
+        let mut messages = Vec::new();
+        for text in [
+            "a: hunter2\nb: 1.10\n",
+            "a: hunter2\nb: [\n",
+            "a: hunter2\na: x\n",
+            "a: hunter2\nb: 0123\n",
+            "a: hunter2\nb: [1_000]\n",
+            "a: hunter2\n---\nb: x\n",
+            "a: 99999999999999999999999\nb: hunter2",
+            "\thunter2: [",
         ] {
             let error = parse(text).expect_err(text);
-            assert!(
-                error.contains(&format!("line {line}")) || line == 0 && error.ends_with("(a number needs quotes)"),
-                "{text:?}: {error}"
-            );
             assert!(!error.contains("hunter2"), "{error}");
+            messages.push(format!("{text:?}: {error}"));
         }
+        insta::assert_snapshot!(messages.join("\n"));
     }
 }

@@ -18,12 +18,35 @@ const TEMPORARY: &str = ".tmp-";
 /// Largest file that is read, in bytes: far above anything we write, and small enough to fit into memory.
 pub(super) const LIMIT: u64 = 256 << 20;
 
+/// What is at a path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FileKind {
+    Regular,
+    Directory,
+    Symlink,
+    Special,
+    /// A directory or a special file.
+    NotRegular,
+}
+
+impl std::fmt::Display for FileKind {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            FileKind::Regular => "a regular file",
+            FileKind::Directory => "a directory",
+            FileKind::Symlink => "a symbolic link",
+            FileKind::Special => "a device, pipe or socket",
+            FileKind::NotRegular => "a directory or special file",
+        })
+    }
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
     #[error("failed to {action} {}", .path.display())]
     Io { action: &'static str, path: PathBuf, source: io::Error },
     #[error("{} is {found}, not {want}", .path.display())]
-    Kind { path: PathBuf, found: &'static str, want: &'static str },
+    Kind { path: PathBuf, found: FileKind, want: FileKind },
     #[error("{} is owned by user {owner}, but this process runs as user {us}", .path.display())]
     Owner { path: PathBuf, owner: u32, us: u32 },
     /// `allowed`: the permission bits that are accepted.
@@ -132,7 +155,7 @@ pub fn ensure_dir(path: &Path) -> Result<bool, FileError> {
 pub fn check_dir(path: &Path) -> Result<(), FileError> {
     let metadata = fs::symlink_metadata(path).map_err(io_error("read the metadata of", path))?;
     if !metadata.is_dir() {
-        return Err(FileError::Kind { path: path.to_owned(), found: file_kind(&metadata), want: "a directory" });
+        return Err(FileError::Kind { path: path.to_owned(), found: file_kind(&metadata), want: FileKind::Directory });
     }
     check_owner(path, &metadata)?;
     check_mode(path, &metadata, 0o700)
@@ -163,13 +186,13 @@ fn read_checked(path: &Path, allowed: u32) -> Result<Vec<u8>, FileError> {
     let flags = (nix::fcntl::OFlag::O_NOFOLLOW | nix::fcntl::OFlag::O_NONBLOCK).bits();
     let file = OpenOptions::new().read(true).custom_flags(flags).open(path).map_err(|error| {
         if error.raw_os_error() == Some(nix::errno::Errno::ELOOP as i32) {
-            return FileError::Kind { path: path.to_owned(), found: "a symbolic link", want: "a regular file" };
+            return FileError::Kind { path: path.to_owned(), found: FileKind::Symlink, want: FileKind::Regular };
         }
         io_error("open", path)(error)
     })?;
     let metadata = file.metadata().map_err(io_error("read the metadata of", path))?;
     if !metadata.is_file() {
-        return Err(FileError::Kind { path: path.to_owned(), found: file_kind(&metadata), want: "a regular file" });
+        return Err(FileError::Kind { path: path.to_owned(), found: file_kind(&metadata), want: FileKind::Regular });
     }
     check_owner(path, &metadata)?;
     check_mode(path, &metadata, allowed)?;
@@ -197,16 +220,16 @@ fn check_mode(path: &Path, metadata: &fs::Metadata, allowed: u32) -> Result<(), 
     }
 }
 
-fn file_kind(metadata: &fs::Metadata) -> &'static str {
+fn file_kind(metadata: &fs::Metadata) -> FileKind {
     let kind = metadata.file_type();
     if kind.is_symlink() {
-        "a symbolic link"
+        FileKind::Symlink
     } else if kind.is_dir() {
-        "a directory"
+        FileKind::Directory
     } else if kind.is_file() {
-        "a regular file"
+        FileKind::Regular
     } else {
-        "a device, pipe or socket"
+        FileKind::Special
     }
 }
 
@@ -284,15 +307,15 @@ mod tests {
         nix::unistd::mkfifo(&at("pipe"), nix::sys::stat::Mode::S_IRUSR).expect("fifo");
         write_atomic(&at("binary"), &[0xff, 0xfe, 0], SECRET).expect("written");
         for (name, expected) in [
-            ("link", "a symbolic link"),
-            ("dangling", "a symbolic link"),
-            ("dir", "a directory"),
-            ("pipe", "a device, pipe or socket"),
-            ("binary", "not UTF-8"),
+            ("link", FileKind::Symlink),
+            ("dangling", FileKind::Symlink),
+            ("dir", FileKind::Directory),
+            ("pipe", FileKind::Special),
         ] {
             let error = read_secret(&at(name)).expect_err(name);
-            assert!(error.to_string().contains(expected), "{name}: {error}");
+            assert!(matches!(error, FileError::Kind { found, .. } if found == expected), "{name}: {error}");
         }
+        assert!(matches!(read_secret(&at("binary")), Err(FileError::NotText { .. })));
         let missing = read_secret(&at("missing"));
         assert!(missing.as_ref().is_err_and(FileError::is_missing));
         assert!(if_exists(missing).expect("not an error").is_none());
@@ -316,18 +339,12 @@ mod tests {
         assert_eq!(mode(&at("new")), 0o700);
         assert!(!ensure_dir(&at("new")).expect("kept"));
         chmod(&at("new"), 0o755);
-        assert!(
-            ensure_dir(&at("new"))
-                .expect_err("loose")
-                .hint()
-                .expect("hint")
-                .starts_with("check who could have read it, then run: chmod 0700")
-        );
+        assert!(ensure_dir(&at("new")).expect_err("loose").hint().expect("hint").contains("chmod 0700"));
         chmod(&at("new"), 0o700);
         symlink(at("new"), at("link")).expect("link");
-        assert!(matches!(ensure_dir(&at("link")), Err(FileError::Kind { found: "a symbolic link", .. })));
+        assert!(matches!(ensure_dir(&at("link")), Err(FileError::Kind { found: FileKind::Symlink, .. })));
         write_atomic(&at("file"), b"", SECRET).expect("written");
-        assert!(matches!(ensure_dir(&at("file")), Err(FileError::Kind { found: "a regular file", .. })));
+        assert!(matches!(ensure_dir(&at("file")), Err(FileError::Kind { found: FileKind::Regular, .. })));
     }
 
     /// As root, the test changes a file's owner; as another user, it reads a file of root.

@@ -83,7 +83,22 @@ impl Phase {
 pub struct Damage {
     /// Starts at 1.
     pub line: usize,
-    pub what: String,
+    pub what: Defect,
+}
+
+/// What is wrong with a line of the journal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Defect {
+    #[error("the line has no checksum")]
+    NoChecksum,
+    #[error("the checksum does not match the line")]
+    WrongChecksum,
+    #[error("the record has no version")]
+    NoVersion,
+    #[error("not a valid journal record")]
+    InvalidRecord,
+    #[error("expected record {expected}, found record {found}")]
+    OutOfSequence { expected: u64, found: u64 },
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -217,18 +232,18 @@ pub fn parse(bytes: &[u8]) -> Result<(History, Vec<Damage>), u32> {
             Ok((version, _)) if version > VERSION => return Err(version),
             Ok((_, Some(record))) => {
                 if record.seq != expected {
-                    let what = format!("expected record {expected}, found record {}", record.seq);
+                    let what = Defect::OutOfSequence { expected, found: record.seq };
                     damage.push(Damage { line: index + 1, what });
                 }
                 expected = record.seq.saturating_add(1);
                 history.records.push(record);
             }
             Ok((_, None)) => {
-                damage.push(Damage { line: index + 1, what: "not a valid journal record".to_owned() });
+                damage.push(Damage { line: index + 1, what: Defect::InvalidRecord });
                 expected = expected.saturating_add(1);
             }
             Err(what) => {
-                damage.push(Damage { line: index + 1, what: what.to_owned() });
+                damage.push(Damage { line: index + 1, what });
                 expected = expected.saturating_add(1);
             }
         }
@@ -254,22 +269,22 @@ const CHECKSUM_LENGTH: usize = 8;
 
 /// Returns the record's version, and the record unless it is invalid. The checksum must stay the same in all versions, and is
 /// checked first, so that a flipped bit is not mistaken for a newer version.
-fn parse_line(line: &[u8]) -> Result<(u32, Option<Record>), &'static str> {
+fn parse_line(line: &[u8]) -> Result<(u32, Option<Record>), Defect> {
     #[derive(Deserialize)]
     struct Versioned {
         version: u32,
     }
     let tail = CHECKSUM_KEY.len() + CHECKSUM_LENGTH + 3;
     let Some(cut) = line.len().checked_sub(tail).filter(|cut| line[*cut..].starts_with(CHECKSUM_KEY.as_bytes())) else {
-        return Err("the line has no checksum");
+        return Err(Defect::NoChecksum);
     };
     let mut body = line[..cut].to_vec();
     body.push(b'}');
     let end = &line[cut + CHECKSUM_KEY.len()..];
     if end[..CHECKSUM_LENGTH] != *checksum(&body).as_bytes() || end[CHECKSUM_LENGTH..] != *b"\"}\n" {
-        return Err("the checksum does not match the line");
+        return Err(Defect::WrongChecksum);
     }
-    let version = serde_json::from_slice::<Versioned>(&body).map_err(|_| "the record has no version")?.version;
+    let version = serde_json::from_slice::<Versioned>(&body).map_err(|_| Defect::NoVersion)?.version;
     Ok((version, serde_json::from_slice(&body).ok()))
 }
 

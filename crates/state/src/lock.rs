@@ -193,7 +193,7 @@ mod tests {
         let StoreError::Busy { holder: Some(holder), .. } = &refused else { panic!("{refused}") };
         assert_eq!((holder.pid, holder.command.as_str(), holder.since), (std::process::id(), "ktcw-vm up --etcd 3", since));
         assert!(refused.to_string().contains("ktcw-vm up --etcd 3"), "{refused}");
-        assert_eq!(refused.hint(), Some(format!("wait for process {0} to finish, or stop it with: kill -INT {0}", holder.pid)));
+        assert!(refused.hint().is_some_and(|hint| hint.contains(&format!("kill -INT {}", holder.pid))), "{refused}");
         drop(held);
         drop(take(dir.path(), "ktcw-vm down", now()).expect("free again"));
     }
@@ -203,7 +203,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("dir");
         let _repairing = take(dir.path(), WATCH, now()).expect("free");
         let hint = take(dir.path(), "drill repair", now()).expect_err("busy").hint().expect("a hint");
-        assert!(hint.contains("exits by itself") && !hint.contains("kill -"), "{hint}");
+        assert!(!hint.contains("kill -"), "{hint}");
+        insta::assert_snapshot!(hint.replace(&std::process::id().to_string(), "[PID]"));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Edits a user's file that other programs edit too, such as `~/.kube/config`. Uses the same lock file as kubectl
 //! (`<path>.lock`), follows symbolic links and keeps the file's owner.
 
-use super::files::{FileError, if_exists};
+use super::files::{FileError, FileKind, if_exists};
 use super::lock::{Holder, holder_is_dead, write_holder};
 use super::parent_dir::{ensure_dir, inherit_owner, parent_of};
 use super::{Class, StoreError, failpoint};
@@ -26,7 +26,7 @@ pub fn edit(path: &Path, change: impl FnOnce(&str) -> Result<Option<Secret>, Str
     remove_leftovers(&path, &lock_file.path)?;
     let existing = if_exists(fs::metadata(&path).map_err(io("read the metadata of", &path)))?;
     if existing.as_ref().is_some_and(|metadata| !metadata.is_file()) {
-        return Err(FileError::Kind { path, found: "a directory or special file", want: "a regular file" }.into());
+        return Err(FileError::Kind { path, found: FileKind::NotRegular, want: FileKind::Regular }.into());
     }
     let old = match &existing {
         Some(_) => Secret::from(fs::read_to_string(&path).map_err(io("read", &path))?),

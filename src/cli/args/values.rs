@@ -35,22 +35,25 @@ mod tests {
     #[test]
     fn an_invalid_count_is_answered_with_the_range() {
         assert_eq!(count::<u8>("50", 1..=50), Ok(50));
-        for bad in ["0", "51", "256", "-1", "x", ""] {
-            assert_eq!(count::<u8>(bad, 1..=50), Err("use 1 to 50".to_owned()), "{bad}");
+        let error = count::<u8>("0", 1..=50).expect_err("too small");
+        for bad in ["51", "256", "-1", "x", ""] {
+            assert_eq!(count::<u8>(bad, 1..=50), Err(error.clone()), "{bad}");
         }
+        insta::assert_snapshot!(error);
         let steps = ktcw_ops::tour::steps().expect("steps").len();
         for bad in ["0", "99", "x"] {
-            assert_eq!(tour_step(bad), Err(format!("use 1 to {steps}")), "{bad}");
+            assert_eq!(tour_step(bad), Err(count::<u16>("0", 1..=steps as u64).expect_err("too small")), "{bad}");
         }
         assert_eq!(tour_step("1"), Ok(1));
     }
 
     #[test]
     fn an_invalid_setting_is_answered_with_its_range() {
-        for (name, range) in [("etcd", "1, 3, 5 or 7"), ("controller-mem", "768 to 65536 MiB"), ("cpus", "1 to 16")] {
-            assert_eq!(setting(name)("x"), Err(format!("use {range}")), "{name}");
+        let errors = ["etcd", "controller-mem", "cpus"].map(|name| {
             assert_eq!(setting(name)("99"), Ok(99), "{name}: its range is checked later");
-        }
+            setting(name)("x").expect_err(name)
+        });
+        insta::assert_snapshot!(errors.join("\n"));
     }
 
     #[test]

@@ -90,13 +90,9 @@ mod tests {
             assert!(text(&drill, 80).lines().all(|line| line.chars().count() <= 80), "{}", text(&drill, 80));
             let text = text(&drill, 400);
             assert!(!expectations(&drill).is_empty(), "{} expects nothing", drill.name);
-            assert!(text.contains(&format!("for {}", drill.hold)), "{text}");
+            assert!(text.contains(&drill.hold.to_string()), "{text}");
         }
-        let kill = text(&drills("leader-kill").expect("there")[0], 400);
-        assert!(kill.contains("; needs 3 members\n"), "{kill}");
         let one = |name: &str| text(&drills(name).expect("there")[0], 400);
-        assert!(one("kubelet-stop").contains("; needs 1 worker\n") && !one("blackout").contains("needs"));
-        assert!(one("control-plane-power-off").contains("; needs 3 members and 2 control planes\n"));
-        assert!(kill.contains("write_gap ≤ 3 election + 10 latency") && kill.contains("leader changes"), "{kill}");
+        insta::assert_snapshot!(["leader-kill", "kubelet-stop", "blackout", "control-plane-power-off"].map(one).join("\n"));
     }
 }

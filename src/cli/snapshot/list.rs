@@ -77,6 +77,6 @@ mod tests {
     #[test]
     fn ages_have_a_readable_unit() {
         let shown = [0, 119, 120, 7199, 7200, 172_799, 172_800].map(shown_age);
-        assert_eq!(shown, ["0 s", "119 s", "2 min", "119 min", "2 h", "47 h", "2 days"]);
+        insta::assert_snapshot!(shown.join("\n"));
     }
 }

@@ -2,6 +2,7 @@
 
 use super::{Cluster, ready};
 use crate::rig::{Ran, command, eventually, step, virsh};
+use ktcw_ops::Reason;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ fn a_service_keeps_its_address_when_the_worker_that_has_it_loses_power() {
     let gateway = cluster.plan()["network"]["gateway"].as_str().expect("an address").to_owned();
     assert_eq!(url, format!("http://{gateway}:80/").replace(".1:", ".201:"));
     eventually("the service answers", Duration::from_secs(30), || answer(&url).is_some());
-    cluster.run(&["open", "missing"]).exits(2).says("there is no service missing");
+    cluster.refuses(&["open", "missing"], Reason::NotFound).exits(2).mentions("missing");
 
     // The address has the MAC address of the worker that announces it.
     let address = url.trim_start_matches("http://").split(':').next().expect("an address").to_owned();
@@ -64,7 +65,10 @@ fn network_policies_are_enforced_and_pods_are_measured() {
     eventually("pods answer again", Duration::from_secs(30), asks);
     let top = || cluster.run(&["kubectl", "top", "pods", "-n", "ktcw-system"]);
     eventually("pods are measured", Duration::from_secs(90), || top().out.contains("witness"));
-    cluster.run(&["status"]).exits(0).says("add-ons: load-balancer, metrics, network-policies, storage");
+    let status = cluster.status();
+    for addon in ["load-balancer", "metrics", "network-policies", "storage"] {
+        assert_eq!(status["addons"][addon], true, "{addon}: {status}");
+    }
     cluster.unchanged();
 }
 
@@ -73,6 +77,6 @@ fn a_claim_larger_than_the_disk_is_refused() {
     let cluster = ready();
     let spec = json!({ "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "11Gi" } } });
     let claim = json!({ "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": { "name": "large" }, "spec": spec });
-    apply(&cluster, &claim).exits(1).says("larger than a worker's disk (10 GiB)").says("--root-disk");
+    apply(&cluster, &claim).exits(1).mentions("10 GiB").mentions("--root-disk");
     cluster.unchanged();
 }

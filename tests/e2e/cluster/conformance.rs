@@ -19,6 +19,6 @@ fn selected_conformance_tests_pass() {
         &format!("--kubeconfig={}", kubeconfig.path().display()),
         &format!("--kubectl-path={}/kubectl", image_programs()),
     ];
-    let ran = command(&format!("{suite}/runner"), &arguments).exits(0).says("25 Passed");
+    let ran = command(&format!("{suite}/runner"), &arguments).exits(0).mentions("25 Passed");
     step(&format!("25 conformance tests passed in {:.0} s", ran.took.as_secs_f64()));
 }

@@ -3,6 +3,7 @@
 use super::{Cluster, NODES, SIZE, ready};
 use crate::identities::{all_differ, lease_holders, of_machines};
 use crate::rig::{Rig, clocks_are_right, program, step};
+use ktcw_ops::Reason;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
@@ -15,7 +16,7 @@ const UNITS: &str = "etcd kube-apiserver kube-controller-manager kube-scheduler 
 fn a_new_cluster_passes_verify() {
     let cluster = ready();
     cluster.verifies();
-    let ran = cluster.run(&["verify"]).exits(0).says("controller-0…2");
+    let ran = cluster.run(&["verify"]).exits(0).mentions("controller-0…2");
     step(&format!("verify took {:.1} s", ran.took.as_secs_f64()));
     cluster.unchanged();
 }
@@ -42,16 +43,16 @@ fn vms_start_from_memory_and_share_no_identity() {
 fn a_second_up_changes_nothing() {
     let cluster = ready();
     let first = identity(&cluster);
-    let again = cluster.up(&SIZE).exits(0).says("nothing to do");
+    let again = cluster.up_changes_nothing(&SIZE);
     step(&format!("the second up took {:.1} s", again.took.as_secs_f64()));
     assert_eq!(identity(&cluster), first);
     step("without flags it keeps the size");
-    cluster.run(&["up", "--no-verify"]).exits(0).says("nothing to do");
+    assert!(cluster.run_json(&["up", "--no-verify"]).exits(0).changed_nothing());
     step("another size or network is refused");
-    cluster.up(&["--etcd", "1", "--workers", "2"]).exits(2).says("controller-1: it would be removed");
-    cluster.run(&["up", "--isolated", "--subnet", "10.99.9.0/24"]).exits(2).says("--isolated").says("--subnet");
+    cluster.refuses(&["up", "--etcd", "1", "--workers", "2"], Reason::CannotChange).exits(2).mentions("node remove controller-1");
+    cluster.run(&["up", "--isolated", "--subnet", "10.99.9.0/24"]).exits(2).mentions("--isolated").mentions("--subnet");
     step("another libvirt does not have the cluster, and is not asked to remove it");
-    cluster.run(&["down", "--yes", "--connect", "test:///default"]).exits(2).says("is in the libvirt at");
+    cluster.refuses(&["down", "--yes", "--connect", "test:///default"], Reason::OtherLibvirt).exits(2);
     assert_eq!(identity(&cluster), first);
     cluster.unchanged();
 }
@@ -100,7 +101,7 @@ fn identity(cluster: &Cluster) -> BTreeMap<String, String> {
 
 /// etcd's term; exactly one member is the leader.
 fn term(cluster: &Rig) -> u64 {
-    let status = cluster.run(&["status", "-o", "json"]).exits(0).json();
+    let status = cluster.status();
     let nodes = status["nodes"].as_array().expect("nodes").clone();
     let leaders: Vec<&Value> = nodes.iter().filter(|node| node["etcd"]["leader"] == true).collect();
     assert_eq!(leaders.len(), 1, "{status}");

@@ -7,6 +7,7 @@ use crate::excuses::{healthy, slow};
 use crate::killed_drills::{Next, killed_and_repaired};
 use crate::rig::{keep, step};
 use crate::running_drill::{RunningDrill, residue};
+use ktcw_ops::Reason;
 use std::time::Duration;
 
 /// What `up` takes where machines run at native speed.
@@ -15,12 +16,13 @@ const NATIVELY: Duration = Duration::from_secs(45);
 #[test]
 fn refused_drills_inject_nothing() {
     let cluster = ready();
-    cluster.run(&["drill", "run", "leader-kil"]).exits(2).says("leader-kill");
-    cluster.run(&["drill", "run", "./nowhere.toml"]).exits(2).says("nowhere.toml");
-    cluster.run(&["drill", "run", "leader-kill", "--target", "worker"]).exits(2).says("--target worker");
+    cluster.run(&["drill", "run", "leader-kil"]).exits(2).mentions("leader-kill");
+    cluster.run(&["drill", "run", "./nowhere.toml"]).exits(2).mentions("nowhere.toml");
+    cluster.run(&["drill", "run", "leader-kill", "--target", "worker"]).exits(2).mentions("--target worker");
     cluster.on("controller-1", "systemctl stop etcd");
-    cluster.run(&["drill", "run", "leader-kill"]).exits(1).says("no fault was injected").says("drill repair");
-    cluster.run(&["drill", "repair"]).exits(0).says("a stopped etcd on controller-1");
+    cluster.refuses(&["drill", "run", "leader-kill"], Reason::ActiveFault).exits(1).mentions("drill repair");
+    let repaired = cluster.repair();
+    assert!(repaired.iter().any(|what| what.contains("etcd") && what.contains("controller-1")), "{repaired:?}");
     cluster.put_back();
 }
 
@@ -29,10 +31,10 @@ fn a_running_drill_excludes_others_and_ctrl_c_repairs() {
     let cluster = ready();
     healthy(&cluster);
     let mut running = RunningDrill::at(&cluster, "isolate-leader", "keeping the fault active for", 1);
-    cluster.run(&["drill", "run", "leader-kill"]).exits(75).says("drill run isolate-leader");
+    cluster.run(&["drill", "run", "leader-kill"]).exits(75).mentions("drill run isolate-leader");
     cluster.run(&["drill", "repair"]).exits(75);
     assert_eq!(running.end("INT"), Some(130));
-    cluster.run(&["drill", "repair"]).exits(0).says("nothing to repair");
+    assert_eq!(cluster.repair(), Vec::<String>::new());
     assert_eq!(residue(&cluster), Vec::<String>::new());
     cluster.put_back();
 }
@@ -52,11 +54,11 @@ fn another_leader_is_elected_and_no_write_is_lost() {
     step("the report of the run as text, as a page and as JSON");
     let report = cluster.run(&["drill", "report", "last", "--format", "json"]).exits(0).json();
     let name = report["record"]["run"].as_str().expect("the run's name");
-    cluster.run(&["drill", "report", name]).exits(0).says("longest write gap");
+    cluster.run(&["drill", "report", name]).exits(0).mentions("leader-kill");
     let page = cluster.run(&["drill", "report", name, "--html"]).exits(0).out;
     let html = std::fs::read_to_string(page.trim()).expect("the page");
     assert!(html.contains("<svg") && !html.contains("http://"), "one page that loads nothing");
-    cluster.run(&["drill", "report", "nothing"]).exits(2).says(name);
+    cluster.run(&["drill", "report", "nothing"]).exits(2).mentions(name);
     let schema = cluster.run(&["drill", "report", "--schema"]).exits(0).json();
     let validator = jsonschema::validator_for(&schema).expect("a schema");
     let wrong: Vec<String> = validator.iter_errors(&report).take(5).map(|error| error.to_string()).collect();

@@ -20,9 +20,9 @@ fn a_fork_continues_from_memory_with_its_own_identities() {
     step("podman accepts the new boot ID");
     fork.on("worker-0", "systemctl restart kube-proxy && podman exec kube-proxy true");
     step("the fork's addresses would lead to the original, so `open` forwards a port");
-    let open = ["5", env!("CARGO_BIN_EXE_ktcw-vm"), "open", "-c", "copy", "front"];
+    let open = ["5", env!("CARGO_BIN_EXE_ktcw-vm"), "open", "-c", "copy", "front", "--format", "json"];
     fork.run(&["kubectl", "create", "service", "nodeport", "front", "--tcp", "80"]).exits(0);
-    command("timeout", &open).says("is forwarded to service front");
+    assert_eq!(command("timeout", &open).first_event()["forwarded"], true);
     put(&fork, "owner", "fork");
     assert_eq!((get(&fork, "owner"), get(&cluster, "owner")), ("fork".into(), String::new()));
     fork.run(&["down", "--yes"]).exits(0);

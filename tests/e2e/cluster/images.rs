@@ -2,6 +2,7 @@
 
 use super::{Cluster, ready};
 use crate::rig::{command, image_programs};
+use ktcw_ops::Reason;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
@@ -12,8 +13,8 @@ fn a_loaded_image_runs_on_every_worker_and_survives_a_restore() {
     let cluster = ready();
     let place = tempfile::tempdir().expect("a directory");
     let archive = save_image(place.path(), "hello:1", "amd64");
-    cluster.run(&["image", "load", &archive.display().to_string()]).exits(0).says(NAME);
-    cluster.run(&["image", "loaded"]).exits(0).says(NAME);
+    cluster.run(&["image", "load", &archive.display().to_string()]).exits(0).mentions(NAME);
+    cluster.run(&["image", "loaded"]).exits(0).mentions(NAME);
     cluster.run(&["kubectl", "create", "deployment", "hello", "--image", "hello:1", "--replicas", "4"]).exits(0);
     cluster.run(&["kubectl", "rollout", "status", "deployment/hello", "--timeout=120s"]).exits(0);
     let nodes = ["kubectl", "get", "pods", "-l", "app=hello", "-o", "jsonpath={.items[*].spec.nodeName}"];
@@ -24,7 +25,7 @@ fn a_loaded_image_runs_on_every_worker_and_survives_a_restore() {
     cluster.run(&["snapshot", "restore", "golden"]).exits(0);
     assert_eq!(on_workers(&cluster), ["1", "1"]);
     cluster.on("worker-1", &format!("ctr -n k8s.io images rm {NAME}"));
-    cluster.run(&["up"]).exits(0).says("images worker-1");
+    cluster.run(&["up"]).exits(0).mentions("images worker-1");
     assert_eq!(on_workers(&cluster), ["1", "1"]);
     cluster.run(&["image", "unload", "hello:1"]).exits(0);
     assert_eq!(on_workers(&cluster), ["0", "0"]);
@@ -34,14 +35,14 @@ fn a_loaded_image_runs_on_every_worker_and_survives_a_restore() {
 fn images_that_cannot_run_are_refused() {
     let cluster = ready();
     let place = tempfile::tempdir().expect("a directory");
-    let load = |path: &Path| cluster.run(&["image", "load", &path.display().to_string()]).exits(2).says("No changes were made.");
-    load(&save_image(place.path(), "arm:1", "arm64")).says("linux/arm64");
+    let load = |path: &Path, reason: Reason| cluster.refuses(&["image", "load", &path.display().to_string()], reason).exits(2);
+    load(&save_image(place.path(), "arm:1", "arm64"), Reason::Incompatible).mentions("linux/arm64");
     let whole = save_image(place.path(), "cut:1", "amd64");
     let bytes = std::fs::read(&whole).expect("readable");
     std::fs::write(&whole, &bytes[..bytes.len() / 2]).expect("written");
-    load(&whole).says("is damaged");
-    load(&place.path().join("nothing")).says("there is no file");
-    cluster.run(&["image", "loaded"]).exits(0).says("no images");
+    load(&whole, Reason::Damaged);
+    load(&place.path().join("nothing"), Reason::NotFound);
+    assert_eq!(cluster.run_json(&["image", "loaded"]).exits(0).json(), json!([]));
     cluster.unchanged();
 }
 

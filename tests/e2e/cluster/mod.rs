@@ -31,7 +31,6 @@ pub use snapshots::disks;
 use crate::excuses::healthy;
 use crate::rig::{Rig, libvirt_names, save_evidence, step};
 use secrets::arguments_while;
-use serde_json::Value;
 use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::panic::Location;
@@ -163,7 +162,7 @@ impl Cluster {
         if down_ran.code != 0 {
             return step(&format!("no golden snapshot to restore, a new cluster is needed: {}", down_ran.err));
         }
-        self.rig.up_with_golden(&SIZE).exits(0).says("restored from the golden snapshot");
+        self.rig.up_from_golden(&SIZE);
         self.shared.state = State::Golden;
         step(&format!("the golden snapshot was restored in {:.1} s", begin.elapsed().as_secs_f64()));
     }
@@ -177,7 +176,7 @@ impl Cluster {
         let (up, arguments) =
             arguments_while(|| self.rig.up_with_golden(&[&SIZE[..], &["--format", "json", "--timings"]].concat()));
         let up = up.exits(0);
-        let summary: Value = serde_json::from_str(up.out.lines().last().expect("a summary")).expect("JSON");
+        let summary = up.last_event();
         let golden = summary["golden"]["kept_ms"].as_u64().expect("up has saved a golden snapshot");
         let took = up.took.saturating_sub(Duration::from_millis(golden));
         step(&format!("up took {:.1} s, the golden snapshot {:.1} s", took.as_secs_f64(), golden as f64 / 1000.0));

@@ -3,18 +3,25 @@
 use super::{NODES, ready};
 use crate::rig::{clocks_are_right, eventually, step, virsh};
 use crate::writer::{all_kept, there, written_while};
+use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 #[test]
 fn paused_machines_go_on_with_the_right_time() {
     let cluster = ready();
-    cluster.run(&["pause"]).exits(0).says("5 VMs paused within ");
+    let pause = || {
+        let result = cluster.run_json(&["pause"]).exits(0).json();
+        assert_eq!(result["paused"], json!(NODES));
+        result["was_paused"].clone()
+    };
+    assert_eq!(pause(), false);
     let begin = Instant::now();
-    cluster.run(&["pause"]).exits(0).says("5 VMs already paused");
-    cluster.run(&["status"]).exits(0).says("VMs: paused");
-    cluster.run(&["list"]).exits(0).says("paused");
-    cluster.run(&["kubectl", "version", "--client"]).exits(0).says("Client Version").says("are paused").says("ktcw-vm resume");
-    cluster.run(&["verify"]).exits(3).says("the VM is paused").says("ktcw-vm resume");
+    assert_eq!(pause(), true);
+    assert_eq!(cluster.status()["machines"], "paused");
+    let list = cluster.run_json(&["list"]).exits(0).json();
+    assert!(list.as_array().expect("rows").iter().any(|row| row["name"] == "ha3" && row["machines"] == "paused"), "{list}");
+    cluster.run(&["kubectl", "version", "--client"]).exits(0).mentions("Client Version").mentions("ktcw-vm resume");
+    cluster.run_json(&["verify"]).exits(3).mentions("machine.running").mentions("ktcw-vm resume");
     // Longer than the leases of Kubernetes' control loops.
     eventually("20 seconds", Duration::from_secs(30), || begin.elapsed() >= Duration::from_secs(20));
     let resumed = cluster.run(&["resume", "--format", "json"]).exits(0);
@@ -35,12 +42,19 @@ fn paused_machines_go_on_with_the_right_time() {
 #[test]
 fn top_shows_a_paused_machine_and_does_not_wait_for_it() {
     let cluster = ready();
-    let ran = cluster.run(&["top", "--once"]).exits(0).says("LEADER").says("5 of 5 VMs running").says("etcd");
+    let of_nodes = |top: &Value, pointer: &str| -> Vec<Value> {
+        top["nodes"].as_array().expect("nodes").iter().filter_map(|node| node.pointer(pointer).cloned()).collect()
+    };
+    let top = cluster.run_json(&["top"]).exits(0).json();
+    assert_eq!(of_nodes(&top, "/machine"), ["running"; 5]);
+    assert!(of_nodes(&top, "/etcd/value/leads").contains(&json!(true)), "{top}");
+    let ran = cluster.run(&["top", "--once"]).exits(0).mentions("controller-0");
     assert!(ran.out.lines().all(|line| line.chars().count() <= 80), "{}", ran.out);
     step(&ran.out);
-    cluster.run(&["top"]).exits(2).says("--once");
+    cluster.run(&["top"]).exits(2).mentions("--once");
     cluster.run(&["pause", "--node", "controller-2"]).exits(0);
-    let paused = cluster.run(&["top", "--once"]).exits(0).says("4 of 5 VMs running").says("paused");
+    let paused = cluster.run_json(&["top"]).exits(0);
+    assert_eq!(of_nodes(&paused.json(), "/machine"), ["running", "running", "paused", "running", "running"]);
     assert!(paused.took < Duration::from_secs(20), "{:?}", paused.took);
     cluster.run(&["resume", "--node", "controller-2", "--no-verify"]).exits(0);
     cluster.put_back();

@@ -3,6 +3,7 @@
 use super::images::save_image;
 use super::{Cluster, ready};
 use crate::rig::{command, eventually};
+use ktcw_ops::Reason;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -16,7 +17,7 @@ const USERS: &str = "jane:$2b$04$LxIuabYmlhjYIQljysKSe.Al7jnWRxv9n9uS3G0RfkSy/yq
 fn up(cluster: &Cluster, place: &Path, config: &str) -> crate::rig::Ran {
     let file = place.join("cluster.toml");
     std::fs::write(&file, config).expect("written");
-    cluster.run(&["up", "--no-golden", "--config", &file.display().to_string()])
+    cluster.run_json(&["up", "--no-golden", "--config", &file.display().to_string()])
 }
 
 #[test]
@@ -28,13 +29,15 @@ fn settings_reach_every_node_of_a_running_cluster() {
     let registry = Registry::start(place, &gateway);
     registry.push(&save_image(place, "hello:2", "amd64"));
 
-    for (config, reason) in [
-        ("[apiserver.args]\naudit-logpath = \"-\"", "unknown flag: --audit-logpath"),
-        ("[kubelet.args]\nmax-pods = \"many\"", "max-pods"),
-        ("[registries.\"docker.io\"]\nmirrors = [\"http://127.0.0.1:9\"]", "cannot connect to http://127.0.0.1:9"),
-        ("[registries.\"127.0.0.1:9\"]", "cannot connect to https://127.0.0.1:9"),
+    let plan = cluster.plan();
+    for (config, reason, data) in [
+        ("[apiserver.args]\naudit-logpath = \"-\"", Reason::InvalidSettings, "unknown flag: --audit-logpath"),
+        ("[kubelet.args]\nmax-pods = \"many\"", Reason::InvalidSettings, "max-pods"),
+        ("[registries.\"docker.io\"]\nmirrors = [\"http://127.0.0.1:9\"]", Reason::Unreachable, "http://127.0.0.1:9"),
+        ("[registries.\"127.0.0.1:9\"]", Reason::Unreachable, "https://127.0.0.1:9"),
     ] {
-        up(&cluster, place, config).exits(2).says(reason).says("No changes were made.");
+        up(&cluster, place, config).exits(2).fails_with(reason).mentions(data);
+        assert!(cluster.plan() == plan, "{config} has changed the plan");
     }
 
     std::fs::write(place.join("audit.yaml"), AUDIT).expect("written");
@@ -58,8 +61,8 @@ fn settings_reach_every_node_of_a_running_cluster() {
         "#
     );
     cluster.on("worker-0", "echo '# mine' >>/etc/kubernetes/kubelet.yaml");
-    cluster.run(&["verify"]).exits(3).says("/etc/kubernetes/kubelet.yaml");
-    up(&cluster, place, &config).exits(0).says("kubelet.yaml.edited");
+    cluster.run(&["verify"]).exits(3).mentions("/etc/kubernetes/kubelet.yaml");
+    up(&cluster, place, &config).exits(0).mentions("kubelet.yaml.edited");
     assert_eq!(cluster.on("worker-0", "tail -n 1 /etc/kubernetes/kubelet.yaml.edited"), "# mine");
     let pods = ["kubectl", "get", "nodes", "-o", "jsonpath={.items[*].status.capacity.pods}"];
     assert_eq!(cluster.run(&pods).exits(0).out, "55 55");
@@ -76,7 +79,7 @@ fn settings_reach_every_node_of_a_running_cluster() {
     cluster.run(&["kubectl", "run", "hello", "--image", "hello:2"]).exits(0);
     cluster.run(&["kubectl", "wait", "--for=condition=Ready", "pod/hello", "--timeout=60s"]).exits(0);
 
-    up(&cluster, place, "").exits(0).says("nothing to do");
+    assert!(up(&cluster, place, "").exits(0).changed_nothing());
     // Larger workers, one after the other. The pod has no controller, so it must stay.
     let node = cluster.run(&["kubectl", "get", "pod", "hello", "-o", "jsonpath={.spec.nodeName}"]).exits(0).out;
     cluster.run(&["up", "--no-golden", "--worker-mem", "1280"]).exits(0);

@@ -3,8 +3,11 @@
 use super::{Cluster, NODES, SIZE, ready};
 use crate::excuses::healthy;
 use crate::random::{drawn_since_restore, have_nothing_in_common, start_drawing};
-use crate::rig::{clocks_are_right, command, eventually, step, virsh};
+use crate::rig::{JSON, clocks_are_right, command, eventually, step, virsh};
 use crate::writer::{get, put};
+use ktcw_model::step::ClusterStep;
+use ktcw_ops::Reason;
+use serde_json::Value;
 use std::time::Duration;
 
 const CONTROLLERS: [&str; 3] = [NODES[0], NODES[1], NODES[2]];
@@ -15,32 +18,25 @@ fn up_restores_the_golden_snapshot_after_down() {
     let cluster = ready();
     put(&cluster, "later", "lost");
     cluster.run(&["snapshot", "save", "later", "--force"]).exits(0);
-    cluster.run(&["down", "--keep-golden"]).exits(2).says("and snapshot later?");
-    cluster
-        .run(&["down", "--yes", "--keep-golden"])
-        .exits(0)
-        .says("and snapshot later")
-        .says("deleted except for its golden snapshot");
+    cluster.refuses(&["down", "--keep-golden"], Reason::NeedsTerminal).exits(2).mentions("later");
+    cluster.run(&["down", "--yes", "--keep-golden"]).exits(0).mentions("later");
+    assert_eq!(cluster.status()["golden_only"], true);
     assert!(!virsh(&["list", "--name"]).exits(0).out.contains("ha3-"), "no machine runs");
     assert!(!virsh(&["net-list", "--all", "--name"]).exits(0).out.contains("ktcw-ha3"), "no network is left");
-    cluster.run(&["status"]).exits(0).says("to run the cluster: ktcw-vm up -c ha3");
+    cluster.run(&["status"]).exits(0).mentions("ktcw-vm up -c ha3");
     step("another size does not fit, or would need a new cluster");
     let giant = ["up", "--etcd", "7", "--workers", "0", "--controller-mem", "65536", "--yes"];
-    cluster.run(&giant).exits(69).says("its golden snapshot is unchanged");
-    cluster.run(&["up", "--etcd", "1", "--workers", "0"]).exits(2).says("add --yes to confirm");
-    let up = cluster.up_with_golden(&SIZE).exits(0).says("restored from the golden snapshot");
+    cluster.refuses(&giant, Reason::HostUnfit).exits(69);
+    cluster.refuses(&["up", "--etcd", "1", "--workers", "0"], Reason::NeedsTerminal).exits(2).mentions("--yes");
+    let up = cluster.up_from_golden(&SIZE);
     let ratio = cluster.creation().took.as_secs_f64() / up.took.as_secs_f64();
     step(&format!("restored and verified in {:.1} s: {ratio:.1} times faster than a new cluster", up.took.as_secs_f64()));
     assert_eq!(get(&cluster, "later"), "", "written after the golden snapshot");
-    cluster.run(&["snapshot", "list"]).exits(0).says("golden (current)");
-    let list = cluster.run(&["snapshot", "list", "--format", "json"]).exits(0).json();
-    assert_eq!(list.as_array().map(Vec::len), Some(1), "the other snapshots are gone: {list}");
+    assert_eq!(current(&cluster), "golden");
+    assert_eq!(cluster.snapshots().len(), 1, "the other snapshots are gone");
     // A control loop that lost its lease when the clocks were set restarts a little later, and `up` waits for it.
-    let output = || {
-        let ran = cluster.up_with_golden(&SIZE).exits(0);
-        format!("{}{}", ran.out, ran.err)
-    };
-    assert!((0..3).any(|_| output().contains("nothing to do")), "every up finds something to do");
+    let up = || cluster.up_with_golden(&[SIZE.as_slice(), &JSON].concat()).exits(0);
+    assert!((0..3).any(|_| up().changed_nothing()), "every up finds something to do");
     cluster.put_back();
 }
 
@@ -62,7 +58,7 @@ fn a_restore_takes_back_what_was_written_after_the_save() {
     assert!(record["snapshot"]["skew_at_most_us"].as_u64().expect("a skew") > 0, "it was measured");
     assert_eq!(record["snapshot"]["members"].as_object().map(serde_json::Map::len), Some(3), "{record}");
     put(&cluster, "lab", "after");
-    let restored = cluster.run(&["snapshot", "restore", "one"]).exits(0).says("random.reseeded");
+    let restored = cluster.run(&["snapshot", "restore", "one"]).exits(0).mentions("random.reseeded");
     step(&format!("restored and verified in {:.1} s", restored.took.as_secs_f64()));
     assert_eq!(get(&cluster, "lab"), "before");
     clocks_are_right(&cluster, &NODES);
@@ -74,10 +70,11 @@ fn a_restore_takes_back_what_was_written_after_the_save() {
     a_snapshot_of_another_qemu_is_refused(&cluster);
     assert_eq!(get(&cluster, "lab"), "before");
 
-    cluster.run(&["snapshot", "save", "one"]).exits(2).says("snapshot one already exists");
-    cluster.run(&["snapshot", "restore", "two"]).exits(2).says("there is no snapshot two; existing: golden, one");
-    cluster.run(&["snapshot", "delete", "two"]).exits(2).says("there is no snapshot two; existing: golden, one");
-    cluster.run(&["snapshot", "list"]).exits(0).says("one (current)").says("before the lab").says("as up left it");
+    cluster.refuses(&["snapshot", "save", "one"], Reason::AlreadyExists).exits(2);
+    cluster.refuses(&["snapshot", "restore", "two"], Reason::NotFound).exits(2).mentions("golden, one");
+    cluster.refuses(&["snapshot", "delete", "two"], Reason::NotFound).exits(2).mentions("golden, one");
+    cluster.run(&["snapshot", "list"]).exits(0).mentions("golden").mentions("before the lab");
+    assert_eq!(current(&cluster), "one");
     cluster.run(&["snapshot", "delete", "one"]).exits(0);
     for disk in disks() {
         let kept = command("qemu-img", &["snapshot", "-l", "-U", &disk]).exits(0).out;
@@ -87,14 +84,23 @@ fn a_restore_takes_back_what_was_written_after_the_save() {
     cluster.put_back();
 }
 
+/// The name of the snapshot that was saved or restored last.
+fn current(cluster: &Cluster) -> Value {
+    let row = cluster.snapshots().into_iter().find(|row| row["current"] == true).expect("a current snapshot");
+    row["snapshot"]["name"].clone()
+}
+
 fn a_snapshot_of_another_qemu_is_refused(cluster: &Cluster) {
     let path = cluster.dir().join("snapshots/one.json");
     let record = std::fs::read_to_string(&path).expect("the record");
     let older = record.replace("\"qemu_version\": \"", "\"qemu_version\": \"0.");
     // With its checksum the changed file would be refused as damaged.
     let older = older.split_once(",\n  \"sum\": \"").map_or_else(|| older.clone(), |(body, _)| format!("{body}\n}}\n"));
+    let version = older.split("\"qemu_version\": \"").nth(1).and_then(|rest| rest.split('"').next()).expect("a version");
+    // The error shortens long versions.
+    let version: String = version.chars().take(12).collect();
     std::fs::write(&path, older).expect("written");
-    cluster.run(&["snapshot", "restore", "one"]).exits(69).says("QEMU changed from 0.");
+    cluster.refuses(&["snapshot", "restore", "one"], Reason::Incompatible).exits(69).mentions(&version);
     std::fs::write(&path, record).expect("put back");
 }
 
@@ -103,10 +109,12 @@ fn a_snapshot_of_another_qemu_is_refused(cluster: &Cluster) {
 fn a_snapshot_of_etcd_is_restored_into_members_without_data() {
     let cluster = ready();
     put(&cluster, "store", "kept");
-    cluster.run(&["snapshot", "save", "store", "--etcd-only", "-m", "by etcd"]).exits(0).says("revision");
-    cluster.run(&["snapshot", "list"]).exits(0).says("etcd only, revision").says("by etcd");
-    cluster.run(&["snapshot", "save", "store"]).exits(2).says("etcd snapshot store already exists");
-    cluster.run(&["snapshot", "fork", "store", "--as", "lab3"]).exits(2).says("has only etcd's data");
+    let saved = cluster.run_json(&["snapshot", "save", "store", "--etcd-only", "-m", "by etcd"]).exits(0).json();
+    assert!(saved["etcd_snapshot"]["revision"].as_i64() > Some(0), "{saved}");
+    assert!(cluster.snapshots().iter().any(|row| row["etcd_snapshot"] == saved["etcd_snapshot"]), "{saved} is listed");
+    cluster.run(&["snapshot", "list"]).exits(0).mentions("by etcd");
+    cluster.refuses(&["snapshot", "save", "store"], Reason::AlreadyExists).exits(2);
+    cluster.refuses(&["snapshot", "fork", "store", "--as", "lab3"], Reason::Incompatible).exits(2);
     put(&cluster, "store", "written after");
     cluster.on("controller-1", "systemctl stop etcd && rm -rf /var/lib/etcd/data");
     let file = cluster.dir().join("etcd-snapshots/store.db");
@@ -115,7 +123,9 @@ fn a_snapshot_of_etcd_is_restored_into_members_without_data() {
     let mut broken = whole.clone();
     broken[700] ^= 1;
     std::fs::write(&file, broken).expect("written");
-    cluster.run(&["snapshot", "restore", "store"]).exits(1).says("its checksum differs").says("No changes were made.");
+    let journal = cluster.journal();
+    cluster.refuses(&["snapshot", "restore", "store"], Reason::Damaged).exits(1);
+    assert!(cluster.journal() == journal, "the refused restore has begun a step");
     std::fs::write(&file, whole).expect("put back");
     let restored = cluster.run(&["snapshot", "restore", "store"]).exits(0);
     step(&format!("etcd restored and verified in {:.1} s", restored.took.as_secs_f64()));
@@ -131,21 +141,19 @@ fn a_snapshot_of_etcd_is_restored_into_members_without_data() {
 fn a_killed_save_leaves_the_machines_paused_and_no_snapshot() {
     let cluster = ready();
     healthy(&cluster);
-    let list = || {
-        let all = cluster.run(&["snapshot", "list", "--format", "json"]).exits(0).json();
-        let names = all.as_array().into_iter().flatten().map(|one| one["snapshot"]["name"].to_string());
-        names.collect::<Vec<_>>()
-    };
+    let list = || cluster.snapshots().iter().map(|one| one["snapshot"]["name"].to_string()).collect::<Vec<_>>();
     let before = list();
-    cluster.killed_at(&["snapshot", "save", "half"], "saving memory");
+    cluster.killed_in(&["snapshot", "save", "half"], ClusterStep::CaptureSnapshot);
     // libvirt finishes what it has begun.
     eventually("no machine is busy", Duration::from_secs(60), || {
         NODES.iter().all(|node| virsh(&["domjobinfo", &format!("ha3-{node}")]).out.contains("None"))
     });
-    cluster.run(&["status"]).exits(0).says("VMs: paused").says("ktcw-vm resume");
-    cluster.run(&["snapshot", "save", "more"]).exits(1).says("are paused").says("ktcw-vm resume");
+    assert_eq!(cluster.status()["machines"], "paused");
+    cluster.run(&["status"]).exits(0).mentions("ktcw-vm resume");
+    cluster.refuses(&["snapshot", "save", "more"], Reason::NotRunning).exits(1).mentions("ktcw-vm resume");
     assert_eq!(list(), before);
-    cluster.run(&["resume", "--no-verify"]).exits(0).says("all VMs running");
+    cluster.run(&["resume", "--no-verify"]).exits(0);
+    assert_eq!(cluster.status()["machines"], "running");
     for node in NODES {
         let kept = virsh(&["snapshot-list", "--name", &format!("ha3-{node}")]).exits(0).out;
         assert_eq!(kept.split_whitespace().collect::<Vec<_>>(), ["ktcw.golden"], "{node}");

@@ -3,7 +3,9 @@
 use super::{NODES, ready};
 use crate::rig::{artefacts, command, command_with, eventually, step};
 use ktcw_clients::ssh::quote;
-use serde_json::Value;
+use ktcw_ops::Reason;
+use ktcw_ops::node_memory::Memory;
+use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
@@ -32,8 +34,9 @@ fn status_names_leaders_and_lease_holders() {
     for lease in ["kube-controller-manager", "kube-scheduler"] {
         assert!(is_controller(&status["leases"][lease]), "{status}");
     }
-    cluster.run(&["status"]).exits(0).says("leader, term");
-    cluster.run(&["list"]).exits(0).says("ha3");
+    assert!(status["nodes"].as_array().expect("nodes").iter().any(|node| node["etcd"]["leader"] == true), "{status}");
+    cluster.run(&["status"]).exits(0).mentions("controller-0");
+    cluster.run(&["list"]).exits(0).mentions("ha3");
     cluster.unchanged();
 }
 
@@ -46,9 +49,9 @@ fn logs_are_merged_by_time_and_can_be_followed() {
     }
     let times: Vec<&str> = logs.lines().map(|line| &line[..12]).collect();
     assert!(times.is_sorted(), "{logs}");
-    cluster.run(&["logs", "worker-0", "kubelet", "-n", "5"]).exits(0).says("worker-0");
-    cluster.run(&["logs", "nothing"]).exits(2).says("kube-scheduler");
-    cluster.run(&["logs", "etcd", "-f", "--since", "nonsense"]).exits(1).says("controller-2: journalctl: ");
+    cluster.run(&["logs", "worker-0", "kubelet", "-n", "5"]).exits(0).mentions("worker-0");
+    cluster.run(&["logs", "nothing"]).exits(2).mentions("kube-scheduler");
+    cluster.run(&["logs", "etcd", "-f", "--since", "nonsense"]).exits(1).mentions("controller-2").mentions("journalctl");
 
     let mut follow = Command::new(env!("CARGO_BIN_EXE_ktcw-vm"))
         .args(["logs", "-c", cluster.cluster, "controller-0", "-f", "-n", "1"])
@@ -68,9 +71,9 @@ fn logs_are_merged_by_time_and_can_be_followed() {
 #[test]
 fn certificates_are_listed_and_a_kubeconfig_is_merged() {
     let cluster = ready();
-    cluster.run(&["certs", "check"]).exits(0).says("etcd-peer@controller-2: valid").says("etcd-admin: valid");
-    cluster.run(&["certs"]).exits(0).says("kube-apiserver@controller-0");
-    cluster.run(&["kubeconfig"]).exits(0).says("current-context");
+    cluster.run(&["certs", "check"]).exits(0).mentions("etcd-peer@controller-2").mentions("etcd-admin");
+    cluster.run(&["certs"]).exits(0).mentions("kube-apiserver@controller-0");
+    cluster.run(&["kubeconfig"]).exits(0).mentions("current-context");
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("config");
     let environment = [("KUBECONFIG", file.display().to_string())];
@@ -85,8 +88,11 @@ fn ssh_returns_the_exit_code_and_plan_shows_the_files_of_nodes() {
     let cluster = ready();
     assert_eq!(cluster.on("worker-1", "hostname"), "worker-1");
     cluster.run(&["ssh", "controller-0", "--", "exit 7"]).exits(7);
-    cluster.run(&["ssh", "controller-9", "--", "true"]).exits(2).says("controller-0");
-    cluster.run(&["plan", "--show", "controller-0:/etc/containers/systemd/etcd.container"]).exits(0).says("--initial-cluster=");
+    cluster.run(&["ssh", "controller-9", "--", "true"]).exits(2).mentions("controller-0");
+    cluster
+        .run(&["plan", "--show", "controller-0:/etc/containers/systemd/etcd.container"])
+        .exits(0)
+        .mentions("--initial-cluster=");
     let planned = cluster.run(&["plan", "--show", "worker-0:/etc/kubernetes/kubelet.yaml"]).exits(0).out;
     assert_eq!(cluster.on("worker-0", "cat /etc/kubernetes/kubelet.yaml").trim(), planned.trim());
     cluster.unchanged();
@@ -151,8 +157,8 @@ fn the_console_opens_a_root_shell() {
 #[test]
 fn the_guided_tour_succeeds() {
     let cluster = ready();
-    cluster.run(&["tour"]).exits(2).says("--yes");
-    let tour = cluster.run(&["tour", "--yes"]).exits(0).says("Leadership transferred");
+    cluster.refuses(&["tour"], Reason::NeedsTerminal).exits(2).mentions("--yes");
+    let tour = cluster.run(&["tour", "--yes"]).exits(0).mentions("Leadership transferred");
     step(&format!("the tour took {:.1} s", tour.took.as_secs_f64()));
     cluster.put_back();
 }
@@ -193,13 +199,17 @@ fn the_tour_of_the_readme_works() {
 #[test]
 fn a_node_that_is_low_on_memory_is_reported() {
     let cluster = ready();
-    assert!(!cluster.run(&["status"]).exits(0).out.contains("low on memory"));
+    assert_eq!(cluster.status()["warnings"], json!([]));
     // Leaves 16 % available. ramfs is never swapped out.
     let excess = "awk '/^MemTotal/ { total = $2 } /^MemAvailable/ { print int($2 - total * 0.16) }' /proc/meminfo";
     cluster.on("worker-1", &format!("mount -t ramfs ballast /mnt && head -c $({excess})K /dev/zero >/mnt/ballast"));
-    cluster.run(&["status"]).exits(0).says("worker-1 is low on memory").says("--worker-mem 2048");
-    cluster.run(&["top", "--once"]).exits(0).says("low on memory: worker-1");
-    cluster.run(&["doctor", "--running"]).says("--worker-mem 2048");
+    let warnings = cluster.status()["warnings"].to_string();
+    assert!(warnings.contains("worker-1") && warnings.contains("--worker-mem 2048"), "{warnings}");
+    let top = cluster.run_json(&["top"]).exits(0).json();
+    let worker = top["nodes"].as_array().expect("nodes").iter().find(|node| node["name"] == "worker-1").expect("worker-1");
+    let mib = |key: &str| worker["memory"][key].as_u64().expect("MiB");
+    assert!(Memory { total_mib: mib("total_mib"), available_mib: mib("available_mib"), swap_mib: 0 }.is_low(), "{worker}");
+    cluster.run(&["doctor", "--running"]).mentions("--worker-mem 2048");
     cluster.on("worker-1", "umount /mnt");
     cluster.put_back();
 }

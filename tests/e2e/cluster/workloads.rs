@@ -2,6 +2,7 @@
 
 use super::ready;
 use crate::rig::{Rig, command, eventually};
+use ktcw_ops::Reason;
 use std::time::Duration;
 
 /// How long a pod may take to start, or a worker's machine to come back.
@@ -58,7 +59,7 @@ fn a_worker_stops_after_its_pods() {
     until_ready(&cluster, "slow");
     let uid = || cluster.run(&["kubectl", "get", "pod", "slow", "-o", "jsonpath={.metadata.uid}"]).exits(0).out;
     let before = uid();
-    cluster.run(&["stop", "--node", "worker-1"]).exits(0).says("worker-1: waiting for pods to end: default/slow");
+    cluster.run(&["stop", "--node", "worker-1"]).exits(0).mentions("default/slow");
     cluster.run(&["start", "--node", "worker-1"]).exits(0);
     assert_eq!(cluster.on("worker-1", "cat /var/slow/log"), "started\nhook\nclean\nstarted");
     until_ready(&cluster, "slow");
@@ -76,7 +77,7 @@ fn a_claim_gets_a_volume_that_is_deleted_with_it() {
     let read = || cluster.run(&["kubectl", "exec", "db", "--", "cat", "/data/log"]).exits(0).out;
     assert_eq!(read(), "started\n");
     let node = cluster.run(&["kubectl", "get", "pod", "db", "-o", "jsonpath={.spec.nodeName}"]).exits(0).out;
-    cluster.run(&["node", "remove", &node, "--yes"]).exits(1).says("default/data");
+    cluster.refuses(&["node", "remove", &node, "--yes"], Reason::WouldLoseData).exits(1).mentions("default/data");
     cluster.run(&["kubectl", "delete", "pod/db", "pvc/data", "--grace-period=1"]).exits(0);
     eventually("the volume is deleted", Duration::from_secs(60), || {
         cluster.run(&["kubectl", "get", "pv", "-o", "name"]).exits(0).out.is_empty()
@@ -94,7 +95,7 @@ fn a_blocked_drain_names_the_budget_and_is_undone() {
     let node = kubectl(&["get", "pods", "-l", "k8s-app=kube-dns", "-o", "jsonpath={.items[0].spec.nodeName}"]);
     let plan = cluster.plan();
     let output = cluster.interrupted_at(&["node", "remove", &node, "--yes"], "budget keep-dns");
-    assert!(output.contains("stays in the cluster"), "{output}");
+    assert!(output.contains("kubectl get pdb"), "{output}");
     assert_eq!(kubectl(&["get", "node", &node, "-o", "jsonpath={.spec.unschedulable}"]), "");
     assert!(cluster.plan() == plan, "the plan has changed");
 }

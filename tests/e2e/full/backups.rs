@@ -2,6 +2,7 @@
 
 use crate::rig::{Remove, Rig, step};
 use crate::shop::{self, Shop};
+use ktcw_ops::Reason;
 
 #[test]
 fn an_application_moves_to_a_new_cluster() {
@@ -20,20 +21,20 @@ fn an_application_moves_to_a_new_cluster() {
     let export = ["snapshot", "export", &file, "--passphrase-file", &right];
     let exported = old.run(&export).exits(0);
     step(&format!("{} in {:.1} s", exported.out.trim(), exported.took.as_secs_f64()));
-    old.run(&export).exits(2).says("already exists");
+    old.refuses(&export, Reason::AlreadyExists).exits(2);
     // The database works again after it was frozen.
     let saved = shop.has_all_orders();
     shop.order(1);
     let mut import = vec!["snapshot", "import", &file, "--passphrase-file", &right, "--subnet", "192.168.66.0/24"];
     import.extend(new.accel().iter().map(String::as_str));
-    old.run(&import).exits(2).says("cluster old already exists");
+    old.refuses(&import, Reason::AlreadyExists).exits(2).mentions("down -c old");
     old.run(&["down", "--yes"]).exits(0);
 
-    new.run(&["snapshot", "import", &file, "--passphrase-file", &wrong]).exits(2).says("the passphrase is wrong");
+    new.refuses(&["snapshot", "import", &file, "--passphrase-file", &wrong], Reason::WrongPassphrase).exits(2);
     assert!(!new.dir().exists());
     for moment in ["start controller-0", "restoring the data on every member"] {
         new.killed_at(&import, moment);
-        new.run(&["up"]).exits(1).says("snapshot import FILE");
+        new.refuses(&["up"], Reason::Unfinished).exits(1).mentions("snapshot import FILE");
     }
     new.run(&import).exits(0);
     assert_eq!(new.run(&["kubectl", "get", "secret", "pin", "-o", "jsonpath={.data.pin}"]).exits(0).out, "MTIz");

@@ -7,6 +7,7 @@ use crate::excuses::{crashed_in, crashes_during, excuse, healthy, of_the_host, o
 use crate::killed_drills::{ALL, killed_and_repaired, kinds_without_a_row};
 use crate::rig::{Remove, Rig, eventually, keep, libvirt_names, mode, step, virsh};
 use crate::running_drill::{CONTROLLERS, RunningDrill, on, residue};
+use serde_json::json;
 use std::time::Duration;
 
 /// Each leaves something that a timer in the guest takes away: a stopped and a paused unit, rules, a queue, a frozen disk, a
@@ -68,7 +69,7 @@ fn every_drill_of_the_catalogue_passes() {
     let catalogue = ktcw_drill::model::catalogue::built_in().expect("the catalogue");
     assert_eq!(runs.len(), catalogue.len(), "all of them ran: {table}");
     again.iter().for_each(|name| step(&format!("once more, {}", drilled(&rig, name, &[]))));
-    rig.run(&["drill", "repair"]).exits(0).says("nothing to repair");
+    assert_eq!(rig.repair(), Vec::<String>::new());
     assert_eq!(residue(&rig), Vec::<String>::new());
     rig.verifies();
 }
@@ -99,7 +100,7 @@ fn nobody_repairs_and_the_guests_do() {
         assert!(!left().is_empty(), "{name} is in force");
         let took = eventually("the guests have repaired themselves", Duration::from_secs(240), || left().is_empty());
         step(&format!("{name}: repaired by timers after {:.0} s", took.as_secs_f64()));
-        rig.run(&["drill", "repair"]).exits(0).says(name);
+        rig.run(&["drill", "repair"]).exits(0).mentions(name);
     }
     healthy(&rig);
 }
@@ -122,14 +123,14 @@ fn nobody_repairs_and_the_watch_does() {
         healthy(&rig);
         // It looks after clocks and keys when the machines run again, and the cluster is its own until then.
         // The first repair that is let in must find nothing: it would mend what the watch has missed.
-        let mut repair = rig.run(&["drill", "repair"]);
+        let mut repair = rig.run_json(&["drill", "repair"]);
         eventually("the watch has ended", timeout, || {
             if repair.code == 75 {
-                repair = rig.run(&["drill", "repair"]);
+                repair = rig.run_json(&["drill", "repair"]);
             }
             repair.code != 75
         });
-        repair.exits(0).says("nothing to repair");
+        assert_eq!(repair.exits(0).json()["repaired"], json!([]), "{name}");
         assert_eq!(residue(&rig), Vec::<String>::new(), "{name}");
     }
 }
@@ -171,18 +172,19 @@ fn leader_kill_passes_five_times_and_its_reports_are_valid() {
     assert_eq!(ran.code, if series["series"][0]["passed"] == 5 { 0 } else { 4 });
 
     let name = series["runs"][4]["run"].as_str().expect("a name").to_owned();
-    rig.run(&["drill", "report", &name]).exits(0).says("PASS").says("longest write gap");
+    rig.run(&["drill", "report", &name]).exits(0).mentions("leader-kill");
     let page = rig.run(&["drill", "report", &name, "--html"]).exits(0).out;
     let html = std::fs::read_to_string(page.trim()).expect("the page");
     assert!(html.contains("<svg") && !html.contains("http://"), "one page that needs nothing else");
     keep("leader-kill-vm.html", &html);
     let other = series["runs"][0]["run"].as_str().expect("a name").to_owned();
-    rig.run(&["drill", "report", "--compare", &other, &name]).exits(0).says("longest write gap");
-    rig.run(&["drill", "report", "nothing"]).exits(2).says(&name);
+    rig.run(&["drill", "report", "--compare", &other, &name]).exits(0).mentions("leader-kill");
+    rig.run(&["drill", "report", "nothing"]).exits(2).mentions(&name);
 
     step("its JSON is what the schema says");
     let schema = rig.run(&["drill", "report", "--schema"]).exits(0).json();
     let report = rig.run(&["drill", "report", &name, "--format", "json"]).exits(0).json();
+    assert_eq!(report["judgement"]["result"], "pass");
     let validator = jsonschema::validator_for(&schema).expect("a schema");
     let wrong: Vec<String> = validator.iter_errors(&report).take(5).map(|error| error.to_string()).collect();
     assert_eq!(wrong, Vec::<String>::new());
@@ -190,7 +192,7 @@ fn leader_kill_passes_five_times_and_its_reports_are_valid() {
     step("a time limit that no run can meet fails the drill");
     let gated = || rig.run(&["drill", "run", "leader-kill", "--gate", "write_gap=1 ms"]);
     let ran = (0..=REPEATS).map(|_| gated()).find(|ran| ran.code != 4).expect("a run that proves something");
-    ran.exits(3).says("FAIL");
+    ran.exits(3);
     a_drill_from_a_file(&rig);
 }
 
@@ -201,5 +203,6 @@ fn a_drill_from_a_file(rig: &Rig) {
     let file = tempfile::Builder::new().suffix(".toml").tempfile().expect("a file");
     std::fs::write(file.path(), own).expect("written");
     step(&drilled(rig, file.path().to_str().expect("a path"), &[]));
-    rig.run(&["drill", "report", "my-move-leader"]).exits(0).says("PASS").says("my-move-leader");
+    let report = rig.run_json(&["drill", "report", "my-move-leader"]).exits(0).mentions("my-move-leader").json();
+    assert_eq!(report["judgement"]["result"], "pass");
 }

@@ -5,6 +5,7 @@ use crate::identities::{all_differ, lease_holders, of_machines};
 use crate::rig::{Remove, Rig, command, eventually, libvirt_names, mode, program, step, virsh};
 use crate::running_drill::CONTROLLERS;
 use crate::writer::{get, put};
+use ktcw_ops::Reason;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -36,9 +37,9 @@ fn a_fork_runs_beside_the_first_cluster() {
     step(&format!("both verify green, after {:.1} and {:.1} s", both[0].as_secs_f64(), both[1].as_secs_f64()));
     let xml = virsh(&["net-dumpxml", "ktcw-lab2"]).exits(0).out;
     assert!(!xml.contains("<ip ") && !xml.contains("<forward"), "the host has no address on it: {xml}");
-    rig.run(&["snapshot", "fork", "one", "--as", "lab2"]).exits(2).says("cluster lab2 already exists");
-    rig.run(&["snapshot", "fork", "two", "--as", "lab3"]).exits(2).says("there is no snapshot two");
-    fork.run(&["kubeconfig", "--merge"]).exits(1).says("is a fork");
+    rig.refuses(&["snapshot", "fork", "one", "--as", "lab2"], Reason::AlreadyExists).exits(2).mentions("lab2");
+    rig.refuses(&["snapshot", "fork", "two", "--as", "lab3"], Reason::NotFound).exits(2).mentions("two");
+    fork.refuses(&["kubeconfig", "--merge"], Reason::IsFork).exits(1);
     examined_each_for_itself(rig, &fork);
     fork.run(&["stop"]).exits(0);
     fork.run(&["start"]).exits(0);
@@ -78,7 +79,7 @@ fn many_forks_are_independent_and_leave_nothing() {
         }
     });
     assert_eq!(libvirt_names(), before);
-    class.run(&["run", "--", "no-such-program"]).exits(2).says("program not found");
+    class.refuses(&["run", "--", "no-such-program"], Reason::NotFound).exits(2).mentions("no-such-program");
     class.interrupted_at(&["run", "--", "sh", "-c", "echo started >&2; exec sleep 600"], "started");
     assert_eq!(libvirt_names(), before, "an interrupted run waits for the cleanup");
     for moment in ["copying snapshot", "resuming"] {
@@ -91,8 +92,9 @@ fn many_forks_are_independent_and_leave_nothing() {
     step("a killed series is continued");
     let series = ["fork", "golden", "--count", "2", "--prefix", "student-"];
     class.killed_at(&series, "student-2: resuming");
-    second.run(&["start"]).exits(1).says("fork student-2 is incomplete");
-    class.run(&series).exits(0).says("keeping the existing fork student-1");
+    second.refuses(&["start"], Reason::Unfinished).exits(1).mentions("ktcw-vm down -c student-2");
+    // Each new fork prints a line, so `json` would fail if the first one were created again.
+    assert_eq!(class.run_json(&series).exits(0).mentions("student-1").json()["cluster"], "student-2");
     class.run(&["fork", "golden", "--as", "booted", "--boot"]).exits(0);
     all_differ(clusters.iter().flat_map(|rig| of_machines(rig, &["controller-0"])).collect());
     all_differ([lease_holders(class), lease_holders(booted)].concat());

@@ -2,6 +2,8 @@
 
 use crate::rig::{Remove, Rig, eventually, libvirt_names, mode, step};
 use crate::writer::{all_kept, all_there, api_written_while, there_in, written_while};
+use ktcw_ops::Reason;
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -31,13 +33,11 @@ fn a_worker_comes_and_goes(rig: &Rig, workers: u8) {
     let name = format!("worker-{workers}");
     let others = nodes(rig);
     let before = boots(rig, &others);
-    let added = rig.run(&["node", "add"]).exits(0).says("cluster");
+    let added = rig.run(&["node", "add"]).exits(0);
     step(&format!("{name} added and verified in {:.1} s", added.took.as_secs_f64()));
-    rig.run(&["kubectl", "get", "node", &name]).exits(0).says("Ready");
+    rig.run(&["kubectl", "get", "node", &name]).exits(0).mentions("Ready");
     let asked = format!("{workers}");
-    let mut words = vec!["--workers", &asked];
-    rig.up(&words).exits(2).says(&format!("{name}: it would be removed")).says(&format!("ktcw-vm node remove {name}"));
-    words.clear();
+    rig.refuses(&["up", "--workers", &asked], Reason::CannotChange).exits(2).mentions(&format!("ktcw-vm node remove {name}"));
     let removed = rig.run(&["node", "remove", &name, "--yes"]).exits(0);
     step(&format!("{name} drained, removed, the rest verified in {:.1} s", removed.took.as_secs_f64()));
     let known = rig.run(&["kubectl", "get", "nodes", "-o", "name"]).exits(0).out;
@@ -45,7 +45,7 @@ fn a_worker_comes_and_goes(rig: &Rig, workers: u8) {
     assert_eq!(traces(rig, &name), Vec::<String>::new());
     assert_eq!(nodes(rig), others);
     assert_eq!(boots(rig, &others), before, "no other machine was touched");
-    rig.up(&[]).exits(0).says("nothing to do");
+    rig.up_changes_nothing(&[]);
 }
 
 /// Serial numbers as `certs list` says them.
@@ -77,7 +77,8 @@ fn certificates_are_renewed_under_a_writer(rig: &Rig) {
     let before = serials(rig);
     let others = nodes(rig);
     let machines = boots(rig, &others);
-    rig.run(&["certs", "renew", "--within", "30"]).exits(0).says("nothing to do");
+    rig.run(&["certs", "renew", "--within", "30"]).exits(0);
+    assert_eq!(serials(rig), before, "none expires so soon");
     let renew = || {
         let renewed = rig.run(&["certs", "renew"]).exits(0);
         step(&format!("certificates renewed, in use and verified in {:.1} s", renewed.took.as_secs_f64()));
@@ -105,12 +106,15 @@ fn a_worker_comes_and_goes_and_certificates_are_renewed() {
     let up = rig.up(&["--etcd", "1", "--workers", "1"]).exits(0);
     step(&format!("up took {:.1} s", up.took.as_secs_f64()));
     a_worker_comes_and_goes(&rig, 1);
-    rig.run(&["snapshot", "list"]).exits(0).says("no snapshots");
+    assert_eq!(rig.snapshots(), Vec::<Value>::new());
     made_anew_it_has_no_part(&rig);
     certificates_are_renewed_under_a_writer(&rig);
     step("the last of a kind stays");
-    rig.run(&["node", "remove", "controller-0", "--yes"]).exits(2).says("the only etcd member");
-    rig.run(&["node", "remove", "worker-7", "--yes"]).exits(2).says("no node worker-7; it has controller-0, worker-0");
+    rig.refuses(&["node", "remove", "controller-0", "--yes"], Reason::NotRemovable).exits(2);
+    rig.refuses(&["node", "remove", "worker-7", "--yes"], Reason::NotFound)
+        .exits(2)
+        .mentions("worker-7")
+        .mentions("controller-0, worker-0");
     rig.run(&["down", "--yes"]).exits(0);
     assert_eq!(libvirt_names(), before);
 }
@@ -123,24 +127,27 @@ fn made_anew_it_has_no_part(rig: &Rig) {
     rig.run(&["node", "add"]).exits(0);
     rig.run(&["snapshot", "save", "before"]).exits(0);
     rig.run(&["snapshot", "save", "store", "--etcd-only"]).exits(0);
-    rig.run(&["node", "remove", "worker-1", "--yes"]).exits(0).says("1 snapshot can no longer be restored").says("before");
-    rig.run(&["snapshot", "restore", "before"]).exits(69).says("worker-1 was removed since");
+    rig.run(&["node", "remove", "worker-1", "--yes"]).exits(0).mentions("before");
+    rig.refuses(&["snapshot", "restore", "before"], Reason::Incompatible).exits(69).mentions("worker-1");
     rig.run(&["node", "add"]).exits(0);
-    rig.run(&["snapshot", "restore", "before"]).exits(69).says("worker-1").says("No changes were made.");
-    rig.run(&["snapshot", "list", "-o", "json"]).exits(0).says("worker-1");
+    let journal = rig.journal();
+    rig.refuses(&["snapshot", "restore", "before"], Reason::Incompatible).exits(69).mentions("worker-1");
+    assert!(rig.journal() == journal, "the refused restore has begun a step");
+    rig.run(&["snapshot", "list", "-o", "json"]).exits(0).mentions("worker-1");
     rig.run(&["snapshot", "delete", "before"]).exits(0);
     step("a removal that is killed is over when it is typed again");
     rig.killed_at(&["node", "remove", "worker-1", "--yes"], "✓ drain worker-1");
     rig.run(&["node", "remove", "worker-1", "--yes"]).exits(0);
     assert_eq!(traces(rig, "worker-1"), Vec::<String>::new());
     step("a store of before brings no node back that is gone");
-    rig.run(&["snapshot", "restore", "store"]).exits(0).says("deleted Node object worker-1");
+    rig.run(&["snapshot", "restore", "store"]).exits(0).mentions("worker-1");
+    rig.run(&["kubectl", "get", "node", "worker-1"]).exits(1).mentions("NotFound");
     rig.run(&["snapshot", "delete", "store"]).exits(0);
     rig.verifies();
     step("nor does one of earlier lose a node that has come since");
     rig.run(&["node", "add"]).exits(0);
     rig.run(&["snapshot", "restore", "earlier"]).exits(0);
-    rig.run(&["kubectl", "get", "node", "worker-1"]).exits(0).says("Ready");
+    rig.run(&["kubectl", "get", "node", "worker-1"]).exits(0).mentions("Ready");
     rig.run(&["snapshot", "delete", "earlier"]).exits(0);
     rig.run(&["node", "remove", "worker-1", "--yes"]).exits(0);
 }
@@ -182,7 +189,7 @@ fn etcd_grows_to_five_and_shrinks_again() {
     });
     assert_eq!(members(&rig), controllers(5));
     assert_eq!(boots(&rig, &controllers(3)), machines, "no machine was restarted");
-    rig.up(&[]).exits(0).says("nothing to do");
+    rig.up_changes_nothing(&[]);
     step("all cut off and back");
     rig.run(&["stop"]).exits(0);
     rig.run(&["start"]).exits(0);
@@ -200,7 +207,7 @@ fn etcd_grows_to_five_and_shrinks_again() {
     certificates_are_renewed_under_a_writer(&rig);
     let left = nodes(&rig);
     rig.run(&["stop", "--node", &left[1]]).exits(0);
-    rig.run(&["node", "remove", &left[2], "--yes"]).exits(1).says("quorum is 2");
+    rig.refuses(&["node", "remove", &left[2], "--yes"], Reason::WouldLoseQuorum).exits(1);
     rig.run(&["start", "--node", &left[1]]).exits(0);
     rig.run(&["down", "--yes"]).exits(0);
     assert_eq!(libvirt_names(), before);

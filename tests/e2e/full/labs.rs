@@ -3,8 +3,9 @@
 use crate::excuses::healthy;
 use crate::lab_runs::solved;
 use crate::rig::{Remove, Rig, eventually, keep, step};
-use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
+use ktcw_model::step::{ClusterStep, NamedStep};
+use ktcw_ops::Reason;
+use serde_json::Value;
 use std::time::Duration;
 
 #[test]
@@ -28,27 +29,6 @@ fn every_lab_is_solved_by_its_solution() {
     keep("labs.txt", &rows.join("\n"));
 }
 
-/// Runs a verb until it says something on standard error, and kills it there.
-fn killed_at(rig: &Rig, words: &[&str], message: &str) {
-    let mut run = Command::new(env!("CARGO_BIN_EXE_ktcw-vm"))
-        .args(words)
-        .args(["-c", rig.cluster])
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("it starts");
-    let lines = BufReader::new(run.stderr.take().expect("piped")).lines();
-    let mut all = Vec::new();
-    let came = lines.map_while(Result::ok).any(|line| {
-        all.push(line.clone());
-        line.contains(message)
-    });
-    run.kill().expect("killed");
-    run.wait().expect("ended");
-    assert!(came, "it came as far as {message:?}: {all:?}");
-}
-
 #[test]
 fn a_start_and_a_reset_that_are_killed_are_finished_by_the_next() {
     let rig = Rig::native("labs-killed");
@@ -58,28 +38,28 @@ fn a_start_and_a_reset_that_are_killed_are_finished_by_the_next() {
     eventually("the cluster is well", Duration::from_secs(120), || rig.not_passing().0 == 0);
 
     step("killed while it saves: nothing is broken, and a reset says so");
-    killed_at(&rig, &["lab", "start", lab], "saving memory");
-    rig.run(&["lab", "check"]).exits(1).says("was cut off");
-    rig.run(&["lab", "reset"]).exits(0).says("it had not changed the cluster");
+    rig.killed_in(&["lab", "start", lab], ClusterStep::CaptureSnapshot);
+    rig.refuses(&["lab", "check"], Reason::Unfinished).exits(1);
+    assert_eq!(rig.run_json(&["lab", "reset"]).exits(0).json()["restored"], false);
     eventually("all goes on", Duration::from_secs(120), || rig.not_passing().0 == 0);
 
     step("killed while it saves, and begun again");
-    killed_at(&rig, &["lab", "start", lab], "saving memory");
+    rig.killed_in(&["lab", "start", lab], ClusterStep::CaptureSnapshot);
     eventually("it begins", Duration::from_secs(180), || rig.run(&["lab", "start", lab]).code == 0);
     rig.run(&["lab", "reset"]).exits(0);
 
     step("killed while it breaks things, then on its way back to a new beginning, and begun again");
-    killed_at(&rig, &["lab", "start", lab], "setting up: step 1");
-    rig.run(&["lab", "start", "nospace"]).exits(1).says("is open");
-    killed_at(&rig, &["lab", "start", lab], "reverting all VMs");
+    rig.killed_in(&["lab", "start", lab], NamedStep::Lab.of(lab));
+    rig.refuses(&["lab", "start", "nospace"], Reason::LabOpen).exits(1);
+    rig.killed_in(&["lab", "start", lab], ClusterStep::RevertMachines);
     rig.run(&["lab", "start", "nospace"]).exits(1);
     rig.run(&["lab", "start", lab]).exits(0);
     rig.run(&["lab", "check"]).exits(3);
 
     step("killed while it goes back, and finished");
-    killed_at(&rig, &["lab", "reset"], "reverting all VMs");
-    rig.run(&["lab", "check"]).exits(1).says("was cut off");
-    rig.run(&["lab", "reset"]).exits(0).says("the cluster is restored");
+    rig.killed_in(&["lab", "reset"], ClusterStep::RevertMachines);
+    rig.refuses(&["lab", "check"], Reason::Unfinished).exits(1);
+    assert_eq!(rig.run_json(&["lab", "reset"]).exits(0).json()["restored"], true);
     healthy(&rig);
-    rig.run(&["snapshot", "list"]).exits(0).says("no snapshots");
+    assert_eq!(rig.snapshots(), Vec::<Value>::new());
 }

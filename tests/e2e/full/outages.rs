@@ -2,8 +2,9 @@
 
 use crate::cluster::{NODES, SIZE, any_controller_may_lose_power};
 use crate::excuses::healthy;
-use crate::rig::{Remove, Rig, clocks_are_right, eventually, step, virsh};
+use crate::rig::{Ran, Remove, Rig, clocks_are_right, eventually, step, virsh};
 use crate::writer::{get, put};
+use ktcw_ops::Reason;
 use std::time::{Duration, Instant};
 
 #[test]
@@ -31,6 +32,13 @@ fn each_controller_loses_power_and_the_cluster_pauses_for_a_minute() {
     rig.run(&["down", "--yes"]).exits(0);
 }
 
+/// Whether `stop` found that a node was already off.
+fn was_off(stop: &Ran, node: &str) -> bool {
+    let result = stop.json();
+    let row = result["nodes"].as_array().expect("nodes").iter().find(|row| row["node"] == node).expect("the node");
+    row["how"] == "was-off"
+}
+
 #[test]
 fn stop_keeps_a_quorum_and_a_snapshot_is_restored_from_off() {
     let rig = Rig::native("stopped");
@@ -40,17 +48,22 @@ fn stop_keeps_a_quorum_and_a_snapshot_is_restored_from_off() {
     rig.run(&["snapshot", "save", "one"]).exits(0);
     step("a cluster that is not healthy is not saved; that takes two minutes, in which it could become healthy");
     rig.on("controller-2", "systemctl stop kube-scheduler");
-    rig.run(&["snapshot", "save", "two"]).exits(3).says("unit.kube-scheduler controller-2").says("--force");
+    rig.refuses(&["snapshot", "save", "two"], Reason::Unhealthy)
+        .exits(3)
+        .mentions("unit.kube-scheduler controller-2")
+        .mentions("--force");
     rig.on("controller-2", "systemctl start kube-scheduler");
     healthy(&rig);
     put(&rig, "later", "lost");
-    rig.run(&["stop", "--node", "controller-1"]).exits(0).says("controller-1  off in");
-    rig.run(&["stop", "--node", "controller-2"]).exits(1).says("etcd would lose quorum: 1 member left, 2 needed");
-    rig.run(&["snapshot", "save", "two"]).exits(1).says("1 off");
-    let stopped = rig.run(&["stop"]).exits(0).says("controller-1  was already off").says("controller-0  off in");
+    assert!(!was_off(&rig.run_json(&["stop", "--node", "controller-1"]).exits(0), "controller-1"));
+    rig.refuses(&["stop", "--node", "controller-2"], Reason::WouldLoseQuorum).exits(1);
+    rig.refuses(&["snapshot", "save", "two"], Reason::NotRunning).exits(1);
+    let stopped = rig.run_json(&["stop"]).exits(0);
+    assert!(was_off(&stopped, "controller-1") && !was_off(&stopped, "controller-0"), "{}", stopped.out);
     step(&format!("stopped in {:.1} s", stopped.took.as_secs_f64()));
-    rig.run(&["stop"]).exits(0).says("controller-0  was already off");
-    rig.run(&["status"]).exits(0).says("VMs: off").says("ktcw-vm start");
+    assert!(was_off(&rig.run_json(&["stop"]).exits(0), "controller-0"));
+    assert_eq!(rig.status()["machines"], "off");
+    rig.run(&["status"]).exits(0).mentions("ktcw-vm start");
     let running = virsh(&["list", "--name"]).exits(0).out;
     assert!(!running.contains("stopped-"), "{running}");
     let restored = rig.run(&["snapshot", "restore", "one"]).exits(0);

@@ -2,6 +2,7 @@
 
 use crate::excuses::Consoles;
 use crate::rig::{Remove, Rig, eventually, step, virsh};
+use ktcw_ops::Reason;
 use std::time::Duration;
 
 /// Brings it up and verifies it.
@@ -30,7 +31,7 @@ fn five_controllers_and_three_workers_the_third_later() {
     assert_eq!(boots(&rig), before, "a worker more, and nothing else was touched");
     let nodes = rig.run(&["kubectl", "get", "nodes", "-o", "name"]).exits(0).out;
     assert_eq!(nodes.lines().count(), 3, "{nodes}");
-    rig.up(&[&size[..], &["2"]].concat()).exits(2).says("worker-2: it would be removed");
+    rig.refuses(&[&["up"], &size[..], &["2"]].concat(), Reason::CannotChange).exits(2).mentions("node remove worker-2");
     rig.run(&["down", "--yes"]).exits(0);
 }
 

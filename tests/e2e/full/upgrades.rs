@@ -2,7 +2,8 @@
 
 use crate::rig::{Remove, Rig, command, eventually, virsh};
 use crate::upgrade::{OLD, create, runs, upgrade};
-use serde_json::json;
+use ktcw_ops::Reason;
+use serde_json::{Value, json};
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -26,19 +27,24 @@ fn obstacles_are_listed_together_and_nothing_changes() {
     rig.on("controller-0", "fallocate --length $(($(df --output=avail --block-size=1M / | tail -n 1) - 900))M /filler");
     let before = rig.plan();
 
-    rig.run(&["upgrade"])
-        .exits(3)
-        .says("/registry/workloads/default/training")
-        .says("clients have requested scheduling.k8s.io/v1alpha2 workloads")
-        .says("[apiserver] name scheduling.k8s.io/v1alpha2")
-        .says("unrecognized feature gate: GangScheduling")
-        .says("unrecognized feature gate: SidecarContainers")
-        .says("MiB of free disk space");
-    rig.run(&["upgrade", "--kubernetes", "1.38"]).exits(2).says("upgrade to 1.37 first");
-    rig.run(&["upgrade", "--kubernetes", "1.37.99"]).exits(1).says("cannot be downloaded");
-    rig.up(&["--kubernetes", "1.37"]).exits(2).says("only `ktcw-vm upgrade`");
+    let plan = rig.run_json(&["upgrade"]).exits(3).first_event();
+    let obstacles: Vec<String> = plan["obstacles"].as_array().expect("obstacles").iter().map(Value::to_string).collect();
+    // Each obstacle by its subject, and by where to remove it.
+    for data in [
+        ["/registry/workloads/default/training", "etcdctl del"],
+        ["scheduling.k8s.io/v1alpha2 workloads", "--ignore-requests"],
+        ["scheduling.k8s.io/v1alpha2", "up --config"],
+        ["unrecognized feature gate: GangScheduling", "[apiserver]"],
+        ["unrecognized feature gate: SidecarContainers", "[kubelet]"],
+        ["controller-0", "--root-disk"],
+    ] {
+        assert!(obstacles.iter().any(|obstacle| data.iter().all(|part| obstacle.contains(part))), "{data:?}: {obstacles:#?}");
+    }
+    rig.refuses(&["upgrade", "--kubernetes", "1.38"], Reason::VersionSkew).exits(2).mentions("--kubernetes 1.37");
+    rig.refuses(&["upgrade", "--kubernetes", "1.37.99"], Reason::Unavailable).exits(1).mentions("1.37.99");
+    rig.refuses(&["up", "--kubernetes", "1.37"], Reason::InvalidSettings).exits(2).mentions("ktcw-vm upgrade");
     assert_eq!(rig.plan(), before);
-    rig.run(&["snapshot", "list"]).exits(0).says("no snapshots");
+    assert_eq!(rig.snapshots(), Vec::<Value>::new());
 }
 
 #[test]
@@ -47,8 +53,8 @@ fn a_large_cluster_is_upgraded_although_the_command_dies_in_each_phase() {
     let _guard = Remove(&rig);
     rig.up(&[&["--etcd", "5", "--workers", "3", "--addons", "none"][..], &OLD].concat()).exits(0);
     rig.killed_at(&["upgrade"], "restarting etcd");
-    rig.run(&["node", "add"]).exits(1).says("is not finished");
-    assert!(rig.interrupted_at(&["upgrade"], "restarting kube-apiserver").contains("is not finished"));
+    rig.refuses(&["node", "add"], Reason::Unfinished).exits(1).mentions("ktcw-vm upgrade");
+    assert!(rig.interrupted_at(&["upgrade"], "restarting kube-apiserver").contains("ktcw-vm upgrade --back"));
     rig.killed_at(&["upgrade"], "restarting kubelet");
     virsh(&["destroy", "large-worker-0"]).exits(0);
     upgrade(&rig, &[]);
@@ -69,7 +75,7 @@ fn mixed_versions_power_failures_and_a_rollback_lose_nothing() {
     rig.run(&["snapshot", "save", "new-data", "--etcd-only"]).exits(0);
     upgrade(&rig, &["--back", "--keep-data"]);
     rig.run(&["kubectl", "get", "configmap", "later"]).exits(0);
-    rig.run(&["snapshot", "restore", "new-data"]).exits(2).says("upgrade the cluster first");
+    rig.refuses(&["snapshot", "restore", "new-data"], Reason::Incompatible).exits(2).mentions("ktcw-vm upgrade");
     rig.run(&["node", "add"]).exits(0);
     runs(&rig, "1.36", "3.6");
 }

@@ -23,7 +23,7 @@ fn images_reach_every_new_vm_and_autoscaling_and_the_pull_proxy_work() {
     assert!(has_image(copy, "worker-0"));
     copy.run(&["down", "--yes"]).exits(0);
     rig.run(&["down", "--yes", "--keep-golden"]).exits(0);
-    rig.up_with_golden(&SIZE).exits(0).says("restored from the golden snapshot");
+    rig.up_from_golden(&SIZE);
     assert!(has_image(rig, "worker-0"));
     rig.run(&["node", "add"]).exits(0);
     assert!(has_image(rig, "worker-1"));

@@ -271,9 +271,8 @@ mod tests {
     fn a_node_is_ready_only_if_its_ready_condition_is_true() {
         let node = |status| json!({"status": {"conditions": [{"type": "DiskPressure", "status": "False"}, {"type": "Ready", "status": status, "message": "m"}]}});
         assert_eq!(judge_node(&node("True")), Ok(()));
-        for status in ["False", "Unknown"] {
-            assert_eq!(judge_node(&node(status)), Err("not Ready: m".to_owned()));
-        }
+        let messages = ["False", "Unknown"].map(|status| judge_node(&node(status)).expect_err(status));
+        insta::assert_snapshot!(messages.join("\n"));
         assert!(judge_node(&json!({})).is_err());
     }
 
@@ -285,7 +284,7 @@ mod tests {
             r#"{"message":"Cannot evict","details":{"causes":[{"reason":"DisruptionBudget","message":"budget web"}]}}"#;
         assert_eq!(error_message(eviction), "budget web");
         let readyz = "[+]ping ok\n[-]etcd-readiness failed: reason withheld\n[-]informer-sync failed: reason withheld\nreadyz check failed";
-        assert_eq!(error_message(readyz), "failed checks: etcd-readiness, informer-sync");
+        insta::assert_snapshot!(error_message(readyz));
         assert_eq!(error_message("502 Bad\n Gateway\n"), "502 Bad Gateway");
         assert_eq!(error_message(r#"{"message":"no \u001b[2J room\n"}"#), "no [2J room");
     }
@@ -325,10 +324,12 @@ mod tests {
             Ok(MAX_RESPONSE_BYTES),
             "the largest accepted response"
         );
+        let mut messages = Vec::new();
         for head in [ok, refused] {
             let error = ask(head, vec![b'x'; 1 << 20], 64).await.expect_err("too long");
             assert!(matches!(&error, ApiError::Invalid { what, .. } if what.contains("127.0.0.1")), "{error}");
-            assert!(error.to_string().contains("longer than 8 MiB"), "{error}");
+            messages.push(error.to_string());
         }
+        insta::assert_snapshot!(messages.join("\n"));
     }
 }

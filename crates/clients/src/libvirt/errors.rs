@@ -66,7 +66,7 @@ fn unreachable_hint(uri: &str, reason: &str) -> String {
         "this user may not use libvirt: run `sudo usermod -aG libvirt $USER` and log in again, or run as root".to_owned()
     } else if mentions("no response for") {
         "the libvirt daemon accepts connections but does not respond; restart it: `systemctl restart libvirtd`".to_owned()
-    } else if mentions("timed out after") {
+    } else if mentions(TIMED_OUT) {
         "the libvirt daemon hangs; restart it: `systemctl restart libvirtd` (or virtqemud). Running VMs are not affected"
             .to_owned()
     } else if mentions("connection refused") {
@@ -83,7 +83,10 @@ fn unreachable_hint(uri: &str, reason: &str) -> String {
 }
 
 /// Start of the reason when another process replaced the volume during our upload.
-pub(super) const UPLOAD_TAKEN_OVER: &str = "another upload took over";
+pub const UPLOAD_TAKEN_OVER: &str = "another upload took over";
+
+/// Part of the reason when a call exceeded its timeout.
+pub(super) const TIMED_OUT: &str = "timed out after";
 
 /// What to do about the most likely cause of an error from libvirt.
 fn libvirt_hint(reason: &str) -> Option<&'static str> {
@@ -119,7 +122,7 @@ mod tests {
         let wrong = hint("no connection driver available for foo:///bar");
         assert!(missing.contains("systemctl start"), "{missing}");
         assert!(denied.contains("usermod -aG libvirt"), "{denied}");
-        assert!(dead.contains("restart"), "{dead}");
+        assert!(dead.contains("systemctl restart"), "{dead}");
         assert!(wrong.contains("qemu:///system"), "{wrong}");
     }
 
@@ -127,9 +130,7 @@ mod tests {
     fn ownership_errors_name_the_resource_and_its_owner() {
         let error =
             HostError::NotOurs { kind: "domain", name: "lab-controller-0".into(), whose: "it was not created by ktcw-vm".into() };
-        let message =
-            "domain lab-controller-0 already exists and does not belong to this cluster (it was not created by ktcw-vm)";
-        assert_eq!(error.to_string(), message);
+        insta::assert_snapshot!(error.to_string());
         assert!(error.hint().is_some_and(|hint| hint.contains("--cluster")));
     }
 
@@ -145,9 +146,9 @@ mod tests {
         };
         let message = error.to_string();
         assert!(message.contains("No space left"), "{message}");
-        assert!(message.ends_with("volume base in pool ktcw.images could not be deleted: in use"), "{message}");
         let hint = error.hint().expect("a hint");
-        assert!(hint.contains("image prune") && hint.ends_with("virsh vol-delete --pool ktcw.images base"), "{hint}");
-        assert!(upload_error(UPLOAD_TAKEN_OVER).hint().is_some_and(|hint| hint.contains("again")));
+        assert!(hint.contains("image prune") && hint.contains("virsh vol-delete --pool ktcw.images base"), "{hint}");
+        let taken_over = upload_error(UPLOAD_TAKEN_OVER).hint().expect("a hint");
+        insta::assert_snapshot!(format!("{message}\n{taken_over}"));
     }
 }

@@ -15,7 +15,7 @@ pub mod subnet;
 mod watch;
 pub mod xml;
 
-pub use errors::HostError;
+pub use errors::{HostError, UPLOAD_TAKEN_OVER};
 pub use owner::{MARK_VOLUME, check_owner, describe_owner, is_cluster_volume};
 pub use subnet::{HostRoute, SubnetError, choose_subnet, host_routes, interface_exists};
 pub use watch::{CALL_TIMEOUT, blocking};

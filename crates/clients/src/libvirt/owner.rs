@@ -94,14 +94,14 @@ mod tests {
     fn only_the_same_instance_of_the_same_cluster_is_the_owner() {
         let ours = mark("lab", 1, "/home/a/lab");
         assert!(check_owner("domain", "lab-worker-0", Some(&mark("lab", 1, "/moved")), &ours).is_ok());
-        for (found, words) in [
-            (None, "not created by ktcw-vm"),
-            (Some(mark("lab", 2, "/home/b/lab")), "/home/b/lab"),
-            (Some(mark("other", 1, "/home/a/other")), "cluster other"),
-            (Some(mark("lab", 2, "")), "another cluster named lab"),
-        ] {
+        let mut messages = Vec::new();
+        for found in
+            [None, Some(mark("lab", 2, "/home/b/lab")), Some(mark("other", 1, "/home/a/other")), Some(mark("lab", 2, ""))]
+        {
             let error = check_owner("domain", "lab-worker-0", found.as_ref(), &ours).expect_err("foreign");
-            assert!(error.to_string().contains(words), "{error}");
+            assert!(matches!(error, HostError::NotOurs { .. }), "{error}");
+            messages.push(error.to_string());
         }
+        insta::assert_snapshot!(messages.join("\n"));
     }
 }

@@ -181,8 +181,8 @@ mod tests {
         for bridge_exists in [true, false] {
             let conflict = detour_for(bridge_exists, &[own(), half.clone()]).expect("a detour");
             assert_eq!((conflict.interfaces, conflict.routes), (vec!["vpn0".to_owned()], vec!["192.168.77.0/25".to_owned()]));
-            assert!(conflict.message.starts_with("vpn0 has the route to 192.168.77.0/25"), "{}", conflict.message);
-            assert!(conflict.hint.ends_with("sudo ip route delete 192.168.77.0/25 dev vpn0"), "{}", conflict.hint);
+            assert!(conflict.message.contains("vpn0") && conflict.message.contains("192.168.77.0/25"), "{}", conflict.message);
+            assert!(conflict.hint.contains("sudo ip route delete 192.168.77.0/25 dev vpn0"), "{}", conflict.hint);
         }
     }
 
@@ -190,12 +190,12 @@ mod tests {
     fn a_policy_rule_for_all_traffic_matters_only_while_the_bridge_exists() {
         let all = route(r#"[{"dst":"default","dev":"wg0","table":"51820","scope":"link","flags":[]}]"#);
         let conflict = detour_for(true, std::slice::from_ref(&all)).expect("a detour");
-        assert!(conflict.message.starts_with("wg0 has the route to all addresses"), "{}", conflict.message);
+        insta::assert_snapshot!(conflict.message);
         assert!(!conflict.hint.contains("ip route delete"), "the VPN would lose its only route: {}", conflict.hint);
         assert_eq!(detour_for(false, &[all]), None, "the VMs are off, and this is the default route");
         let own_table = route(r#"[{"dst":"192.168.0.0/16","dev":"wg0","table":"51820","flags":[]}]"#);
         let conflict = detour_for(true, &[own_table]).expect("a detour");
-        assert!(conflict.hint.ends_with("sudo ip route delete 192.168.0.0/16 dev wg0 table 51820"), "{}", conflict.hint);
+        assert!(conflict.hint.contains("sudo ip route delete 192.168.0.0/16 dev wg0 table 51820"), "{}", conflict.hint);
     }
 
     /// A laptop has joined a wireless network with the same addresses.
@@ -203,7 +203,7 @@ mod tests {
     fn the_hint_never_deletes_the_route_of_a_local_network() {
         let local = r#"[{"dst":"192.168.77.0/24","dev":"wlan0","protocol":"kernel","scope":"link","prefsrc":"192.168.77.31","flags":[]}]"#;
         let conflict = detour_for(true, &[route(local)]).expect("a detour");
-        assert!(conflict.message.starts_with("wlan0 has the route to 192.168.77.0/24; the cluster's"), "{}", conflict.message);
+        insta::assert_snapshot!(conflict.message);
         assert!(!conflict.hint.contains("ip route delete"), "{}", conflict.hint);
     }
 

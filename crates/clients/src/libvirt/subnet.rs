@@ -190,7 +190,7 @@ mod tests {
         assert_eq!(choose_subnet(Some(wanted), &[], &[], &lab, &[]), Ok(wanted));
         let networks = [network("default", "virbr0", "192.168.122.0/24", None)];
         let message = choose_subnet(Some(wanted), &[], &networks, &lab, &[]).expect_err("in use").to_string();
-        assert!(message.contains("192.168.122.0/24") && message.contains("libvirt network default"), "{message}");
+        assert!(message.contains("192.168.122.0/24") && message.contains("default"), "{message}");
         let message =
             choose_subnet(Some(wanted), &[route("192.168.122.5/32", "wg0")], &[], &lab, &[]).expect_err("in use").to_string();
         assert!(message.contains("192.168.122.5/32") && message.contains("wg0"), "{message}");

@@ -3,6 +3,7 @@
 //! the worker thread of a single call hangs.
 
 use super::HostError;
+use super::errors::TIMED_OUT;
 use std::cell::RefCell;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -64,7 +65,7 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, HostEr
             Err(_) => {
                 let call = slot.lock().unwrap_or_else(PoisonError::into_inner).clone();
                 if let Some(Call { name, uri, timeout, .. }) = call.filter(|call| call.began.elapsed() > call.timeout) {
-                    let reason = format!("{name} timed out after {} s", timeout.as_secs());
+                    let reason = format!("{name} {TIMED_OUT} {} s", timeout.as_secs());
                     return Err(HostError::Unreachable { uri, reason });
                 }
             }
@@ -84,7 +85,8 @@ mod tests {
         let hangs = move || tracked_call("suspend", "qemu:///system", Duration::from_secs(1), move || Ok(waits.recv().is_ok()));
         let error = blocking(hangs).await.expect_err("a timeout");
         assert!(begin.elapsed() < Duration::from_secs(20), "{:?}", begin.elapsed());
-        assert_eq!(error.to_string(), "libvirt at qemu:///system cannot be reached: suspend timed out after 1 s");
+        assert!(matches!(error, HostError::Unreachable { .. }), "{error}");
+        insta::assert_snapshot!(error.to_string());
         assert!(error.hint().is_some_and(|hint| hint.contains("systemctl restart")), "{:?}", error.hint());
         let slow = || tracked_call("revert", "qemu:///system", LONG_CALL_TIMEOUT, || std::thread::sleep(POLL_INTERVAL * 3));
         let slow = move || {

@@ -192,8 +192,8 @@ mod tests {
         let node = NodeName::controller(0);
         let (addr, reason) = ("192.168.77.11:22".to_owned(), "no route to host".to_owned());
         let error = GuestError::Connect { node: node.clone(), addr, reason };
-        assert_eq!(error.without_node_name(), "no SSH connection to 192.168.77.11:22: no route to host");
         assert_eq!(format!("{node}: {}", error.without_node_name()), error.to_string());
-        assert_eq!(GuestError::OutputClosed { node }.without_node_name(), "the output pipe was closed");
+        let messages = [error, GuestError::OutputClosed { node }].map(|error| error.without_node_name());
+        insta::assert_snapshot!(messages.join("\n"));
     }
 }

@@ -78,7 +78,8 @@ mod tests {
         let path = dir.path().join("kubeconfig");
         std::fs::write(&path, "old").expect("written");
         let (ok, stderr) = shell(&script(path.to_str().expect("utf-8"), 10, 0o600), b"only 9 by");
-        assert!(!ok && stderr.contains("could not write 10 bytes"), "{stderr}");
+        assert!(!ok, "{stderr}");
+        insta::assert_snapshot!(stderr);
         assert_eq!((std::fs::read_to_string(&path).expect("there").as_str(), names(dir.path()).len()), ("old", 1));
     }
 

@@ -379,12 +379,10 @@ mod tests {
         };
         assert_eq!(unready(&servers(Ok(())), &workers, &nodes("True"), &held("x")), Vec::<String>::new());
         let reasons = unready(&servers(Err("refused".to_owned())), &workers, &nodes("Unknown"), &held(""));
-        let expected = ["kube-apiserver on controller-1 is not ready: refused", "worker-0 is not Ready"];
-        assert_eq!(reasons[..2], expected);
         assert_eq!(reasons.len(), 2 + ELECTIONS.len(), "{reasons:?}");
         let bare = unready(&servers(Ok(())), &workers, &BTreeMap::new(), &BTreeMap::new());
-        assert_eq!(bare[0], "worker-0 is not registered");
         assert_eq!(bare.len(), 1 + ELECTIONS.len(), "{bare:?}");
+        insta::assert_snapshot!([reasons, bare].concat().join("\n"));
     }
 
     #[test]

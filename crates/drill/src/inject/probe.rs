@@ -153,16 +153,25 @@ fn machine_leftover(node: &NodeName, state: Option<DomainState>) -> Option<Lefto
     Some(Leftover { node: node.clone(), what: what.to_owned(), undo })
 }
 
+/// Why a clock counts as a leftover.
+#[derive(Debug, PartialEq, thiserror::Error)]
+enum ClockProblem {
+    #[error("a clock that is off by {ahead_s:+.1} s")]
+    Off { ahead_s: f64 },
+    #[error("a clock not set since the VM was powered on")]
+    NotSet,
+}
+
 /// Why a clock counts as a leftover, if it does. After a power-on (`booted`) the limit is stricter, and a measurement too
 /// imprecise to prove the clock right also counts. The clock is then set once, and after that judged like all others.
-fn clock_problem(seen: ClockOffset, booted: bool) -> Option<String> {
+fn clock_problem(seen: ClockOffset, booted: bool) -> Option<ClockProblem> {
     let ClockOffset { ahead_s, uncertain_s } = seen;
     let off = |limit: f64| ahead_s.abs() - uncertain_s > limit;
     if off(if booted { clock::TOLERANCE_S } else { CLOCK_OFF_S }) {
-        return Some(format!("a clock that is off by {ahead_s:+.1} s"));
+        return Some(ClockProblem::Off { ahead_s });
     }
     let right = ahead_s.abs() <= clock::TOLERANCE_S && uncertain_s < clock::SHORT_ROUND_TRIP_S;
-    (booted && !right).then(|| "a clock not set since the VM was powered on".to_owned())
+    (booted && !right).then_some(ClockProblem::NotSet)
 }
 
 impl Machines {
@@ -215,7 +224,7 @@ impl Machines {
         let undo = Act::SetClock { node: node.name.clone() };
         let booted = self.switched_on().contains(&node.name);
         if !all.iter().any(|left| left.undo == undo)
-            && let Some(what) = clock_problem(seen, booted)
+            && let Some(what) = clock_problem(seen, booted).map(|problem| problem.to_string())
         {
             all.push(Leftover { node: node.name.clone(), what, undo });
         }
@@ -349,9 +358,12 @@ fn one_line_or(text: &str, none: &str) -> String {
 mod tests {
     use super::*;
 
-    fn leftovers(text: &str) -> Vec<String> {
-        let all = parse_leftovers(&NodeName::controller(1), &format!("{text}\nend\n"), Some("abc")).expect("complete");
-        all.iter().map(|left| format!("{} → {}", left.what, left.undo)).collect()
+    fn leftovers(text: &str) -> Vec<Leftover> {
+        parse_leftovers(&NodeName::controller(1), &format!("{text}\nend\n"), Some("abc")).expect("complete")
+    }
+
+    fn undos(text: &str) -> Vec<Act> {
+        leftovers(text).into_iter().map(|left| left.undo).collect()
     }
 
     /// On a busy host an imprecise measurement could hide a wrong clock, which would then be found after the repair.
@@ -359,35 +371,38 @@ mod tests {
     fn after_power_on_a_clock_counts_as_wrong_until_proven_right() {
         let problem = |ahead_s, uncertain_s, booted| clock_problem(ClockOffset { ahead_s, uncertain_s }, booted);
         assert_eq!(problem(0.04, 0.01, true), None);
-        assert_eq!(problem(-0.2, 0.01, true).as_deref(), Some("a clock that is off by -0.2 s"));
+        assert_eq!(problem(-0.2, 0.01, true), Some(ClockProblem::Off { ahead_s: -0.2 }));
         for (ahead_s, uncertain_s) in [(-0.2, 0.3), (0.02, 0.3), (0.06, 0.02)] {
-            let unset = Some("a clock not set since the VM was powered on");
-            assert_eq!(problem(ahead_s, uncertain_s, true).as_deref(), unset, "{ahead_s} {uncertain_s}");
+            assert_eq!(problem(ahead_s, uncertain_s, true), Some(ClockProblem::NotSet), "{ahead_s} {uncertain_s}");
             assert_eq!(problem(ahead_s, uncertain_s, false), None, "{ahead_s} {uncertain_s}");
         }
         assert_eq!((problem(-0.7, 0.0, false), problem(-1.5, 1.0, false)), (None, None));
-        assert_eq!(problem(-0.9, 0.1, false).as_deref(), Some("a clock that is off by -0.9 s"));
+        assert_eq!(problem(-0.9, 0.1, false), Some(ClockProblem::Off { ahead_s: -0.9 }));
     }
 
     #[test]
     fn each_leftover_has_a_description_and_an_undo() {
         let quiet = "unit etcd active 0 -\nstates etcd S\nunit kube-apiserver activating 0 -\nstates kube-apiserver \ncert abc -";
-        assert_eq!(leftovers(quiet), Vec::<String>::new());
-        for (line, expected) in [
-            ("unit etcd inactive 0 -", "a stopped etcd → start etcd on controller-1"),
-            ("unit kube-scheduler failed -", "a stopped kube-scheduler → start kube-scheduler on controller-1"),
-            ("states etcd T", "a paused etcd → continue etcd on controller-1"),
-            ("rules", "packet rules → remove packet rules on controller-1"),
-            ("netem", "a packet delay → remove the packet delay on controller-1"),
-            ("frozen", "a frozen disk → unfreeze etcd's disk on controller-1"),
-            ("quota", "a reduced etcd quota → restart etcd on controller-1 with its normal quota"),
-            ("joining", "an etcd unit configured to join a cluster → start etcd on controller-1"),
-            ("cert def -", "a wrong etcd certificate → restore the etcd certificate of controller-1"),
-            ("skew", "a changed clock → correct the clock of controller-1"),
-            ("timesync_stopped", "a stopped systemd-timesyncd → correct the clock of controller-1"),
+        assert_eq!(leftovers(quiet), []);
+        let node = || NodeName::controller(1);
+        let mut descriptions = Vec::new();
+        for (line, undo) in [
+            ("unit etcd inactive 0 -", Act::Start { node: node(), process: Process::Etcd }),
+            ("unit kube-scheduler failed -", Act::Start { node: node(), process: Process::KubeScheduler }),
+            ("states etcd T", Act::Continue { node: node(), process: Process::Etcd }),
+            ("rules", Act::Uncut { node: node() }),
+            ("netem", Act::Unslow { node: node() }),
+            ("frozen", Act::UnstallDisk { node: node() }),
+            ("quota", Act::Quota { node: node(), mib: None }),
+            ("joining", Act::Start { node: node(), process: Process::Etcd }),
+            ("cert def -", Act::RenewCert { node: node() }),
+            ("skew", Act::SetClock { node: node() }),
+            ("timesync_stopped", Act::SetClock { node: node() }),
         ] {
-            assert_eq!(leftovers(line), [expected], "{line}");
+            assert_eq!(undos(line), [undo], "{line}");
+            descriptions.extend(leftovers(line).iter().map(|left| format!("{line}: {} → {}", left.what, left.undo)));
         }
+        insta::assert_snapshot!(descriptions.join("\n"));
     }
 
     #[test]
@@ -442,7 +457,7 @@ mod tests {
             output.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect::<Vec<_>>(),
             ["unit etcd active -", "unit kube-apiserver inactive 57 -", "unit kube-scheduler failed 0 -", "timesync_stopped=1"]
         );
-        assert_eq!(leftovers(&output), ["a stopped kube-scheduler → start kube-scheduler on controller-1"]);
+        assert_eq!(undos(&output), [Act::Start { node: NodeName::controller(1), process: Process::KubeScheduler }]);
         for (state, entered) in [("active", 7), ("inactive", 0)] {
             let fine = run_units_script(&unit("systemd-timesyncd", state, "", entered));
             assert_eq!(fine, "timesync_stopped=\n", "{state} {entered}: running, or never started since boot");
@@ -451,7 +466,7 @@ mod tests {
 
     #[test]
     fn a_unit_about_to_start_is_no_leftover_and_incomplete_output_is_an_error() {
-        assert_eq!(leftovers("unit etcd inactive 57 -"), Vec::<String>::new());
+        assert_eq!(leftovers("unit etcd inactive 57 -"), []);
         let error = parse_leftovers(&NodeName::controller(1), "unit etcd active 0 -\n", None).expect_err("incomplete");
         assert!(error.contains("controller-1"), "{error}");
     }

@@ -6,10 +6,11 @@ mod restored;
 
 use super::Machines;
 use crate::model::drill::Process;
-use crate::model::injector::{Environment, FaultLog, Injector, MemoryLog, Pending};
+use crate::model::injector::{Environment, FaultLog, Injector, Leftover, MemoryLog, Pending};
 use crate::model::script_actions::{Act, Claim};
 use crate::model::time_bounds::Timing;
 use crate::run::etcd::EtcdCluster;
+use crate::run::options::RunError;
 use crate::run::repair::repair;
 use jiff::Timestamp;
 use ktcw_clients::libvirt::fake::FakeHost;
@@ -81,6 +82,10 @@ fn etcd_cluster(plan: &Plan) -> EtcdCluster {
     EtcdCluster { members: vec![], tls: None, quota_mib: plan.etcd_quota_mib(), environment }
 }
 
+fn undos(leftovers: &[Leftover]) -> Vec<Act> {
+    leftovers.iter().map(|left| left.undo.clone()).collect()
+}
+
 /// Guests where `node` has packet rules and a stopped scheduler until they are undone.
 fn broken_guests(node: NodeName) -> (FakeGuests, Arc<Mutex<Vec<String>>>) {
     let left = Arc::new(Mutex::new(vec!["rules".to_owned(), "unit kube-scheduler inactive -".to_owned()]));
@@ -109,12 +114,17 @@ async fn a_repair_undoes_all_leftovers_and_a_second_one_does_nothing() {
     let (machines, host) = machines(guests);
     let domain = |name: &NodeName| machines.plan.node(name).expect("planned").domain.name.clone();
     host.set_state(&domain(&NodeName::controller(0)), DomainState::Paused).expect("paused");
-    let found: Vec<String> = machines.leftovers().await.expect("a look").iter().map(ToString::to_string).collect();
-    let expected = ["a suspended VM on controller-0", "packet rules on controller-1", "a stopped kube-scheduler on controller-1"];
-    assert_eq!(found, expected);
+    let found = machines.leftovers().await.expect("a look");
+    let expected = [
+        Act::Resume { node: NodeName::controller(0) },
+        Act::Uncut { node: broken.clone() },
+        Act::Start { node: broken, process: Process::KubeScheduler },
+    ];
+    assert_eq!(undos(&found), expected);
 
     let done = repair(&etcd_cluster(&machines.plan), &machines, &MemoryLog::default()).await.expect("repaired");
-    assert_eq!(done, expected);
+    assert_eq!(done, found.iter().map(ToString::to_string).collect::<Vec<_>>());
+    insta::assert_snapshot!(done.join("\n"));
     assert!(left.lock().expect("left").is_empty());
     let seen = host.observe().expect("seen");
     assert!(seen.domains.iter().all(|domain| domain.state == DomainState::Running));
@@ -131,8 +141,9 @@ async fn a_machine_paused_after_a_disk_error_is_not_called_suspended() {
     let (machines, host) = machines(guests);
     let full = &machines.plan.node(&NodeName::controller(0)).expect("planned").domain.name;
     host.set_state(full, DomainState::PausedIoError).expect("paused");
-    let found: Vec<String> = machines.leftovers().await.expect("a look").iter().map(ToString::to_string).collect();
-    assert_eq!(found, ["a VM paused after a disk write error on the host on controller-0"]);
+    let found = machines.leftovers().await.expect("a look");
+    assert_eq!(undos(&found), [Act::Resume { node: NodeName::controller(0) }]);
+    insta::assert_snapshot!(found[0].to_string());
 }
 
 /// After a power-on the clock has only whole seconds. The same repair must set it.
@@ -156,7 +167,8 @@ async fn a_powered_off_machine_is_started_and_its_clock_set() {
     host.set_state(domain, DomainState::ShutOff).expect("off");
     let done = repair(&etcd_cluster(&machines.plan), &machines, &MemoryLog::default()).await.expect("repaired");
     // The clocks of the others are also 0.4 s ahead, but within the normal tolerance.
-    assert_eq!(done, ["a powered-off VM on worker-1", "a clock that is off by +0.4 s on worker-1"]);
+    assert!(done.len() == 2 && done.iter().all(|what| what.contains("worker-1")), "{done:?}");
+    insta::assert_snapshot!(done.join("\n"));
     assert_eq!(*ahead_ms.lock().expect("clock"), 0);
 }
 
@@ -164,9 +176,9 @@ async fn a_powered_off_machine_is_started_and_its_clock_set() {
 async fn a_failed_undo_is_an_error_that_names_the_leftover() {
     let stubborn = FakeGuests::new().on("echo end", "rules\nend\n").on("nft", "").on("systemctl", "");
     let (machines, _) = machines(stubborn);
-    let error =
-        repair(&etcd_cluster(&machines.plan), &machines, &MemoryLog::default()).await.expect_err("still there").to_string();
-    assert!(error.contains("packet rules on controller-0 is still present"), "{error}");
+    let error = repair(&etcd_cluster(&machines.plan), &machines, &MemoryLog::default()).await.expect_err("still there");
+    assert!(matches!(&error, RunError::NotRepaired { why, .. } if why.contains("controller-0")), "{error}");
+    insta::assert_snapshot!(error.to_string());
 }
 
 #[tokio::test(start_paused = true)]
@@ -292,9 +304,11 @@ async fn machines_are_started_before_the_repair_script_needs_ssh() {
         host.set_state(&node.domain.name, DomainState::ShutOff).expect("off");
     }
     log.record(&pending("r", vec![Act::Uncut { node: hit.clone() }])).expect("recorded");
+    let found = machines.leftovers().await.expect("a look");
+    let off = found.iter().find(|left| left.undo == Act::PowerOn { node: hit.clone() }).expect("it is off");
     let done = repair(&etcd_cluster(&machines.plan), &machines, &log).await.expect("repaired");
-    assert!(done.contains(&"a powered-off VM on controller-1".to_owned()), "{done:?}");
-    assert_eq!(done.last().map(String::as_str), Some("isolate-leader (run r)"));
+    assert!(done.contains(&off.to_string()), "{done:?}");
+    insta::assert_snapshot!(done.last().expect("the fault itself"));
     assert!(log.pending().expect("a list").is_empty());
     assert_eq!(machines.leftovers().await.expect("a look"), []);
     // A suspended machine that has gone off since cannot be resumed, and must not be.
@@ -316,7 +330,7 @@ async fn an_open_fault_is_repaired_after_a_reboot_of_the_host() {
     let lost = &machines.plan.node(&NodeName::worker(0)).expect("planned").domain;
     host.remove_domain(&lost.name, lost.uuid, &machines.mark).expect("undefined");
     let done = repair(&etcd_cluster(&machines.plan), &machines, &log).await.expect("repaired");
-    assert!(done.contains(&"a VM missing in libvirt on worker-0".to_owned()), "{done:?}");
+    insta::assert_snapshot!(done.iter().find(|what| what.contains("worker-0")).expect("the lost VM"));
     assert!(log.pending().expect("a list").is_empty());
     let seen = host.observe().expect("seen");
     let running = seen.domains.iter().filter(|domain| domain.state == DomainState::Running).count();

@@ -4,7 +4,7 @@
 use crate::judge::api_windows;
 use crate::judge::figures::{Figures, acks, client_failures, end, observed, old_leader, silence};
 use crate::judge::invariants::{Check, examples};
-use crate::judge::limit::{Limit, TOO_SLOW};
+use crate::judge::limit::{Limit, STALLED, TOO_SLOW};
 use crate::judge::windows::{leaderships, longest_gap_without_stalls, overlap};
 use crate::model::clock::{At, Gap, human};
 use crate::model::drill::{LeaderExpectation, MemberScope};
@@ -95,10 +95,7 @@ fn write_gap(record: &Record, gap: Gap, bound: &Bound) -> Check {
     let (verdict, seen) = match (limit.judge(gap.length()), limit.judge(without_stalls).0) {
         ((Verdict::Fail, seen), still) if still != Verdict::Fail => {
             let paused = human(overlap(gap, &record.stalls));
-            (
-                Verdict::Unknown,
-                format!("{seen}, but ktcw-vm itself was paused for {paused} of it: this host is too busy or was suspended"),
-            )
+            (Verdict::Unknown, format!("{seen}, but {STALLED} for {paused} of it: this host is too busy or was suspended"))
         }
         (judged, _) => judged,
     };
@@ -209,7 +206,7 @@ mod tests {
         let (result, reasons) = gated(bound, 200);
         assert_eq!(result, DrillOutcome::Invalid, "{reasons:?}");
         assert!(reasons[0].starts_with("write-gap ") && reasons[0].ends_with(TOO_SLOW), "{reasons:?}");
-        assert!(reasons[0].contains("writes took 200 ms even before the fault, which explains up to 1.40 s"), "{reasons:?}");
+        insta::assert_snapshot!(reasons[0]);
         assert_eq!(gated(bound, 90).0, DrillOutcome::Fail, "a latency below the cap is part of the limit");
         assert_eq!(gated("1 election", 400).0, DrillOutcome::Fail, "a limit without latency is never relaxed");
         assert_eq!(gated("3 election + 10 latency", 400).0, DrillOutcome::Pass);

@@ -35,7 +35,7 @@ fn restarts_outside_the_fault_are_a_failure() {
     });
     assert_eq!((not_passed(&fine), fine.result), (vec![], DrillOutcome::Pass), "{:?}", fine.reasons);
     let seen = fine.checks.iter().find(|check| check.id == "I11").map(|check| check.seen.clone());
-    assert_eq!(seen.as_deref(), Some("2 etcd members, 2 other processes, 3 pods"));
+    insta::assert_snapshot!(seen.expect("judged"));
 
     assert_outcome(Fail, "I11", Verdict::Fail, |r| after(with_pods(r))[1].restarts = 4);
     assert_outcome(Fail, "I11", Verdict::Fail, |r| {
@@ -89,14 +89,11 @@ fn pods_that_were_unhealthy_before_the_fault_are_listed_but_not_checked() {
         let of = |id: &str| judged.checks.iter().find(|check| check.id == id).map(|check| check.seen.clone()).unwrap_or_default();
         (of("pods"), of("I11"))
     };
-    for fate in [PodExpectation::Stay, PodExpectation::Restart] {
-        let (on_targets, elsewhere) = seen(fate);
-        assert_eq!(on_targets, "1 pods, not counting pods that were unhealthy before the fault: default/crashes; default/leaves");
-        assert!(
-            elsewhere.ends_with("2 pods, not counting pods that were unhealthy before the fault: default/db-0"),
-            "{elsewhere}"
-        );
-    }
+    let (on_targets, elsewhere) = seen(PodExpectation::Stay);
+    assert!(on_targets.contains("default/crashes") && on_targets.contains("default/leaves"), "{on_targets}");
+    assert!(elsewhere.contains("default/db-0"), "{elsewhere}");
+    insta::assert_snapshot!(format!("{on_targets}\n{elsewhere}"));
+    assert_eq!(seen(PodExpectation::Restart), (on_targets, elsewhere));
 }
 
 /// The fault of the sample lasts 3 s.
@@ -115,7 +112,9 @@ fn an_api_that_recovers_only_after_the_repair_fails_whatever_the_limit() {
         let seen = judged.checks.iter().find(|check| check.id == "api-gap").map(|check| (check.verdict, check.seen.clone()));
         seen.expect("judged")
     };
-    assert_eq!(judged(&[0], 5500), (Verdict::Fail, "it did not recover before the repair; it was down for 3.55 s".to_owned()));
+    let (verdict, seen) = judged(&[0], 5500);
+    assert_eq!(verdict, Verdict::Fail);
+    insta::assert_snapshot!(seen);
     assert_eq!(judged(&[0], 4900).0, Verdict::Pass);
     assert_eq!(judged(&[0, 1, 2], 5500).0, Verdict::Pass, "no API server was left");
 }
@@ -214,8 +213,7 @@ fn expectations_for_the_api_are_checked() {
         }
     };
     assert_outcome(Fail, "api-gap", Verdict::Fail, takes_no_write);
-    let reasons = judged(takes_no_write).reasons;
-    assert!(reasons.iter().any(|reason| reason.contains("no response to a write after the repair")), "{reasons:?}");
+    let no_write = judged(takes_no_write).reasons.join("\n");
     assert_outcome(Fail, "takeover", Verdict::Fail, |r| {
         with_api(r);
         r.drill.expect.takeover = "1.2 s".parse().ok();
@@ -274,7 +272,7 @@ fn expectations_for_the_api_are_checked() {
         }
     });
     let elsewhere = everything.checks.iter().find(|check| check.id == "I11").map(|check| check.seen.clone());
-    assert!(elsewhere.as_ref().is_some_and(|seen| !seen.contains("pods")), "{elsewhere:?}");
+    insta::assert_snapshot!(format!("{no_write}\n{}", elsewhere.expect("judged")));
     let restarted = judged(|r| {
         after(with_api(r))[0].restarts = 1;
         r.drill.expect.pods = Some(PodExpectation::Restart);

@@ -62,3 +62,6 @@ impl Limit {
 
 /// Ends the message of every check that is `unknown` because of a slow host.
 pub const TOO_SLOW: &str = "this host is too slow to judge the cluster";
+
+/// Is in the message of every check that is `unknown` because the host stalled.
+pub const STALLED: &str = "ktcw-vm itself was paused";

@@ -7,6 +7,7 @@ use crate::model::injector::ObservedProcess;
 use crate::model::record::Record;
 use crate::model::sample_record::leader_kill;
 use crate::model::script_actions::Claim;
+use crate::model::target_recheck::TargetChange;
 use ktcw_clients::etcd::Id;
 use ktcw_model::event::Verdict;
 use ktcw_model::spec::NodeName;
@@ -150,8 +151,8 @@ fn targets_must_still_match_the_rule_when_the_fault_begins() {
     let mut record = leader_kill();
     moved(&mut record);
     let reasons = judge(&record).reasons;
-    let expected = "wrong target just before the fault: controller-0 is no longer the leader, controller-1 is";
-    assert!(reasons.iter().any(|reason| reason.starts_with("V1") && reason.contains(expected)), "{reasons:?}");
+    let expected = TargetChange::NotLeader { node: node(0), leader: node(1) }.to_string();
+    assert!(reasons.iter().any(|reason| reason.starts_with("V1") && reason.contains(&expected)), "{reasons:?}");
     // The target did not respond before the fault, so its role is unknown.
     not_proven(claim(), |r| r.samples.retain(|sample| sample.member != 0 || sample.sent < At(1_400_000)));
 

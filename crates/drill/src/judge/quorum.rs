@@ -188,11 +188,12 @@ mod tests {
     fn acks_without_a_quorum_fail_even_if_the_drill_does_not_set_no_acks() {
         let kill = Fault::Kill { process: Process::Etcd };
         let found = i9(&kill, &[0, 1], |_| ());
-        let title = "no write is acknowledged without a majority";
-        assert_eq!(found, Some((Verdict::Fail, title.to_owned())));
+        let (found, title) = found.expect("judged");
+        assert_eq!(found, Verdict::Fail);
+        insta::assert_snapshot!(title);
         // `no_acks` can only add members.
         let with_targets = i9(&kill, &[0, 1], |r| r.drill.expect.no_acks = Some(NoAcks::Targets));
-        assert_eq!(with_targets, Some((Verdict::Fail, title.to_owned())));
+        assert_eq!(with_targets, Some((Verdict::Fail, title)));
         let quiet = |r: &mut Record| {
             let (from, to) = (r.marks.injected, r.marks.repair);
             r.ops.iter_mut().filter(|op| op.inv > from && op.inv < to).for_each(|op| op.outcome = Outcome::Unknown);
@@ -208,7 +209,8 @@ mod tests {
     fn only_the_isolated_member_must_not_acknowledge_writes() {
         let cut = Fault::Cut { shape: Shape::Isolate, ports: Ports::Peer };
         let fine = i9(&cut, &[0], |_| ()).expect("judged");
-        assert_eq!(fine, (Verdict::Pass, "no write is acknowledged by a member that cannot reach a majority".to_owned()));
+        assert_eq!(fine.0, Verdict::Pass);
+        insta::assert_snapshot!(fine.1);
         let acked = i9(&cut, &[0], |r| {
             let tried = r.ops.iter_mut().find(|op| op.member == 0 && op.inv > At(3_000_000)).expect("there is one");
             tried.outcome = Outcome::Ok;

@@ -124,23 +124,21 @@ fn a_run_with_less_than_half_of_the_scheduled_writes_is_invalid() {
     };
     let (half, ..) = with(&|ms| ms >= 2000 || (ms / 50).is_multiple_of(2), "2 s");
     assert_eq!(half, Verdict::Pass, "half of the writes is enough");
-    let slow = |keep: &dyn Fn(u64) -> bool, baseline: &str, expected: &str| {
+    let slow = |keep: &dyn Fn(u64) -> bool, baseline: &str| {
         let (verdict, result, seen) = with(keep, baseline);
         assert_eq!((verdict, result), (Verdict::Unknown, DrillOutcome::Invalid), "{seen}");
-        assert!(seen.contains(expected) && seen.ends_with(crate::judge::limit::TOO_SLOW), "{seen}");
+        assert!(seen.ends_with(crate::judge::limit::TOO_SLOW), "{seen}");
+        seen
     };
-    slow(
-        &|ms| ms >= 2000 || (ms / 50).is_multiple_of(3),
-        "2 s",
-        "only 52 of about 152 scheduled writes were sent before the fault",
-    );
-    slow(
-        &|ms| !(2000..5000).contains(&ms) || (ms / 50).is_multiple_of(3),
-        "2 s",
-        "only 80 of about 240 scheduled writes were sent during the fault",
-    );
-    // The baseline is one second long. Writes between it and the fault do not count.
-    slow(&|ms| ms >= 700, "0.5 s", "only 32 of about 80 scheduled writes were sent before the fault");
+    let seen = [
+        // 52 of 152 writes before the fault.
+        slow(&|ms| ms >= 2000 || (ms / 50).is_multiple_of(3), "2 s"),
+        // 80 of 240 during it.
+        slow(&|ms| !(2000..5000).contains(&ms) || (ms / 50).is_multiple_of(3), "2 s"),
+        // 32 of 80: the baseline is one second long, and writes between it and the fault do not count.
+        slow(&|ms| ms >= 700, "0.5 s"),
+    ];
+    insta::assert_snapshot!(seen.join("\n"));
 }
 
 #[test]
@@ -321,7 +319,7 @@ fn terms_are_separate_for_each_cluster() {
     let fine = after_restore(|_| ());
     assert_eq!(verdict_of(&fine, "I2"), Some(Verdict::Pass));
     let seen = fine.checks.iter().find(|check| check.id == "I2").map(|check| check.seen.clone()).unwrap_or_default();
-    assert!(seen.contains("term 3 of cluster 000000000000000a: controller-2"), "{seen}");
+    insta::assert_snapshot!(seen);
     // Two members lead in the same term of the new cluster.
     let double = after_restore(|r| {
         for sample in r.samples.iter_mut().filter(|s| s.member == 0 && s.at >= At(6_000_000)) {
@@ -355,7 +353,8 @@ fn a_write_gap_caused_by_a_stall_of_the_host_is_not_a_failure() {
     };
     let still = gated(&[(2500, 2900)]);
     assert_eq!((verdict_of(&still, "write-gap"), still.result), (Some(Unknown), DrillOutcome::Invalid), "{:?}", still.reasons);
-    assert!(still.reasons.iter().any(|reason| reason.contains("ktcw-vm itself was paused for 400 ms")), "{:?}", still.reasons);
+    let names_the_stall = |reason: &String| reason.contains(crate::judge::limit::STALLED) && reason.contains("400 ms");
+    assert!(still.reasons.iter().any(names_the_stall), "{:?}", still.reasons);
     // The stall is at another time, or too short to explain the gap.
     for stalls in [&[(5500, 5900)][..], &[(2500, 2700)], &[]] {
         let cluster = gated(stalls);

@@ -1,6 +1,6 @@
 //! Tests that the parser and the published JSON schema accept and reject the same drill files.
 
-use crate::model::catalogue::{built_in, find, parse, schema};
+use crate::model::catalogue::{CatalogueError, built_in, find, parse, schema};
 use crate::model::drill::Drill;
 use crate::model::validate::problems;
 use serde_json::{Value, json};
@@ -23,7 +23,8 @@ fn unknown_options_of_a_fault_are_refused() {
         assert_eq!(text.matches(&line).count(), 1, "{text}");
         let error = parse(&text.replace(&line, &format!("{line}unknown_option = 3\n"))).expect_err(&kind);
         assert!(error.contains("unknown field `unknown_option`"), "{kind}: {error}");
-        assert!(error.contains(", expected ") || error.contains("no options besides its type"), "{kind}: {error}");
+        // serde says this about faults without options, although they have a type.
+        assert!(!error.contains("there are no fields"), "{kind}: {error}");
         // Also in JSON, as in reports.
         let mut fault = serde_json::to_value(&drill.fault).expect("JSON");
         fault["unknown_option"] = 3.into();
@@ -33,6 +34,7 @@ fn unknown_options_of_a_fault_are_refused() {
 
 #[test]
 fn the_error_shows_the_line_with_the_unknown_option() {
+    let mut errors = Vec::new();
     for (fault, field) in [
         ("{ type = \"stall-disk\", seconds = 3 }", "seconds"),
         ("{ type = \"restore\", snapshot = \"/my.db\" }", "snapshot"),
@@ -43,8 +45,10 @@ fn the_error_shows_the_line_with_the_unknown_option() {
         );
         let error = parse(&text).expect_err(field);
         assert!(error.contains(&format!("fault = {fault}")), "{error}");
-        assert!(error.ends_with(&format!("unknown field `{field}`; this fault has no options besides its type")), "{error}");
+        assert!(error.contains(&format!("unknown field `{field}`")), "{error}");
+        errors.push(error);
     }
+    insta::assert_snapshot!(errors.join("\n"));
 }
 
 #[test]
@@ -119,9 +123,10 @@ fn every_built_in_drill_is_a_valid_template() {
         assert_eq!(own, Drill { name: format!("my-{}", drill.name), id: String::new(), ..drill.clone() });
         for taken in [drill.name.clone(), drill.id.to_lowercase(), "all".to_owned()] {
             let text = toml::to_string(&Drill { name: taken.clone(), ..drill.clone() }).expect("prints");
+            assert!(parse(&text).is_ok(), "{taken}: only the name is taken, the drill itself is valid");
             std::fs::write(&path, text).expect("written");
-            let error = from_file().expect_err(&taken).to_string();
-            assert!(error.contains("is reserved for built-in drills"), "{error}");
+            let error = from_file().expect_err(&taken);
+            assert!(matches!(&error, CatalogueError::Malformed { reason, .. } if reason.starts_with("name:")), "{error}");
         }
     }
 }

@@ -329,7 +329,8 @@ mod tests {
         let load = KubeLoad::start(Arc::new(refusing(0)), Clock::start(), false, timeout).await;
         let record = load.finish(&refusing(u32::MAX), timeout).await;
         let why = record.pods_after.expect("asked").expect_err("a dead server");
-        assert!(why.contains("not pods listed after 9 s") && why.ends_with("connection timed out"), "{why}");
+        assert!(why.contains("connection timed out"), "{why}");
+        insta::assert_snapshot!(why);
         let load = KubeLoad::start(Arc::new(refusing(0)), Clock::start(), false, timeout).await;
         let once = load.finish(&refusing(1), Duration::ZERO).await;
         assert_eq!(once.pods_after, Some(Err("connection timed out".to_owned())));

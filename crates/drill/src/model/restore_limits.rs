@@ -44,21 +44,18 @@ pub fn restore_timeout(base: Duration, bytes: u64) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::target::ensure_restorable;
+    use crate::model::target::{NoTarget, ensure_restorable};
 
     #[test]
     fn a_restore_needs_twice_the_database_size_and_space_for_the_log() {
-        let check =
-            |database: u64, available: u64| restorable(database * MIB, available * MIB).map_err(|error| error.to_string());
+        let check = |database: u64, available: u64| restorable(database * MIB, available * MIB);
         // 1900 MiB are free on the default disk of 2 GiB.
         assert_eq!(check(20, 1900), Ok(()));
         assert_eq!(check(854, 1900), Ok(()));
-        let expected = "restoring an etcd database of 855 MiB needs 1902 MiB of disk space, but a member has only 1900 MiB; accepted: \
-                        up to 854 MiB";
-        assert_eq!(check(855, 1900), Err(expected.to_owned()));
+        assert_eq!(check(855, 1900), Err(InsufficientSpace { database: 855, needed: 1902, available: 1900, max_database: 854 }));
         // On a larger disk, the largest database that the quota allows.
         assert_eq!(check(2048, 9000), Ok(()));
-        assert!(check(1, 100).expect_err("full").ends_with("accepted: up to 0 MiB"));
+        assert_eq!(check(1, 100).expect_err("full").max_database, 0);
         assert!(restorable(u64::MAX, u64::MAX - 1).is_err());
     }
 
@@ -66,8 +63,10 @@ mod tests {
     fn an_unknown_disk_size_is_accepted() {
         assert_eq!(ensure_restorable("disaster-restore", 900 << 20, None), Ok(()));
         assert_eq!(ensure_restorable("disaster-restore", 900 << 20, Some(3 << 30)), Ok(()));
-        let error = ensure_restorable("disaster-restore", 900 << 20, Some(1 << 30)).expect_err("no room").to_string();
-        assert!(error.starts_with("disaster-restore: restoring an etcd database of 900 MiB needs 1992 MiB"), "{error}");
+        let error = ensure_restorable("disaster-restore", 900 << 20, Some(1 << 30)).expect_err("no room");
+        let why = InsufficientSpace { database: 900, needed: 1992, available: 1024, max_database: 416 };
+        assert_eq!(error, NoTarget::NotRestorable { drill: "disaster-restore".to_owned(), why });
+        insta::assert_snapshot!(error.to_string());
     }
 
     #[test]

@@ -338,13 +338,13 @@ mod tests {
     #[test]
     fn a_replaced_member_is_removed_then_wiped_then_added() {
         let script = script(&Fault::ReplaceMember {}, &three()[1..2], &three(), &Timing::native(), "/snapshot");
-        let order: Vec<String> = script.inject.iter().chain(&script.repair).map(|act| act.to_string()).collect();
+        let node = || NodeName::controller(1);
         let expected = [
-            "kill etcd on controller-1",
-            "remove controller-1 from the etcd cluster",
-            "delete etcd's data on controller-1",
-            "add controller-1 to the etcd cluster again",
+            Act::Down { node: node(), process: Process::Etcd, graceful: false },
+            Act::RemoveMember { node: node() },
+            Act::Wipe { node: node() },
+            Act::Rejoin { node: node() },
         ];
-        assert_eq!(order, expected);
+        assert_eq!([script.inject, script.repair].concat(), expected);
     }
 }

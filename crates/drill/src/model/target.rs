@@ -202,16 +202,27 @@ pub fn choose(drill: &Drill, view: &ClusterView, seed: u64) -> Result<Chosen, No
     Ok(Chosen { nodes, why })
 }
 
-/// Why etcd is not healthy enough for a drill. `None`: it is healthy.
-pub fn etcd_problem(view: &ClusterView) -> Option<String> {
-    let silent: Vec<String> = view.members.iter().filter(|m| !m.reachable).map(|m| m.node.to_string()).collect();
+/// Why etcd is not healthy enough for a drill.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum EtcdProblem {
+    #[error("etcd does not respond on {}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))]
+    Silent(Vec<NodeName>),
+    #[error("etcd has no leader")]
+    NoLeader,
+    #[error("{0} etcd members claim to be the leader")]
+    SeveralLeaders(usize),
+}
+
+/// `None`: etcd is healthy enough for a drill.
+pub fn etcd_problem(view: &ClusterView) -> Option<EtcdProblem> {
+    let silent: Vec<NodeName> = view.members.iter().filter(|m| !m.reachable).map(|m| m.node.clone()).collect();
     if !silent.is_empty() {
-        return Some(format!("etcd does not respond on {}", silent.join(", ")));
+        return Some(EtcdProblem::Silent(silent));
     }
     match view.members.iter().filter(|m| m.leader).count() {
         1 => None,
-        0 => Some("etcd has no leader".to_owned()),
-        n => Some(format!("{n} etcd members claim to be the leader")),
+        0 => Some(EtcdProblem::NoLeader),
+        n => Some(EtcdProblem::SeveralLeaders(n)),
     }
 }
 
@@ -247,10 +258,10 @@ mod tests {
         }
     }
 
-    fn chosen(drill: &str, view: &ClusterView, seed: u64) -> Result<Vec<String>, String> {
+    fn chosen(drill: &str, view: &ClusterView, seed: u64) -> Result<Vec<String>, NoTarget> {
         let drill = find(drill).expect("there");
         let names = |c: Chosen| c.nodes.iter().map(|n| n.to_string()).collect();
-        choose(&drill, view, seed).map(names).map_err(|e| e.to_string())
+        choose(&drill, view, seed).map(names)
     }
 
     #[test]
@@ -283,11 +294,13 @@ mod tests {
     fn the_target_majority_is_just_enough_to_lose_the_quorum() {
         let mut drill = find("quorum-loss").expect("there");
         drill.min_members = 1;
+        let mut reasons = Vec::new();
         for (members, gone) in [(1, 1), (2, 1), (3, 2), (4, 2), (5, 3), (6, 3), (7, 4)] {
             let chosen = choose(&drill, &view(members), 7).expect("some");
             assert_eq!(chosen.nodes.len(), gone, "of {members}");
-            assert_eq!(chosen.why, format!("{gone} of {members} members, chosen with seed 7"));
+            reasons.push(chosen.why);
         }
+        insta::assert_snapshot!(reasons.join("\n"));
     }
 
     #[test]
@@ -303,20 +316,20 @@ mod tests {
             let leader = NodeName::controller(1);
             assert!(picks.iter().any(|pick| pick.contains(&leader)) && picks.iter().any(|pick| !pick.contains(&leader)));
         }
-        for members in [1, 2] {
-            let error = of(members, 1).expect_err("none can go").to_string();
-            assert!(error.contains(&format!("with {members} of them, losing one costs the quorum")), "{error}");
-        }
+        let errors = [1, 2].map(|members| of(members, 1).expect_err("none can go"));
+        assert!(errors.iter().all(|error| matches!(error, NoTarget::NoMatch { .. })), "{errors:?}");
+        insta::assert_snapshot!(errors.map(|error| error.to_string()).join("\n"));
     }
 
     #[test]
     fn a_drill_that_does_not_fit_the_cluster_is_refused_with_the_reason() {
-        let error = chosen("leader-kill", &view(1), 1).expect_err("one member");
-        assert_eq!(error, "leader-kill needs 3 etcd members, the cluster has 1");
-        let none = ClusterView { workers: vec![], ..view(3) };
-        assert_eq!(chosen("kubelet-stop", &none, 1).expect_err("none"), "kubelet-stop needs 1 worker, the cluster has 0");
-        let headless = ClusterView { vip_holder: None, ..view(3) };
-        assert!(chosen("apiserver-kill", &headless, 1).expect_err("no holder").contains("virtual address"));
+        let small = chosen("leader-kill", &view(1), 1).expect_err("one member");
+        assert_eq!(small, NoTarget::Members { drill: "leader-kill".to_owned(), needs: 3, has: 1 });
+        let no_worker = chosen("kubelet-stop", &ClusterView { workers: vec![], ..view(3) }, 1).expect_err("none");
+        assert_eq!(no_worker, NoTarget::Workers { drill: "kubelet-stop".to_owned(), needs: 1, has: 0 });
+        let no_holder = chosen("apiserver-kill", &ClusterView { vip_holder: None, ..view(3) }, 1).expect_err("no holder");
+        assert!(matches!(no_holder, NoTarget::NoMatch { .. }), "{no_holder}");
+        insta::assert_snapshot!([small, no_worker, no_holder].map(|error| error.to_string()).join("\n"));
     }
 
     /// With three members and one API server, two of three controllers do not run one.
@@ -325,7 +338,7 @@ mod tests {
         let one = ClusterView { control_planes: vec![NodeName::controller(0)], ..view(3) };
         for drill in ["apiserver-kill", "lease-holder-kill", "control-plane-power-off"] {
             let error = chosen(drill, &one, 1).expect_err("one control plane");
-            assert!(error.contains("needs 2 control planes, the cluster has 1"), "{error}");
+            assert_eq!(error, NoTarget::ControlPlanes { drill: drill.to_owned(), needs: 2, has: 1 });
         }
         let mut kill = find("apiserver-kill").expect("there");
         (kill.min_control_planes, kill.target) = (1, Target::Follower);
@@ -334,16 +347,15 @@ mod tests {
             assert_eq!(chosen.nodes, [NodeName::controller(0)]);
         }
         kill.target = Target::Leader;
-        let error = choose(&kill, &one, 1).expect_err("the leader has none").to_string();
-        assert_eq!(
-            error,
-            "apiserver-kill targets kube-apiserver on controller-1, but it does not run there; it runs on controller-0"
-        );
+        let elsewhere = choose(&kill, &one, 1).expect_err("the leader has none");
+        assert!(matches!(&elsewhere, NoTarget::ProcessNotOnNode { node, .. } if *node == NodeName::controller(1)), "{elsewhere}");
         kill.target = Target::AllMembers;
         assert!(matches!(choose(&kill, &one, 1), Err(NoTarget::ProcessNotOnNode { .. })));
         let bare = ClusterView { control_planes: vec![], ..view(3) };
         kill.min_control_planes = 0;
-        assert!(choose(&kill, &bare, 1).expect_err("no Kubernetes").to_string().contains("no node of this cluster"));
+        let nowhere = choose(&kill, &bare, 1).expect_err("no Kubernetes");
+        assert!(matches!(nowhere, NoTarget::ProcessNotOnNode { .. }), "{nowhere}");
+        insta::assert_snapshot!(format!("{elsewhere}\n{nowhere}"));
     }
 
     /// Even if a user's drill does not set `min_members`.
@@ -352,8 +364,8 @@ mod tests {
         for (name, needs) in [("isolate-leader", 2), ("move-leader", 2), ("leader-flap", 3), ("replace-member", 3)] {
             let mut drill = find(name).expect("there");
             drill.min_members = 1;
-            let error = choose(&drill, &view(needs - 1), 1).expect_err("too few").to_string();
-            assert_eq!(error, format!("{name} needs {needs} etcd members, the cluster has {}", needs - 1));
+            let error = choose(&drill, &view(needs - 1), 1).expect_err("too few");
+            assert_eq!(error, NoTarget::Members { drill: name.to_owned(), needs, has: usize::from(needs - 1) });
             if needs == 3 {
                 assert!(choose(&drill, &view(3), 1).is_ok());
             }
@@ -365,9 +377,9 @@ mod tests {
         let mut sick = view(3);
         assert_eq!(etcd_problem(&sick), None);
         sick.members[0].reachable = false;
-        assert_eq!(etcd_problem(&sick).expect("a problem"), "etcd does not respond on controller-0");
+        assert_eq!(etcd_problem(&sick), Some(EtcdProblem::Silent(vec![NodeName::controller(0)])));
         sick.members[0].reachable = true;
         sick.members[1].leader = false;
-        assert!(etcd_problem(&sick).expect("a problem").contains("etcd has no leader"));
+        assert_eq!(etcd_problem(&sick), Some(EtcdProblem::NoLeader));
     }
 }

@@ -4,7 +4,7 @@
 use crate::model::clock::At;
 use crate::model::drill::Target;
 use crate::model::record::{Record, Sample};
-use crate::model::target::{ClusterView, MemberView};
+use crate::model::target::{ClusterView, EtcdProblem, MemberView};
 use ktcw_clients::etcd::Status;
 use ktcw_model::plan::lease_holder;
 use ktcw_model::spec::NodeName;
@@ -38,17 +38,45 @@ pub fn target_role(target: Target) -> TargetRole {
     }
 }
 
-/// Describes what has changed. `None`: the targets still match the rule.
-pub fn target_changed(target: Target, nodes: &[NodeName], view: &ClusterView) -> Option<String> {
+/// Why the targets no longer match the drill's rule.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TargetChange {
+    #[error(transparent)]
+    Etcd(EtcdProblem),
+    #[error("{node} is no longer the leader, {leader} is")]
+    NotLeader { node: NodeName, leader: NodeName },
+    #[error("{0} is no longer a follower, it is the leader")]
+    NotFollower(NodeName),
+    #[error("etcd on {0} no longer responds")]
+    Silent(NodeName),
+    #[error("{node} no longer holds the lease {lease}, {}", successor(.holder.as_ref()))]
+    LeaseMoved { node: NodeName, lease: &'static str, holder: Option<NodeName> },
+    #[error("{node} no longer holds the virtual address, {}", successor(.holder.as_ref()))]
+    AddressMoved { node: NodeName, holder: Option<NodeName> },
+}
+
+fn successor(holder: Option<&NodeName>) -> String {
+    holder.map_or_else(|| "and the new holder is unknown".to_owned(), |holder| format!("{holder} does"))
+}
+
+/// What has changed. `None`: the targets still match the rule.
+pub fn target_changed(target: Target, nodes: &[NodeName], view: &ClusterView) -> Option<TargetChange> {
+    let displaced = |holder: Option<&NodeName>| nodes.first().filter(|chosen| Some(*chosen) != holder).cloned();
     match target_role(target) {
         TargetRole::Nothing => None,
         TargetRole::Leadership => leadership(target, nodes, &view.members),
-        TargetRole::Lease(lease) => holder_changed(nodes, view.lease_holders.get(lease), &format!("holds the lease {lease}")),
-        TargetRole::VirtualAddress => holder_changed(nodes, view.vip_holder.as_ref(), "holds the virtual address"),
+        TargetRole::Lease(lease) => {
+            let holder = view.lease_holders.get(lease);
+            displaced(holder).map(|node| TargetChange::LeaseMoved { node, lease, holder: holder.cloned() })
+        }
+        TargetRole::VirtualAddress => {
+            let holder = view.vip_holder.as_ref();
+            displaced(holder).map(|node| TargetChange::AddressMoved { node, holder: holder.cloned() })
+        }
     }
 }
 
-fn leadership(target: Target, nodes: &[NodeName], members: &[MemberView]) -> Option<String> {
+fn leadership(target: Target, nodes: &[NodeName], members: &[MemberView]) -> Option<TargetChange> {
     let count = match target {
         Target::Leader => nodes.len(),
         Target::LeaderAndFollower => 1,
@@ -57,26 +85,17 @@ fn leadership(target: Target, nodes: &[NodeName], members: &[MemberView]) -> Opt
     let (leading, following) = nodes.split_at(count.min(nodes.len()));
     let leader = match members.iter().filter(|member| member.leader).collect::<Vec<_>>()[..] {
         [one] => &one.node,
-        [] => return Some("etcd has no leader".to_owned()),
-        ref several => return Some(format!("{} etcd members claim to be the leader", several.len())),
+        [] => return Some(TargetChange::Etcd(EtcdProblem::NoLeader)),
+        ref several => return Some(TargetChange::Etcd(EtcdProblem::SeveralLeaders(several.len()))),
     };
     if let Some(node) = leading.iter().find(|node| *node != leader) {
-        return Some(format!("{node} is no longer the leader, {leader} is"));
+        return Some(TargetChange::NotLeader { node: node.clone(), leader: leader.clone() });
     }
     if following.contains(leader) {
-        return Some(format!("{leader} is no longer a follower, it is the leader"));
+        return Some(TargetChange::NotFollower(leader.clone()));
     }
     let silent = |node: &&NodeName| !members.iter().any(|member| member.node == **node && member.reachable);
-    following.iter().find(silent).map(|node| format!("etcd on {node} no longer responds"))
-}
-
-fn holder_changed(nodes: &[NodeName], holder: Option<&NodeName>, does: &str) -> Option<String> {
-    let chosen = nodes.first()?;
-    match holder {
-        Some(holder) if holder == chosen => None,
-        Some(holder) => Some(format!("{chosen} no longer {does}, {holder} does")),
-        None => Some(format!("{chosen} no longer {does}, and the new holder is unknown")),
-    }
+    following.iter().find(silent).cloned().map(TargetChange::Silent)
 }
 
 /// The members according to their last status between two moments. A member without a status in that time counts as unreachable.
@@ -140,41 +159,50 @@ mod tests {
             target_changed(target, &nodes, view)
         };
         let led = view(&[1]);
-        let rows: [(Target, &[u8], Option<&str>); 11] = [
+        let rows: [(Target, &[u8], Option<TargetChange>); 11] = [
             (Leader, &[1], None),
-            (Leader, &[0], Some("controller-0 is no longer the leader, controller-1 is")),
+            (Leader, &[0], Some(TargetChange::NotLeader { node: node(0), leader: node(1) })),
             (Follower, &[0], None),
-            (Follower, &[1], Some("controller-1 is no longer a follower, it is the leader")),
+            (Follower, &[1], Some(TargetChange::NotFollower(node(1)))),
             (TwoFollowers, &[0, 2], None),
-            (TwoFollowers, &[0, 1], Some("controller-1 is no longer a follower, it is the leader")),
+            (TwoFollowers, &[0, 1], Some(TargetChange::NotFollower(node(1)))),
             (LeaderAndFollower, &[1, 0], None),
-            (LeaderAndFollower, &[0, 1], Some("controller-0 is no longer the leader, controller-1 is")),
+            (LeaderAndFollower, &[0, 1], Some(TargetChange::NotLeader { node: node(0), leader: node(1) })),
             (VipHolder, &[2], None),
-            (VipHolder, &[0], Some("controller-0 no longer holds the virtual address, controller-2 does")),
+            (VipHolder, &[0], Some(TargetChange::AddressMoved { node: node(0), holder: Some(node(2)) })),
             (
                 ControllerManagerHolder,
                 &[1],
-                Some("controller-1 no longer holds the lease kube-controller-manager, controller-2 does"),
+                Some(TargetChange::LeaseMoved { node: node(1), lease: "kube-controller-manager", holder: Some(node(2)) }),
             ),
         ];
         for (target, nodes, expected) in rows {
-            assert_eq!(changed(target, nodes, &led).as_deref(), expected, "{target:?} {nodes:?}");
+            assert_eq!(changed(target, nodes, &led), expected, "{target:?} {nodes:?}");
         }
         let scheduler = changed(SchedulerHolder, &[1], &led);
-        assert_eq!(
-            scheduler.as_deref(),
-            Some("controller-1 no longer holds the lease kube-scheduler, and the new holder is unknown")
-        );
+        assert_eq!(scheduler, Some(TargetChange::LeaseMoved { node: node(1), lease: "kube-scheduler", holder: None }));
         // These rules do not depend on the leader.
         for target in [Minority, Majority, AllMembers, Worker, BusiestWorker, Everything] {
             assert_eq!(changed(target, &[0], &view(&[])), None, "{target:?}");
         }
-        assert_eq!(changed(Follower, &[0], &view(&[])).as_deref(), Some("etcd has no leader"));
-        assert_eq!(changed(Leader, &[0], &view(&[0, 1])).as_deref(), Some("2 etcd members claim to be the leader"));
+        assert_eq!(changed(Follower, &[0], &view(&[])), Some(TargetChange::Etcd(EtcdProblem::NoLeader)));
+        assert_eq!(changed(Leader, &[0], &view(&[0, 1])), Some(TargetChange::Etcd(EtcdProblem::SeveralLeaders(2))));
         let mut silent = view(&[1]);
         silent.members[0].reachable = false;
-        assert_eq!(changed(Follower, &[0], &silent).as_deref(), Some("etcd on controller-0 no longer responds"));
+        assert_eq!(changed(Follower, &[0], &silent), Some(TargetChange::Silent(node(0))));
         assert_eq!(changed(Follower, &[2], &silent), None, "only the target has to respond");
+    }
+
+    #[test]
+    fn a_change_names_the_nodes() {
+        let changes = [
+            TargetChange::NotLeader { node: node(0), leader: node(1) },
+            TargetChange::NotFollower(node(1)),
+            TargetChange::Silent(node(0)),
+            TargetChange::LeaseMoved { node: node(1), lease: "kube-scheduler", holder: None },
+            TargetChange::AddressMoved { node: node(0), holder: Some(node(2)) },
+        ];
+        insta::assert_snapshot!(changes.map(|change| change.to_string()).join("\n"));
     }
 
     #[test]

@@ -188,9 +188,7 @@ mod tests {
             let again: Bound = bound.to_string().parse().expect("round trip");
             assert_eq!(bound, again, "{good}");
         }
-        for bad in ["", "3", "three s", "3 fortnights", "1 s +", "-1 s", "1..2 s"] {
-            let error = bad.parse::<Bound>().expect_err(bad);
-            assert!(error.contains("accepted:"), "{error}");
-        }
+        let bad = ["", "3", "three s", "3 fortnights", "1 s +", "-1 s", "1..2 s"];
+        insta::assert_snapshot!(bad.map(|bad| bad.parse::<Bound>().expect_err(bad)).join("\n"));
     }
 }

@@ -275,6 +275,7 @@ mod tests {
     #[test]
     fn targets_that_do_not_fit_the_fault_are_refused() {
         use Target::*;
+        let mut messages = Vec::new();
         for (name, target) in [
             ("disaster-restore", Leader),
             ("disaster-restore", Majority),
@@ -295,8 +296,10 @@ mod tests {
                 drill.expect.takeover = None;
                 drill.expect.not_ready = None;
             });
-            assert!(message.contains("target: ") && message.contains("accepted: "), "{name} on {}: {message:?}", target.as_str());
+            assert!(message.contains("target: "), "{name} on {}: {message:?}", target.as_str());
+            messages.push(format!("{name} on {}: {message}", target.as_str()));
         }
+        insta::assert_snapshot!(messages.join("\n"));
         assert_eq!(changed("replace-member", |drill| drill.target = Leader), "");
         assert_eq!(changed("leader-kill", |drill| drill.target = VipHolder), "");
         assert_eq!(changed("leader-kill", |drill| drill.target = Minority), "");
@@ -307,27 +310,26 @@ mod tests {
         let slow = |delay_ms, jitter_ms, loss_percent| Fault::Slow { delay_ms, jitter_ms, loss_percent };
         let skew = |seconds| Fault::SkewClock { seconds };
         let fill = |room_mib| Fault::FillQuota { room_mib };
-        for (name, fault, expected) in [
-            ("leader-flap", Fault::Flap { times: 0 }, "fault.times: 0 does nothing; accepted: 1 to 255"),
-            ("slow-link", slow(0, 0, 0), "it does nothing; accepted: one of them above 0"),
-            ("slow-link", slow(0, 20, 5), "fault.jitter_ms: 20 is above delay_ms"),
-            ("slow-link", slow(10, 0, 101), "fault.loss_percent: 101 is more than 100 %"),
-            (
-                "slow-link",
-                slow(0, 0, 100),
-                "fault.loss_percent: 100 is too much, ktcw-vm needs the same link to repair the fault",
-            ),
-            ("slow-link", slow(0, 0, 51), "; accepted: up to 50"),
-            ("slow-link", slow(5001, 0, 0), "fault.delay_ms: 5001 is too long"),
-            ("slow-link", slow(u32::MAX, 0, 0), "; accepted: up to 5000"),
-            ("clock-skew", skew(0), "fault.seconds: a clock change of +0 s"),
-            ("clock-skew", skew(6), "accepted: at least 7, or at most -7"),
-            ("clock-skew", skew(-6), "fault.seconds: a clock change of -6 s"),
-            ("full-quota", fill(0), "fault.room_mib: 0 leaves no space to fill; accepted: 1 to 256"),
+        let mut messages = Vec::new();
+        for (name, fault, field) in [
+            ("leader-flap", Fault::Flap { times: 0 }, "fault.times"),
+            ("slow-link", slow(0, 0, 0), "fault"),
+            ("slow-link", slow(0, 20, 5), "fault.jitter_ms"),
+            ("slow-link", slow(10, 0, 101), "fault.loss_percent"),
+            ("slow-link", slow(0, 0, 100), "fault.loss_percent"),
+            ("slow-link", slow(0, 0, 51), "fault.loss_percent"),
+            ("slow-link", slow(5001, 0, 0), "fault.delay_ms"),
+            ("slow-link", slow(u32::MAX, 0, 0), "fault.delay_ms"),
+            ("clock-skew", skew(0), "fault.seconds"),
+            ("clock-skew", skew(6), "fault.seconds"),
+            ("clock-skew", skew(-6), "fault.seconds"),
+            ("full-quota", fill(0), "fault.room_mib"),
         ] {
             let message = changed(name, |drill| drill.fault = fault.clone());
-            assert!(message.contains(expected), "{fault:?}: {message:?}");
+            assert!(message.starts_with(&format!("{field}:")), "{fault:?}: {message:?}");
+            messages.push(message);
         }
+        insta::assert_snapshot!(messages.join("\n"));
         let fine = [
             ("leader-flap", Fault::Flap { times: 1 }),
             ("slow-link", slow(20, 20, 0)),
@@ -346,16 +348,15 @@ mod tests {
     /// By default, a member's disk has 2 GiB and etcd's quota is 1638 MiB.
     #[test]
     fn the_database_is_not_filled_beyond_the_disk() {
+        let mut messages = Vec::new();
         for room_mib in [257, 4096, u32::MAX] {
             let message = changed("full-quota", |drill| drill.fault = Fault::FillQuota { room_mib });
-            assert!(
-                message.contains(&format!("fault.room_mib: {room_mib} ")) && message.contains("accepted: 1 to 256"),
-                "{message:?}"
-            );
+            assert!(message.starts_with("fault.room_mib:"), "{message:?}");
+            messages.push(message);
         }
         let judged = |room_mib, held_mib: i64, quota_mib| {
             let fault = Fault::FillQuota { room_mib };
-            ensure_fill_fits("full-quota", &fault, held_mib << 20, quota_mib).map_err(|error| error.to_string())
+            ensure_fill_fits("full-quota", &fault, held_mib << 20, quota_mib)
         };
         // With a quota of 1638 MiB, the database and the log of the new writes may use 659 MiB each.
         for (room, held, quota) in [(16, 20, 1638), (256, 403, 1638), (16, 643, 1638), (16, 20, 819), (229, 20, 819)] {
@@ -364,28 +365,33 @@ mod tests {
         for (room, held, quota) in
             [(256, 404, 1638), (16, 644, 1638), (230, 20, 819), (1, 0, 0), (256, i64::from(u32::MAX), 1638)]
         {
-            let message = judged(room, held, quota).expect_err("too much");
-            assert!(message.contains(&format!("full-quota adds {room} MiB")), "{message}");
+            let error = judged(room, held, quota).expect_err("too much");
+            assert!(matches!(error, NoTarget::InsufficientSpace { room: added, .. } if added == room), "{error}");
         }
-        assert!(judged(256, 404, 1638).expect_err("too much").ends_with("accepted: 1 to 255"));
-        assert!(judged(16, 700, 1638).expect_err("too much").ends_with("there is not enough space for this drill"));
+        for (room, held, most) in [(256, 404, 255), (16, 700, 0)] {
+            let error = judged(room, held, 1638).expect_err("too much");
+            assert!(matches!(error, NoTarget::InsufficientSpace { max_addable, .. } if max_addable == most), "{error}");
+            messages.push(error.to_string());
+        }
+        insta::assert_snapshot!(messages.join("\n"));
         assert_eq!(ensure_fill_fits("leader-freeze", &Fault::Freeze {}, i64::MAX, 0), Ok(()), "other faults write very little");
     }
 
     #[test]
     fn loads_that_measure_nothing_useful_are_refused() {
+        let mut messages = Vec::new();
         for interval_ms in [0, 4, 1001, u32::MAX] {
             let message = changed("leader-kill", |drill| drill.load.interval_ms = interval_ms);
-            assert!(
-                message.contains(&format!("load.interval_ms: {interval_ms} ")) && message.contains("accepted: 5 to 1000"),
-                "{message:?}"
-            );
+            assert!(message.starts_with("load.interval_ms:"), "{message:?}");
+            messages.push(message);
         }
         for interval_ms in [5, 1000] {
             assert_eq!(changed("leader-kill", |drill| drill.load.interval_ms = interval_ms), "");
         }
         let message = changed("disaster-restore", |drill| drill.load.keys = Keys::Registers);
-        assert!(message.starts_with("load.keys: a restore deletes the history") && message.ends_with("append"), "{message:?}");
+        assert!(message.starts_with("load.keys:"), "{message:?}");
+        messages.push(message);
+        insta::assert_snapshot!(messages.join("\n"));
         assert_eq!(changed("leader-kill", |drill| drill.load.keys = Keys::Append), "");
     }
 
@@ -396,15 +402,13 @@ mod tests {
             for hold in ["0 s", "499 ms", "1 latency", "0 grace"] {
                 let hold: crate::model::time_bounds::Bound = hold.parse().expect("a bound");
                 let message = held(name, &hold.to_string());
-                assert!(
-                    message.starts_with(&format!("hold: {hold} is too short")) && message.contains("accepted: at least 0.5 s"),
-                    "{message:?}"
-                );
+                assert!(message.starts_with("hold:") && message.contains(&hold.to_string()), "{message:?}");
             }
             for hold in ["500 ms", "0.5 election", "5 heartbeat"] {
                 assert_eq!(held(name, hold), "", "{name} for {hold}");
             }
         }
+        insta::assert_snapshot!(held("leader-kill", "499 ms"));
         // These are confirmed without status samples.
         for name in
             ["move-leader", "rolling-restart", "leader-flap", "clock-skew", "stalled-disk", "worker-power-off", "kubelet-stop"]
@@ -418,24 +422,24 @@ mod tests {
     #[test]
     fn long_and_empty_names_are_refused() {
         assert_eq!(changed("leader-kill", |drill| drill.name = "a".repeat(63)), "");
-        let message = changed("leader-kill", |drill| drill.name = "a".repeat(64));
-        assert_eq!(message, "name: 64 characters are too many; accepted: up to 63");
-        assert!(changed("leader-kill", |drill| drill.name = String::new()).contains("lower-case letters a-z"));
+        let messages = ["a".repeat(64), String::new()].map(|name| changed("leader-kill", |drill| drill.name = name));
+        assert!(messages.iter().all(|message| message.starts_with("name:")), "{messages:?}");
+        insta::assert_snapshot!(messages.join("\n"));
     }
 
     #[test]
     fn expectations_that_cannot_be_checked_are_refused() {
-        assert!(
-            changed("leader-kill", |drill| drill.expect.api_gap = "1 ms".parse().ok())
-                .contains("expect.api_gap: this needs load.api")
-        );
-        assert!(changed("lease-holder-kill", |drill| drill.load.api = false).contains("expect.takeover: this needs load.api"));
-        assert!(changed("kubelet-stop", |drill| drill.load.api = false).contains("expect.not_ready: this needs load.api"));
-        assert!(changed("kubelet-stop", |drill| drill.load.api = false).contains("expect.pods: this needs load.api"));
-        assert!(changed("lease-holder-kill", |drill| drill.target = Target::VipHolder).contains("does not hold a lease"));
         let not_ready = Some(("1 s".parse().expect("a bound"), "2 s".parse().expect("a bound")));
-        assert!(
-            changed("apiserver-kill", |drill| drill.expect.not_ready = not_ready).contains("only workers are Kubernetes nodes")
-        );
+        let rows: [(&[&str], String); 5] = [
+            (&["expect.api_gap"], changed("leader-kill", |drill| drill.expect.api_gap = "1 ms".parse().ok())),
+            (&["expect.takeover"], changed("lease-holder-kill", |drill| drill.load.api = false)),
+            (&["expect.not_ready", "expect.pods"], changed("kubelet-stop", |drill| drill.load.api = false)),
+            (&["expect.takeover"], changed("lease-holder-kill", |drill| drill.target = Target::VipHolder)),
+            (&["expect.not_ready"], changed("apiserver-kill", |drill| drill.expect.not_ready = not_ready)),
+        ];
+        for (fields, message) in &rows {
+            assert!(fields.iter().all(|field| message.contains(*field)), "{fields:?}: {message:?}");
+        }
+        insta::assert_snapshot!(rows.map(|(_, message)| message).join("\n"));
     }
 }

@@ -112,17 +112,14 @@ mod tests {
             record.drill.expect.full_membership = "100ms".parse().ok();
             record.environment.host_load = 9.3;
         });
-        let expected = "no data was lost, but the cluster was slower than the drill allows (membership). This host was busy (load 9.3 \
-                        on 2 CPUs). Repeat ktcw-vm drill run leader-kill -c lab when this host is idle, or allow more time with \
-                        --gate membership=TIME. To see where the time went: ktcw-vm drill report sample -c lab --html";
-        assert_eq!((result, hint.as_deref()), (DrillOutcome::Fail, Some(expected)));
+        assert_eq!(result, DrillOutcome::Fail);
+        let busy = hint.expect("a hint");
         // The host was idle, and the drill comes from a file whose path is unknown.
         let (_, hint) = hinted(|record| {
             record.drill.expect.full_membership = "100ms".parse().ok();
             record.drill.id = String::new();
         });
-        let hint = hint.expect("a hint");
-        assert!(hint.contains("(membership). Repeat the run when") && !hint.contains("load"), "{hint}");
+        insta::assert_snapshot!(format!("{busy}\n{}", hint.expect("a hint")));
     }
 
     #[test]
@@ -134,8 +131,8 @@ mod tests {
         });
         let hint = hint.expect("a hint");
         assert_eq!(result, DrillOutcome::Fail);
-        assert!(hint.starts_with("etcd violated a guarantee") && !hint.contains("busy"), "{hint}");
-        assert!(hint.contains("/state/lab/reports/sample.json; ktcw-vm support bundle -c lab"), "{hint}");
+        assert!(hint.contains("/state/lab/reports/sample.json") && hint.contains("ktcw-vm support bundle -c lab"), "{hint}");
+        insta::assert_snapshot!(hint);
     }
 
     #[test]
@@ -147,7 +144,8 @@ mod tests {
         });
         let hint = hint.expect("a hint");
         assert_eq!(result, DrillOutcome::Fail, "{hint}");
-        assert!(hint.contains("did not handle the failure as expected") && hint.contains("ktcw-vm verify -c lab"), "{hint}");
+        assert!(hint.contains("ktcw-vm verify -c lab"), "{hint}");
+        insta::assert_snapshot!(hint);
     }
 
     #[test]
@@ -156,8 +154,7 @@ mod tests {
             record.looked.clear();
             record.environment.host_load = 4.0;
         });
-        let expected = "this run says nothing about the cluster, good or bad. This host was busy (load 4.0 on 2 CPUs). Check the cluster with \
-                        ktcw-vm verify -c lab and repeat ktcw-vm drill run leader-kill -c lab when this host is idle";
-        assert_eq!((result, hint.as_deref()), (DrillOutcome::Invalid, Some(expected)));
+        assert_eq!(result, DrillOutcome::Invalid);
+        insta::assert_snapshot!(hint.expect("a hint"));
     }
 }

@@ -178,14 +178,13 @@ mod tests {
             full_membership: None,
         };
         let lines = |new_leaders| series(new_leaders).to_string().lines().map(str::to_owned).collect::<Vec<_>>();
-        assert!(lines(2)[1].ends_with("max 9.00 s") && lines(2)[2].ends_with("max 1.00 s (2 of 3 runs)"), "{:?}", lines(2));
-        assert!(lines(3)[2].ends_with("max 1.00 s"), "{:?}", lines(3));
+        insta::assert_snapshot!([lines(2), lines(3)].concat().join("\n"));
         assert_eq!(lines(0).len(), 2, "no line for a time that no run has");
     }
 
     #[test]
     fn a_spread_is_printed_from_min_to_max() {
         let text = spread([1200, 1800, 40]).expect("three values").to_string();
-        assert_eq!(text, "min 40 ms, median 1.20 s, 90 % within 1.80 s, 99 % within 1.80 s, max 1.80 s");
+        insta::assert_snapshot!(text);
     }
 }

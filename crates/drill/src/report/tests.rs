@@ -1,5 +1,6 @@
 //! Tests the text, JSON and HTML reports.
 
+use super::text::{latency, verdict};
 use super::*;
 use crate::judge::DrillOutcome;
 use crate::model::sample_record::leader_kill;
@@ -20,29 +21,19 @@ fn a_saved_report_can_be_read_again_and_matches_its_schema() {
     // Judging the saved record again gives what was saved.
     assert_eq!(Report::new(Report::from_json("file", &json).expect("reads").record), report);
     let other = json.replace(FORMAT, "ktcw-vm/drill/0");
-    assert!(Report::from_json("old.json", &other).expect_err("another form").to_string().contains("old.json"));
+    assert!(matches!(Report::from_json("old.json", &other), Err(ReportError::Malformed { what, .. }) if what == "old.json"));
 }
 
 #[test]
 fn the_text_shows_the_verdict_the_key_figures_and_a_timeline() {
-    let text = text(&sample(), false);
-    for part in [
-        "leader-kill (D01)",
-        "controller-0 (the leader) · seed 7",
-        "PASS",
-        "1.25 s",
-        "≤ 3.10 s",
-        "latency = 10 ms: the time of 99 % of the writes before the fault",
-        "lost acknowledged writes",
-        "17 of 17 checks",
-    ] {
-        assert!(text.contains(part), "{part:?} is not in\n{text}");
-    }
-    assert!(html(&sample()).expect("renders").contains("<dt>latency</dt>"));
+    insta::assert_snapshot!(text(&sample(), false));
     let mut plain = leader_kill();
     (plain.drill.expect.write_gap, plain.drill.expect.new_leader) = (Some("3 s".parse().expect("a bound")), None);
     plain.drill.expect.full_membership = None;
-    assert!(!super::text(&Report::new(plain), false).contains("latency ="), "no limit uses it");
+    let plain = Report::new(plain);
+    assert_eq!(latency(&plain), None, "no limit uses it");
+    let facts = |report: &Report| html(report).expect("renders").matches("<dt>").count();
+    assert_eq!(facts(&sample()), facts(&plain) + 1, "the page explains the latency only if a limit uses it");
     let line = timeline(&sample(), 70);
     // Fault, no successful writes, new leader, repair, settled: in this order.
     let places: Vec<usize> = "F█LRS".chars().filter_map(|mark| line.find(mark)).collect();
@@ -56,16 +47,15 @@ fn a_failure_is_shown_with_its_reason() {
     let report = Report::new(record);
     let text = text(&report, false);
     assert_eq!(report.judgement.result, DrillOutcome::Fail);
-    assert!(
-        text.contains("FAIL") && text.contains("but is lost") && text.contains("lost acknowledged writes              1"),
-        "{text}"
-    );
+    assert_eq!(report.judgement.figures.lost_acknowledged_writes, Some(1));
+    insta::assert_snapshot!(text);
 }
 
 #[test]
 fn the_page_is_valid_and_loads_nothing_from_the_network() {
     let page = html(&sample()).expect("renders");
-    assert!(page.contains("id=\"timeline\"") && page.contains("id=\"latency\"") && page.contains(">PASS<"));
+    assert!(page.contains("id=\"timeline\"") && page.contains("id=\"latency\""));
+    assert!(page.contains(&format!(">{}<", verdict(DrillOutcome::Pass))));
     assert_eq!(page.matches("class=\"leader\"").count(), 2, "two leaderships are drawn");
     for outside in ["http://", "https://", "src=", "@import", "<script"] {
         assert!(!page.contains(outside), "{outside} is in the page");
@@ -90,7 +80,7 @@ fn a_label_at_the_right_edge_stays_visible() {
 fn the_api_table_is_shown_if_the_api_was_probed() {
     use crate::model::clock::At;
     use crate::model::kube::{ApiEndpoint, ApiProbe, KubeRecord};
-    assert!(!text(&sample(), false).contains("API without response"));
+    // The text without the table is the snapshot of `the_text_shows_the_verdict_the_key_figures_and_a_timeline`.
     assert!(!html(&sample()).expect("renders").contains("id=\"api\""));
     let mut record = leader_kill();
     let direct = ApiEndpoint::Direct(ktcw_model::spec::NodeName::controller(1));
@@ -123,10 +113,11 @@ fn the_api_table_is_shown_if_the_api_was_probed() {
             .map(str::to_owned)
             .collect::<Vec<_>>()
     };
-    assert_eq!(row("virtual address"), ["1.55 s", "2.05 s", "–"], "{text}");
+    let vip = ApiEndpoint::Vip.to_string();
+    assert_eq!(row(&vip), ["1.55 s", "2.05 s", "–"], "{text}");
     // It has not recovered, so the time is a lower bound.
     assert_eq!(row("controller-1"), ["> 5.05 s", "–", "–"], "{text}");
-    assert!(html(&report).expect("renders").contains("<td>virtual address</td><td class=\"number\">1.55 s</td>"));
+    assert!(html(&report).expect("renders").contains(&format!("<td>{vip}</td><td class=\"number\">1.55 s</td>")));
 }
 
 #[test]
@@ -149,7 +140,7 @@ fn a_run_that_ended_early_can_be_shown() {
     record.aborted = Some("no member answered".to_owned());
     let report = Report::new(record);
     assert_eq!(report.judgement.result, DrillOutcome::Invalid);
-    assert!(text(&report, true).contains("INVALID"));
+    assert!(text(&report, true).contains(verdict(DrillOutcome::Invalid)));
     assert!(!html(&report).expect("renders").contains("NaN"));
 }
 
@@ -157,10 +148,13 @@ fn a_run_that_ended_early_can_be_shown() {
 fn failed_checks_of_an_invalid_run_are_marked_as_not_counted() {
     let mut report = sample();
     report.judgement.checks[0].verdict = ktcw_model::event::Verdict::Fail;
-    let counted = |report: &Report| !text(report, false).contains("(not counted: the run is invalid)");
-    assert!(counted(&report));
+    // The failed check is the only one listed, just above the summary.
+    let line = |report: &Report| text(report, false).lines().nth_back(1).expect("a check").trim().to_owned();
+    let counted = line(&report);
     report.judgement.result = DrillOutcome::Invalid;
-    assert!(!counted(&report));
+    let not_counted = line(&report);
+    assert_ne!(counted, not_counted);
+    insta::assert_snapshot!(format!("{counted}\n{not_counted}"));
 }
 
 /// A damaged report may claim an extremely long run.
@@ -190,7 +184,7 @@ fn a_report_that_is_too_large_is_shortened_and_says_so() {
 
     let thin = shortened(whole.clone(), length / 4).expect("fits");
     let left_out = thin.left_out.expect("something was removed");
-    assert!(left_out.contains("one in "), "{left_out}");
+    insta::assert_snapshot!(left_out);
     assert!(thin.json.len() as u64 <= length / 4);
     let again = Report::from_json("file", &thin.json).expect("reads");
     assert_eq!((&again, &again.judgement), (&thin.report, &whole.judgement));
@@ -199,7 +193,7 @@ fn a_report_that_is_too_large_is_shortened_and_says_so() {
     assert!(few > 0 && few <= all / 2, "{few} of {all}");
     html(&again).expect("renders");
 
-    assert!(shortened(whole, 100).is_err_and(|error| error.to_string().contains("larger than 0 MiB")));
+    assert!(matches!(shortened(whole, 100), Err(ReportError::TooLong { mib: 0, .. })));
 }
 
 #[test]
@@ -208,9 +202,7 @@ fn comparing_different_kinds_of_runs_gives_a_warning() {
     let mut other = leader_kill();
     other.environment.acceleration = "tcg".to_owned();
     other.after.log.remove(20);
-    let shown = compare(&a, &Report::new(other));
-    assert!(shown.contains("warning: different acceleration: kvm and tcg"), "{shown}");
-    assert!(shown.contains("A pass") && shown.contains("B fail"), "{shown}");
+    insta::assert_snapshot!(compare(&a, &Report::new(other)));
 }
 
 #[test]

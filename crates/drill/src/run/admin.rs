@@ -411,6 +411,7 @@ mod tests {
             std::future::pending().await
         })
         .await;
-        assert_eq!((files, result), (vec![], Err("timed out after 0 s".to_owned())));
+        assert_eq!(files, Vec::<String>::new());
+        insta::assert_snapshot!(result.expect_err("too slow"));
     }
 }

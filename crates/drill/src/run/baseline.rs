@@ -7,6 +7,7 @@ use crate::judge::windows::percentile;
 use crate::model::clock::{human, sleep};
 use crate::model::record::{Baseline, MIN_BASELINE_WRITES};
 use crate::run::load;
+use crate::run::options::Stage;
 use crate::run::phases::Phases;
 use std::time::Duration;
 
@@ -91,7 +92,7 @@ impl Phases<'_> {
             human(baseline.p50),
             human(baseline.p99)
         );
-        self.report_progress(&line);
+        self.report_stage(Stage::BaselineMeasured, &line);
         Ok(())
     }
 }

@@ -7,7 +7,7 @@ use crate::model::kube::{ApiEndpoint, Kube, KubeSample, KubeView, ObservedPod};
 use crate::model::script_actions::{Act, Claim};
 use crate::model::time_bounds::Timing;
 use crate::run::etcd::{Endpoint, EtcdCluster};
-use crate::run::options::Options;
+use crate::run::options::{Options, Stage};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -147,7 +147,7 @@ pub fn etcd_cluster(members: &[SocketAddr]) -> EtcdCluster {
     }
 }
 
-pub fn options(progress: impl Fn(&str) + Send + Sync + 'static) -> Options {
+pub fn options(progress: impl Fn(Stage) + Send + Sync + 'static) -> Options {
     Options {
         run: "a-run".to_owned(),
         seed: 1,
@@ -155,7 +155,7 @@ pub fn options(progress: impl Fn(&str) + Send + Sync + 'static) -> Options {
         directory: "/nonexistent".into(),
         cancel: CancellationToken::new(),
         kube: None,
-        progress: Arc::new(progress),
+        progress: Arc::new(move |stage, _| progress(stage)),
     }
 }
 

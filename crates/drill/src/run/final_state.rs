@@ -205,7 +205,8 @@ mod tests {
         assert_eq!(asked(1).await, (Ok(1), 2));
         let (none, asked) = asked(3).await;
         let why = none.expect_err("no response");
-        assert!(why.starts_with("controller-0: no response within 2000 ms; controller-1: ") && asked == 3, "{why}");
+        assert_eq!(asked, 3);
+        insta::assert_snapshot!(why);
     }
 
     /// An empty store is a valid result. Waiting for a change would hide the data loss.

@@ -3,8 +3,10 @@
 use crate::model::injector::{FaultLogError, InjectError};
 use crate::model::kube::Kube;
 use crate::model::record::Record;
+use crate::model::script_actions::Act;
 use crate::model::target::NoTarget;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// What a run needs besides the drill and the cluster.
@@ -19,8 +21,26 @@ pub struct Options {
     /// Cancelled by Ctrl-C.
     pub cancel: CancellationToken,
     pub kube: Option<Arc<dyn Kube>>,
-    /// Receives each progress line.
-    pub progress: Arc<dyn Fn(&str) + Send + Sync>,
+    pub progress: Progress,
+}
+
+/// Receives each progress line, and what it is about.
+pub type Progress = Arc<dyn Fn(Stage, &str) + Send + Sync>;
+
+/// What a progress line is about.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Stage {
+    /// The checks before the drill begin.
+    Precheck,
+    TargetsChosen,
+    /// The targets no longer matched the drill's rule, so others were chosen.
+    TargetsChanged,
+    BaselineMeasured,
+    /// This act begins.
+    Act(Act),
+    /// The fault stays active for this long.
+    Hold(Duration),
+    Other,
 }
 
 /// Why a run returned no record. Except for the last four variants, no fault was injected.

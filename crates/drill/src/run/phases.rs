@@ -5,11 +5,12 @@ use crate::model::drill::Drill;
 use crate::model::injector::{FaultLog, Injector, Pending};
 use crate::model::kube::KubeLoad;
 use crate::model::record::{Baseline, FinalState, Marks, Note, Record};
+use crate::model::script_actions::Act;
 use crate::model::target::Chosen;
 use crate::run::etcd::EtcdCluster;
 use crate::run::final_state::{PROBE_KEYS, WARM_KEYS};
 use crate::run::load::Load;
-use crate::run::options::Options;
+use crate::run::options::{Options, Stage};
 use crate::run::precheck::Prechecked;
 use crate::run::telemetry::Telemetry;
 use std::sync::{Arc, Mutex};
@@ -99,9 +100,19 @@ impl<'a> Phases<'a> {
         }
     }
 
-    /// Reports progress to the user and notes it in the record.
+    /// Reports progress that belongs to no particular stage.
     pub fn report_progress(&self, text: &str) {
-        (self.options.progress)(text);
+        self.report_stage(Stage::Other, text);
+    }
+
+    /// Reports that an act begins.
+    pub fn report_act(&self, act: &Act) {
+        self.report_stage(Stage::Act(act.clone()), &act.to_string());
+    }
+
+    /// Reports progress to the user and notes it in the record.
+    pub fn report_stage(&self, stage: Stage, text: &str) {
+        (self.options.progress)(stage, text);
         let note = Note { at: self.clock.now(), text: text.to_owned() };
         self.notes.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).push(note);
     }

@@ -11,7 +11,7 @@ use crate::model::target_recheck::{TargetRole, target_role};
 use crate::model::validate::ensure_fill_fits;
 use crate::run::admin::list_alarms;
 use crate::run::etcd::{EtcdCluster, disagreement, statuses, views};
-use crate::run::options::{Options, RunError, SNAPSHOT};
+use crate::run::options::{Options, RunError, SNAPSHOT, Stage};
 use ktcw_model::wait::{self, Readiness};
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ pub async fn precheck(
     options: &Options,
 ) -> Result<Prechecked, RunError> {
     // This waits up to a boot timeout for machines that do not respond.
-    (options.progress)("checking for leftovers of earlier drills");
+    (options.progress)(Stage::Precheck, "checking for leftovers of earlier drills");
     if let Some(left) = injector.leftovers().await?.first() {
         return Err(RunError::Leftovers(left.to_string()));
     }
@@ -86,7 +86,8 @@ pub async fn recheck(
         (TargetRole::Leadership, _) => {
             let look = || {
                 let seen = ClusterView { members: members(), ..ClusterView::default() };
-                async move { etcd_problem(&seen).map_or_else(|| Readiness::Ready(seen.members), Readiness::NotYet) }
+                let problem = etcd_problem(&seen).map(|problem| problem.to_string());
+                async move { problem.map_or_else(|| Readiness::Ready(seen.members), Readiness::NotYet) }
             };
             let waited = wait::until("settled on one etcd leader", timeout, Duration::from_millis(50), |_| (), look);
             now.members = waited.await.map_err(|error| error.to_string())?;
@@ -111,7 +112,7 @@ pub async fn recheck(
 async fn healthy_view(etcd_cluster: &EtcdCluster, options: &Options) -> Result<ClusterView, RunError> {
     let statuses = statuses(etcd_cluster).await;
     let mut view = ClusterView { members: views(etcd_cluster, &statuses), ..ClusterView::default() };
-    if let Some(why) = etcd_problem(&view).or_else(|| disagreement(etcd_cluster, &statuses)) {
+    if let Some(why) = etcd_problem(&view).map(|problem| problem.to_string()).or_else(|| disagreement(etcd_cluster, &statuses)) {
         return Err(RunError::Unhealthy(why));
     }
     let alarms = list_alarms(etcd_cluster).await.map_err(RunError::Unhealthy)?;
@@ -154,7 +155,7 @@ mod tests {
         let slow = Kubernetes { late: Duration::from_secs(15), ..Kubernetes::default() };
         let timeout = |election_ms| Duration::from_millis(election_ms) * HEALTH_ELECTIONS;
         let error = healthy_kubernetes(&slow, timeout(1000)).await.expect_err("15 s are too long with KVM");
-        assert!(error.contains("not every API server and node ready after 10 s"), "{error}");
+        insta::assert_snapshot!(error);
         healthy_kubernetes(&slow, timeout(5000)).await.expect("15 s are fine under emulation");
     }
 
@@ -178,7 +179,7 @@ mod tests {
         assert_eq!(seen("apiserver-kill", holder.clone()).await, Ok(expected));
         // The VIP is moving between nodes.
         let error = seen("apiserver-kill", None).await.expect_err("no holder");
-        assert!(error.contains("no node holds the VIP"), "{error}");
+        insta::assert_snapshot!(error);
         for drill in ["kubelet-stop", "blackout", "quorum-loss"] {
             assert_eq!(seen(drill, holder.clone()).await, Ok(found.clone()), "{drill}");
         }
@@ -200,6 +201,6 @@ mod tests {
         let seen = recheck(&drill, &etcd_cluster, None, &found, members).await.expect("a leader");
         assert_eq!(seen.members, elected);
         let error = recheck(&drill, &etcd_cluster, None, &found, || leaderless.clone()).await.expect_err("no leader");
-        assert!(error.starts_with("not settled on one etcd leader after ") && error.ends_with(": etcd has no leader"), "{error}");
+        insta::assert_snapshot!(error);
     }
 }

@@ -2,8 +2,10 @@
 
 use crate::model::catalogue::find;
 use crate::model::injector::{FaultLog as _, MemoryLog};
+use crate::model::restore_limits::InsufficientSpace;
+use crate::model::target::NoTarget;
 use crate::run::fake::{Machines, Reply, etcd_cluster, member, message, number, options, unused_address};
-use crate::run::options::RunError;
+use crate::run::options::{RunError, Stage};
 use crate::run::run;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -42,65 +44,70 @@ async fn one(status: Status) -> SocketAddr {
 }
 
 /// Runs a drill that must be refused, and returns the reason. Asserts that nothing was changed.
-async fn refused(drill: &str, members: &[SocketAddr]) -> String {
+async fn refused(drill: &str, members: &[SocketAddr]) -> RunError {
     refused_on(Machines::default(), drill, members).await
 }
 
-async fn refused_on(machines: Machines, drill: &str, members: &[SocketAddr]) -> String {
+async fn refused_on(machines: Machines, drill: &str, members: &[SocketAddr]) -> RunError {
     let log = MemoryLog::default();
     let drill = find(drill).expect("there");
-    let error = run(&drill, &etcd_cluster(members), &machines, &log, &options(|_| ())).await.expect_err("refused").to_string();
-    assert!(error.starts_with("no fault was injected: "), "{error}");
+    let error = run(&drill, &etcd_cluster(members), &machines, &log, &options(|_| ())).await.expect_err("refused");
     assert_eq!(machines.done(), Vec::<String>::new(), "{error}");
     assert!(log.pending().expect("a list").is_empty(), "{error}");
     error
 }
 
+/// Runs a drill that must be refused because the cluster is not healthy, and returns the message.
+async fn unhealthy(members: &[SocketAddr]) -> String {
+    let error = refused("leader-kill", members).await;
+    assert!(matches!(error, RunError::Unhealthy(_)), "{error}");
+    error.to_string()
+}
+
 #[tokio::test]
 async fn a_cluster_with_an_alarm_is_refused() {
+    let mut messages = Vec::new();
     for (alarm, name) in [(1, "NOSPACE"), (2, "CORRUPT")] {
-        let message = refused("leader-kill", &[one(Status { alarm, ..HEALTHY }).await]).await;
-        assert!(message.contains(&format!("etcd member 0000000000000001 has raised the alarm {name}")), "{message}");
+        let message = unhealthy(&[one(Status { alarm, ..HEALTHY }).await]).await;
+        assert!(message.contains(name), "{message}");
+        messages.push(message);
     }
+    insta::assert_snapshot!(messages.join("\n"));
     // Without an alarm, the precheck continues with the targets.
-    let message = refused("leader-kill", &[one(HEALTHY).await]).await;
-    assert!(message.contains("leader-kill needs 3 etcd members, the cluster has 1"), "{message}");
+    let error = refused("leader-kill", &[one(HEALTHY).await]).await;
+    assert!(matches!(error, RunError::NoTarget(NoTarget::Members { needs: 3, has: 1, .. })), "{error}");
 }
 
 /// These are not leftovers of a drill, so a repair would not help.
 #[tokio::test]
 async fn an_unhealthy_etcd_cluster_is_refused() {
-    for (leaders, why) in [
-        ([0, 0, 0], "etcd has no leader"),
-        ([1, 2, 1], "2 etcd members claim to be the leader"),
-        ([1, 1, 0], "controller-2 has no leader"),
-        ([1, 1, 9], "members follow 2 different leaders"),
-    ] {
+    let mut messages = Vec::new();
+    for leaders in [[0, 0, 0], [1, 2, 1], [1, 1, 0], [1, 1, 9]] {
         let mut members = Vec::new();
         for (id, leader) in (1..).zip(leaders) {
             members.push(one(Status { id, leader, ..HEALTHY }).await);
         }
-        let message = refused("leader-kill", &members).await;
-        assert!(message.contains(&format!("the cluster is not healthy: {why}")), "{message}");
+        messages.push(format!("{leaders:?}: {}", unhealthy(&members).await));
     }
     let members = [one(HEALTHY).await, one(Status { id: 2, ..HEALTHY }).await, unused_address().await];
-    let message = refused("leader-kill", &members).await;
-    assert!(message.contains("the cluster is not healthy: etcd does not respond on controller-2"), "{message}");
+    messages.push(unhealthy(&members).await);
+    insta::assert_snapshot!(messages.join("\n"));
 }
 
 #[tokio::test]
 async fn a_large_database_is_not_filled_beyond_its_disk() {
-    let message = refused("full-quota", &[one(Status { held: 700 << 20, ..HEALTHY }).await]).await;
-    assert!(message.contains("full-quota adds 16 MiB to an etcd database of 700 MiB"), "{message}");
+    let error = refused("full-quota", &[one(Status { held: 700 << 20, ..HEALTHY }).await]).await;
+    assert!(matches!(error, RunError::NoTarget(NoTarget::InsufficientSpace { room: 16, held: 700, .. })), "{error}");
 }
 
 /// The only copy of the data would be on the host, and no repair could restore it.
 #[tokio::test]
 async fn a_database_too_large_to_restore_is_not_wiped() {
     let machines = Machines::with_room(1850 << 20);
-    let message = refused_on(machines, "disaster-restore", &[one(Status { held: 950 << 20, ..HEALTHY }).await]).await;
-    assert!(message.contains("disaster-restore: restoring an etcd database of 950 MiB needs 2092 MiB"), "{message}");
-    assert!(message.ends_with("accepted: up to 829 MiB"), "{message}");
+    let error = refused_on(machines, "disaster-restore", &[one(Status { held: 950 << 20, ..HEALTHY }).await]).await;
+    let RunError::NoTarget(NoTarget::NotRestorable { why, .. }) = &error else { panic!("{error}") };
+    assert_eq!(*why, InsufficientSpace { database: 950, needed: 2092, available: 1850, max_database: 829 });
+    insta::assert_snapshot!(error.to_string());
 }
 
 /// The precheck waits up to a boot timeout for a machine without SSH. It must report this and react to Ctrl-C.
@@ -108,11 +115,11 @@ async fn a_database_too_large_to_restore_is_not_wiped() {
 async fn ctrl_c_works_while_machines_do_not_respond() {
     let (machines, log) = (Machines::silent(), MemoryLog::default());
     let heard = Arc::new(Mutex::new(Vec::new()));
-    let lines = heard.clone();
-    let options = options(move |line| lines.lock().expect("lines").push(line.to_owned()));
+    let stages = heard.clone();
+    let options = options(move |stage| stages.lock().expect("stages").push(stage));
     let (drill, etcd_cluster) = (find("leader-kill").expect("there"), etcd_cluster(&[]));
     let interrupter = async {
-        while heard.lock().expect("lines").is_empty() {
+        while heard.lock().expect("stages").is_empty() {
             tokio::task::yield_now().await;
         }
         options.cancel.cancel();
@@ -120,7 +127,7 @@ async fn ctrl_c_works_while_machines_do_not_respond() {
     let both = async { tokio::join!(run(&drill, &etcd_cluster, &machines, &log, &options), interrupter).0 };
     let ended = tokio::time::timeout(Duration::from_secs(10), both).await.expect("heard in time");
     assert!(matches!(ended, Err(RunError::NotStarted)), "{:?}", ended.map(|_| ()));
-    assert_eq!(*heard.lock().expect("lines"), ["checking for leftovers of earlier drills"]);
+    assert_eq!(*heard.lock().expect("stages"), [Stage::Precheck]);
     assert_eq!(machines.done(), Vec::<String>::new());
     assert!(log.pending().expect("a list").is_empty());
 }

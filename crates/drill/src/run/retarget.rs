@@ -4,7 +4,8 @@
 
 use crate::judge::figures::silence;
 use crate::model::target::choose;
-use crate::model::target_recheck::{members_between, target_changed};
+use crate::model::target_recheck::{TargetChange, members_between, target_changed};
+use crate::run::options::Stage;
 use crate::run::phases::{Phases, names};
 use crate::run::precheck::{compile_script, recheck};
 
@@ -21,7 +22,7 @@ impl Phases<'_> {
             let Some(why) = self.target_changed().await.map_err(not_injected)? else { return Ok(()) };
             // A preparation was made for the first target only. It is undone at the end of the run.
             if choices == MAX_CHOICES || !self.record.script.prepare.is_empty() {
-                return Err(not_injected(why));
+                return Err(not_injected(why.to_string()));
             }
             choices += 1;
             self.choose_new_target(&why).map_err(not_injected)?;
@@ -29,7 +30,7 @@ impl Phases<'_> {
     }
 
     /// Updates the recorded view of the cluster. Returns why the targets no longer match the drill's rule, if so.
-    async fn target_changed(&mut self) -> Result<Option<String>, String> {
+    async fn target_changed(&mut self) -> Result<Option<TargetChange>, String> {
         let running = self.running.as_ref().ok_or("there is no load")?;
         let (clock, heard, before) = (self.clock, silence(&self.record), &self.record.before);
         let members = || {
@@ -42,14 +43,15 @@ impl Phases<'_> {
     }
 
     /// Chooses other targets by the same rule and seed, and updates the journal.
-    fn choose_new_target(&mut self, why: &str) -> Result<(), String> {
+    fn choose_new_target(&mut self, why: &TargetChange) -> Result<(), String> {
         let record = &mut self.record;
         let chosen = choose(&record.drill, &record.before, record.seed).map_err(|error| error.to_string())?;
         record.script = compile_script(&record.drill, &record.before, &chosen, &self.etcd_cluster, self.options);
         record.chosen = chosen;
         self.log.record(&self.pending()).map_err(|error| error.to_string())?;
         let chosen = &self.record.chosen;
-        self.report_progress(&format!("{why}; {} now targets {} ({})", self.record.drill.name, names(chosen), chosen.why));
+        let line = format!("{why}; {} now targets {} ({})", self.record.drill.name, names(chosen), chosen.why);
+        self.report_stage(Stage::TargetsChanged, &line);
         if let Some(running) = &self.running {
             running.load.prefer_member(self.untargeted_member());
         }

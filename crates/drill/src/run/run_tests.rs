@@ -2,12 +2,14 @@
 
 use crate::judge::judge;
 use crate::model::catalogue::find;
-use crate::model::clock::{At, human};
-use crate::model::drill::Drill;
+use crate::model::clock::At;
+use crate::model::drill::{Drill, Process};
 use crate::model::injector::{FaultLog, FaultLogError, MemoryLog, Pending};
+use crate::model::script_actions::{Act, Claim};
+use crate::model::target_recheck::TargetChange;
 use crate::run::etcd::EtcdCluster;
 use crate::run::fake::{Handler, Machines, Reply, etcd_cluster, first_field, member, message, number, options};
-use crate::run::options::RunError;
+use crate::run::options::{RunError, Stage};
 use crate::run::{dead_man_timeout, run};
 use ktcw_model::spec::NodeName;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -87,6 +89,15 @@ fn leader_kill() -> Drill {
     drill
 }
 
+fn start(controller: u8) -> Act {
+    Act::Start { node: NodeName::controller(controller), process: Process::Etcd }
+}
+
+/// The message that leadership has moved between two controllers.
+fn not_leader(node: u8, leader: u8) -> String {
+    TargetChange::NotLeader { node: NodeName::controller(node), leader: NodeName::controller(leader) }.to_string()
+}
+
 /// On a busy host, leadership can move between the choice of the target and the fault.
 #[tokio::test]
 async fn the_fault_hits_the_leader_of_that_moment() {
@@ -94,35 +105,28 @@ async fn the_fault_hits_the_leader_of_that_moment() {
     let etcd_cluster = cluster.etcd_cluster().await;
     let written = Arc::new(Mutex::new(Vec::new()));
     let (moved, journal, seen) = (cluster.clone(), log.clone(), written.clone());
-    let options = options(move |line| {
-        if line == "leader-kill targets controller-0 (the leader)" {
-            moved.elect();
-        }
-        if line.starts_with("kill etcd") {
+    let options = options(move |stage| match stage {
+        Stage::TargetsChosen => moved.elect(),
+        Stage::Act(Act::Down { .. }) => {
             let open = journal.pending().expect("a list");
-            seen.lock().expect("free").extend(open.iter().flat_map(|fault| &fault.repair).map(ToString::to_string));
+            seen.lock().expect("free").extend(open.into_iter().flat_map(|fault| fault.repair));
         }
+        _ => (),
     });
     let record = run(&leader_kill(), &etcd_cluster, &machines, &*log, &options).await.expect("a record");
     assert_eq!((record.aborted.as_deref(), &record.chosen.nodes[..]), (None, &[NodeName::controller(1)][..]));
-    assert_eq!(machines.done(), ["arm", "kill etcd on controller-1", "start etcd on controller-1", "disarm"]);
-    assert_eq!(
-        *written.lock().expect("free"),
-        ["start etcd on controller-1"],
-        "the repair script is in the journal before the fault"
-    );
+    let kill = Act::Down { node: NodeName::controller(1), process: Process::Etcd, graceful: false };
+    assert_eq!(machines.done(), ["arm", kill.to_string().as_str(), start(1).to_string().as_str(), "disarm"]);
+    assert_eq!(*written.lock().expect("free"), [start(1)], "the repair script is in the journal before the fault");
     assert!(log.pending().expect("a list").is_empty());
-    let reported = record.notes.iter().any(|note| {
-        note.text == "controller-0 is no longer the leader, controller-1 is; leader-kill now targets controller-1 (the leader)"
-    });
-    assert!(reported, "{:?}", record.notes);
+    let note = record.notes.iter().find(|note| note.text.contains(&not_leader(0, 1)));
+    insta::assert_snapshot!(note.expect("the change is noted").text);
     // The fake members keep answering, which is a different finding: here it matters that the right member was hit.
     let v1 = judge(&record).checks.into_iter().find(|check| check.id == "V1").expect("always judged");
-    assert!(
-        v1.seen.contains("etcd on controller-1 does not respond") && !v1.seen.contains("no longer the leader"),
-        "{}",
-        v1.seen
-    );
+    assert!(v1.seen.contains(&Claim::Silent { node: NodeName::controller(1) }.to_string()), "{}", v1.seen);
+    for (node, leader) in [(0, 1), (1, 0), (1, 2)] {
+        assert!(!v1.seen.contains(&not_leader(node, leader)), "{}", v1.seen);
+    }
 }
 
 #[tokio::test]
@@ -130,15 +134,17 @@ async fn no_fault_is_injected_if_the_leader_keeps_changing() {
     let (cluster, machines, log) = (Cluster::new(Some(PUT)), Machines::default(), MemoryLog::default());
     let etcd_cluster = cluster.etcd_cluster().await;
     let moved = cluster.clone();
-    let options = options(move |line| {
-        if line.contains("targets") {
+    let options = options(move |stage| {
+        if matches!(stage, Stage::TargetsChosen | Stage::TargetsChanged) {
             moved.elect();
         }
     });
     let record = run(&leader_kill(), &etcd_cluster, &machines, &log, &options).await.expect("a record");
-    let why = "no fault was injected: controller-2 is no longer the leader, controller-0 is";
-    assert_eq!((record.aborted.as_deref(), record.marks.inject), (Some(why), At::ZERO));
-    assert_eq!(machines.done(), ["start etcd on controller-2", "disarm"], "no timer was armed and no process killed");
+    let why = record.aborted.expect("it ended early");
+    assert!(why.contains(&not_leader(2, 0)), "{why}");
+    insta::assert_snapshot!(why);
+    assert_eq!(record.marks.inject, At::ZERO);
+    assert_eq!(machines.done(), [start(2).to_string().as_str(), "disarm"], "no timer was armed and no process killed");
     assert!(log.pending().expect("a list").is_empty());
 }
 
@@ -146,14 +152,17 @@ async fn no_fault_is_injected_if_the_leader_keeps_changing() {
 #[tokio::test]
 async fn a_fault_is_held_as_long_as_the_limits_of_its_checks() {
     let (cluster, machines, log) = (Cluster::new(Some(Duration::from_millis(30))), Machines::default(), MemoryLog::default());
-    let (etcd_cluster, options) = (cluster.etcd_cluster().await, options(|_| ()));
+    let heard = Arc::new(Mutex::new(Vec::new()));
+    let stages = heard.clone();
+    let options = options(move |stage| stages.lock().expect("free").push(stage));
+    let etcd_cluster = cluster.etcd_cluster().await;
     let record = run(&leader_kill(), &etcd_cluster, &machines, &log, &options).await.expect("a record");
     let timing = &record.environment.timing;
     assert!(timing.latency_ms >= 30 && timing.latency_ms > etcd_cluster.environment.timing.latency_ms, "{timing:?}");
     let hold = record.drill.hold.of(timing);
-    let reported: Vec<&str> =
-        record.notes.iter().map(|note| note.text.as_str()).filter(|text| text.contains("keeping")).collect();
-    assert_eq!(reported, [format!("keeping the fault active for {}", human(hold))]);
+    let reported: Vec<Stage> =
+        heard.lock().expect("free").iter().filter(|stage| matches!(stage, Stage::Hold(_))).cloned().collect();
+    assert_eq!(reported, [Stage::Hold(hold)]);
     assert!(record.marks.repair.since(record.marks.proven) >= hold);
     // The timers are only for a run that has died. They must not fire during a normal run.
     let armed = machines.armed().expect("armed");

@@ -88,7 +88,7 @@ fn options() -> Options {
         directory: std::path::PathBuf::new(),
         cancel: CancellationToken::new(),
         kube: None,
-        progress: Arc::new(|_| ()),
+        progress: Arc::new(|_, _| ()),
     }
 }
 
@@ -120,8 +120,8 @@ async fn timers_stay_armed_until_the_fault_is_repaired() {
     assert!(is(&injector.armed), "only the node's own timer can still undo the fault");
     assert_eq!(phases.record.after.leftovers.as_ref().map(Vec::len), Ok(1));
 
-    let error = repair(&etcd_cluster, &injector, &log).await.expect_err("still silent").to_string();
-    assert!(error.contains("could not be repaired"), "{error}");
+    let error = repair(&etcd_cluster, &injector, &log).await.expect_err("still silent");
+    assert!(matches!(error, RunError::NotRepaired { .. }), "{error}");
     assert!(is(&injector.armed));
     assert_eq!(log.pending().expect("a list").len(), 1);
 

@@ -113,17 +113,14 @@ fn an_unreachable_vm_is_explained_by_its_libvirt_state() {
     };
     let full = ssh_check("controller-0");
     assert_eq!(full.verdict, Verdict::Fail);
-    assert!(
-        full.summary.contains("paused") && full.summary.contains("could not write") && full.evidence.contains("no route to host"),
-        "{full:?}"
-    );
+    assert!(full.evidence.contains("no route to host"), "{full:?}");
     assert!(full.hint.as_ref().is_some_and(|hint| hint.contains("ktcw-vm up")), "{full:?}");
-    assert!(ssh_check("worker-1").summary.contains("is off"), "{:?}", ssh_check("worker-1"));
+    insta::assert_snapshot!(format!("{}\n{}", full.summary, ssh_check("worker-1").summary));
     assert_eq!(ssh_check("worker-0").verdict, Verdict::Pass);
     let failed = report.checks.iter().filter(|check| check.verdict == Verdict::Fail).map(|check| check.id.as_str());
     assert_eq!(failed.collect::<Vec<_>>(), ["ssh.reachable"; 2], "checks that could not run must not fail");
     let text = render::text(&report, Show::default());
-    assert!(text.contains("the host could not write to its disk"), "{text}");
+    assert!(text.contains(&full.summary), "{text}");
 }
 
 #[test]

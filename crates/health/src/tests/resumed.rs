@@ -49,7 +49,7 @@ async fn the_leases_are_read_until_both_are_renewed() {
 async fn a_lease_that_is_not_renewed_after_a_resume_fails() {
     let (problems, requests) = problems(usize::MAX).await;
     assert!(problems.len() == 2 && problems.iter().all(|line| line.starts_with("fail lease.")), "{problems:?}");
-    assert!(problems.iter().all(|line| line.ends_with("has not renewed the lease since the VMs resumed")), "{problems:?}");
+    insta::assert_snapshot!(problems.join("\n"));
     assert!((10..100).contains(&requests), "{requests} requests");
 }
 
@@ -75,15 +75,17 @@ async fn reseeded(record: Option<&str>) -> Option<(Verdict, String)> {
 
 #[tokio::test(start_paused = true)]
 async fn every_kernel_must_reseed_its_random_numbers_after_a_restore() {
-    let pass = |summary: &str| Some((Verdict::Pass, summary.to_owned()));
-    let fail = |summary: &str| Some((Verdict::Fail, summary.to_owned()));
-    let by_kernel = "the kernel reseeded its random numbers during the restore";
-    assert_eq!(reseeded(Some("201.30 kernel 199.99")).await, pass(by_kernel));
-    assert_eq!(reseeded(Some("201.30 command -")).await, pass("the kernel's random numbers were reseeded after the restore"));
-    assert_eq!(
-        reseeded(Some("90.25 kernel 80.00")).await,
-        fail("the kernel's random numbers were last reseeded 110 s before the restore")
-    );
-    assert_eq!(reseeded(None).await, fail("the kernel's random numbers were not reseeded after the restore"));
+    let mut messages = Vec::new();
+    for (record, expected) in [
+        (Some("201.30 kernel 199.99"), Verdict::Pass),
+        (Some("201.30 command -"), Verdict::Pass),
+        (Some("90.25 kernel 80.00"), Verdict::Fail),
+        (None, Verdict::Fail),
+    ] {
+        let (verdict, summary) = reseeded(record).await.expect("a check");
+        assert_eq!(verdict, expected, "{record:?}: {summary}");
+        messages.push(summary);
+    }
+    insta::assert_snapshot!(messages.join("\n"));
     assert_eq!(reseeded(Some("?")).await.map(|(verdict, _)| verdict), Some(Verdict::Unknown));
 }

@@ -156,24 +156,26 @@ async fn requests_after_a_failed_one_get_the_same_error() {
     let node = Node::new(Some(by_path));
     let replies = node.ask(&["one", "refused", "two"]).await.expect("replies");
     assert_eq!(replies["one"].ok(), Ok("/one"));
-    assert_eq!(replies["refused"].ok(), Err("HTTP 403: not today".to_owned()));
+    assert!(matches!(replies["refused"].answer, Ok((403, _))), "{replies:?}");
+    let mut messages = vec![replies["refused"].ok().expect_err("refused")];
     assert_eq!(replies["two"].ok(), Ok("/two"));
-    for (bad, why) in [
-        ("silent", "no answer to silent (after 12.0 s)"),
-        ("oversized", "the response is longer than 1024 KiB (after 0.0 s)"),
-        ("truncated", "(after 0.0 s)"),
-    ] {
+    for (bad, seconds) in [("silent", 12.0), ("oversized", 0.0), ("truncated", 0.0)] {
         let replies = node.ask(&["one", bad, "two"]).await.expect("replies");
         assert_eq!(replies["one"].ok(), Ok("/one"));
-        assert!(replies[bad].ok().is_err_and(|error| error.ends_with(why)), "{bad}: {replies:?}");
+        assert!(replies[bad].answer.is_err() && (replies[bad].seconds - seconds).abs() < 0.05, "{bad}: {replies:?}");
         assert_eq!(replies["two"], replies[bad]);
+        // The message for a truncated response is the HTTP library's.
+        if bad != "truncated" {
+            messages.push(replies[bad].ok().expect_err(bad));
+        }
     }
+    insta::assert_snapshot!(messages.join("\n"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn connection_errors_are_distinguished_from_local_errors() {
     let refused = Node::new(None).ask(&["one"]).await.expect("replies");
-    assert_eq!(refused["one"].ok(), Err("refused (after 0.0 s)".to_owned()));
+    assert_eq!(refused["one"].answer, Err("refused".to_owned()));
     let node = Node::new(Some(by_path));
     let (name, pair) = (&node.plan.nodes[0].name, node.keyring.identity("admin").expect("made"));
     let untrusted = node.web(&pair, Ca::Etcd).ask(name, batch(&["one"])).await.expect("replies");
@@ -183,9 +185,8 @@ async fn connection_errors_are_distinguished_from_local_errors() {
     assert!(unknown["one"].ok().is_err(), "the server must reject a certificate of another CA: {unknown:?}");
     let broken = KeyCert { cert: "no certificate".to_owned(), ..pair };
     let why = node.web(&broken, Ca::Kubernetes).ask(name, batch(&["one"])).await.expect_err("no valid certificate");
-    assert!(why.contains("client certificate"), "{why}");
     let without = Tunnels::new(&node, []).ask(name, batch(&["one"])).await.expect_err("no valid certificate");
-    assert!(without.contains("no client certificate for kubernetes-ca"), "{without}");
+    insta::assert_snapshot!(format!("{why}\n{without}"));
 }
 
 /// Sends the frames of an `exec` session and closes it. Without frames, it hangs.
@@ -208,26 +209,27 @@ async fn kubelet(stream: TlsStream<DuplexStream>, frames: &[&'static [u8]]) {
 
 #[tokio::test(start_paused = true)]
 async fn exec_returns_the_output_and_exit_status_of_a_command() {
-    let result =
-        |output: &str, exit: Result<u32, &str>| ExecResult { output: output.to_owned(), exit: exit.map_err(str::to_owned) };
+    let result = |output: &str, exit: u32| ExecResult { output: output.to_owned(), exit: Ok(exit) };
     let good: Serve = |stream| {
         async {
             kubelet(stream, &[b"\x01", b"\x01hello ", b"\x02world\n", b"\x03{\"metadata\":{},\"status\":\"Success\"}"]).await
         }
         .boxed()
     };
-    assert_eq!(Node::new(Some(good)).exec().await, result("hello world\n", Ok(0)));
+    assert_eq!(Node::new(Some(good)).exec().await, result("hello world\n", 0));
     let seven: Serve = |stream| {
         const STATUS: &[u8] =
             b"\x03{\"status\":\"Failure\",\"details\":{\"causes\":[{\"reason\":\"ExitCode\",\"message\":\"7\"}]}}";
         async { kubelet(stream, &[b"\x02no\n", STATUS]).await }.boxed()
     };
-    assert_eq!(Node::new(Some(seven)).exec().await, result("no\n", Ok(7)));
+    assert_eq!(Node::new(Some(seven)).exec().await, result("no\n", 7));
     let lost: Serve = |stream| async { kubelet(stream, &[b"\x01half"]).await }.boxed();
     let half = Node::new(Some(lost)).exec().await;
     assert!(half.output == "half" && half.exit.is_err(), "{half:?}");
     let stuck: Serve = |stream| async { kubelet(stream, &[]).await }.boxed();
-    assert_eq!(Node::new(Some(stuck)).exec().await, result("", Err("the command did not finish within 20 s")));
+    let timed_out = Node::new(Some(stuck)).exec().await;
+    assert_eq!(timed_out.output, "");
+    insta::assert_snapshot!(timed_out.exit.as_ref().expect_err("a timeout"));
     // An HTTP error instead of a WebSocket: the pod is gone, or access is denied.
     let gone: Serve = |mut stream| {
         async move {
@@ -241,5 +243,5 @@ async fn exec_returns_the_output_and_exit_status_of_a_command() {
         .boxed()
     };
     let refused = Node::new(Some(gone)).exec().await;
-    assert!(refused.exit.as_ref().is_err_and(|why| why.starts_with("HTTP 404")), "{refused:?}");
+    assert!(refused.exit.as_ref().is_err_and(|why| why.contains("404")), "{refused:?}");
 }

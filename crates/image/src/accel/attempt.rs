@@ -186,12 +186,12 @@ mod tests {
         let reached = outcome(vec![console("[    0.1] fail to initialize ptp_kvm"), console("\u{1b}[?7lktcw-init-ok")], true);
         assert!(matches!(reached, Outcome::Reached { .. }), "{reached:?}");
         let hung = outcome(vec![console("[    3.2] Loading modules")], true);
-        assert!(
-            matches!(&hung, Outcome::Failed { why } if why.contains("Loading modules") && why.contains("no boot within")),
-            "{hung:?}"
-        );
         let silent = outcome(vec![emulator("qemu: warning: host doesn't support")], true);
-        assert!(matches!(&silent, Outcome::Failed { why } if why.contains("no console output")), "{silent:?}");
+        let (Outcome::Failed { why: hung }, Outcome::Failed { why: silent }) = (&hung, &silent) else {
+            panic!("{hung:?} {silent:?}")
+        };
+        assert!(hung.contains("Loading modules"), "{hung}");
+        insta::assert_snapshot!(format!("{hung}\n{silent}"));
     }
 
     #[test]
@@ -204,7 +204,8 @@ mod tests {
         );
         assert!(matches!(&aborted, Outcome::Failed { why } if why.contains("Assertion failed")), "{aborted:?}");
         let denied = outcome(vec![emulator("Could not access KVM kernel module: Permission denied")], false);
-        assert!(matches!(&denied, Outcome::Forbidden { why } if why.contains("group kvm")), "{denied:?}");
+        let Outcome::Forbidden { why } = &denied else { panic!("{denied:?}") };
+        insta::assert_snapshot!(why);
         let none = outcome(vec![emulator("Could not access KVM kernel module: No such file or directory")], false);
         assert!(matches!(none, Outcome::NoKvm { .. }), "{none:?}");
         let panicked = outcome(vec![console("[ 1.0] Kernel panic - not syncing: VFS: Unable to mount root fs")], true);

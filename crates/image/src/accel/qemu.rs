@@ -44,7 +44,7 @@ mod tests {
         assert_eq!(parse(bound), Some(SAFE_UNDER_TCG));
         assert_eq!(script.matches(bound).count(), 1, "only in one place");
         let refusal = check_qemu("7.2.22", &Accel::Tcg).expect_err("old");
-        assert!(refusal.to_string().contains(&format!("fixed in {bound}")), "{refusal}");
+        assert!(refusal.to_string().contains(bound), "{refusal}");
     }
 
     #[test]

@@ -34,6 +34,19 @@ pub struct Leaving {
     pub force: bool,
 }
 
+/// Why a node cannot be removed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RemovalError {
+    #[error("{0} does not exist")]
+    NoSuchNode(NodeName),
+    #[error("another node is being added or removed")]
+    ChangeInProgress,
+    #[error("{0} is the only etcd member and holds all of the cluster's data")]
+    OnlyEtcdMember(NodeName),
+    #[error("{0} runs the only control plane")]
+    OnlyControlPlane(NodeName),
+}
+
 impl Membership {
     pub fn is_empty(&self) -> bool {
         *self == Membership::default()
@@ -114,23 +127,23 @@ impl ClusterSpec {
         self.sized(role, count)
     }
 
-    /// Starts the removal of a node, which may still be joining. The error says why it cannot be removed.
-    pub fn without(&self, node: &NodeName, force: bool) -> Result<ClusterSpec, String> {
+    /// Starts the removal of a node, which may still be joining.
+    pub fn without(&self, node: &NodeName, force: bool) -> Result<ClusterSpec, RemovalError> {
         let role = node.role();
         let nodes = self.nodes_of(role);
         if !nodes.contains(node) {
-            return Err(format!("{node} does not exist"));
+            return Err(RemovalError::NoSuchNode(node.clone()));
         }
         let is_joining = self.membership.joining.as_ref() == Some(node);
         if self.membership.is_changing() && !is_joining {
-            return Err("another node is being added or removed".to_owned());
+            return Err(RemovalError::ChangeInProgress);
         }
         let control_plane = self.control_plane_nodes().contains(node);
         if role == Role::Controller && nodes.len() == 1 {
-            return Err(format!("{node} is the only etcd member and holds all of the cluster's data"));
+            return Err(RemovalError::OnlyEtcdMember(node.clone()));
         }
         if control_plane && self.control_planes == 1 {
-            return Err(format!("{node} runs the only control plane"));
+            return Err(RemovalError::OnlyControlPlane(node.clone()));
         }
         let mut spec = self.clone();
         match role {
@@ -341,21 +354,22 @@ mod tests {
         assert_eq!(cancelled.membership.leaving.as_ref().map(|leaving| &leaving.node), Some(&newest));
         assert_eq!((growing.steps_to(&cancelled), cancelled.membership_problem()), (vec![cancelled.clone()], None));
         assert_eq!(cancelled.settled(), three, "as before the addition");
-        assert!(growing.without(&NodeName::controller(0), false).expect_err("one change at a time").contains("another node"));
+        assert_eq!(growing.without(&NodeName::controller(0), false), Err(RemovalError::ChangeInProgress));
     }
 
     #[test]
     fn the_only_etcd_member_and_the_only_control_plane_cannot_be_removed() {
-        assert!(spec(1, 1).without(&NodeName::controller(0), true).expect_err("not removable").contains("only etcd member"));
+        let first = NodeName::controller(0);
+        assert_eq!(spec(1, 1).without(&first, true), Err(RemovalError::OnlyEtcdMember(first.clone())));
         let raw = RawSpec { etcd: Some(3), control_planes: Some(1), ..RawSpec::default() };
         let one_plane = validate(&raw).expect("valid");
-        assert!(one_plane.without(&NodeName::controller(0), true).expect_err("not removable").contains("only control plane"));
+        assert_eq!(one_plane.without(&first, true), Err(RemovalError::OnlyControlPlane(first.clone())));
         let smaller = one_plane.without(&NodeName::controller(1), false).expect("it runs no control plane");
         assert_eq!(smaller.control_plane_nodes(), [NodeName::controller(0)]);
         let settled = smaller.settled();
         // The new controller does not fill the gap, because it could then take over the control plane.
         assert_eq!(names(&settled.with_one_more(Role::Controller).expect("room"), Role::Controller), [0, 2, 3]);
-        assert!(spec(3, 1).without(&NodeName::worker(4), false).is_err());
+        assert_eq!(spec(3, 1).without(&NodeName::worker(4), false), Err(RemovalError::NoSuchNode(NodeName::worker(4))));
     }
 
     #[test]
@@ -369,23 +383,23 @@ mod tests {
     }
 
     proptest! {
-        /// Remaining nodes keep their names, and each specification can be read back.
-        #[test]
-        fn any_sequence_of_node_changes_gives_a_valid_spec(moves in proptest::collection::vec((any::<bool>(), any::<bool>(), 0u8..9), 0..40)) {
-            let mut current = spec(3, 2);
-            for (add, worker, index) in moves {
-                let role = if worker { Role::Worker } else { Role::Controller };
-                let before = current.nodes_of(role);
-                let next = if add { current.with_one_more(role) } else { current.without(&NodeName::new(role, index), false) };
-                let Ok(next) = next else { continue };
-                let after = next.nodes_of(role);
-                let same = before.iter().filter(|name| after.contains(name)).count();
-                prop_assert_eq!(same, before.len().min(after.len()));
-                prop_assert_eq!(next.membership_problem(), None);
-                prop_assert_eq!(validate_existing(&RawSpec::from(&next), Some(&next)).expect("valid"), next.clone());
-                current = next.settled();
-                prop_assert_eq!(current.membership_problem(), None);
+            /// Remaining nodes keep their names, and each specification can be read back.
+            #[test]
+            fn any_sequence_of_node_changes_gives_a_valid_spec(moves in proptest::collection::vec((any::<bool>(), any::<bool>(), 0u8..9), 0..40)) {
+                let mut current = spec(3, 2);
+                for (add, worker, index) in moves {
+                    let role = if worker { Role::Worker } else { Role::Controller };
+                    let before = current.nodes_of(role);
+    let node = NodeName::new(role, index); let next = if add { current.with_one_more(role) } else { current.without(&node, false).map_err(|error| error.to_string()) };
+                    let Ok(next) = next else { continue };
+                    let after = next.nodes_of(role);
+                    let same = before.iter().filter(|name| after.contains(name)).count();
+                    prop_assert_eq!(same, before.len().min(after.len()));
+                    prop_assert_eq!(next.membership_problem(), None);
+                    prop_assert_eq!(validate_existing(&RawSpec::from(&next), Some(&next)).expect("valid"), next.clone());
+                    current = next.settled();
+                    prop_assert_eq!(current.membership_problem(), None);
+                }
             }
         }
-    }
 }

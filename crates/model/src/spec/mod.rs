@@ -9,7 +9,7 @@ mod schema;
 pub mod settings;
 mod validate;
 
-pub use membership::{Leaving, Membership};
+pub use membership::{Leaving, Membership, RemovalError};
 pub use names::{ClusterName, NodeName, Role};
 pub use quorum::{failure_tolerance, quorum};
 pub use raw::{ConfigError, RawSpec, line_of, parse_config};

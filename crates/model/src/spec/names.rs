@@ -160,12 +160,14 @@ mod tests {
             assert!(ClusterName::parse(good).is_ok(), "{good}");
         }
         let long = "a".repeat(300);
+        let mut messages = Vec::new();
         for bad in ["", "2lab", "Lab", "a/b", "../x", "é", "a_b", "a b", "a-", "$(x)", &long, "a234567890123456789012345678901b"]
         {
             let message = ClusterName::parse(bad).expect_err(bad);
-            assert!(message.contains("accepted"), "{message}");
             assert!(message.len() < 300, "long input is truncated");
+            messages.push(message);
         }
+        insta::assert_snapshot!(messages.join("\n"));
     }
 
     #[test]
@@ -185,12 +187,13 @@ mod tests {
 
     #[test]
     fn a_mistyped_node_name_gets_a_suggestion() {
-        let error = |text: &str| NodeName::parse(text).expect_err(text);
         for (text, suggestion) in [("controler-0", "controller-0"), ("wroker-12", "worker-12"), ("controller1", "controller-1")] {
-            assert!(error(text).ends_with(&format!("; did you mean {suggestion}?")), "{}", error(text));
+            assert_eq!(NodeName::closest(text), Some(NodeName::parse(suggestion).expect(suggestion)), "{text}");
         }
         for text in ["node-1", "master-0", "controller-01", "worker-256", "controller-0;reboot", "controller-", "é-1", "7", ""] {
-            assert!(error(text).ends_with("accepted: controller-<n> or worker-<n>"), "{}", error(text));
+            assert!(NodeName::parse(text).is_err() && NodeName::closest(text).is_none(), "{text}");
         }
+        let messages = ["controler-0", "node-1"].map(|text| NodeName::parse(text).expect_err(text));
+        insta::assert_snapshot!(messages.join("\n"));
     }
 }

@@ -241,7 +241,7 @@ mod tests {
         assert_eq!(line_of("etcd = = 3", "etcd"), None);
         let read = parse_config(text).0;
         assert!(read.has("control-planes") && !read.has("workers") && !read.has("nonsense"));
-        assert!(only_error("controller-mem = \"2 GiB\"").message.ends_with("expected 768 to 65536 MiB"));
+        assert!(only_error("controller-mem = \"2 GiB\"").message.contains(&accepted("controller-mem")));
     }
 
     #[test]

@@ -254,6 +254,7 @@ mod tests {
 
     #[test]
     fn arguments_that_the_cluster_depends_on_are_rejected() {
+        let mut messages = Vec::new();
         for (table, arg) in [
             ("apiserver", "etcd-servers"),
             ("apiserver", "client-ca-file"),
@@ -262,10 +263,11 @@ mod tests {
             ("scheduler", "kubeconfig"),
             ("kubelet", "node-ip"),
         ] {
-            assert!(problems(&format!("[{table}.args]\n{arg} = \"x\"")).contains("depends on it"), "{table} {arg}");
+            messages.push(problems(&format!("[{table}.args]\n{arg} = \"x\"")));
         }
-        assert!(problems("[scheduler.args]\n\"--v\" = 2").contains("without leading dashes"));
-        assert!(problems("[scheduler.args]\nv = \"$(reboot)\"").contains("unsupported characters"));
+        messages.push(problems("[scheduler.args]\n\"--v\" = 2"));
+        messages.push(problems("[scheduler.args]\nv = \"$(reboot)\""));
+        insta::assert_snapshot!(messages.concat());
     }
 
     #[test]
@@ -284,7 +286,7 @@ mod tests {
         let later = parse_config("addons = [\"metrics\"]").0.or((&first).into());
         assert_eq!(validate_existing(&later, Some(&first)).expect("valid").settings.addons, ["storage", "metrics"]);
         assert!(validate(&parse_config("addons = [\"none\"]").0).expect("valid").settings.addons.is_empty());
-        assert!(problems("addons = [\"metric\"]").contains("did you mean metrics?"));
+        insta::assert_snapshot!(problems("addons = [\"metric\"]"));
     }
 
     #[test]

@@ -268,6 +268,7 @@ mod tests {
     #[test]
     fn each_problem_names_its_flag_and_the_accepted_values() {
         let n = |etcd, control_planes, workers| RawSpec { etcd, control_planes, workers, ..RawSpec::default() };
+        let mut messages = Vec::new();
         for (raw, field) in [
             (n(Some(0), Some(1), None), "etcd"),
             (n(Some(2), Some(1), None), "etcd"),
@@ -292,8 +293,9 @@ mod tests {
         ] {
             let problems = validate(&raw).expect_err(field);
             assert!(problems.iter().any(|p| p.field == field), "{field}: {problems:?}");
-            assert!(problems.iter().all(|p| p.message.contains("accepted") || p.message.contains("needs")), "{problems:?}");
+            messages.extend(problems.iter().map(ToString::to_string));
         }
+        insta::assert_snapshot!(messages.join("\n"));
     }
 
     #[test]
@@ -318,15 +320,14 @@ mod tests {
     fn an_overlap_is_reported_for_the_range_that_the_user_set() {
         let raw = RawSpec { subnet: Some("10.96.7.0/24".into()), ..RawSpec::default() };
         assert_eq!(fields(&raw), ["subnet"]);
-        let message = validate(&raw).expect_err("they overlap")[0].to_string();
-        assert!(message.starts_with("--subnet: 10.96.7.0/24 overlaps the default --service-cidr 10.96.0.0/16;"), "{message}");
+        let with_default = validate(&raw).expect_err("they overlap")[0].to_string();
         let raw = RawSpec { pod_cidr: Some("10.96.0.0/16".into()), ..RawSpec::default() };
         assert_eq!(fields(&raw), ["pod-cidr"]);
         let existing = validate(&RawSpec::default()).expect("valid");
         let raw = RawSpec { subnet: Some("10.244.7.0/24".into()), ..RawSpec::default() }.or(RawSpec::from(&existing));
         let problems = validate_existing(&raw, Some(&existing)).expect_err("they overlap");
         assert_eq!(problems.iter().map(|problem| problem.field).collect::<Vec<_>>(), ["subnet"]);
-        assert!(problems[0].message.contains("overlaps the cluster's --pod-cidr 10.244.0.0/16;"), "{problems:?}");
+        insta::assert_snapshot!(format!("{with_default}\n{}", problems[0]));
     }
 
     #[test]
@@ -335,25 +336,24 @@ mod tests {
             let raw = RawSpec { service_cidr: Some(service.into()), ..RawSpec::default() };
             validate(&raw).expect_err(service).iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
         };
-        for bad in ["10.96.0.0/8", "10.0.0.5/8", "192.168.0.0/12", "172.32.0.1/16", "8.8.8.8/24"] {
-            assert!(!problems(bad).contains("did you mean"), "{bad}: {}", problems(bad));
-        }
+        // These have no valid network nearby, so they get no suggestion.
+        let mut messages =
+            Vec::from(["10.96.0.0/8", "10.0.0.5/8", "192.168.0.0/12", "172.32.0.1/16", "8.8.8.8/24"].map(problems));
         for (bad, good) in
             [("10.97.0.5/16", "10.97.0.0/16"), ("10.097.0.5/16", "10.97.0.0/16"), ("192.168.9.0/20", "192.168.0.0/20")]
         {
-            assert!(problems(bad).contains(&format!("(did you mean {good}?)")), "{bad}: {}", problems(bad));
+            assert!(problems(bad).contains(good), "{bad}: {}", problems(bad));
+            messages.push(problems(bad));
             assert!(validate(&RawSpec { service_cidr: Some(good.into()), ..RawSpec::default() }).is_ok(), "{good}");
         }
         assert_eq!(problems("10.244.0.1/20").lines().count(), 2, "the overlap is reported too");
+        insta::assert_snapshot!(messages.join("\n"));
     }
 
     #[test]
     fn accepted_values_are_described_for_each_flag() {
-        for (field, description) in
-            [("etcd", "1, 3, 5 or 7"), ("controller-mem", "768 to 65536 MiB"), ("workers", "0 to 50"), ("cpus", "1 to 16")]
-        {
-            assert_eq!(accepted(field), description);
-        }
-        assert!(accepted("control-planes").starts_with("1 to 7"));
+        let messages =
+            ["etcd", "controller-mem", "workers", "cpus", "control-planes"].map(|field| format!("{field}: {}", accepted(field)));
+        insta::assert_snapshot!(messages.join("\n"));
     }
 }

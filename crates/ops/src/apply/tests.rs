@@ -10,6 +10,7 @@ mod killed;
 mod lab;
 mod secrets;
 
+use super::world::StepError;
 use super::{Applied, ApplyError, World, mark_finished_steps, observe, remove, run, steps};
 use ktcw_clients::libvirt::fake::FailurePoint;
 use ktcw_clients::ssh::fake::{FakeGuests, Reply};
@@ -125,7 +126,7 @@ impl Ran {
         let ApplyError::Failed { failures, done, left } = error else { panic!("{about}: {error}") };
         assert_eq!(failures.len(), 1, "{about}: {error}");
         let failure = &failures[0];
-        assert!(error.to_string().starts_with(&format!("{}: ", failure.step)), "{about}: {error}");
+        assert!(error.to_string().starts_with(&failure.step.to_string()), "{about}: {error}");
         if let Some(node) = &failure.node {
             assert!(failure.step.to_string().ends_with(&node.to_string()), "{about}: {}", failure.step);
         }
@@ -387,7 +388,9 @@ fn output_of_nodes_is_shortened_and_control_characters_are_removed() {
     world.guest = shouts.clone();
     let ran = runs.up_in(Arc::new(world), shouts, usize::MAX);
     let error = ran.error("shouted at").to_string();
-    assert!(error.contains("did not start: Job for"), "{error}");
+    let ApplyError::Failed { failures, .. } = ran.error("shouted at") else { panic!("{error}") };
+    let is_flooded = |error: &StepError| matches!(error, StepError::Unit { reason, .. } if reason.starts_with("Job for"));
+    assert!(failures.iter().any(|failure| is_flooded(&failure.error)), "{error}");
     let clean = |text: &str| text.len() <= 4096 && !text.chars().any(|c| c.is_control() && c != '\n');
     assert!(clean(&error), "{} bytes", error.len());
     for event in &ran.events {

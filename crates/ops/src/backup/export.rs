@@ -8,6 +8,7 @@ use crate::drill::context::DrillContext;
 use crate::env::Env;
 use crate::error::OpError;
 use crate::preconditions::{self, Command};
+use crate::reason::Reason;
 use crate::snapshot::{Name, etcd};
 use futures::future::try_join_all;
 use ktcw_clients::ssh::client::SshGuests;
@@ -23,7 +24,9 @@ const NOT_WRITTEN: &str = "No backup was written.";
 pub async fn export(env: &Env, file: &Path, passphrase: Secret) -> Result<u64, OpError> {
     let io_error = |error: io::Error| OpError::failed(format!("{}: {error}", file.display())).left(NOT_WRITTEN);
     if file.symlink_metadata().is_ok() {
-        return Err(OpError::usage(format!("{} already exists", file.display())).hint("choose another name, or delete the file"));
+        return Err(OpError::usage(format!("{} already exists", file.display()))
+            .reason(Reason::AlreadyExists)
+            .hint("choose another name, or delete the file"));
     }
     let command = Command::Export;
     let cluster = LockedCluster::new(env, command.words(), |session| preconditions::check(command, &session.dir))?;

@@ -7,6 +7,7 @@ use crate::env::Env;
 use crate::error::OpError;
 use crate::outcome::Outcome;
 use crate::preconditions::Command;
+use crate::reason::Reason;
 use crate::resolve;
 use crate::session::Session;
 use crate::settings::SettingsFiles;
@@ -30,7 +31,14 @@ pub async fn import(env: &Env, file: &Path, passphrase: &Secret, options: RawSpe
     let name = &env.cluster;
     let unchanged = |error: OpError| error.left("No changes were made.");
     let read = |destination| {
-        archive::read(file, passphrase, destination).map_err(|error| OpError::usage(format!("{}: {error}", file.display())))
+        archive::read(file, passphrase, destination).map_err(|error| {
+            let reason = match &error {
+                archive::ReadError::Passphrase => Some(Reason::WrongPassphrase),
+                archive::ReadError::Damaged(_) => Some(Reason::Damaged),
+                _ => None,
+            };
+            OpError { reason, ..OpError::usage(format!("{}: {error}", file.display())) }
+        })
     };
     events.send(Event::Note { text: format!("checking {}", file.display()) });
     let manifest = read(None).map_err(unchanged)?;
@@ -106,6 +114,7 @@ async fn begin(env: &Env, spec: &ClusterSpec, manifest: &Manifest) -> Result<(Cl
             return Ok((dir, lock));
         }
         return Err(OpError::usage(format!("cluster {name} already exists"))
+            .reason(Reason::AlreadyExists)
             .left("No changes were made.")
             .hint(format!("choose another name with -c NAME, or delete the cluster: ktcw-vm down -c {name}")));
     }

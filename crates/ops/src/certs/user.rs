@@ -52,7 +52,7 @@ mod tests {
         let plan = samples::plan("lab", 1, 0, Accel::Tcg);
         let at = jiff::Timestamp::from_second(1_795_000_000).expect("a time");
         let text = next_step(&plan, "jane", at);
-        assert!(text.starts_with("jane can log in until 2026-11-18, but has no rights yet\n"), "{text}");
+        insta::assert_snapshot!(text);
         let command = "ktcw-vm kubectl -c lab create clusterrolebinding jane-view --clusterrole=view --user=jane";
         assert!(text.contains(command), "{text}");
         let text = next_step(&plan, "jane doe", at);

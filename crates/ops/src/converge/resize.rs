@@ -4,7 +4,7 @@ use super::run::Run;
 use crate::apply::{self, Action, Step, World};
 use crate::error::OpError;
 use crate::power::{self, Machines};
-use crate::preflight::{Refusal, resident_mib};
+use crate::preflight::{Refusal, Subject, resident_mib};
 use crate::verify::members;
 use ktcw_clients::kube::Pods;
 use ktcw_clients::libvirt::{HostFacts, ObservedHost, blocking};
@@ -67,7 +67,7 @@ pub fn memory_refusal(old: &Plan, new: &Plan, facts: &HostFacts) -> Option<Refus
     let more = |(before, after): (&NodePlan, &NodePlan)| resident_mib(after).saturating_sub(resident_mib(before));
     let need: u64 = resized(old, new).map(more).sum();
     (need > facts.free_memory_mib).then(|| Refusal {
-        about: "memory",
+        about: Subject::Memory,
         message: format!("the larger VMs need {need} MiB more, but the host has only {} MiB free", facts.free_memory_mib),
         hint: "free some memory, or choose a smaller size".to_owned(),
     })
@@ -196,6 +196,7 @@ mod tests {
         };
         assert_eq!(memory_refusal(&plan, &larger, &facts(2000)), None);
         let refusal = memory_refusal(&plan, &larger, &facts(1999)).expect("too little");
-        assert!(refusal.message.contains("2000 MiB more"), "{refusal}");
+        assert_eq!(refusal.about, Subject::Memory);
+        insta::assert_snapshot!(refusal.to_string());
     }
 }

@@ -157,48 +157,42 @@ mod tests {
 
     #[test]
     fn an_invalid_gate_is_refused_with_the_accepted_values() {
-        assert!(gated_kill("write_gap").expect_err("no value").contains("KEY=VALUE"));
-        assert!(gated_kill("writegap=2 s").expect_err("no key").contains("unknown gate"));
-        assert!(gated_kill("write_gap=2 fortnights").expect_err("no unit").contains("accepted:"));
-        assert!(gated_kill("leader=dies").expect_err("no fate").contains("changes"));
-        // A duration without a unit is reported as such, also inside a list.
-        for gate in ["write_gap=2", "write_gap=\"2\"", "not_ready=[2, 50]", "not_ready=[\"1 s\", 2]"] {
-            let error = gated_kill(gate).expect_err(gate);
-            assert!(error.contains("\"2\" is not a duration; accepted: a number and a unit"), "{error}");
-        }
-        for (gate, accepted) in [
-            ("not_ready=3", "the earliest and the latest time"),
-            ("not_ready=[\"10 s\"]", "the earliest and the latest time"),
-            ("failed_writes=-1", "a whole number"),
-            ("failed_writes=1.5", "a whole number"),
-            ("failed_writes=few", "a whole number"),
-            ("write_gap=[\"2 s\"]", "a duration"),
-            ("waive=I11", "a list"),
-            ("waive=none", "a list"),
-            ("alarm=3", "the name of an alarm"),
-            ("leader=[\"stays\"]", "a single word"),
-        ] {
-            let error = gated_kill(gate).expect_err(gate);
-            assert!(error.starts_with(&format!("--gate {gate}: accepted: {accepted}")), "{error}");
-        }
-        assert!(gated_kill("leader=3").expect_err("no fate").contains("unknown variant `3`, expected one of `changes`"));
-        // Some invariants cannot be waived.
-        let waived = gated_kill(r#"waive=["I1","I2","I4","I9"]"#).expect_err("not waivable");
-        assert!(["I1", "I2", "I4", "I9"].iter().all(|id| waived.contains(&format!("{id:?} cannot be waived"))), "{waived}");
+        let gates = [
+            "write_gap",
+            "writegap=2 s",
+            "write_gap=2 fortnights",
+            "leader=dies",
+            // A duration without a unit is reported as such, also inside a list.
+            "write_gap=2",
+            "write_gap=\"2\"",
+            "not_ready=[2, 50]",
+            "not_ready=[\"1 s\", 2]",
+            // Values of the wrong type.
+            "not_ready=3",
+            "not_ready=[\"10 s\"]",
+            "failed_writes=-1",
+            "failed_writes=1.5",
+            "failed_writes=few",
+            "write_gap=[\"2 s\"]",
+            "waive=I11",
+            "waive=none",
+            "alarm=3",
+            "leader=[\"stays\"]",
+            "leader=3",
+            // Some invariants cannot be waived.
+            r#"waive=["I1","I2","I4","I9"]"#,
+            // This drill does not probe the API.
+            "api_gap=1 ms",
+        ];
+        let mut errors = Vec::from(gates.map(|gate| gated_kill(gate).expect_err(gate)));
         assert!(gated_kill("waive=[\"I11\"]").is_ok());
         for drill in ["quorum-loss", "leader-pause", "leader-kill"] {
-            let error = adjusted(find(drill).expect("there"), &["no_acks=none".to_owned()], None).expect_err(drill).message;
-            assert!(error.starts_with("--gate no_acks=none: ") && error.ends_with("accepted: anywhere, targets"), "{error}");
+            errors.push(adjusted(find(drill).expect("there"), &["no_acks=none".to_owned()], None).expect_err(drill).message);
         }
-        assert!(gated_kill("api_gap=1 ms").expect_err("not probed").contains("this needs load.api"));
-        let error = adjusted(find("kubelet-stop").expect("there"), &[], Some("leader")).expect_err("not there");
-        assert!(error.message.contains("kubelet runs only on workers"), "{}", error.message);
-        assert!(
-            adjusted(find("leader-kill").expect("there"), &[], Some("someone"))
-                .expect_err("no rule")
-                .message
-                .contains("follower")
-        );
+        for (drill, target) in [("kubelet-stop", "leader"), ("leader-kill", "someone")] {
+            errors.push(adjusted(find(drill).expect("there"), &[], Some(target)).expect_err(target).message);
+        }
+        insta::assert_snapshot!(errors.join("\n"));
     }
 
     /// The loss of a follower causes no election, and the loss of a minority stops no writes.
@@ -224,10 +218,8 @@ mod tests {
             let gap = drill.expect.api_gap.as_ref().map(ToString::to_string);
             assert_eq!(gap.as_deref(), was.expect.api_gap.as_ref().map(|_| "10 s"), "{}", drill.name);
         }
-        let error = each_adjusted(all(), &["no-acks=none".to_owned()], None).expect_err("a promise");
-        assert!(error.message.ends_with("accepted: anywhere, targets"), "{}", error.message);
-        let error = each_adjusted(all(), &["gap=10 s".to_owned()], None).expect_err("nobody has it");
-        assert!(error.message.contains("no drill has this gate"), "{}", error.message);
+        let refused = |gate: &str| each_adjusted(all(), &[gate.to_owned()], None).expect_err(gate).message;
+        insta::assert_snapshot!(["no-acks=none", "gap=10 s"].map(refused).join("\n"));
         let one = each_adjusted(vec![find("leader-kill").expect("there")], &["first_write=1 s".to_owned()], None).expect("added");
         assert!(one[0].expect.first_write.is_some(), "a single drill can get a new gate");
     }

@@ -5,6 +5,7 @@ use crate::env::Env;
 use crate::error::{Kind, OpError};
 use crate::power::state::Power;
 use crate::preconditions::{self, ClusterState, Command};
+use crate::reason::Reason;
 use crate::session::Session;
 use jiff::Timestamp;
 use ktcw_clients::libvirt::{Host, blocking};
@@ -15,6 +16,7 @@ use ktcw_drill::inject::log::JournalLog;
 use ktcw_drill::inject::{self, Machines};
 use ktcw_drill::model::injector::FaultLog as _;
 use ktcw_drill::model::kube::Kube as _;
+use ktcw_drill::model::target::NoTarget;
 use ktcw_drill::run::admin::{await_healthy, partial};
 use ktcw_drill::run::etcd::EtcdCluster;
 use ktcw_drill::run::options::{RunError, SNAPSHOT};
@@ -214,12 +216,22 @@ fn kind(error: &RunError) -> Kind {
     }
 }
 
+fn reason(error: &RunError) -> Option<Reason> {
+    match error {
+        RunError::NoTarget(NoTarget::Members { .. } | NoTarget::ControlPlanes { .. }) => Some(Reason::TooFewControllers),
+        RunError::NoTarget(NoTarget::Workers { .. }) => Some(Reason::TooFewWorkers),
+        RunError::Unhealthy(_) => Some(Reason::Unhealthy),
+        RunError::Active { .. } | RunError::Leftovers(_) => Some(Reason::ActiveFault),
+        _ => None,
+    }
+}
+
 /// Converts a failed run to an error with hints for this cluster.
 pub fn explain(plan: &Plan, error: RunError) -> OpError {
     let text = error.to_string();
     // Replace the library's hint, which lacks the cluster's name.
     let message = text.split("\nhint: ").next().unwrap_or(&text).to_owned();
-    let output = OpError::new(kind(&error), message);
+    let output = OpError { reason: reason(&error), ..OpError::new(kind(&error), message) };
     let name = &plan.cluster;
     match &error {
         RunError::NoTarget(_) => output.hint(format!("ktcw-vm drill list; ktcw-vm status -c {name}")),
@@ -244,6 +256,6 @@ mod tests {
     fn ctrl_c_always_gives_the_same_exit_code() {
         assert_eq!([RunError::NotStarted, RunError::Interrupted].map(|error| kind(&error)), [Kind::Interrupted; 2]);
         assert_eq!(kind(&RunError::Unhealthy("no member leads".to_owned())), Kind::Failed);
-        assert!(RunError::NotStarted.to_string().contains("no fault was injected"));
+        insta::assert_snapshot!(RunError::NotStarted.to_string());
     }
 }

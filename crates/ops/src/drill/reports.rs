@@ -100,7 +100,8 @@ mod tests {
     #[test]
     fn runs_are_found_by_name_by_prefix_and_as_the_last() {
         let dir = tempfile::tempdir().expect("dir");
-        assert!(saved(dir.path(), "last").expect_err("none").message.contains("no drill reports yet"));
+        let none = saved(dir.path(), "last").expect_err("none");
+        insta::assert_snapshot!(none.message.replace(&dir.path().display().to_string(), "DIR"));
         for (age, name) in [
             (40, "bridge-20260101-000000"),
             (30, "bridge-20260102-000000"),

@@ -2,7 +2,8 @@
 
 use crate::context::LockedCluster;
 use crate::error::OpError;
-use crate::preflight::{self, QEMU_OVERHEAD_MIB, Refusal};
+use crate::preflight::{self, QEMU_OVERHEAD_MIB, Refusal, Subject};
+use crate::reason::Reason;
 use crate::snapshot::lookup::named;
 use crate::snapshot::{self, Compatibility, Name, Record, etcd};
 use ktcw_clients::ksm::Ksm;
@@ -24,6 +25,7 @@ pub fn has_machines(dir: &ClusterDir, name: &Name) -> Result<(), OpError> {
     let of_machines = dir.load_snapshots::<Record>()?.iter().any(|(known, _)| known == name.as_str());
     if !of_machines && etcd::exists(dir, name.as_str())? {
         return Err(OpError::usage(format!("snapshot {name} has only etcd's data; a fork needs the disks of the VMs"))
+            .reason(Reason::Incompatible)
             .hint(format!("ktcw-vm snapshot list -c {}", dir.name())));
     }
     named(dir, name).map(drop)
@@ -46,16 +48,16 @@ pub async fn host(origin: &LockedCluster, record: &Record, plan: &Plan) -> Resul
     let (facts, seen) = blocking(move || Ok((host.facts()?, host.observe()?))).await?;
     let mut refusals = preflight::judge_start(plan, &facts, &seen, None, None);
     // The preflight only estimates the memory; the snapshot shows the real need.
-    refusals.retain(|refusal| refusal.about != "memory");
+    refusals.retain(|refusal| refusal.about != Subject::Memory);
     preflight::refuse(&refusals)?;
 
     // If another QEMU cannot load the memory, the fork boots.
     let facts = HostFacts { qemu_version: record.fits.qemu_version.clone(), ..facts };
     let differs = record.fits.differs(&Compatibility::of(&record.restored_plan(&origin.session.plan), &facts));
     if !differs.is_empty() {
-        return Err(
-            OpError::host(format!("snapshot {} cannot be used any more: {}", record.name, differs.join("; "))).left(UNCHANGED)
-        );
+        return Err(OpError::host(format!("snapshot {} cannot be used any more: {}", record.name, differs.join("; ")))
+            .reason(Reason::Incompatible)
+            .left(UNCHANGED));
     }
     snapshot::complete(&origin.machines, &record.name).await.map_err(|error| OpError::from(error).left(UNCHANGED))?;
     await_capacity(origin, &record.name).await
@@ -81,7 +83,7 @@ async fn await_capacity(origin: &LockedCluster, name: &Name) -> Result<(), OpErr
         |text| origin.session.env.status(text),
         || async {
             match current_refusals().await.as_deref() {
-                Ok([Refusal { about: "memory", .. }]) if Ksm::of_host().is_on() => Readiness::NotYet(format!(
+                Ok([Refusal { about: Subject::Memory, .. }]) if Ksm::of_host().is_on() => Readiness::NotYet(format!(
                     "too little free memory; waiting up to {} s for KSM to free some",
                     MERGE_TIMEOUT.as_secs()
                 )),
@@ -98,14 +100,14 @@ async fn await_capacity(origin: &LockedCluster, name: &Name) -> Result<(), OpErr
 pub fn capacity(plan: &Plan, sizes: &[SnapshotSize], free_memory_mib: u64, free_disk_mib: Option<u64>) -> Vec<Refusal> {
     let (guests, disks) = sizes.iter().fold((0, 0), |sum, size| (sum.0 + (size.memory >> 20), sum.1 + (size.disk >> 20)));
     let qemu: u64 = plan.nodes.iter().map(|node| QEMU_OVERHEAD_MIB + node.domain.translations_mib.map_or(0, u64::from)).sum();
-    let refusal = |(about, need, free): (&'static str, u64, Option<u64>)| {
+    let refusal = |(about, need, free): (Subject, u64, Option<u64>)| {
         free.filter(|free| *free < need + RESERVE_MIB).map(|free| Refusal {
             about,
             message: format!("the fork needs {need} MiB and a reserve of {RESERVE_MIB} MiB, but only {free} MiB are free"),
             hint: "delete another cluster; `ktcw-vm list` shows them".to_owned(),
         })
     };
-    [("memory", guests + qemu, Some(free_memory_mib)), ("disk", guests + disks, free_disk_mib)]
+    [(Subject::Memory, guests + qemu, Some(free_memory_mib)), (Subject::Disk, guests + disks, free_disk_mib)]
         .into_iter()
         .filter_map(refusal)
         .collect()

@@ -6,6 +6,7 @@ use crate::error::{Kind, OpError};
 use crate::fork::{check, copy, identity, namespace, sharing};
 use crate::power::clocks::sync_clocks_after_boot;
 use crate::preconditions::{self, Command, is_interrupted_fork};
+use crate::reason::Reason;
 use crate::session::Session;
 use crate::snapshot::Name;
 use crate::snapshot::lookup::named;
@@ -62,7 +63,9 @@ pub fn check_name(env: &Env, name: &ClusterName) -> Result<(), OpError> {
     }
     let or_delete =
         if *name == env.cluster { String::new() } else { format!(", or delete that cluster: ktcw-vm down -c {name}") };
-    Err(OpError::usage(format!("cluster {name} already exists")).hint(format!("choose another name for the fork{or_delete}")))
+    Err(OpError::usage(format!("cluster {name} already exists"))
+        .reason(Reason::AlreadyExists)
+        .hint(format!("choose another name for the fork{or_delete}")))
 }
 
 fn is_leftover(dir: &ClusterDir) -> Result<bool, OpError> {

@@ -4,6 +4,7 @@ use crate::env::{Env, Stop};
 use crate::error::{Kind, OpError};
 use crate::fork::create::{self, Options};
 use crate::fork::namespace;
+use crate::reason::Reason;
 use crate::session::Session;
 use crate::snapshot::Name;
 use crate::tools;
@@ -69,6 +70,7 @@ fn check_program(origin: &Session, program: &Path) -> Result<(), OpError> {
         return Ok(());
     }
     Err(OpError::usage(format!("program not found: {}", program.display()))
+        .reason(Reason::NotFound)
         .hint("a script in this directory needs ./ before its name"))
 }
 

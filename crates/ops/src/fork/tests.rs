@@ -7,6 +7,7 @@ use crate::fork::check::capacity;
 use crate::fork::copy::{self, forked};
 use crate::fork::create::{check_name, is_fork_of, numbered, remove_leftover};
 use crate::preconditions::{self, Command};
+use crate::preflight::Subject;
 use crate::session;
 use crate::snapshot::lookup::named;
 use crate::snapshot::record::{Compatibility, Name, Record, State};
@@ -56,8 +57,8 @@ fn a_fork_needs_the_memory_in_its_snapshot_not_the_sizes_of_its_vms() {
     // Both include a reserve of 1024 MiB.
     let (memory, disk) = (2 * (300 + 96) + 1024, 2 * (300 + 50) + 1024);
     assert!(missing(memory, Some(disk)).is_empty() && missing(memory, None).is_empty());
-    assert_eq!(missing(memory - 1, Some(disk)), ["memory"]);
-    assert_eq!(missing(memory, Some(disk - 1)), ["disk"]);
+    assert_eq!(missing(memory - 1, Some(disk)), [Subject::Memory]);
+    assert_eq!(missing(memory, Some(disk - 1)), [Subject::Disk]);
 }
 
 #[test]

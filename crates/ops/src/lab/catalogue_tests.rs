@@ -162,18 +162,7 @@ fn all_that_is_wrong_is_said_at_once() {
         lab.faults[0].run = None;
         lab.story = " ".to_owned();
     });
-    for part in [
-        "name: \"My Lab\"",
-        "minutes: 0",
-        "hints: missing",
-        "check 1: points",
-        "check 2: seconds: 999; accepted: 1 to 300",
-        "no command",
-        "fault 1: accepted: one of run, drill and expire",
-        "story: must not be empty",
-    ] {
-        assert!(message.contains(part), "{part:?} is not in\n{message}");
-    }
+    insta::assert_snapshot!(message);
     assert_eq!(wrong(|_| ()), "");
 }
 
@@ -185,26 +174,19 @@ fn certificates_and_words_that_there_are_not_are_refused() {
         lab.faults[0] = Step { run: None, drill: None, expire: Some(row.to_owned()), on: RunOn::Here, ..lab.faults[0].clone() };
     };
     let message = wrong(|lab| expired(lab, "nonsense"));
-    assert!(
-        message.contains("fault 1: expire: the targets have no certificate \"nonsense\"")
-            && message.contains("apiserver-etcd-client"),
-        "{message}"
-    );
     assert_eq!(wrong(|lab| expired(lab, "etcd-peer")), "");
     let typed =
         |line: &str| wrong(|lab| lab.solution = vec![Solved { why: "why".to_owned(), run: vec![line.to_owned()], each: None }]);
     assert_eq!(typed("ktcw-vm ssh {hit} -- \"awk '{print}' a{b,c} ${HOME}\""), "");
-    assert_eq!(typed("ping {hitip}"), "solution 1: run: unknown placeholder {hitip}; did you mean {hit_ip}?");
-    assert!(typed("ping {ip}").contains("accepted with each"));
+    insta::assert_snapshot!([message, typed("ping {hitip}"), typed("ping {ip}")].join("\n"));
 }
 
 #[test]
 fn a_drills_fault_hits_whom_a_drill_may_hit() {
     let partition = built_in().into_iter().find(|lab| lab.name == "partitioned-leader").expect("there");
-    let message = problems(&Lab { hit: Target::Worker, ..partition }).join("\n");
-    assert!(message.contains("fault 1: target: "), "{message}");
-    let message = wrong(|lab| lab.faults[1].drill = Some(Fault::Freeze {}));
-    assert!(message.contains("fault 2: accepted: one of"), "{message}");
+    let of_worker = problems(&Lab { hit: Target::Worker, ..partition }).join("\n");
+    let ambiguous = wrong(|lab| lab.faults[1].drill = Some(Fault::Freeze {}));
+    insta::assert_snapshot!([of_worker, ambiguous].join("\n\n"));
 }
 
 /// On the smallest cluster that a lab takes its start finds somebody to hit, and on a smaller one it would not.
@@ -230,6 +212,7 @@ fn what_a_lab_needs_is_enough_for_whom_it_hits() {
     use Target::*;
     let of_members = [Leader, Follower, LeaderAndFollower, TwoFollowers, Minority, Majority, AllMembers];
     let of_others = [ControllerManagerHolder, SchedulerHolder, VipHolder, Worker, BusiestWorker, Everything];
+    let mut messages = Vec::new();
     for hit in of_members.into_iter().chain(of_others) {
         let (members, workers) = min_cluster_size(hit);
         // No fault: some fit only whom their own lab hits.
@@ -247,12 +230,13 @@ fn what_a_lab_needs_is_enough_for_whom_it_hits() {
         assert!(problems(&enough).is_empty() && draws(&enough), "{}: {:?}", hit.as_str(), problems(&enough));
         let smaller = [(members > 1).then(|| of(members - 1, workers)), (workers > 0).then(|| of(members, workers - 1))];
         for short in smaller.into_iter().flatten() {
-            let message = problems(&short).join("\n");
-            assert!(!draws(&short) && message.contains(&format!("accepted with hit = \"{}\"", hit.as_str())), "{message}");
+            let found = problems(&short);
+            assert!(!draws(&short) && !found.is_empty(), "{}: {found:?}", hit.as_str());
+            messages.extend(found);
         }
     }
-    let message = wrong(|lab| (lab.hit, lab.needs) = (Target::Follower, Needs::default()));
-    assert_eq!(message, "needs.members: 1; accepted with hit = \"follower\": 2 to 7");
+    messages.push(wrong(|lab| (lab.hit, lab.needs) = (Target::Follower, Needs::default())));
+    insta::assert_snapshot!(messages.join("\n"));
 }
 
 /// Its check could never pass: it would be asked nowhere.
@@ -264,15 +248,11 @@ fn what_is_asked_of_nobody_is_no_check() {
             lab.checks[0].on = on;
         })
     };
-    assert_eq!(
+    let checks = [
         on(RunOn::Workers, Target::Leader, 3, 0),
-        "check 1: on: needs.workers is 0; accepted with on = \"workers\": 1 to 50"
-    );
-    assert_eq!(
         on(RunOn::Others, Target::AllMembers, 3, 0),
-        "check 1: on: hit = \"all-members\" leaves no others where needs.members is 3"
-    );
-    assert!(on(RunOn::Others, Target::Leader, 1, 0).contains("leaves no others"));
+        on(RunOn::Others, Target::Leader, 1, 0),
+    ];
     for fine in [
         on(RunOn::Workers, Target::Leader, 1, 1),
         on(RunOn::Others, Target::Majority, 3, 0),
@@ -280,11 +260,11 @@ fn what_is_asked_of_nobody_is_no_check() {
     ] {
         assert_eq!(fine, "");
     }
-    let message = wrong(|lab| {
+    let fault = wrong(|lab| {
         let step = Step { on: RunOn::Workers, run: Some("true".to_owned()), ..lab.faults[0].clone() };
         lab.faults.push(Step { drill: None, expire: None, ..step });
     });
-    assert!(message.starts_with("fault ") && message.contains("needs.workers is 0"), "{message}");
+    insta::assert_snapshot!(format!("{}\n\n{fault}", checks.join("\n\n")));
 }
 
 /// Only control planes run an API server, and a cluster may have fewer of those than members.
@@ -320,12 +300,12 @@ fn a_drills_fault_has_its_own_options_and_no_others() {
     let cut = "drill = { type = \"cut\", shape = \"isolate\" }";
     assert!(text.contains(cut) && parse(text).is_ok());
     let message = |fault: &str| parse(&text.replace(cut, &format!("drill = {fault}"))).expect_err(fault);
-    assert!(message("{ type = \"cut\", shape = \"isolate\", seconds = 3 }").contains("unknown field `seconds`, expected "));
-    assert!(
-        message("{ type = \"freeze\", seconds = 3 }")
-            .contains("unknown field `seconds`; this fault has no options besides its type")
-    );
-    assert!(message("{ type = \"fill-quota\", room_mib = 4096 }").contains("fault.room_mib: 4096"));
+    let faults = [
+        "{ type = \"cut\", shape = \"isolate\", seconds = 3 }",
+        "{ type = \"freeze\", seconds = 3 }",
+        "{ type = \"fill-quota\", room_mib = 4096 }",
+    ];
+    insta::assert_snapshot!(faults.map(message).join("\n"));
     // A lab has no load: what a restore asks of one is no matter of it.
     let restore = text.replace(cut, "drill = { type = \"restore\" }").replace("hit = \"leader\"", "hit = \"all-members\"");
     assert!(!parse(&restore).err().unwrap_or_default().contains("load.keys"));
@@ -335,7 +315,7 @@ fn a_drills_fault_has_its_own_options_and_no_others() {
 fn a_directory_of_ones_own_is_read_beside_the_built_in_labs() {
     let dir = tempfile::tempdir().expect("a directory");
     let write = |file: &str, text: &str| std::fs::write(dir.path().join(file), text).expect("written");
-    assert!(labs(Some(dir.path())).expect_err("empty").to_string().contains("no file that ends in .toml"));
+    let empty = labs(Some(dir.path())).expect_err("empty").to_string();
     let own = BUILT_IN[0].1.replace("name = \"lost-quorum\"", "name = \"own\"");
     write("own.toml", &own);
     write("notes.txt", "no lab");
@@ -344,17 +324,14 @@ fn a_directory_of_ones_own_is_read_beside_the_built_in_labs() {
     write("twice.toml", BUILT_IN[0].1);
     write("typo.toml", &own.replace("points", "pionts"));
     write("bad.toml", "=");
-    let message = labs(Some(dir.path())).expect_err("three problems").to_string();
-    for part in ["there is another lab lost-quorum", "pionts", "bad.toml: "] {
-        assert!(message.contains(part), "{part:?} is not in\n{message}");
-    }
-    assert!(labs(Some(Path::new("/nonexistent"))).expect_err("no directory").to_string().contains("--labs: /nonexistent: "));
+    let invalid = labs(Some(dir.path())).expect_err("three problems").to_string();
+    let missing = labs(Some(Path::new("/nonexistent"))).expect_err("no directory").to_string();
+    insta::assert_snapshot!([empty, invalid, missing].join("\n").replace(&dir.path().display().to_string(), "DIR"));
 }
 
 #[test]
 fn needs_are_said_in_words() {
     let needs = Needs { members: 3, workers: 1 };
-    assert_eq!(needs.missing(1, 1).as_deref(), Some("3 etcd members, the cluster has 1"));
-    assert_eq!(needs.missing(3, 0).as_deref(), Some("1 worker, the cluster has 0"));
+    insta::assert_snapshot!([needs.missing(1, 1), needs.missing(3, 0)].map(|missing| missing.expect("too small")).join("\n"));
     assert_eq!(needs.missing(5, 2), None);
 }

@@ -129,10 +129,12 @@ mod tests {
         let mut check = lab().checks.swap_remove(0);
         assert_eq!(judge(&check, true, " fine\n", ""), (Verdict::Pass, "fine".to_owned()));
         assert_eq!(judge(&check, false, "a\nb\nc\nd\n", "no"), (Verdict::Fail, "c / d / no".to_owned()));
-        assert_eq!(judge(&check, false, "", ""), (Verdict::Fail, "no output".to_owned()));
+        let silent = judge(&check, false, "", "");
         check.prints = Some("kept".to_owned());
         assert_eq!(judge(&check, true, "kept\n", "").0, Verdict::Pass);
-        assert_eq!(judge(&check, true, "", ""), (Verdict::Fail, "printed \"\", expected \"kept\"".to_owned()));
+        let different = judge(&check, true, "", "");
+        assert_eq!((silent.0, different.0), (Verdict::Fail, Verdict::Fail));
+        insta::assert_snapshot!([silent.1, different.1].join("\n"));
         assert_eq!(judge(&check, false, "kept", "").0, Verdict::Fail);
         check.prints = Some(String::new());
         assert_eq!(judge(&check, true, "\n", "").0, Verdict::Pass);

@@ -8,6 +8,7 @@ use crate::lab::record::{LabRecords, Open, Refused, load_lab_records};
 use crate::lab::words::Placeholders;
 use crate::lab::work::ScriptRunner;
 use crate::preconditions::{self, Command};
+use crate::reason::Reason;
 use crate::session::Session;
 use crate::snapshot::Name;
 use crate::tools;
@@ -26,7 +27,9 @@ pub fn found(labs: Option<&Path>, name: &str) -> Result<Lab, OpError> {
     let known: Vec<&str> = all.iter().map(|lab| lab.name.as_str()).collect();
     all.iter().find(|lab| lab.name == name).cloned().ok_or_else(|| {
         let suggestion = did_you_mean(name, known.iter().copied());
-        OpError::usage(format!("there is no lab {name:?}; existing: {}{suggestion}", known.join(", "))).hint("ktcw-vm lab list")
+        OpError::usage(format!("there is no lab {name:?}; existing: {}{suggestion}", known.join(", ")))
+            .reason(Reason::NotFound)
+            .hint("ktcw-vm lab list")
     })
 }
 
@@ -46,7 +49,7 @@ pub fn refused(dir: &ClusterDir) -> impl Fn(Refused) -> OpError {
     move |refused| {
         let code = if refused == Refused::None { Kind::Usage } else { Kind::Failed };
         let hint = refused.hint(&cluster);
-        OpError::new(code, refused.to_string()).hint(hint)
+        OpError::new(code, refused.to_string()).reason(refused.reason()).hint(hint)
     }
 }
 
@@ -155,13 +158,7 @@ pub mod tests {
         let place = tempfile::tempdir().expect("a directory");
         let (dir, lock) = with_open_lab(place.path());
         let masked = || OpError::failed("Unit etcd.service is masked").hint("ktcw-vm up -c ktcw");
-        assert_eq!(
-            blame_open_lab(&dir, masked()).hint.as_deref(),
-            Some(
-                "lab lost-quorum is open, which may be the cause: ktcw-vm lab status -c ktcw; ktcw-vm lab reset -c ktcw \
-                 restores the cluster; ktcw-vm up -c ktcw"
-            )
-        );
+        insta::assert_snapshot!(blame_open_lab(&dir, masked()).hint.expect("a hint"));
         assert_eq!(blame_open_lab(&dir, OpError::new(Kind::Interrupted, "interrupted")).hint, None);
         close_with_its_cluster(&dir, &lock).expect("closed");
         assert_eq!(blame_open_lab(&dir, masked()).hint, masked().hint);

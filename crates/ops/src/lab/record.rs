@@ -4,6 +4,7 @@
 use crate::error::OpError;
 use crate::lab::catalogue::Lab;
 use crate::lab::grade::Score;
+use crate::reason::Reason;
 use jiff::Timestamp;
 use ktcw_model::spec::NodeName;
 use ktcw_state::ClusterDir;
@@ -99,6 +100,15 @@ pub enum Refused {
 }
 
 impl Refused {
+    /// The reason of the error that reports it.
+    pub fn reason(&self) -> Reason {
+        match self {
+            Refused::None | Refused::SnapshotMissing(_) => Reason::NotFound,
+            Refused::Open(_) => Reason::LabOpen,
+            Refused::Closing(_) | Refused::StartInterrupted(_) => Reason::Unfinished,
+        }
+    }
+
     /// The next command to type.
     pub fn hint(&self, cluster: &str) -> String {
         match self {

@@ -343,11 +343,10 @@ mod tests {
         let message = |lab: &Lab, view: &ClusterView| draw(lab, view, 1, 1638).map_err(|error| error.message);
         assert_eq!(message(&of("full-disk"), &alone(20)), Ok(vec![NodeName::controller(0)]));
         let own = Lab { name: "mine".to_owned(), hit: Target::Follower, ..of("full-disk") };
-        assert_eq!(message(&own, &alone(20)), Err("lab mine needs a follower, but there is none".to_owned()));
-        let refused = message(&of("nospace"), &alone(700)).expect_err("no room");
-        assert!(refused.starts_with("lab nospace adds 16 MiB to an etcd database of"), "{refused}");
-        let refused = message(&of("expired-certificate"), &alone(20)).expect_err("no holder");
-        assert!(refused.contains("the virtual address"), "{refused}");
+        let no_follower = message(&own, &alone(20)).expect_err("no follower");
+        let no_room = message(&of("nospace"), &alone(700)).expect_err("no room");
+        let no_holder = message(&of("expired-certificate"), &alone(20)).expect_err("no holder");
+        insta::assert_snapshot!([no_follower, no_room, no_holder].join("\n"));
     }
 
     /// Otherwise the next start would be refused because the snapshot exists.
@@ -364,7 +363,7 @@ mod tests {
 
         dir.save_snapshot(&lock, &snapshot, &"a record").expect("saved");
         let message = after_failed_save(&dir, &lock, &mut saving, failed());
-        assert_eq!(message.left, Some(format!("VMs may be paused. Lab {name} is open.")));
+        insta::assert_snapshot!(message.left.expect("the lab is open"));
         assert!(message.hint.is_some_and(|hint| hint.starts_with(&format!("ktcw-vm lab start {name} -c ktcw"))));
         assert_eq!(load_lab_records(&dir).expect("readable").may_start(&name), Ok(StartFrom::Saving));
 
@@ -377,9 +376,8 @@ mod tests {
     #[test]
     fn errors_mention_faults_only_after_the_injection_began() {
         let lab = of("nospace");
-        assert!(failed_start_leftovers(Phase::Saving, &lab).contains("no faults injected yet; its snapshot is lab-nospace."));
-        for phase in [Phase::Breaking, Phase::Open] {
-            assert!(failed_start_leftovers(phase, &lab).starts_with("Some faults are injected; snapshot lab-nospace has"));
-        }
+        insta::assert_snapshot!(
+            [Phase::Saving, Phase::Breaking, Phase::Open].map(|phase| failed_start_leftovers(phase, &lab)).join("\n")
+        );
     }
 }

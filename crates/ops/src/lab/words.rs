@@ -141,10 +141,7 @@ mod tests {
         plan.cluster = ktcw_model::spec::ClusterName::parse("lab").expect("a name");
         let placeholders = Placeholders { plan: &plan, hit: &hit };
         assert_eq!(placeholders.commands(&step("ktcw-vm verify", None)), ["ktcw-vm -c lab verify"]);
-        assert_eq!(
-            Placeholders { plan: &plan, hit: &[] }.fill_in("{hit} at {hit_ip} of {cluster}"),
-            "<hit> at <address of hit> of lab"
-        );
+        insta::assert_snapshot!(Placeholders { plan: &plan, hit: &[] }.fill_in("{hit} at {hit_ip} of {cluster}"));
     }
 
     /// Also if controller-0 was removed.

@@ -145,7 +145,7 @@ mod tests {
         assert_eq!(runner.run(RunOn::Here, "false; echo on", 5).await[0].1.as_ref().map(|message| message.ok), Ok(false));
         let begin = std::time::Instant::now();
         let timed_out = runner.run(RunOn::Here, "sleep 60 & sleep 60", 1).await;
-        assert_eq!(timed_out[0].1, Err("timed out after 1 s".to_owned()));
+        insta::assert_snapshot!(timed_out[0].1.as_ref().expect_err("it takes too long"));
         assert!(begin.elapsed() < Duration::from_secs(8), "{:?}", begin.elapsed());
     }
 

@@ -295,7 +295,7 @@ mod tests {
         // The last line of a journal needs no end.
         let (came, message) = followed(vec![vec![(ms(0), text.trim_end().to_owned())]]).await;
         assert_eq!(times(&came), [1, 2, 3]);
-        assert_eq!(message, ["controller-0: omitted a line of more than 64 KiB"]);
+        insta::assert_snapshot!(message.join("\n"));
     }
 
     /// Follows commands with this output, standard error and exit. Returns the result, the printed lines and the messages.
@@ -333,16 +333,18 @@ mod tests {
             vec![(text(""), long, Ok(Exit::Code(1))), (text(""), text(""), refused()), (text(""), text(""), Ok(Exit::Lost))];
         let (end, came, message) = ended(nodes).await;
         assert_eq!((end, came), (End::Failed, vec![]));
-        assert!(message[0].starts_with("controller-0: journalctl: Failed to parse timestamp: nonsense x"), "{message:?}");
+        assert!(
+            message[0].starts_with("controller-0") && message[0].contains("Failed to parse timestamp: nonsense x"),
+            "{message:?}"
+        );
         assert!(message[0].len() < 400, "{message:?}");
-        let others =
-            ["controller-1: no SSH connection to 192.0.2.1:22: Connection refused", "controller-2: journalctl failed (Lost)"];
-        assert_eq!(message[1..], others);
+        insta::assert_snapshot!(message[1..].join("\n"));
+        let unreachable = message[1].clone();
 
         // With one that was followed to its end the others are told, and no more.
         let nodes = vec![(entries([7]), text(""), Ok(Exit::Code(0))), (text(""), text(""), refused())];
         let (end, came, message) = ended(nodes).await;
-        assert_eq!((end, came, message), (End::Finished, vec![7], vec![text(others[0])]));
+        assert_eq!((end, came, message), (End::Finished, vec![7], vec![unreachable]));
     }
 
     #[tokio::test(start_paused = true)]

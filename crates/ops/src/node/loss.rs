@@ -2,6 +2,7 @@
 //! enough.
 
 use crate::error::OpError;
+use crate::reason::Reason;
 use crate::session::Session;
 use ktcw_clients::kube::NodeData;
 use ktcw_model::sanitize::one_line;
@@ -44,7 +45,7 @@ fn refusal(node: &NodeName, cluster: &ClusterName, data: &NodeData) -> Option<Op
     }
     let message = format!("removing {node} would delete data that exists only there:{}", data_list(data));
     let hint = format!("copy what you need, then: {}", force_command(node, cluster));
-    Some(OpError::failed(message).left("No changes were made.").hint(hint))
+    Some(OpError::failed(message).reason(Reason::WouldLoseData).left("No changes were made.").hint(hint))
 }
 
 fn notice(node: &NodeName, data: &NodeData) -> Option<String> {
@@ -85,14 +86,7 @@ mod tests {
     #[test]
     fn the_error_lists_all_data_and_the_command_with_force() {
         let all = data(&["default/alone"], &["claim default/d (volume v1)"], &["default/web-1 (cache)"]);
-        let expected = "\
-error: removing worker-1 would delete data that exists only there:
-  data of claim default/d (volume v1)
-  pod default/alone (no controller recreates it)
-  temporary volumes of pod default/web-1 (cache)
-No changes were made.
-hint: copy what you need, then: ktcw-vm node remove worker-1 -c lab --force";
-        assert_eq!(refused(&all).as_deref(), Some(expected));
+        insta::assert_snapshot!(refused(&all).expect("refused"));
         assert!(refused(&data(&["default/alone"], &[], &[])).is_some(), "a pod is enough");
         assert!(refused(&data(&[], &["claim default/d (volume v1)"], &[])).is_some(), "a volume is enough");
     }
@@ -102,8 +96,7 @@ hint: copy what you need, then: ktcw-vm node remove worker-1 -c lab --force";
         let scratch = data(&[], &[], &["default/web-1 (cache)"]);
         assert_eq!(refused(&scratch), None);
         let notice = |data: &NodeData| notice(&NodeName::worker(1), data);
-        let expected = "deleted with worker-1:\n  temporary volumes of pod default/web-1 (cache)";
-        assert_eq!(notice(&scratch).as_deref(), Some(expected));
+        insta::assert_snapshot!(notice(&scratch).expect("a notice"));
         assert_eq!((refused(&NodeData::default()), notice(&NodeData::default())), (None, None));
     }
 }

@@ -132,8 +132,9 @@ async fn stop_falls_back_to_acpi_and_then_cuts_the_power() {
     // The command succeeds, but the VM keeps running.
     let guests = FakeGuests::new().on("", "");
     let stopped = lab.stop(&guests, None).await.expect("stopped");
+    let running = crate::power::state::word(Some(DomainState::Running));
     assert!(
-        stopped[0].how == StopMethod::PowerCut && stopped[0].why.as_ref().is_some_and(|why| why.contains("running")),
+        stopped[0].how == StopMethod::PowerCut && stopped[0].why.as_ref().is_some_and(|why| why.contains(running)),
         "{stopped:?}"
     );
     assert_eq!((lab.summary(), lab.pending()), (ClusterPower::Off, 0));
@@ -172,9 +173,11 @@ async fn the_run_after_an_interrupted_stop_waits_for_pods() {
     let (second, history) = journal();
     finish_stops(&lab.machines, &guests, (&second, &history), None, &on_progress).await.expect("waited for");
     assert_eq!(lab.pending(), 0);
-    let messages = messages.lock().expect("free");
-    assert!(messages.contains(&"worker-0: waiting for pods to end: default/db".to_owned()), "{messages:?}");
-    assert!(!messages.iter().any(|text| text.contains("power")), "{messages:?}");
+    // Each once, however often the node was asked.
+    let mut messages = messages.lock().expect("free").clone();
+    messages.sort();
+    messages.dedup();
+    insta::assert_snapshot!(messages.join("\n"));
 }
 
 /// The reason comes from the node, which may send anything.
@@ -219,13 +222,13 @@ async fn suspend_and_resume_affect_all_vms_except_those_that_are_off() {
     lab.host.set_state("lab-worker-0", DomainState::ShutOff).expect("there");
     lab.machines.suspend(lab.machines.nodes(None)).await.expect_err("one is off");
     let paused = Power::of(&lab.machines.plan, &lab.host.observe().expect("observed"));
-    assert_eq!(paused.summary(), ClusterPower::Mixed("3 paused, 1 off".into()));
+    assert!(matches!(paused.summary(), ClusterPower::Mixed(_)), "{}", paused.summary());
     assert_eq!(paused.not_running().count(), 4);
     let controllers: Vec<_> = lab.machines.plan.controllers().cloned().collect();
     let (resumed, _) = lab.machines.resume(controllers.clone()).await.expect("resumed");
     assert_eq!(resumed, [0, 1, 2].map(NodeName::controller));
     assert_eq!(lab.machines.resume(controllers).await.expect("resumed").0, [], "they are already running");
-    assert!(lab.summary().to_string().contains("1 off"), "{}", lab.summary());
+    insta::assert_snapshot!(format!("{}\n{}", paused.summary(), lab.summary()));
 }
 
 #[tokio::test(start_paused = true)]

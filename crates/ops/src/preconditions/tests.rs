@@ -21,11 +21,12 @@ fn the_documentation_has_every_pair() {
 /// The command that a refusal names must not be refused for the same reason.
 #[test]
 fn no_refusal_suggests_a_command_that_is_refused_too() {
+    let mut left = std::collections::BTreeSet::new();
     for (name, condition) in samples() {
         let refused: Vec<Command> = Command::ALL.into_iter().filter(|command| refuses(&condition, *command)).collect();
         for command in &refused {
             let error = allowed(*command, &ClusterState(vec![condition.clone()]), "lab").expect_err("refused");
-            assert_eq!(error.left.as_deref(), Some("No changes were made."), "{name}");
+            left.insert(error.left.unwrap_or_else(|| panic!("{name}: {command:?} does not say what it left")));
             let hint = error.hint.unwrap_or_else(|| panic!("{name}: {command:?} has no hint"));
             let named = Command::ALL.into_iter().find(|other| hint.starts_with(&format!("ktcw-vm {} ", other.words())));
             let named = named.or(hint.starts_with("ktcw-vm lab status").then_some(Command::ResetLab));
@@ -34,6 +35,7 @@ fn no_refusal_suggests_a_command_that_is_refused_too() {
         }
         assert!(!refuses(&condition, Command::Down), "{name}: a cluster can always be removed");
     }
+    insta::assert_snapshot!(Vec::from_iter(left).join("\n"));
 }
 
 #[test]
@@ -41,7 +43,8 @@ fn the_error_names_the_first_condition_that_refuses() {
     let state = ClusterState(vec![Condition::Paused, Condition::OpenLab(Refused::Open("nospace".to_owned()))]);
     assert!(allowed(Command::Stop, &state, "lab").is_ok());
     assert_eq!(allowed(Command::RunDrill, &state, "lab").expect_err("paused").hint.as_deref(), Some("ktcw-vm resume -c lab"));
-    assert_eq!(allowed(Command::AddNode, &state, "lab").expect_err("open").message, "lab nospace is open");
+    let error = allowed(Command::AddNode, &state, "lab").expect_err("open");
+    assert!(error.reason == Some(Reason::LabOpen) && error.message.contains("nospace"), "{error:?}");
 }
 
 #[test]
@@ -90,11 +93,9 @@ fn a_machine_that_the_user_stopped_is_not_a_fault() {
         let state = ClusterState::stopped_nodes(&power(states), &history, &plan);
         allowed(Command::RepairDrill, &state, "lab").err().map(|error| (error.message, error.hint.unwrap_or_default()))
     };
-    let expected = |nodes, verb: &str| {
-        let message = format!("VMs of cluster lab were stopped or paused by command: {nodes}");
-        Some((message, format!("ktcw-vm {verb} -c lab")))
-    };
-    assert_eq!(refused(&[Paused, Running, Running]), expected("controller-0 (paused)", "resume"));
-    assert_eq!(refused(&[Paused, ShutOff, Running]), expected("controller-0 (paused), controller-1 (off)", "start"));
+    let (paused, resume) = refused(&[Paused, Running, Running]).expect("refused");
+    let (paused_and_off, start) = refused(&[Paused, ShutOff, Running]).expect("refused");
+    assert_eq!([resume, start], ["ktcw-vm resume -c lab", "ktcw-vm start -c lab"]);
+    insta::assert_snapshot!([paused, paused_and_off].join("\n"));
     assert_eq!(refused(&[Running, Running, ShutOff]), None);
 }

@@ -1,7 +1,7 @@
 //! Finds rules in this host's packet filter that would block a cluster. Docker and ufw, for example, drop forwarded packets by
 //! default. Evaluates the rules for sample packets and suggests the command that lets them pass.
 
-use super::Refusal;
+use super::{Refusal, Subject};
 use ktcw_clients::libvirt::firewall::{Backend, Dropped, Hook, Packet, Protocol, Rules, Tool};
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::spec::Role;
@@ -20,9 +20,19 @@ pub struct Setting<'a> {
     pub uplink: Option<&'a str>,
 }
 
+/// The kinds of packets that a cluster sends through the filter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Traffic {
+    BetweenMachines,
+    Dns,
+    /// To and from other networks.
+    Outside,
+}
+
 /// Packets that the filter drops.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Obstacle {
+    pub traffic: Traffic,
     /// The cluster certainly cannot work. `false`: it works with limitations, or the effect is uncertain.
     pub prevents: bool,
     pub refusal: Refusal,
@@ -71,9 +81,10 @@ fn between_machines(plan: &Plan, rules: &Rules, setting: Setting<'_>) -> Option<
     if !rules.are_known() {
         let covered = setting.backend == Backend::Iptables;
         return (!covered).then(|| Obstacle {
+            traffic: Traffic::BetweenMachines,
             prevents: false,
             refusal: Refusal {
-                about: "firewall",
+                about: Subject::Firewall,
                 message: "packets between VMs pass through this host's packet filter, but only root can read its rules, so they may be \
                           dropped"
                     .to_owned(),
@@ -115,7 +126,7 @@ fn between_machines(plan: &Plan, rules: &Rules, setting: Setting<'_>) -> Option<
         if prevents { "" } else { ", unless an earlier rule lets them pass" }
     );
     let hint = commands(&dropped, &[Match::both(bridge)]);
-    Some(Obstacle { prevents, refusal: Refusal { about: "firewall", message, hint } })
+    Some(Obstacle { traffic: Traffic::BetweenMachines, prevents, refusal: Refusal { about: Subject::Firewall, message, hint } })
 }
 
 /// The address of a worker's first pod.
@@ -137,7 +148,12 @@ fn dns(plan: &Plan, rules: &Rules, setting: Setting<'_>) -> Option<Obstacle> {
         new: true,
     };
     let matched = Match { dns: true, ..Match::from(&network.bridge) };
-    note(&certain_drops(rules, setting, &packet), &[matched], "VMs cannot resolve names outside the cluster: their DNS queries")
+    note(
+        Traffic::Dns,
+        &certain_drops(rules, setting, &packet),
+        &[matched],
+        "VMs cannot resolve names outside the cluster: their DNS queries",
+    )
 }
 
 /// Packets between VMs and other networks, in both directions.
@@ -170,15 +186,16 @@ fn outside_access(plan: &Plan, rules: &Rules, setting: Setting<'_>) -> Option<Ob
         }
     }
     let matched = [Match::from(bridge), Match { to: Some(bridge), established: true, ..Match::default() }];
-    note(&dropped, &matched, "VMs cannot reach other networks or pull images from them: their packets")
+    note(Traffic::Outside, &dropped, &matched, "VMs cannot reach other networks or pull images from them: their packets")
 }
 
 /// An obstacle that does not prevent the cluster from working.
-fn note(dropped: &[Dropped], matched: &[Match<'_>], consequence: &str) -> Option<Obstacle> {
+fn note(traffic: Traffic, dropped: &[Dropped], matched: &[Match<'_>], consequence: &str) -> Option<Obstacle> {
     (!dropped.is_empty()).then(|| Obstacle {
+        traffic,
         prevents: false,
         refusal: Refusal {
-            about: "firewall",
+            about: Subject::Firewall,
             message: format!("{consequence} are dropped by this host's packet filter, because {}", reasons(dropped)),
             hint: commands(dropped, matched),
         },

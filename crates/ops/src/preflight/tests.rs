@@ -23,7 +23,7 @@ fn sample(etcd: u64, workers: u64) -> Plan {
 }
 
 fn mark(instance: u128, state_dir: &str) -> Owner {
-    let cluster = ClusterName::parse("ktcw").expect("name");
+    let cluster = ClusterName::parse("ktcw").expect(Subject::Name);
     Owner { cluster, instance: Uuid::from_u128(instance), state_dir: state_dir.to_owned() }
 }
 
@@ -31,8 +31,18 @@ fn facts(host: &FakeHost, free_memory_mib: u64) -> HostFacts {
     HostFacts { free_memory_mib, memory_mib: 8192, ..host.facts().expect("facts") }
 }
 
-fn about(refusals: &[Refusal]) -> Vec<&str> {
+fn about(refusals: &[Refusal]) -> Vec<Subject> {
     refusals.iter().map(|refusal| refusal.about).collect()
+}
+
+fn transcript(refusals: &[Refusal]) -> String {
+    refusals.iter().map(|refusal| format!("{refusal}\n")).collect()
+}
+
+/// The space that the base image and the VMs still need, in MiB, with an image of 700 MiB.
+fn to_create(plan: &Plan, seen: &ObservedHost, mark: &Owner) -> (u64, u64) {
+    let Disks { base, machines, .. } = disks(plan, seen, Some(mark), 700, PLENTY).expect("the free space is known");
+    (base, machines)
 }
 
 #[test]
@@ -51,8 +61,8 @@ fn libvirt_on_another_host_is_refused() {
         judge(&sample(3, 2), &facts, &seen, None, 700, PLENTY)
     };
     let refusals = refusals_for("qemu+ssh://lab/system");
-    assert_eq!(about(&refusals), ["libvirt"]);
-    assert!(refusals[0].to_string().contains("run ktcw-vm on that host"), "{refusals:?}");
+    assert_eq!(about(&refusals), [Subject::Libvirt]);
+    insta::assert_snapshot!(transcript(&refusals));
     assert_eq!(refusals_for("qemu+unix:///system?socket=/x"), []);
 }
 
@@ -61,7 +71,7 @@ fn a_user_session_of_libvirt_is_refused_because_it_cannot_create_bridges() {
     let host = FakeHost::new();
     let facts = HostFacts { uri: "qemu:///session".to_owned(), bridges: false, ..facts(&host, 6368) };
     let refusals = judge(&sample(3, 2), &facts, &host.observe().expect("observed"), None, 700, PLENTY);
-    assert_eq!(about(&refusals), ["libvirt"]);
+    assert_eq!(about(&refusals), [Subject::Libvirt]);
     assert!(refusals[0].to_string().contains("--connect qemu:///system"), "{refusals:?}");
 }
 
@@ -69,10 +79,8 @@ fn a_user_session_of_libvirt_is_refused_because_it_cannot_create_bridges() {
 fn one_mebibyte_too_little_memory_is_refused_with_the_numbers() {
     let (host, plan) = (FakeHost::new(), sample(3, 2));
     let refusals = judge(&plan, &facts(&host, 6367), &host.observe().expect("observed"), None, 0, PLENTY);
-    assert_eq!(about(&refusals), ["memory"]);
-    let text = refusals[0].to_string();
-    assert!(text.contains("5 VMs need 6368 MiB to start, but the host has only 6367 of 8192 MiB free"), "{text}");
-    assert!(text.contains("--workers") && text.contains("--worker-mem"), "{text}");
+    assert_eq!(about(&refusals), [Subject::Memory]);
+    insta::assert_snapshot!(transcript(&refusals));
 }
 
 #[test]
@@ -85,13 +93,9 @@ fn only_vms_that_are_not_running_need_memory() {
     let judged = |free| judge(&plan, &facts(&host, free), &host.observe().expect("observed"), Some(&mark), 0, PLENTY);
     assert_eq!(judged(0), []);
     host.set_state("ktcw-worker-1", DomainState::ShutOff).expect("there");
-    let refusals = judged(1119);
-    assert!(refusals[0].message.starts_with("1 VM needs 1120 MiB"), "{refusals:?}");
+    assert_eq!(about(&judged(1119)), [Subject::Memory]);
     let with_foreign_vms = judge(&plan, &facts(&host, 6367), &host.observe().expect("observed"), None, 0, PLENTY);
-    assert!(
-        with_foreign_vms[0].message.starts_with("5 VMs need"),
-        "foreign VMs with our names do not count: {with_foreign_vms:?}"
-    );
+    assert_eq!(about(&with_foreign_vms)[0], Subject::Memory, "foreign VMs with our names do not count");
     assert_eq!(judged(1120), []);
 }
 
@@ -107,8 +111,9 @@ fn starting_one_node_needs_only_its_own_memory() {
     let judged = |free, only| judge_start(&plan, &facts(&host, free), &seen, Some(&mark), only);
     let worker = plan.workers().next();
     assert_eq!(judged(1120, worker), []);
-    assert!(judged(1119, worker)[0].message.starts_with("1 VM needs 1120 MiB"));
-    assert!(judged(1120, None)[0].message.starts_with("2 VMs need 2240 MiB"));
+    assert_eq!(about(&judged(1119, worker)), [Subject::Memory]);
+    assert_eq!(judged(2240, None), []);
+    assert_eq!(about(&judged(2239, None)), [Subject::Memory]);
     assert_eq!(judged(0, plan.controllers().next()), [], "it is running");
 }
 
@@ -119,10 +124,8 @@ fn too_little_disk_space_is_refused_with_the_sizes() {
     let machines = 5 * 1024 + 3 * 2048 + 5;
     let judged = |free| judge(&plan, &facts(&host, 8192), &host.observe().expect("observed"), None, 700, free);
     let refusals = judged(Some(700 + machines + 1024 - 1));
-    assert_eq!(about(&refusals), ["disk"]);
-    let text = refusals[0].to_string();
-    assert!(text.contains(&format!("up to {} MiB (image 700, VMs {machines}, reserve 1024)", 700 + machines + 1024)), "{text}");
-    assert!(text.contains("MiB free") && text.contains("image prune") && text.contains("--etcd-disk"), "{text}");
+    assert_eq!(about(&refusals), [Subject::Disk]);
+    insta::assert_snapshot!(transcript(&refusals));
     assert_eq!(judged(Some(700 + machines + 1024)), []);
     assert_eq!(judged(None), [], "unknown: libvirt will report it");
 }
@@ -136,8 +139,7 @@ fn too_little_space_for_a_golden_snapshot_is_a_warning_and_no_refusal() {
     let warning = |free| golden(&plan, &seen, None, 700, Some(free));
     assert_eq!(warning(disks + memory + growth), None);
     let text = warning(disks + memory + growth - 1).expect("too little");
-    let all = disks + memory + growth;
-    assert!(text.contains(&format!("up to {all} MiB needed (VM memory {memory}, later writes {growth}), {} MiB free", all - 1)));
+    insta::assert_snapshot!(text);
     assert!(warning(disks).is_some());
     assert_eq!(warning(disks - 1), None, "too small even for the cluster, which is refused");
     assert_eq!(golden(&plan, &seen, None, 700, None), None, "unknown");
@@ -163,7 +165,8 @@ fn existing_volumes_need_no_further_space() {
     seen.pools.iter_mut().for_each(|pool| pool.available = Some(2048 << 20));
     assert_eq!(judged(&seen), []);
     seen.pools.iter_mut().for_each(|pool| pool.available = Some((2048 << 20) - 1));
-    assert!(judged(&seen)[0].message.contains("(image 0, VMs 1024, reserve 1024), but the pool has only 2047 MiB free"));
+    assert_eq!(about(&judged(&seen)), [Subject::Disk]);
+    assert_eq!(to_create(&plan, &seen, &mark), (0, 1024));
 }
 
 /// Pools are inactive after a host reboot, and libvirt does not list the volumes of an inactive pool.
@@ -176,16 +179,17 @@ fn existing_disks_are_not_counted_as_new_after_a_host_reboot() {
     let judged =
         |plan: &Plan, mark: Option<&Owner>, seen: &ObservedHost| judge(plan, &facts(&host, 16384), seen, mark, 700, Some(1));
     assert_eq!(judged(&plan, Some(&mark), &seen), []);
-    let grown = judged(&sample(3, 2), Some(&mark), &seen);
-    assert!(grown[0].message.contains("(image 0, VMs 1025, reserve 1024)"), "a new node needs new disks: {grown:?}");
-    assert_eq!(about(&judged(&plan, None, &seen))[0], "disk", "foreign VMs do not count");
+    assert_eq!(about(&judged(&sample(3, 2), Some(&mark), &seen)), [Subject::Disk]);
+    assert_eq!(to_create(&sample(3, 2), &seen, &mark), (0, 1025), "a new node needs new disks");
+    assert_eq!(about(&judged(&plan, None, &seen))[0], Subject::Disk, "foreign VMs do not count");
     // An active pool lists its volumes, so defined VMs prove nothing.
     let mut empty = seen.clone();
     empty.pools.iter_mut().for_each(|pool| pool.active = true);
-    assert!(judged(&plan, Some(&mark), &empty)[0].message.contains("(image 700, VMs 10244, reserve 1024)"));
+    assert_eq!(about(&judged(&plan, Some(&mark), &empty)), [Subject::Disk]);
+    assert_eq!(to_create(&plan, &empty, &mark), (700, 10244));
     // Without defined VMs there is no proof of disks.
     let begun = ObservedHost { domains: Vec::new(), ..seen };
-    assert_eq!(about(&judged(&plan, Some(&mark), &begun)), ["disk"]);
+    assert_eq!(about(&judged(&plan, Some(&mark), &begun)), [Subject::Disk]);
 }
 
 #[test]
@@ -197,14 +201,10 @@ fn a_cluster_of_the_same_name_in_another_state_directory_is_refused() {
     let seen = host.observe().expect("observed");
     let judged = |mark: Option<&Owner>| judge(&plan, &facts(&host, 8192), &seen, mark, 0, PLENTY);
     // A new cluster has no mark yet; a recreated one has a new mark.
-    for mark in [None, Some(mark(2, "/home/bob/clusters/ktcw"))] {
-        let refusals = judged(mark.as_ref());
-        assert_eq!(about(&refusals), ["name"; 3]);
-        for (refusal, what) in refusals.iter().zip(["VM ktcw-controller-0", "network ktcw-ktcw", "pool ktcw-ktcw"]) {
-            assert!(refusal.message.starts_with(what) && refusal.message.contains("/home/ann/clusters/ktcw"), "{refusal}");
-            assert!(refusal.hint.contains("--state-dir") && refusal.hint.contains("-c ktcw-2"), "{refusal}");
-        }
-    }
+    let refusals = judged(None);
+    assert_eq!(about(&refusals), [Subject::Name; 3]);
+    assert_eq!(judged(Some(&mark(2, "/home/bob/clusters/ktcw"))), refusals);
+    insta::assert_snapshot!(transcript(&refusals));
     assert_eq!(judged(Some(&mark(1, "/moved"))), [], "a moved directory still owns its cluster");
 }
 
@@ -218,10 +218,8 @@ fn foreign_objects_with_our_names_or_uuids_are_refused() {
     host.add_foreign_pool("ktcw-ktcw", Uuid::from_u128(96));
     host.add_foreign_pool("ktcw.images", Uuid::from_u128(95));
     let refusals = judge(&plan, &facts(&host, 8192), &host.observe().expect("observed"), None, 0, PLENTY);
-    let objects: Vec<String> =
-        refusals.iter().map(|refusal| refusal.message.split(' ').take(2).collect::<Vec<_>>().join(" ")).collect();
-    assert_eq!(objects, ["VM ktcw-controller-0", "VM renamed", "network ktcw-ktcw", "pool ktcw-ktcw", "pool ktcw.images"]);
-    assert!(refusals.iter().all(|refusal| refusal.message.contains("not created by")), "{refusals:?}");
+    assert_eq!(about(&refusals), [Subject::Name; 5]);
+    insta::assert_snapshot!(transcript(&refusals));
 }
 
 #[test]
@@ -231,9 +229,8 @@ fn a_subnet_that_overlaps_another_libvirt_network_is_refused() {
     host.add_foreign_network("around", Uuid::from_u128(2), "192.168.64.0/18".parse().expect("net"));
     host.add_foreign_network("within", Uuid::from_u128(3), "192.168.77.128/25".parse().expect("net"));
     let refusals = judge(&plan, &facts(&host, 8192), &host.observe().expect("observed"), None, 0, PLENTY);
-    let messages: Vec<&str> = refusals.iter().map(|refusal| refusal.message.as_str()).collect();
-    let expected = ["around", "within"].map(|name| format!("192.168.77.0/24 is already used by libvirt network {name}"));
-    assert_eq!(messages, expected);
+    assert_eq!(about(&refusals), [Subject::Subnet; 2]);
+    insta::assert_snapshot!(transcript(&refusals));
 }
 
 #[test]
@@ -242,7 +239,7 @@ fn all_problems_are_reported_at_once() {
     host.add_foreign_domain("ktcw-worker-49", Uuid::from_u128(99));
     host.add_foreign_network("around", Uuid::from_u128(2), "192.168.64.0/18".parse().expect("net"));
     let refusals = judge(&plan, &facts(&host, 1), &host.observe().expect("observed"), None, 700, Some(1));
-    assert_eq!(about(&refusals), ["memory", "disk", "name", "subnet"]);
+    assert_eq!(about(&refusals), [Subject::Memory, Subject::Disk, Subject::Name, Subject::Subnet]);
 }
 
 #[test]

@@ -8,6 +8,7 @@ use crate::error::{Kind, OpError, chain};
 use crate::lab::LabRecords;
 use crate::power::{self, Machines};
 use crate::preconditions::{self, ClusterState, Command};
+use crate::reason::Reason;
 use crate::session::Session;
 use crate::snapshot::golden_record;
 use crate::snapshot::record::{Name, Record};
@@ -119,6 +120,7 @@ pub async fn save(env: &Env, name: &Name, note: Option<&String>) -> Result<EtcdS
     let taken = dir.load_snapshots::<Record>()?.iter().any(|(known, _)| known == name.as_str());
     if taken || named(dir, name)?.is_some() {
         return Err(OpError::usage(format!("snapshot {name} already exists"))
+            .reason(Reason::AlreadyExists)
             .hint(format!("choose another name, or ktcw-vm snapshot delete {name} -c {cluster}")));
     }
     let path = dir.etcd_snapshot_file(&lock, name.as_str())?;
@@ -230,6 +232,7 @@ pub(crate) async fn restore_for(
     let is_newer = |saved: &Releases| Product::ALL.iter().any(|&product| saved.get(product).minor > running.get(product).minor);
     if let Some(saved) = snapshot.releases.filter(is_newer) {
         return Err(OpError::usage(format!("snapshot {name} is from {saved}, but the cluster runs {running}"))
+            .reason(Reason::Incompatible)
             .left("No changes were made.")
             .hint(format!("upgrade the cluster first: ktcw-vm upgrade -c {cluster}")));
     }
@@ -239,6 +242,7 @@ pub(crate) async fn restore_for(
     let bytes = tokio::fs::read(&path).await.map_err(|error| OpError::failed(format!("{}: {error}", path.display())))?;
     if hex(&bytes) != snapshot.sha256 || !has_valid_checksum(&bytes) {
         return Err(OpError::failed(format!("{} is damaged: its checksum differs", path.display()))
+            .reason(Reason::Damaged)
             .left("No changes were made.")
             .hint(format!("restore another snapshot: ktcw-vm snapshot list -c {cluster}")));
     }
@@ -401,18 +405,15 @@ mod tests {
         };
         let place = tempfile::tempdir().expect("a directory");
         let (dir, lock) = crate::lab::open::tests::with_open_lab(place.path());
-        let message = has_interrupted_restore(Command::RestoreEtcd, &dir).expect_err("its faults keep members away").text();
-        assert!(message.contains("is open") && message.contains("lab reset -c ktcw"), "{message}");
+        let open_lab = has_interrupted_restore(Command::RestoreEtcd, &dir).expect_err("its faults keep members away");
         begin(&dir, &lock, ClusterStep::Restore, true);
         assert!(has_interrupted_restore(Command::RestoreEtcd, &dir).expect("it must be finished"));
         crate::lab::open::close_with_its_cluster(&dir, &lock).expect("closed");
         assert!(has_interrupted_restore(Command::RestoreEtcd, &dir).expect("it is finished"));
         begin(&dir, &lock, ClusterStep::Restore, false);
-        let message = has_interrupted_restore(Command::RestoreEtcd, &dir).expect_err("VMs of two moments").text();
-        assert!(
-            message.contains("VMs may be at different snapshot states") && message.contains("snapshot restore one -c ktcw"),
-            "{message}"
-        );
+        let mixed = has_interrupted_restore(Command::RestoreEtcd, &dir).expect_err("VMs of two moments");
+        assert_eq!((open_lab.reason, mixed.reason), (Some(Reason::LabOpen), Some(Reason::Unfinished)));
+        insta::assert_snapshot!([open_lab.text(), mixed.text()].join("\n"));
         let (journal, _) = dir.journal(&lock, ktcw_state::random_id(), "test").expect("opens");
         journal.done(ClusterStep::Restore, None).expect("written");
         assert!(!has_interrupted_restore(Command::RestoreEtcd, &dir).expect("nothing stands in the way"));
@@ -434,8 +435,7 @@ mod tests {
     fn etcd_data_is_not_saved_if_it_would_fill_the_disk() {
         assert_eq!(check_disk_space(20 << 20, 84 << 20), Ok(()));
         let message = |store, free| check_disk_space(store, free).expect_err("no room");
-        assert_eq!(message(20 << 20, (84 << 20) - 1), "etcd's data takes 20 MiB and 84 MiB must be free; 83 MiB are");
-        assert!(message((20 << 20) + 1, 84 << 20).starts_with("etcd's data takes 21 MiB"));
+        insta::assert_snapshot!([message(20 << 20, (84 << 20) - 1), message((20 << 20) + 1, 84 << 20)].join("\n"));
         let place = tempfile::tempdir().expect("a directory");
         let spec = ktcw_model::spec::validate(&ktcw_model::spec::RawSpec::default()).expect("valid");
         let (dir, _lock) = ClusterDir::create(place.path(), &spec, "up", Timestamp::now()).expect("made");
@@ -454,7 +454,7 @@ mod tests {
         std::fs::write(&path, &whole[..1000]).expect("written");
         let error = recorded(&dir, &lock, &path, &name, None, 7).await.expect_err("cut short");
         let error = delete_after_failure(&dir, &lock, &name, error);
-        assert!(error.text().contains("its checksum differs\nNo snapshot was saved."), "{}", error.text());
+        insta::assert_snapshot!(error.text());
         assert!(!path.exists(), "it holds every secret");
         std::fs::write(&path, &whole).expect("written");
         let record = recorded(&dir, &lock, &path, &name, None, 7).await.expect("whole");

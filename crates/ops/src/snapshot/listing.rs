@@ -90,10 +90,8 @@ mod tests {
         };
         let message = |now: &[u8], one: &[&str]| obstacle(&record, &fits(now), &kept(one));
         assert_eq!(message(&[0, 1], &["one", "two"]), None);
-        assert_eq!(
-            message(&[0, 1], &["two"]).as_deref(),
-            Some("cannot be restored: it does not include the current VM of worker-1")
+        insta::assert_snapshot!(
+            [message(&[0, 1], &["two"]), message(&[0], &["one"])].map(|obstacle| obstacle.expect("an obstacle")).join("\n")
         );
-        assert_eq!(message(&[0], &["one"]).as_deref(), Some("cannot be restored: worker-1 was removed since"));
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::context::LockedCluster;
 use crate::error::OpError;
+use crate::reason::Reason;
 use crate::snapshot::record::{Name, Record, chosen};
 use crate::snapshot::work::SnapshotContext;
 use jiff::Timestamp;
@@ -40,7 +41,7 @@ pub fn named(dir: &ClusterDir, name: &Name) -> Result<Record, OpError> {
         }
     }
     let hint = format!("ktcw-vm snapshot list -c {}", dir.name());
-    chosen(&records, name).cloned().map_err(|message| OpError::usage(message).hint(hint))
+    chosen(&records, name).cloned().map_err(|message| OpError::usage(message).reason(Reason::NotFound).hint(hint))
 }
 
 pub fn shown_time(at: Timestamp) -> String {

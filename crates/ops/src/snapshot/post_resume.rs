@@ -102,6 +102,7 @@ mod tests {
         let one = |verdict| Compared { node: NodeName::controller(0), verdict, message: String::new() };
         assert!(of(vec![one(Verdict::Pass)]).is_healthy());
         assert!(!of(vec![one(Verdict::Pass), one(Verdict::Unknown)]).is_healthy());
-        assert!(!of(vec![]).is_healthy() && of(vec![]).lines()[0].contains("not compared"));
+        assert!(!of(vec![]).is_healthy());
+        insta::assert_snapshot!(of(vec![]).lines().join("\n"));
     }
 }

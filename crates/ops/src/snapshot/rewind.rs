@@ -5,7 +5,8 @@ use crate::env::Env;
 use crate::error::OpError;
 use crate::preconditions::{self, Command};
 use crate::preflight;
-use crate::preflight::refuse;
+use crate::preflight::{Subject, refuse};
+use crate::reason::Reason;
 use crate::session::Session;
 use crate::snapshot::error::SnapshotError;
 use crate::snapshot::lookup::{context, named, shown_time};
@@ -58,7 +59,7 @@ pub async fn may_restore(opened: &LockedCluster, name: &Name) -> Result<Record, 
     ensure_compatible(&record, &Compatibility::of(&record.restored_plan(&plan), &facts), plan.cluster.as_str())?;
     crate::snapshot::parts::complete(&opened.machines, name).await?;
     let refusals = preflight::judge(&plan, &facts, &seen, Some(&opened.session.mark()), 0, opened.host.free_disk_mib());
-    refuse(&refusals.into_iter().filter(|refusal| refusal.about == "memory").collect::<Vec<_>>())?;
+    refuse(&refusals.into_iter().filter(|refusal| refusal.about == Subject::Memory).collect::<Vec<_>>())?;
     Ok(record)
 }
 
@@ -81,6 +82,7 @@ fn ensure_compatible(record: &Record, now: &Compatibility, cluster: &str) -> Res
         _ => format!("adding a removed node again does not help, because its new VM is not in the snapshot; {delete}"),
     };
     Err(OpError::host(format!("snapshot {name} does not fit any more: {}", differs.join("; ")))
+        .reason(Reason::Incompatible)
         .left("No changes were made.")
         .hint(hint))
 }

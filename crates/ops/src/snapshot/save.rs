@@ -6,6 +6,7 @@ use crate::error::{Kind, OpError};
 use crate::power::Machines;
 use crate::power::clocks::micros;
 use crate::preconditions::{self, Command};
+use crate::reason::Reason;
 use crate::snapshot::lookup::{context, failed_save_leftovers, seconds, shown_time};
 use crate::snapshot::post_resume::{PostResumeState, sync_and_compare};
 use crate::snapshot::record::{Compatibility, Name, Record};
@@ -62,10 +63,12 @@ pub async fn save_opened(opened: &LockedCluster, args: &SaveRequest) -> Result<S
     {
         let taken = there.map_or_else(|error| error.to_string(), |record| format!("taken {}", shown_time(record.taken)));
         return Err(OpError::usage(format!("snapshot {name} already exists, {taken}"))
+            .reason(Reason::AlreadyExists)
             .hint(format!("choose another name, or ktcw-vm snapshot delete {name} -c {cluster}")));
     }
     if etcd::named(&opened.session.dir, name)?.is_some() {
         return Err(OpError::usage(format!("etcd snapshot {name} already exists"))
+            .reason(Reason::AlreadyExists)
             .hint(format!("choose another name, or ktcw-vm snapshot delete {name} -c {cluster}")));
     }
     opened.check_machines(Command::SaveSnapshot, &opened.machines.power().await?)?;
@@ -92,6 +95,7 @@ pub async fn save_opened(opened: &LockedCluster, args: &SaveRequest) -> Result<S
         .collect();
     let unfit = |what: String| {
         OpError::new(Kind::CheckFailed, format!("cluster {cluster} is not healthy: {what}"))
+            .reason(Reason::Unhealthy)
             .hint(format!("ktcw-vm verify -c {cluster} shows details; --force saves it anyway and records the failed checks"))
     };
     if !args.force && !accepted.is_empty() {
@@ -161,13 +165,13 @@ mod tests {
         let spec = ktcw_model::spec::validate(&ktcw_model::spec::RawSpec::default()).expect("valid");
         let (dir, lock) = ClusterDir::create(place.path(), &spec, "up", Timestamp::now()).expect("made");
         let name = Name::parse("one").expect("a name");
-        assert_eq!(failed_save_leftovers(&dir, &name), "No snapshot was saved");
+        let not_saved = failed_save_leftovers(&dir, &name);
         let plan = ktcw_model::plan::samples::plan("ktcw", 1, 0, ktcw_model::plan::samples::kvm());
         let facts = ktcw_clients::libvirt::fake::FakeHost::new().facts().expect("facts");
         let making = Record::begun(name.clone(), Compatibility::of(&plan, &facts), BTreeMap::new(), Timestamp::now());
         dir.save_snapshot(&lock, name.as_str(), &making).expect("saved");
-        assert_eq!(failed_save_leftovers(&dir, &name), "No snapshot was saved");
+        assert_eq!(failed_save_leftovers(&dir, &name), not_saved);
         dir.save_snapshot(&lock, name.as_str(), &Record { state: State::Complete, ..making }).expect("saved");
-        assert_eq!(failed_save_leftovers(&dir, &name), "Snapshot one was saved");
+        insta::assert_snapshot!([not_saved, failed_save_leftovers(&dir, &name)].join("\n"));
     }
 }

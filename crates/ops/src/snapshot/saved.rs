@@ -77,9 +77,6 @@ mod tests {
     #[test]
     fn deleting_the_golden_snapshot_says_what_needs_a_new_one() {
         let message = |name| deleted_message(&Name::parse(name).expect("a name"), "lab");
-        assert_eq!(message("one"), "snapshot one of cluster lab deleted");
-        let golden = message("golden");
-        assert!(golden.contains("ktcw-vm down --keep-golden -c lab needs a new one"), "{golden}");
-        assert!(golden.contains("the next ktcw-vm up -c lab saves"), "{golden}");
+        insta::assert_snapshot!(["one", "golden"].map(message).join("\n"));
     }
 }

@@ -115,7 +115,13 @@ impl Lab {
     fn states(&self) -> BTreeSet<&'static str> {
         let seen = self.host.observe().expect("observed");
         let power = crate::power::state::Power::of(&self.machines.plan, &seen);
-        power.0.iter().map(|(_, state)| crate::power::state::word(*state)).collect()
+        let word = |state: Option<DomainState>| match state {
+            Some(DomainState::Running) => "running",
+            Some(DomainState::Paused) => "paused",
+            Some(DomainState::ShutOff) => "off",
+            _ => "other",
+        };
+        power.0.iter().map(|(_, state)| word(*state)).collect()
     }
 
     /// One run of the program: the lock, the journal, the work.

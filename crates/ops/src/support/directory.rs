@@ -152,14 +152,10 @@ mod tests {
         assert!(kept.len() as u64 <= MAX_BYTES && kept.len() as u64 + 2000 > MAX_BYTES, "{}", kept.len());
         assert!(kept.starts_with("{\"seq\":") && journal.ends_with(kept.as_str()), "whole lines, the last ones");
         assert_eq!(entries["cluster/drill-watch.log"], "", "one line that would have to be cut");
-        assert_eq!(entries["reports/long.json"], format!("left out: {} bytes\n", 1_u64 << 36));
-        let left_out = &entries[LEFT_OUT];
-        for message in [
-            format!("cluster/journal.jsonl: all but the last {} of {} bytes\n", kept.len(), journal.len()),
-            format!("cluster/drill-watch.log: all but the last 0 of {} bytes\n", 5 << 20),
-            format!("reports/long.json: {} bytes, too large\n", 1_u64 << 36),
-        ] {
-            assert!(left_out.contains(&message), "{message} of {left_out}");
-        }
+        // Sorted, because the order of a directory's files is arbitrary.
+        let is_file = |line: &&str| line.starts_with("cluster/") || line.starts_with("reports/");
+        let mut left_out: Vec<&str> = entries[LEFT_OUT].lines().filter(is_file).collect();
+        left_out.sort_unstable();
+        insta::assert_snapshot!(format!("{}\n\n{}", left_out.join("\n"), entries["reports/long.json"]));
     }
 }

@@ -151,7 +151,8 @@ fn a_copy_of_etcds_data_is_never_in_a_bundle() {
     }
     let left_out = String::from_utf8_lossy(&files["b/left-out.txt"]).into_owned();
     for name in [store, "etcd.bak"] {
-        assert!(left_out.contains(&format!("cluster/{name}: {} bytes\n", MARKER.len())), "{left_out}");
+        let (path, size) = (format!("cluster/{name}"), MARKER.len().to_string());
+        assert!(left_out.lines().any(|line| line.contains(&path) && line.contains(&size)), "{left_out}");
     }
 }
 
@@ -194,12 +195,12 @@ async fn the_bundle_notes_what_did_not_answer() {
     let host = Arc::new(FakeHost::new());
     host.set_unreachable(true);
     let entries = of_host(&plan, &mark, Ok(host)).await;
-    assert!(entries["libvirt/facts.txt"].contains("cannot be reached"), "{entries:?}");
+    assert!(entries["libvirt/facts.txt"].contains("Connection refused"), "{entries:?}");
     assert!(of_host(&plan, &mark, Err("no libvirt".to_owned())).await["libvirt/not-reached.txt"].contains("no libvirt"));
     let guests = plan.nodes.iter().fold(FakeGuests::new(), |guests, node| {
         guests.on_node(&node.name, "", ktcw_clients::ssh::fake::Reply::unreachable(&node.name))
     });
-    assert!(of_nodes(&plan, &guests).await["nodes/worker-0.txt"].contains("unavailable: worker-0: no SSH connection"));
+    assert!(of_nodes(&plan, &guests).await["nodes/worker-0.txt"].contains("Connection refused"));
     // Damaged files are included unchanged.
     std::fs::write(dir.path().join("plan.json"), "{ damaged").expect("written");
     assert_eq!(of_directory(dir.path())["cluster/plan.json"], "{ damaged");
@@ -215,5 +216,5 @@ fn a_bundle_is_private_and_never_overwrites_a_file() {
     assert!(!path.exists(), "the target does not exist before the bundle is complete");
     room.persist_noclobber(&path).expect("kept");
     let error = create_temp_file(&path).expect_err("there already");
-    assert!(error.kind == crate::error::Kind::Usage && error.hint.is_some_and(|hint| hint.contains("another file")));
+    assert!(error.kind == crate::error::Kind::Usage && error.hint.is_some_and(|hint| hint.contains("ktcw-vm support bundle")));
 }

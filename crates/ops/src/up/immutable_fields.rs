@@ -2,6 +2,7 @@
 
 use crate::converge::resize::is_resizable;
 use crate::error::OpError;
+use crate::reason::Reason;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::{ClusterSpec, KernelSpec, NodeName};
 
@@ -49,7 +50,7 @@ pub fn check(old: &Plan, stored: &ClusterSpec, new: &Plan) -> Result<(), OpError
             format!("to remove nodes: {}", each.join(", then "))
         }
     };
-    Err(OpError::usage(text).hint(format!("{hint}; to delete the cluster: ktcw-vm down -c {name}")))
+    Err(OpError::usage(text).reason(Reason::CannotChange).hint(format!("{hint}; to delete the cluster: ktcw-vm down -c {name}")))
 }
 
 /// Changed settings that affect every VM or the network, each with its flag and current value.

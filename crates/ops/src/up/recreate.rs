@@ -5,6 +5,7 @@
 use crate::env::Env;
 use crate::error::OpError;
 use crate::preflight::{self, Refusal, refuse};
+use crate::reason::Reason;
 use crate::resolve;
 use ktcw_clients::libvirt::{HostFacts, ObservedHost, Owner};
 use ktcw_model::event::{Event, Events};
@@ -32,7 +33,7 @@ pub fn ensure_not_fork(old: &Plan, why: &str) -> Result<(), OpError> {
         return Ok(());
     }
     let name = &old.cluster;
-    Err(OpError::failed(format!("cluster {name} is a fork, and `up` cannot recreate a fork ({why})"))
+    Err(OpError::failed(format!("cluster {name} is a fork, and `up` cannot recreate a fork ({why})")).reason(Reason::IsFork)
         .left(unchanged(name))
         .hint(format!(
             "to restore it: ktcw-vm up -c {name} with its original flags; to create an ordinary cluster instead: ktcw-vm down -c {name}, \
@@ -91,6 +92,8 @@ pub fn without_cluster(mut seen: ObservedHost, mark: &Owner) -> ObservedHost {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error::Kind;
+    use crate::preflight::Subject;
     use crate::samples;
     use ktcw_clients::libvirt::Host;
     use ktcw_clients::libvirt::fake::FakeHost;
@@ -132,13 +135,18 @@ mod tests {
         tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(work)
     }
 
+    /// Whether the error lists a refusal with this subject.
+    fn is_about(error: &OpError, subject: Subject) -> bool {
+        error.reason == Some(Reason::HostUnfit) && error.message.lines().any(|line| line.starts_with(subject.as_str()))
+    }
+
     #[test]
     fn an_impossible_cluster_is_refused_before_the_old_one_is_deleted() {
         let mut new = request(RawSpec { etcd: Some(7), ..RawSpec::default() });
         new.facts.free_memory_mib = 4096;
         let (events, _receiver) = Events::channel();
         let error = block_on(new.confirm(&env(true), "another", &events)).expect_err("too small");
-        assert!(error.message.contains("memory: 9 VMs need"), "{}", error.message);
+        assert!(is_about(&error, Subject::Memory), "{error:?}");
         assert_eq!(error.left, Some(unchanged(&ClusterName::parse("ktcw").expect("a name"))));
     }
 
@@ -148,9 +156,8 @@ mod tests {
         let new = request(RawSpec { etcd: Some(1), workers: Some(0), ..RawSpec::default() });
         let (events, _receiver) = Events::channel();
         let error = block_on(new.confirm(&env(false), "another cluster is asked for", &events)).expect_err("no --yes");
-        assert!(error.message.starts_with("delete cluster ktcw (golden snapshot"), "{}", error.message);
-        assert!(error.message.contains("another cluster is asked for") && error.left.is_some(), "{error:?}");
-        assert_eq!(error.hint.as_deref(), Some("add --yes to confirm"));
+        assert_eq!(error.kind, Kind::Usage);
+        insta::assert_snapshot!(error.text());
     }
 
     #[test]
@@ -159,9 +166,9 @@ mod tests {
         assert!(ensure_not_fork(&old, "it is gone").is_ok());
         old.network.namespace = true;
         let error = ensure_not_fork(&old, "worker-2 was added since").expect_err("a fork");
-        assert!(error.message.ends_with("(worker-2 was added since)"), "{}", error.message);
+        assert!(error.message.contains("worker-2 was added since"), "{}", error.message);
         assert_eq!(error.left, Some(unchanged(&old.cluster)));
-        assert!(error.hint.is_some_and(|hint| hint.contains("ktcw-vm down -c lab2, then the same `up` again")));
+        assert!(error.hint.is_some_and(|hint| hint.contains("ktcw-vm down -c lab2")));
     }
 
     #[test]
@@ -179,6 +186,6 @@ mod tests {
         new.free_disk_mib = Some(1);
         let (events, _receiver) = Events::channel();
         let error = block_on(new.confirm(&env(true), "another", &events)).expect_err("no room");
-        assert!(error.message.contains("disk: the disks need up to"), "{}", error.message);
+        assert!(is_about(&error, Subject::Disk), "{error:?}");
     }
 }

@@ -35,7 +35,7 @@ fn one_of_several_processes_creates_a_cluster_and_the_others_name_it_in_their_er
             pids.iter().zip(&all).filter(|(_, result)| *result == "created\n").map(|(pid, _)| pid).collect();
         let [creator] = created.as_slice() else { panic!("round {round}: created by {}: {all:?}", created.len()) };
         let names_it =
-            |result: &&String| result.starts_with("Busy ") && result.contains(&format!("in use by process {creator} "));
+            |result: &&String| result.starts_with("Busy ") && result.split_whitespace().any(|word| word == creator.as_str());
         assert_eq!(all.iter().filter(names_it).count(), RACERS - 1, "round {round}: {all:?}");
         std::fs::write(at("over"), "").expect("written");
     }

@@ -6,6 +6,7 @@ use crate::drill::context::DrillContext;
 use crate::env::Env;
 use crate::error::{Kind, OpError};
 use crate::preconditions::{self, Command};
+use crate::reason::Reason;
 use crate::session::Session;
 use crate::snapshot::rewind::{Restored, may_restore, restore_record};
 use crate::upgrade::etcd;
@@ -134,6 +135,7 @@ fn decide(goal: Goal, plan: &Plan, history: &History) -> Result<Upgrade, OpError
         None => Ok(Upgrade { from, to: wanted.target(from, cluster)?, rollback: false, cordoned: BTreeSet::new() }),
         Some(open) if wanted.requests().iter().all(|(product, request)| request.matches(open.target().get(*product))) => Ok(open),
         Some(open) => Err(OpError::usage(format!("the change to {} is not finished", open.target()))
+            .reason(Reason::Unfinished)
             .hint(preconditions::unfinished_upgrade_hint(cluster))),
     }
 }
@@ -144,6 +146,7 @@ fn upgrade_to_undo(plan: &Plan, history: &History) -> Result<Upgrade, OpError> {
     let in_effect = |last: &Upgrade| last.to == plan.releases() || last.snapshot().ok().map(String::from) == restoring;
     Upgrade::unfinished(history).or_else(|| Upgrade::newest_first(history).find(in_effect)).ok_or_else(|| {
         OpError::usage(format!("there is no upgrade to undo; cluster {} runs {}", plan.cluster, plan.releases()))
+            .reason(Reason::NotFound)
             .hint(format!("ktcw-vm snapshot list -c {}", plan.cluster))
     })
 }

@@ -1,6 +1,7 @@
 //! Decides the target of an upgrade and the order of its steps. No I/O.
 
 use crate::error::OpError;
+use crate::reason::Reason;
 use crate::upgrade::record::Upgrade;
 use crate::versions::products_of;
 use ktcw_image::release;
@@ -58,7 +59,9 @@ fn explain(skew: Skew, product: Product, now: Version, request: VersionRequest, 
         }
         (Skew::Downgrade, Product::Kubernetes) => ("older API servers may be unable to read the stored objects".to_owned(), back),
     };
-    OpError::usage(format!("cannot change {product} from {now} to {}: {reason}", request.minor)).hint(hint)
+    OpError::usage(format!("cannot change {product} from {now} to {}: {reason}", request.minor))
+        .reason(Reason::VersionSkew)
+        .hint(hint)
 }
 
 /// The phases of an upgrade, in order. A kubelet must never be newer than any API server (Kubernetes' version skew policy).

@@ -94,7 +94,8 @@ fn each_difference_from_the_plan_is_reported_once() {
         missing: missing.iter().map(|name| text(name)).collect(),
         unplanned: unplanned.iter().map(|name| text(name)).collect(),
     };
-    let usages = |seen: &str| Problem::Usages { planned: text("client and server"), seen: text(seen) };
+    let named = |usages: &[Usage]| joined(&usages.iter().map(|usage| text(usage_name(*usage))).collect());
+    let usages = |seen: &[Usage]| Problem::Usages { planned: named(&[Usage::Client, Usage::Server]), seen: named(seen) };
     let address = |last| Ipv4Addr::new(192, 168, 77, last);
     for (signed, expected) in [
         (CertPlan { common_name: text("controller-1"), ..plan() }, subject("O=system:nodes, CN=controller-1")),
@@ -103,9 +104,9 @@ fn each_difference_from_the_plan_is_reported_once() {
         (CertPlan { dns_names: vec![text("localhost")], ..plan() }, names(&["controller-0"], &[])),
         (CertPlan { ips: vec![Ipv4Addr::LOCALHOST, address(12)], ..plan() }, names(&["192.168.77.11"], &["192.168.77.12"])),
         (CertPlan { ips: [plan().ips, vec![address(10)]].concat(), ..plan() }, names(&[], &["192.168.77.10"])),
-        (CertPlan { usages: vec![Usage::Server], ..plan() }, usages("server")),
-        (CertPlan { usages: vec![Usage::Client], ..plan() }, usages("client")),
-        (CertPlan { usages: Vec::new(), ..plan() }, usages("no usage")),
+        (CertPlan { usages: vec![Usage::Server], ..plan() }, usages(&[Usage::Server])),
+        (CertPlan { usages: vec![Usage::Client], ..plan() }, usages(&[Usage::Client])),
+        (CertPlan { usages: Vec::new(), ..plan() }, usages(&[])),
     ] {
         assert_eq!(problems_of(&sign(&ETCD, &signed, 365 * DAY), now()), [expected]);
     }
@@ -115,10 +116,13 @@ fn each_difference_from_the_plan_is_reported_once() {
 
 #[test]
 fn properties_that_no_plan_can_contain_are_reported() {
-    let usages = |seen: &str| Problem::Usages { planned: "client and server".to_owned(), seen: seen.to_owned() };
     let more = |usage: ExtendedKeyUsagePurpose| custom(|params| params.extended_key_usages.push(usage));
-    assert_eq!(problems_of(&more(ExtendedKeyUsagePurpose::CodeSigning), now()), [usages("client and server and something else")]);
-    assert_eq!(problems_of(&more(ExtendedKeyUsagePurpose::Any), now()), [usages("anything and client and server")]);
+    let messages = [ExtendedKeyUsagePurpose::CodeSigning, ExtendedKeyUsagePurpose::Any].map(|usage| {
+        let problems = problems_of(&more(usage), now());
+        assert!(matches!(&problems[..], [Problem::Usages { .. }]), "{problems:?}");
+        problems[0].to_string()
+    });
+    insta::assert_snapshot!(messages.join("\n"));
     assert_eq!(
         problems_of(&custom(|params| params.key_usages = vec![KeyUsagePurpose::KeyAgreement]), now()),
         [Problem::KeyUsage]
@@ -154,9 +158,8 @@ fn certificates_of_another_ca_or_with_a_changed_signature_are_rejected() {
     assert!(matches!(&problems_of(&pem_of(&der), now())[..], [Problem::Chain { .. }]), "the signature was changed");
 
     let garbled = check_leaf(&good, "no certificate", &plan(), now());
-    assert!(
-        matches!(&garbled[..], [Finding { problem: Problem::Chain { reason, .. }, .. }] if reason.contains("cannot be read"))
-    );
+    assert!(matches!(&garbled[..], [Finding { problem: Problem::Chain { .. }, .. }]), "{garbled:?}");
+    insta::assert_snapshot!(garbled[0].to_string());
     let expired = check_leaf(&good, &ETCD.cert, &plan(), later(3651));
     assert!(matches!(
         &expired[..],
@@ -176,10 +179,10 @@ fn validity_limits_are_exact() {
     let from = now().checked_sub(SignedDuration::from_mins(10)).expect("a time");
     let end = later(365);
     assert_eq!(problems_of(&good, from), [], "valid from ten minutes before its creation");
-    assert_eq!(
-        problems_of(&good, at(0, -601)),
-        [Problem::Chain { ca: Ca::Etcd, reason: authority_dates() }, Problem::NotYetValid { from }]
-    );
+    let early = problems_of(&good, at(0, -601));
+    let [Problem::Chain { ca: Ca::Etcd, reason }, own_dates] = &early[..] else { panic!("{early:?}") };
+    assert!(reason.contains(&from.to_string()) && reason.contains(&later(3650).to_string()), "the CA's dates: {reason}");
+    assert_eq!(*own_dates, Problem::NotYetValid { from });
     assert_eq!(problems_of(&good, at(365 - SOON_DAYS, 0)), []);
     assert_eq!(problems_of(&good, at(365 - SOON_DAYS, 1)), [Problem::ExpiresSoon { at: end, days_left: SOON_DAYS - 1 }]);
     assert_eq!(problems_of(&good, end), [Problem::ExpiresSoon { at: end, days_left: 0 }]);
@@ -192,11 +195,6 @@ fn validity_limits_are_exact() {
     let short = sign(&ETCD, &plan(), Duration::from_secs(180));
     assert_eq!(problems_of(&short, at(0, 179)), [Problem::ExpiresSoon { at: at(0, 180), days_left: 0 }]);
     assert_eq!(problems_of(&short, at(0, 181)), [Problem::Expired { at: at(0, 180) }]);
-}
-
-fn authority_dates() -> String {
-    let from = now().checked_sub(SignedDuration::from_mins(10)).expect("a time");
-    format!("the CA is valid from {from} to {}", later(3650))
 }
 
 #[test]
@@ -229,22 +227,22 @@ fn ca_certificates_are_checked() {
 #[test]
 fn text_that_is_not_exactly_one_certificate_is_unreadable() {
     let good = sign(&ETCD, &plan(), DAY);
-    for (text, expected) in [
-        (String::new(), "no PEM block"),
-        ("cat: /etc/etcd/pki/server.pem: No such file or directory".to_owned(), "no PEM block"),
-        (good[..good.len() / 2].to_owned(), "no PEM block"),
-        (format!("{good}{good}"), "more than one"),
-        (ETCD.key.expose().to_owned(), "is a PRIVATE KEY"),
-        (pem_of(b"not DER"), "invalid DER"),
+    let mut messages = Vec::new();
+    for text in [
+        String::new(),
+        "cat: /etc/etcd/pki/server.pem: No such file or directory".to_owned(),
+        good[..good.len() / 2].to_owned(),
+        format!("{good}{good}"),
+        ETCD.key.expose().to_owned(),
+        pem_of(b"not DER"),
     ] {
         match &check_leaf(&text, &ETCD.cert, &plan(), now())[..] {
-            [Finding { problem: Problem::Unreadable { reason }, cert }] => {
-                assert!(reason.contains(expected) && *cert == plan().id, "{reason}");
-            }
+            [Finding { problem: Problem::Unreadable { reason }, cert }] if *cert == plan().id => messages.push(reason.clone()),
             other => panic!("{other:?}"),
         }
         assert!(row("x", Ca::Etcd, None, &text, now()).is_err());
     }
+    insta::assert_snapshot!(messages.join("\n"));
 }
 
 proptest! {

@@ -32,13 +32,16 @@ impl Keys {
         self.keyring.ca_pem(Ca::Kubernetes).expect("a CA")
     }
 
-    fn issue(&self, signer: Signer, pem: &str, usages: &[&str]) -> Result<Issued, String> {
+    fn issue(&self, signer: Signer, pem: &str, usages: &[&str]) -> Result<Issued, Refusal> {
         let usages: Vec<String> = usages.iter().map(|usage| (*usage).to_owned()).collect();
         let request = Request { signer, pem, usages: &usages, lifetime: None };
-        self.keyring.issue_requested(&request, self.now).map_err(|error| error.to_string())
+        self.keyring.issue_requested(&request, self.now).map_err(|error| match error {
+            RequestError::Refused(refusal) => refusal,
+            RequestError::Pki(error) => panic!("{error}"),
+        })
     }
 
-    fn client(&self, pem: &str) -> Result<Issued, String> {
+    fn client(&self, pem: &str) -> Result<Issued, Refusal> {
         self.issue(Signer::ApiserverClient, pem, &["digital signature", "client auth"])
     }
 
@@ -145,8 +148,7 @@ fn requests_from_openssl_are_accepted_and_openssl_verifies_the_certificates() {
         "ec_paramgen_curve:P-521",
     ]);
     assert!(weak.status.success());
-    let error = keys.client(&std::fs::read_to_string(&csr).expect("read")).expect_err("P-521");
-    assert!(error.contains("supported: RSA"), "{error}");
+    assert_eq!(keys.client(&std::fs::read_to_string(&csr).expect("read")), Err(Refusal::UnsupportedKey));
 }
 
 #[test]
@@ -158,15 +160,10 @@ fn a_request_not_signed_with_its_own_key_is_rejected() {
     let at = changed.windows(9).position(|bytes| bytes == b"me-myself").expect("the name is text");
     changed[at..at + 9].copy_from_slice(b"not-me-at");
     let changed = request_pem(&changed);
-    assert_eq!(keys.client(&changed), Err("the request is not signed with its own key".to_owned()));
-    for (text, reason) in [
-        ("", "the request is not PEM"),
-        (keys.ca(), "the request's PEM block is a \"CERTIFICATE\", not a CERTIFICATE REQUEST"),
-        ("-----BEGIN CERTIFICATE REQUEST-----\nAQID\n-----END CERTIFICATE REQUEST-----\n", "the request is not PKCS#10"),
-    ] {
-        let error = keys.client(text).expect_err(reason);
-        assert!(error.starts_with(reason), "{error}");
-    }
+    assert_eq!(keys.client(&changed), Err(Refusal::WrongSignature));
+    assert_eq!(keys.client(""), Err(Refusal::NotPem));
+    assert_eq!(keys.client(keys.ca()), Err(Refusal::OtherPemBlock("CERTIFICATE".to_owned())));
+    assert!(matches!(keys.client(&request_pem(&[1, 2, 3])), Err(Refusal::NotPkcs10(_))));
 }
 
 fn request_pem(der: &[u8]) -> String {
@@ -196,23 +193,22 @@ fn each_signer_follows_the_rules_of_kubernetes() {
     ] {
         assert!(keys.issue(signer, &pem, usages).is_ok(), "{signer:?} {usages:?}");
     }
-    for (signer, pem, usages, reason) in [
-        (client, plain("me", Some("system:masters")), &as_client[..], "system:masters"),
-        (client, plain("me", None), &["client auth", "server auth"], "must not have the usage \"server auth\""),
-        (client, plain("me", None), &["digital signature"], "needs the usage \"client auth\""),
-        (kubelet, plain(node, None), &as_client, "organization system:nodes"),
-        (kubelet, plain("worker-0", nodes), &as_client, "start with system:node:"),
-        (kubelet, plain(node, nodes), &as_server, "the usages must be"),
-        (kubelet, plain(node, nodes), &["client auth"], "the usages must be"),
-        (kubelet, with(vec![name("worker-0")]), &as_client, "no subject alternative names"),
-        (serving, plain(node, nodes), &as_server, "needs a DNS name or an IP address"),
-        (serving, with(vec![name("worker-0"), email]), &as_server, "only DNS names and IP addresses"),
-        (serving, with(vec![name("worker-0"), uri]), &as_server, "only DNS names and IP addresses"),
-        (serving, with(vec![name("worker-0")]), &as_client, "the usages must be"),
-        (Signer::LegacyUnknown, plain("me", None), &["flying"], "unknown usage \"flying\""),
+    for (signer, pem, usages, refusal) in [
+        (client, plain("me", Some("system:masters")), &as_client[..], Refusal::MastersGroup),
+        (client, plain("me", None), &["client auth", "server auth"], Refusal::ForbiddenUsage("server auth".to_owned())),
+        (client, plain("me", None), &["digital signature"], Refusal::NoClientAuth),
+        (kubelet, plain(node, None), &as_client, Refusal::KubeletOrganization),
+        (kubelet, plain("worker-0", nodes), &as_client, Refusal::KubeletName),
+        (kubelet, plain(node, nodes), &as_server, Refusal::KubeletUsages { purpose: "client auth" }),
+        (kubelet, plain(node, nodes), &["client auth"], Refusal::KubeletUsages { purpose: "client auth" }),
+        (kubelet, with(vec![name("worker-0")]), &as_client, Refusal::ClientWithNames),
+        (serving, plain(node, nodes), &as_server, Refusal::ServerWithoutNames),
+        (serving, with(vec![name("worker-0"), email]), &as_server, Refusal::ServerWithOtherNames),
+        (serving, with(vec![name("worker-0"), uri]), &as_server, Refusal::ServerWithOtherNames),
+        (serving, with(vec![name("worker-0")]), &as_client, Refusal::KubeletUsages { purpose: "server auth" }),
+        (Signer::LegacyUnknown, plain("me", None), &["flying"], Refusal::UnknownUsage("flying".to_owned())),
     ] {
-        let error = keys.issue(signer, &pem, usages).expect_err(reason);
-        assert!(error.contains(reason), "{signer:?} {usages:?}: {error}");
+        assert_eq!(keys.issue(signer, &pem, usages), Err(refusal), "{signer:?} {usages:?}");
     }
     assert_eq!(Signer::from_name("example.com/mine"), None, "custom signers have their own rules");
 }
@@ -261,7 +257,7 @@ fn the_requested_lifetime_is_limited_and_never_exceeds_the_ca() {
     }
     let later = |days: i64| keys.now.checked_add(SignedDuration::from_hours(24 * days)).expect("a time");
     assert_eq!(seconds(None, later(390)), Ok(10 * 86_400), "the CA expires in ten days");
-    assert!(seconds(None, later(401)).expect_err("the CA has expired").contains("CA expired"));
+    assert!(seconds(None, later(401)).expect_err("the CA has expired").contains(&later(400).to_string()));
 }
 
 #[test]
@@ -281,17 +277,11 @@ fn a_user_gets_a_key_and_a_certificate_with_all_groups() {
 #[test]
 fn invalid_and_reserved_names_are_rejected() {
     let long = "x".repeat(65);
-    for (name, reason) in [
-        ("", "it is empty"),
-        ("  ", "it is empty"),
-        ("a\nb", "control characters"),
-        ("system:admin", "reserved"),
-        (long.as_str(), "it has 65 bytes"),
-    ] {
-        let user = User::new(name, &[]).expect_err(name);
-        assert!(user.starts_with("invalid user name ") && user.contains(reason), "{user}");
-        let group = User::new("jane", &[name.to_owned()]).expect_err(name);
-        assert!(group.starts_with("invalid group name ") && group.contains(reason), "{group}");
+    let mut messages = Vec::new();
+    for name in ["", "  ", "a\nb", "system:admin", long.as_str()] {
+        messages.push(User::new(name, &[]).expect_err(name));
+        messages.push(User::new("jane", &[name.to_owned()]).expect_err(name));
     }
+    insta::assert_snapshot!(messages.join("\n"));
     assert!(User::new(&"x".repeat(64), &["dev".to_owned()]).is_ok());
 }

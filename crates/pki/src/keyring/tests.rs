@@ -87,7 +87,7 @@ fn a_second_run_changes_nothing_and_a_new_worker_only_adds_files() {
 
     let more = planned(1, 2);
     let (_, done) = ensure(dir.path(), &more).expect("added");
-    assert!(!done.made.is_empty() && done.made.iter().all(|what| what.ends_with("@worker-1")), "{:?}", done.made);
+    assert!(!done.made.is_empty() && done.made.iter().all(|what| what.contains("@worker-1")), "{:?}", done.made);
     let after = files_in(dir.path());
     assert!(before.iter().all(|(path, content)| after.get(path) == Some(content)), "existing files are unchanged");
     ensure(dir.path(), &plan).expect("files of a removed worker are ignored");
@@ -171,13 +171,13 @@ fn mismatches_are_reported_and_no_file_is_changed() {
         names,
         ["etcd-server@controller-0", "etcd-peer@controller-0", "kube-apiserver@controller-0", "kubelet-server@worker-0"]
     );
+    let lacks_address =
+        |problem: &Problem| matches!(problem, Problem::Names { missing, .. } if missing.iter().any(|name| name == "10.1.2.3"));
+    assert!(lacks_address(&mismatches[1].finding.problem), "{error}");
     let message = error.to_string();
-    assert!(
-        message.contains(&path("etcd-peer@controller-0").display().to_string()) && message.contains("missing 10.1.2.3"),
-        "{message}"
-    );
+    assert!(message.contains(&path("etcd-peer@controller-0").display().to_string()) && message.contains("10.1.2.3"), "{message}");
     assert_eq!(files_in(dir.path()), before, "the missing certificate was not created either");
-    assert!(error.hint().expect("a hint").contains("move"));
+    insta::assert_snapshot!(error.hint().expect("a hint"));
 
     // One certificate in another's file.
     ensure(dir.path(), &plan).expect("completed");
@@ -209,9 +209,14 @@ fn an_expired_certificate_is_an_error_and_a_nearly_expired_one_is_not() {
     let at = |days: i64| now().checked_add(SignedDuration::from_hours(24 * days)).expect("a time");
     let again = |at| Keyring::ensure(dir.path(), &plan.certs, &plan.kubeconfigs, at, Lifetimes::default());
     assert_eq!(again(at(360)).expect("a warning only").1.made, [""; 0]);
-    let error = again(at(366)).expect_err("expired");
-    assert!(error.to_string().contains("expired at"), "{error}");
-    assert!(again(at(-1)).expect_err("clock set back").to_string().contains("not valid before"));
+    let problems = |days: i64| -> Vec<Problem> {
+        match again(at(days)).expect_err("not valid at that time") {
+            PkiError::Mismatch(mismatches) => mismatches.into_iter().map(|mismatch| mismatch.finding.problem).collect(),
+            other => panic!("{other}"),
+        }
+    };
+    assert!(problems(366).iter().any(|problem| matches!(problem, Problem::Expired { .. })));
+    assert!(problems(-1).iter().any(|problem| matches!(problem, Problem::NotYetValid { .. })), "the clock was set back");
 }
 
 #[test]
@@ -235,32 +240,32 @@ fn a_lost_key_is_an_error_and_not_replaced() {
     let dir = dir();
     ensure(dir.path(), &plan).expect("made");
     fs::remove_file(dir.path().join("ca/etcd-ca.pem")).expect("removed");
-    assert_eq!(ensure(dir.path(), &plan).expect("made").1.made, ["etcd-ca certificate"]);
+    assert_eq!(ensure(dir.path(), &plan).expect("made").1.made, [PkiItem::CaCert { ca: Ca::Etcd }.to_string()]);
     assert_eq!(ensure(dir.path(), &plan).expect("valid").1.made, [""; 0]);
 }
 
 #[test]
 fn damaged_files_and_unsafe_permissions_are_reported() {
     let plan = planned(1, 0);
-    for (file, content, reason) in [
-        ("admin-key.pem", "garbage", "does not match its private key"),
-        ("admin.pem", "garbage", "not a certificate"),
-        ("service-account-key.pem", "garbage", "not a PKCS#8 PEM"),
-        ("encryption-config.yaml", "kind: EncryptionConfiguration\n", "no 32-byte secretbox key"),
-        ("encryption-config.yaml", "a: [", "not YAML"),
-        ("ca/front-proxy-ca-key.pem", "garbage", "does not match its private key"),
-        ("admin.kubeconfig", "- a list", "top level is not a map"),
+    let mut messages = Vec::new();
+    for (file, content) in [
+        ("admin-key.pem", "garbage"),
+        ("admin.pem", "garbage"),
+        ("service-account-key.pem", "garbage"),
+        ("encryption-config.yaml", "kind: EncryptionConfiguration\n"),
+        ("encryption-config.yaml", "a: ["),
+        ("ca/front-proxy-ca-key.pem", "garbage"),
+        ("admin.kubeconfig", "- a list"),
     ] {
         let dir = dir();
         ensure(dir.path(), &plan).expect("made");
         files::write_atomic(&dir.path().join(file), content.as_bytes(), SECRET).expect("written");
         let error = ensure(dir.path(), &plan).expect_err(file).to_string();
-        assert!(
-            error.contains(reason) && error.contains(file.trim_end_matches(".pem").trim_end_matches("-key")),
-            "{file}: {error}"
-        );
+        assert!(error.contains(file.trim_end_matches(".pem").trim_end_matches("-key")), "{file}: {error}");
         assert!(!error.contains("garbage"), "errors never quote the file");
+        messages.push(error.replace(&dir.path().display().to_string(), "[PKI]"));
     }
+    insta::assert_snapshot!(messages.join("\n"));
     let dir = dir();
     ensure(dir.path(), &plan).expect("made");
     for (file, bits) in
@@ -278,18 +283,17 @@ fn damaged_files_and_unsafe_permissions_are_reported() {
 #[test]
 fn invalid_plans_are_rejected_before_any_file_is_created() {
     let good = planned(1, 0);
-    for (change, reason) in [
-        ((|cert| cert.id = "../escape".to_owned()) as fn(&mut CertPlan), "an id must"),
-        (|cert| cert.id = "admin-key".to_owned(), "name is reserved"),
-        (|cert| cert.id = "service-account".to_owned(), "name is reserved"),
-    ] {
+    let mut messages = Vec::new();
+    for id in ["../escape", "admin-key", "service-account"] {
         let dir = dir();
         let mut certs = good.certs.clone();
-        change(&mut certs[0]);
-        let error = Keyring::ensure(dir.path(), &certs, &[], now(), Lifetimes::default()).expect_err(reason);
-        assert!(matches!(&error, PkiError::Plan { .. }) && error.to_string().contains(reason), "{error}");
+        certs[0].id = id.to_owned();
+        let error = Keyring::ensure(dir.path(), &certs, &[], now(), Lifetimes::default()).expect_err(id);
+        assert!(matches!(&error, PkiError::Plan { .. }), "{error}");
         assert!(files_in(dir.path()).is_empty());
+        messages.push(error.to_string());
     }
+    insta::assert_snapshot!(messages.join("\n"));
     let dir = dir();
     let mut certs = good.certs.clone();
     certs[0].organizations = vec!["a".to_owned(), "b".to_owned()];
@@ -355,7 +359,7 @@ fn the_hosts_kubeconfig_keeps_user_changes_and_gets_renewed_certificates() {
     let renewed = keyring.identity("admin").expect("made");
     assert!(renewed.cert != old && renewed.key == key, "a new certificate for the same key");
     let (again, done) = ensure(dir.path(), &plan).expect("fine");
-    assert_eq!(done.made, ["kubeconfig admin"]);
+    assert_eq!(done.made, [PkiItem::Kubeconfig { id: "admin".to_owned() }.to_string()]);
     let text = fs::read_to_string(&path).expect("read");
     assert!(text.contains("namespace: web") && text.contains(&STANDARD.encode(&renewed.cert)));
     assert_eq!(again.identity("admin"), Some(renewed));
@@ -391,7 +395,7 @@ fn an_empty_directory_loads_and_everything_is_reported_missing() {
     assert_eq!(findings.len(), 3 + 2 * plan.certs.len());
     assert!(findings.iter().all(|finding| finding.problem == Problem::Missing));
     assert!(keyring.list(&plan.certs, now()).is_empty() && keyring.identity("admin").is_none());
-    assert_eq!(findings[0].to_string(), "etcd-ca: missing");
+    assert_eq!(findings[0].cert, "etcd-ca");
     let node = plan.certs.iter().find(|cert| cert.node == Some(NodeName::controller(0))).expect("planned");
     assert!(matches!(&keyring.check_cert(node, "", now())[..], [Finding { problem: Problem::Unreadable { .. }, .. }]));
 }

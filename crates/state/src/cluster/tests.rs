@@ -120,7 +120,7 @@ fn a_cluster_that_changed_since_it_was_opened_cannot_be_locked() {
     first.save_spec(&lock, &ClusterSpec { workers: 5, ..spec("ktcw") }).expect("saved");
     drop(lock);
     let error = second.lock("up").expect_err("the specification changed");
-    assert!(matches!(error, StoreError::Changed { .. }) && error.hint().expect("a hint").contains("again"), "{error}");
+    assert!(matches!(error, StoreError::Changed { .. }) && error.hint().is_some(), "{error}");
     drop(first.lock("up").expect("its own changes do not count, and the refused process holds no lock"));
 
     let second = open();
@@ -150,22 +150,28 @@ fn invalid_cluster_directories_are_refused_with_a_specific_error() {
     assert!(open().expect_err("loose").hint().expect("hint").contains("chmod 0600"));
     chmod(&about, 0o600);
 
-    for (content, expected) in [
-        (text.replacen("\"format\": 1", "\"format\": 9", 1), "newer version of ktcw-vm (format 9"),
-        (text.replace("\"ktcw\"", "\"other\""), "describes cluster other"),
-        (text.replace("\"ktcw\"", "\"../x\""), "damaged"),
-        (text.replace("\"etcd\": 3", "\"etcd\": 8"), "spec: etcd: 8"),
-        (text.replace("\"etcd\": 3", "\"etcd\": 0"), "spec: etcd: 0"),
-        (text.replace("\"workers\": 2", "\"workers\": 255"), "spec: workers: 255"),
-        (text[..text.len() / 2].to_owned(), "damaged"),
-        (String::new(), "damaged"),
-        ("[]".to_owned(), "damaged"),
-    ] {
+    let refusal = |content: &str| {
         files::write_atomic(&about, content.as_bytes(), SECRET).expect("written");
-        let error = open().expect_err(expected);
-        assert!(error.to_string().contains(expected) && error.hint().is_some(), "{error}");
+        let error = open().expect_err(content);
+        assert!(error.hint().is_some(), "{error}");
         let listed = list(parent.path()).expect("a damaged cluster is still listed");
         assert!(listed.len() == 1 && listed[0].opened.is_err());
+        error
+    };
+    let error = refusal(&text.replacen("\"format\": 1", "\"format\": 9", 1));
+    assert!(matches!(error, StoreError::Newer { found: 9, .. }), "{error}");
+    for (content, named) in [
+        (text.replace("\"ktcw\"", "\"other\""), vec!["other"]),
+        (text.replace("\"ktcw\"", "\"../x\""), vec![]),
+        (text.replace("\"etcd\": 3", "\"etcd\": 8"), vec!["etcd", "8"]),
+        (text.replace("\"etcd\": 3", "\"etcd\": 0"), vec!["etcd", "0"]),
+        (text.replace("\"workers\": 2", "\"workers\": 255"), vec!["workers", "255"]),
+        (text[..text.len() / 2].to_owned(), vec![]),
+        (String::new(), vec![]),
+        ("[]".to_owned(), vec![]),
+    ] {
+        let error = refusal(&content);
+        assert!(matches!(&error, StoreError::Damaged { what, .. } if named.iter().all(|word| what.contains(*word))), "{error}");
     }
     fs::remove_file(&about).expect("removed");
     assert!(matches!(open(), Err(StoreError::NotOurs { .. })));
@@ -176,7 +182,8 @@ fn invalid_cluster_directories_are_refused_with_a_specific_error() {
     assert!(fs::read_dir(parent.path()).expect("listed").count() == 1, "the failed attempt leaves no directory");
 
     symlink(dir.path(), parent.path().join("linked")).expect("link");
-    assert!(ClusterDir::open(parent.path(), &name("linked")).expect_err("a link").to_string().contains("symbolic link"));
+    let error = ClusterDir::open(parent.path(), &name("linked")).expect_err("a link");
+    assert!(matches!(error, StoreError::File(FileError::Kind { found: files::FileKind::Symlink, .. })), "{error}");
     assert!(matches!(ClusterDir::create(parent.path(), &spec("linked"), "up", now()), Err(StoreError::NotOurs { .. })));
 
     chmod(parent.path(), 0o777);
@@ -282,21 +289,24 @@ fn ssh_keys_are_generated_once_and_kept_when_nodes_are_added() {
     assert_eq!(files::read_secret(&dir.ssh_identity()).expect("read"), second.client.private);
 
     let error = dir.ensure_ssh(&lock, &[NodeName::worker(7)], |_| Err("no entropy".to_owned())).expect_err("no key");
-    assert_eq!(error.to_string(), "failed to generate SSH key worker-7: no entropy");
-    for (file, content, expected) in [
-        ("host-worker-0", "garbage", "not an OpenSSH private key"),
-        ("host-worker-1.pub", "two\nlines", "not an OpenSSH public key"),
-        ("host-controller-0.pub", "", "not an OpenSSH public key"),
-    ] {
+    let StoreError::Generate { what, reason } = &error else { panic!("{error}") };
+    assert!(what.contains("worker-7") && reason == "no entropy", "{error}");
+    let damage = |error: StoreError, file: &str| match error {
+        StoreError::Damaged { path, what } if path.ends_with(file) => format!("{file}: {what}"),
+        other => panic!("{file}: {other}"),
+    };
+    let mut messages = Vec::new();
+    for (file, content) in [("host-worker-0", "garbage"), ("host-worker-1.pub", "two\nlines"), ("host-controller-0.pub", "")] {
         let path = dir.path().join("ssh").join(file);
         let good = fs::read(&path).expect("read");
         files::write_atomic(&path, content.as_bytes(), SECRET).expect("written");
-        assert!(dir.ssh(&more).expect_err(file).to_string().contains(expected));
+        messages.push(damage(dir.ssh(&more).expect_err(file), file));
         assert!(dir.ensure_ssh(&lock, &more, fake_key).is_err(), "an existing key is never overwritten");
         files::write_atomic(&path, &good, SECRET).expect("written");
     }
     fs::remove_file(dir.path().join("ssh/host-worker-1.pub")).expect("removed");
-    assert!(dir.ensure_ssh(&lock, &more, fake_key).expect_err("half a pair").to_string().contains("public key is missing"));
+    messages.push(damage(dir.ensure_ssh(&lock, &more, fake_key).expect_err("half a pair"), "host-worker-1.pub"));
+    insta::assert_snapshot!(messages.join("\n"));
 }
 
 /// After a crash at any file failpoint, the cluster is complete or absent, and repeating the operation leaves nothing behind.

@@ -110,21 +110,23 @@ fn a_damaged_line_is_reported_and_the_other_records_can_be_salvaged() {
     let replaced = |at: usize, by: &[u8]| {
         lines.iter().enumerate().flat_map(|(i, l)| if i == at { by.to_vec() } else { l.to_vec() }).collect::<Vec<_>>()
     };
+    let mut messages = Vec::new();
     for (bytes, line, expected, kept) in [
-        (replaced(2, b"garbage\n"), 3, "no checksum", 7),
-        (replaced(4, b"\n"), 5, "no checksum", 7),
-        (replaced(0, &[0xff, 0, b'\n']), 1, "no checksum", 7),
-        (replaced(3, lines[4]), 4, "expected record 4, found record 5", 8),
-        (without(5), 6, "expected record 6, found record 7", 7),
-        (replaced(1, &[lines[1], b"}\n"].concat()), 3, "no checksum", 8),
+        (replaced(2, b"garbage\n"), 3, Defect::NoChecksum, 7),
+        (replaced(4, b"\n"), 5, Defect::NoChecksum, 7),
+        (replaced(0, &[0xff, 0, b'\n']), 1, Defect::NoChecksum, 7),
+        (replaced(3, lines[4]), 4, Defect::OutOfSequence { expected: 4, found: 5 }, 8),
+        (without(5), 6, Defect::OutOfSequence { expected: 6, found: 7 }, 7),
+        (replaced(1, &[lines[1], b"}\n"].concat()), 3, Defect::NoChecksum, 8),
     ] {
         files::write_atomic(&path, &bytes, files::SECRET).expect("written");
-        let error = read(&path).expect_err(expected);
+        let error = read(&path).expect_err("damaged");
         assert!(
-            matches!(&error, JournalError::Damaged { damage, .. } if damage.line == line && damage.what.contains(expected)),
+            matches!(&error, JournalError::Damaged { damage, .. } if damage.line == line && damage.what == expected),
             "{error}"
         );
-        assert!(error.to_string().contains(&format!("line {line}")) && error.hint().is_some(), "{error}");
+        assert!(error.hint().is_some(), "{error}");
+        messages.push(error.to_string().replace(&path.display().to_string(), "[JOURNAL]"));
         assert!(Journal::open(&path, Uuid::nil(), "up").is_err(), "not written to");
         assert_eq!(salvage(&path).expect("readable").0.records.len(), kept);
 
@@ -134,6 +136,7 @@ fn a_damaged_line_is_reported_and_the_other_records_can_be_salvaged() {
         assert_eq!(history.records.len(), kept);
         assert_eq!(set_aside(&path).expect("fine"), None, "the new journal is intact");
     }
+    insta::assert_snapshot!(messages.join("\n"));
 }
 
 /// Otherwise `down` could not remove the cluster. It does not need the journal's content.

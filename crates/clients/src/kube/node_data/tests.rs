@@ -54,7 +54,10 @@ fn judged(pods: &[Value], volumes: &[Value]) -> NodeData {
     judge("worker-1", &list(pods), &list(volumes), &nodes()).expect("lists")
 }
 
-const ONLY_COPY: &str = "claim default/d (volume v1)";
+/// Whether the only lost volume is the one that `volume` makes.
+fn is_only_copy(volumes: &[String]) -> bool {
+    matches!(volumes, [one] if one.contains("default/d") && one.contains("v1"))
+}
 
 #[test]
 fn a_volume_is_lost_when_no_other_node_can_serve_it() {
@@ -91,7 +94,7 @@ fn a_volume_is_lost_when_no_other_node_can_serve_it() {
         ("hostPath", None, false),
     ] {
         let data = judged(&[], &[volume(source, affinity.clone())]);
-        assert_eq!(data.volumes, if lost { vec![ONLY_COPY] } else { vec![] }, "{source} {affinity:?}");
+        assert!(if lost { is_only_copy(&data.volumes) } else { data.volumes.is_empty() }, "{source} {affinity:?}: {data:?}");
     }
 }
 
@@ -102,7 +105,7 @@ fn all_requirements_of_a_term_have_to_hold() {
             { "key": "kubernetes.io/os", "operator": "In", "values": ["linux"] }, { "key": "zone", "operator": "In", "values": [zone] },
         ]}])
     };
-    assert_eq!(judged(&[], &[volume("local", Some(both("b")))]).volumes, [ONLY_COPY]);
+    assert!(is_only_copy(&judged(&[], &[volume("local", Some(both("b")))]).volumes));
     assert!(judged(&[], &[volume("local", Some(both("a")))]).volumes.is_empty());
 }
 
@@ -112,7 +115,7 @@ fn a_host_path_in_use_by_a_pod_is_the_only_copy() {
     let mounts = json!([{ "name": "data", "persistentVolumeClaim": { "claimName": "d" } }]);
     let pod = pod("db-0", Some("StatefulSet"), mounts);
     for affinity in [None, Some(json!([hostname("In", &["worker-0", "worker-1"])]))] {
-        assert_eq!(judged(std::slice::from_ref(&pod), &[volume("hostPath", affinity)]).volumes, [ONLY_COPY]);
+        assert!(is_only_copy(&judged(std::slice::from_ref(&pod), &[volume("hostPath", affinity)]).volumes));
     }
     assert!(judged(&[pod], &[volume("nfs", None)]).volumes.is_empty(), "it is not on the node's disk");
 }
@@ -121,7 +124,7 @@ fn a_host_path_in_use_by_a_pod_is_the_only_copy() {
 fn the_last_worker_has_the_only_copy_of_every_host_path() {
     let alone = list(&[node("worker-1", json!({}))]);
     let judged = |source| judge("worker-1", &list(&[]), &list(&[volume(source, None)]), &alone).expect("lists").volumes;
-    assert_eq!(judged("hostPath"), [ONLY_COPY]);
+    assert!(is_only_copy(&judged("hostPath")));
     assert!(judged("nfs").is_empty());
 }
 
@@ -129,24 +132,28 @@ fn the_last_worker_has_the_only_copy_of_every_host_path() {
 fn an_unregistered_node_is_matched_by_its_name() {
     let others = list(&[node("worker-0", json!({}))]);
     let volumes = list(&[volume("local", Some(json!([hostname("In", &["worker-1"])])))]);
-    assert_eq!(judge("worker-1", &list(&[]), &volumes, &others).expect("lists").volumes, [ONLY_COPY]);
+    assert!(is_only_copy(&judge("worker-1", &list(&[]), &volumes, &others).expect("lists").volumes));
 }
 
 #[test]
 fn released_volumes_count_as_long_as_their_data_is_kept() {
-    for (phase, policy, expected) in [
-        ("Available", "Retain", None),
-        ("Pending", "Retain", None),
-        ("Released", "Retain", Some("volume v1 (Released, last claimed by default/d)")),
-        ("Released", "Delete", None),
-        ("Failed", "Retain", Some("volume v1 (Failed, last claimed by default/d)")),
-        ("Bound", "Delete", Some(ONLY_COPY)),
+    let mut messages = Vec::new();
+    for (phase, policy, lost) in [
+        ("Available", "Retain", false),
+        ("Pending", "Retain", false),
+        ("Released", "Retain", true),
+        ("Released", "Delete", false),
+        ("Failed", "Retain", true),
+        ("Bound", "Delete", true),
     ] {
         let mut volume = volume("local", Some(json!([hostname("In", &["worker-1"])])));
         volume["status"]["phase"] = phase.into();
         volume["spec"]["persistentVolumeReclaimPolicy"] = policy.into();
-        assert_eq!(judged(&[], &[volume]).volumes.first().map(String::as_str), expected, "{phase} {policy}");
+        let volumes = judged(&[], &[volume]).volumes;
+        assert_eq!(volumes.len(), usize::from(lost), "{phase} {policy}");
+        messages.extend(volumes);
     }
+    insta::assert_snapshot!(messages.join("\n"));
 }
 
 #[test]

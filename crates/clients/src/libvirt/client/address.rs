@@ -101,19 +101,21 @@ mod tests {
 
     #[test]
     fn invalid_uris_are_rejected_with_a_reason_and_an_example() {
-        for (uri, reason) in [
-            ("http://x/", "no driver \"http\""),
-            ("http:///system", "no driver \"http\""),
-            ("192.168.1.7:16509", "no driver \"192.168.1.7\""),
-            ("qemu+http://x/system", "no transport \"http\""),
-            ("qemu://system", "remote host name"),
-            ("qemu:///sytem", "no path /sytem"),
-            ("qemu:///", "no path /;"),
+        let mut messages = Vec::new();
+        for uri in [
+            "http://x/",
+            "http:///system",
+            "192.168.1.7:16509",
+            "qemu+http://x/system",
+            "qemu://system",
+            "qemu:///sytem",
+            "qemu:///",
         ] {
             let error = check(uri).expect_err(uri);
-            let text = error.to_string();
-            assert!(text.starts_with(&format!("invalid libvirt URI {uri}: ")) && text.contains(reason), "{text}");
+            assert!(matches!(&error, HostError::Address { uri: named, .. } if named == uri), "{error}");
+            messages.push(error.to_string());
             assert!(error.hint().is_some_and(|hint| hint.contains("qemu:///system")), "{error}");
         }
+        insta::assert_snapshot!(messages.join("\n"));
     }
 }

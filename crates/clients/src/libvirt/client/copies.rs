@@ -133,7 +133,8 @@ mod tests {
         assert_eq!(shell("exit 0", COPY_TIMEOUT), Ok(()));
         assert_eq!(shell("echo broken >&2; exit 1", COPY_TIMEOUT), Err("broken".to_owned()));
         let begin = Instant::now();
-        assert_eq!(shell("exec sleep 600", Duration::from_secs(1)), Err("timed out after 1 s".to_owned()));
+        let error = shell("exec sleep 600", Duration::from_secs(1)).expect_err("a timeout");
         assert!(begin.elapsed() < Duration::from_secs(60));
+        insta::assert_snapshot!(error);
     }
 }

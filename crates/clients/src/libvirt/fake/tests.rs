@@ -140,7 +140,10 @@ fn resources_must_be_created_in_order() {
     assert!(matches!(error, HostError::Missing { kind: "volume", .. }), "{error}");
     host.ensure_domain(&domain, &storage, &NodeName::controller(0), &mark).expect("defined");
     let error = host.ensure_running(&domain, &mark).expect_err("no network");
-    assert!(error.to_string().contains("network"), "{error}");
+    assert!(
+        matches!(&error, HostError::Libvirt { reason, .. } if reason.contains(&format!("network '{}'", domain.network))),
+        "{error}"
+    );
     host.ensure_network(&network(false), &mark).expect("network");
     let error = host.ensure_running(&domain, &mark).expect_err("no kernel");
     assert!(error.to_string().contains(&storage.kernel_volume), "{error}");

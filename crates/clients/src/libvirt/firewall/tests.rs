@@ -66,12 +66,14 @@ fn with(text: &str, rule: &str) -> String {
 
 #[test]
 fn docker_and_ufw_drop_bridged_packets_by_default() {
+    let mut messages = Vec::new();
     for text in [DOCKER, UFW] {
         let dropped = iptables(text, &BRIDGED);
         let [Dropped { tool, chain, reason, certain: true }] = dropped.as_slice() else { panic!("{dropped:?}") };
         assert_eq!((tool, chain.as_str()), (&Tool::Iptables("iptables".to_owned()), "FORWARD"));
-        assert_eq!(reason, "the policy of chain FORWARD is DROP");
+        messages.push(reason.clone());
     }
+    insta::assert_snapshot!(messages.join("\n"));
     let established = Packet { new: false, ..BRIDGED };
     assert_eq!(iptables(UFW, &established), [], "ufw accepts established connections");
     assert_eq!(iptables(&DOCKER.replace("FORWARD DROP", "FORWARD ACCEPT"), &BRIDGED), []);
@@ -120,6 +122,7 @@ fn ufw_drops_dns_queries_and_bridged_packets_until_they_are_allowed() {
     let default_allow = with(UFW, "-A ufw-track-input -p udp -m conntrack --ctstate NEW -j ACCEPT")
         .replace(":INPUT DROP", ":INPUT ACCEPT")
         .replace("-A ufw-skip-to-policy-input -j DROP", "-A ufw-skip-to-policy-input -j ACCEPT");
+    let mut messages = Vec::new();
     for (command, text, query, bridged) in [
         ("ufw enable", UFW, vec![true], vec![true]),
         ("ufw allow in on kt0123456789", &allow_in, vec![], vec![true]),
@@ -128,10 +131,11 @@ fn ufw_drops_dns_queries_and_bridged_packets_until_they_are_allowed() {
     ] {
         let dropped = iptables(text, &QUERY);
         assert_eq!(certain_flags(&dropped), query, "{command}: {dropped:?}");
-        assert!(dropped.iter().all(|one| one.reason == "the policy of chain INPUT is DROP"), "{command}: {dropped:?}");
+        messages.extend(dropped.iter().map(|one| format!("{command}: {}", one.reason)));
         let dropped = iptables(text, &BRIDGED);
         assert_eq!(certain_flags(&dropped), bridged, "{command}: {dropped:?}");
     }
+    insta::assert_snapshot!(messages.join("\n"));
 }
 
 #[test]
@@ -188,7 +192,8 @@ fn nftables_tables_drop_by_policy_and_by_rule() {
     assert_eq!((tool, chain.as_str()), (&Tool::Nft("inet filter".to_owned()), "forward"));
     assert_eq!(native("accept", &[ESTABLISHED]), []);
     let rejected = native("accept", &[r#"{"counter":{"packets":0,"bytes":0}},{"reject":{"type":"icmpx"}}"#]);
-    assert!(matches!(rejected.as_slice(), [one] if one.reason.contains("handle 7 in chain forward")), "{rejected:?}");
+    let [Dropped { reason, .. }] = rejected.as_slice() else { panic!("{rejected:?}") };
+    insta::assert_snapshot!(reason);
 }
 
 #[test]

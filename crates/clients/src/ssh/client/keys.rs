@@ -57,6 +57,6 @@ mod tests {
         let (first, second) = (generate("a").expect("made"), generate("a").expect("made"));
         assert!(first.0 != second.0 && first.1 != second.1);
         let error = fingerprint("ssh-ed25519 AAAA").expect_err("broken");
-        assert!(error.to_string().starts_with("the SSH public key is invalid: "), "{error}");
+        assert!(matches!(error, KeyError::Unreadable { .. }), "{error}");
     }
 }

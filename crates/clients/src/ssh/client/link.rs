@@ -251,6 +251,7 @@ mod tests {
         builder.all_principals_valid().expect("principals");
         let certificate = builder.sign(&authority).expect("signed");
         let refused = pinned.check_server_key(&certificate.into()).await;
-        assert!(matches!(&refused, Err(Refusal::HostKey(seen)) if seen.starts_with("a certificate for SHA256:")), "{refused:?}");
+        let Err(Refusal::HostKey(seen)) = &refused else { panic!("{refused:?}") };
+        assert!(seen.contains("SHA256:") && *seen != fingerprint(ours.public_key()), "{seen}");
     }
 }

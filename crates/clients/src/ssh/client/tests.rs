@@ -69,7 +69,8 @@ async fn output_exit_code_and_signal_are_returned() {
     let half = run("half").await;
     assert_eq!((half.exit, half.stdout_text().as_str()), (Exit::Lost, "half of i"));
     let error = run_ok(&guests, &node(), cmd("fail")).await.expect_err("7 is not 0");
-    assert_eq!(error.to_string(), "controller-0: \"fail\" failed (Code(7)): first line / no such thing");
+    let GuestError::Failed { command, exit, stderr, .. } = &error else { panic!("{error}") };
+    assert_eq!((command.as_str(), *exit, stderr.as_str()), ("fail", Exit::Code(7), "first line / no such thing"));
     assert_eq!(server.seen.connections.load(Ordering::SeqCst), 1);
 }
 
@@ -77,7 +78,8 @@ async fn output_exit_code_and_signal_are_returned() {
 async fn a_command_refused_by_the_server_is_an_error() {
     let server = Server::start().await;
     let error = server.guests().run(&node(), cmd("refuse")).await.expect_err("refused");
-    assert!(error.to_string().contains("refused to run the command"), "{error}");
+    assert!(matches!(error, GuestError::Lost { .. }), "{error}");
+    insta::assert_snapshot!(error.to_string());
     assert_eq!(server.commands().len(), 1);
 }
 
@@ -210,12 +212,15 @@ async fn all_waiting_commands_time_out_if_the_ssh_server_does_not_respond() {
     let runs = futures::future::join_all((0..8).map(|_| guests.run(&name, cmd("echo hi"))));
     let (banner, results) = tokio::join!(accept, runs);
     assert!(banner.starts_with(b"SSH-2.0-"));
+    let mut reasons = std::collections::BTreeSet::new();
     for result in results {
         let error = result.expect_err("a timeout");
-        assert!(matches!(error, GuestError::Connect { .. }) && error.to_string().contains("accepted the connection"), "{error}");
+        let GuestError::Connect { reason, .. } = &error else { panic!("{error}") };
+        reasons.insert(reason.clone());
     }
     // They share one attempt. Separate ones would take 8 s.
     assert!(start.elapsed() < Duration::from_secs(6), "{:?}", start.elapsed());
+    insta::assert_snapshot!(Vec::from_iter(reasons).join("\n"));
 }
 
 #[tokio::test]
@@ -226,12 +231,13 @@ async fn a_refused_connection_an_unknown_node_and_an_invalid_key_have_different_
     let (client_key, host_key) = keys::generate("any").expect("made");
     let guests = SshGuests::new(vec![Target { node: node(), addr, host_key }], "root", &client_key).expect("keys");
     let error = guests.run(&node(), cmd("true")).await.expect_err("refused");
-    assert!(error.to_string().contains("refused"), "{error}");
+    assert!(matches!(&error, GuestError::Connect { reason, .. } if reason.contains("refused")), "{error}");
     let error = guests.run(&NodeName::worker(9), cmd("true")).await.expect_err("unknown");
-    assert!(error.to_string().contains("no such node"), "{error}");
+    assert!(matches!(error, GuestError::Connect { .. }), "{error}");
+    insta::assert_snapshot!(error.to_string());
     let broken = vec![Target { node: node(), addr, host_key: "ssh-ed25519 AAAA".to_owned() }];
     let error = SshGuests::new(broken, "root", &client_key).err().expect("unreadable");
-    assert!(error.to_string().starts_with("the SSH host key of controller-0"), "{error}");
+    assert!(matches!(&error, KeyError::Unreadable { key, .. } if key.contains("controller-0")), "{error}");
 }
 
 #[tokio::test]
@@ -299,7 +305,8 @@ async fn a_tunnel_supports_half_closing_and_reports_a_refused_connection() {
     let received = tokio::time::timeout(Duration::from_secs(30), echo).await.expect("closed").expect("no panic");
     assert_eq!(received, b"last words");
     let error = guests.direct_tcpip(&node(), "127.0.0.1", port).await.expect_err("nobody listens");
-    assert!(error.to_string().contains(&format!("127.0.0.1:{port} from controller-0")), "{error}");
+    let GuestError::Connect { addr, .. } = &error else { panic!("{error}") };
+    assert!(addr.contains(&format!("127.0.0.1:{port}")) && addr.contains("controller-0"), "{error}");
 }
 
 /// `verify` opens a dozen tunnels at once; a separate login for each would be expensive for the node.

@@ -56,7 +56,8 @@ async fn a_machine_that_goes_off_during_the_check_is_reported_as_off() {
     let (machines, host) = machines(guests);
     *its_host.lock().expect("host") = Some(host);
     let begin = tokio::time::Instant::now();
-    let found: Vec<String> = machines.leftovers().await.expect("a look").iter().map(ToString::to_string).collect();
-    assert_eq!(found, ["a powered-off VM on controller-1"]);
+    let found = machines.leftovers().await.expect("a look");
+    assert_eq!(undos(&found), [Act::PowerOn { node: NodeName::controller(1) }]);
+    insta::assert_snapshot!(found[0].to_string());
     assert!(begin.elapsed() < Duration::from_secs(60), "{:?}", begin.elapsed());
 }

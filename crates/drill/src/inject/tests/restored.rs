@@ -1,6 +1,7 @@
 //! Disk space and timeouts for restoring large databases.
 
 use super::*;
+use crate::model::injector::InjectError;
 
 /// The member with the least space counts. An unreachable member is an error.
 #[tokio::test(start_paused = true)]
@@ -12,8 +13,8 @@ async fn the_room_for_a_restore_is_that_of_the_fullest_disk() {
     assert_eq!(machines.restore_space(&members[..2]).await, Ok(Some(900)));
     for answer in [Reply::ok("room\n"), Reply::ok(""), Reply::unreachable(&members[0])] {
         let (machines, _) = self::machines(guests().on("df ", answer));
-        let error = machines.restore_space(&members).await.expect_err("unknown").to_string();
-        assert!(error.contains("room for a restore") && error.contains("controller-0"), "{error}");
+        let error = machines.restore_space(&members).await.expect_err("unknown");
+        assert!(matches!(&error, InjectError::Look { reason, .. } if reason.contains("controller-0")), "{error}");
     }
 }
 

@@ -47,13 +47,20 @@ fn drills_are_found_by_name_id_or_alias_and_typos_get_suggestions() {
     for other in ["slow-disk", "D40"] {
         assert_eq!(find(other).expect("there").name, "stalled-disk");
     }
-    let error = find("kill-leader-now").expect_err("not there").to_string();
-    assert!(error.contains("leader-kill"), "{error}");
-    for (slip, drill) in [("leaderkill", "leader-kill"), ("quorumloss", "quorum-loss"), ("blackuot", "blackout")] {
-        let error = find(slip).expect_err("not there").to_string();
-        assert_eq!(error, format!("there is no drill {slip:?}; did you mean {drill}?"));
+    let mut messages = Vec::new();
+    for (slip, drill) in [
+        ("kill-leader-now", Some("leader-kill")),
+        ("leaderkill", Some("leader-kill")),
+        ("quorumloss", Some("quorum-loss")),
+        ("blackuot", Some("blackout")),
+        ("xyzzy", None),
+    ] {
+        let error = find(slip).expect_err("not there");
+        let CatalogueError::Unknown { near, .. } = &error else { panic!("{error}") };
+        assert!(drill.map_or(near.is_empty(), |drill| near.contains(drill)), "{error}");
+        messages.push(error.to_string());
     }
-    assert_eq!(find("xyzzy").expect_err("not there").to_string(), "there is no drill \"xyzzy\"");
+    insta::assert_snapshot!(messages.join("\n"));
     assert!(matches!(find("./nowhere.toml"), Err(CatalogueError::Unreadable { .. })));
 }
 
@@ -63,12 +70,18 @@ fn the_error_for_a_drill_file_lists_all_problems() {
     assert_eq!(parse(&text).expect("reads its own print"), find("bridge").expect("there"));
     let wrong = text.replace("leader-and-follower", "leader").replace("\"bridge\"\nid", "\"My Bridge\"\nid");
     let error = parse(&wrong).expect_err("two problems");
-    assert!(error.contains("the shape bridge needs two members") && error.contains("My Bridge"), "{error}");
-    assert!(error.contains("leader-and-follower, two-followers"), "{error}");
+    assert!(error.contains("target:") && error.contains("My Bridge"), "{error}");
+    assert!(error.contains("leader-and-follower") && error.contains("two-followers"), "{error}");
     let typo = parse(&text.replace("hold", "hodl")).expect_err("unknown field");
     assert!(typo.contains("hodl"), "{typo}");
     let waived = parse(&text.replace("waive = []", "waive = [\"I1\"]")).expect_err("not waivable");
-    assert!(waived.contains("cannot be waived"), "{waived}");
+    assert!(waived.starts_with("expect.waive:"), "{waived}");
+    insta::assert_snapshot!(format!("{waived}\n{error}"));
+}
+
+#[test]
+fn the_error_for_a_reserved_name_suggests_another() {
+    insta::assert_snapshot!(reserved("leader-kill").expect("reserved"));
 }
 
 #[test]

@@ -83,7 +83,7 @@ fn foreign_objects(lab: &Lab) -> ObservedHost {
 fn in_the_way(lab: &Lab) -> Vec<preflight::Refusal> {
     let (seen, facts) = (lab.host.observe().expect("observed"), lab.host.facts().expect("facts"));
     let judged = preflight::judge(&lab.plan, &facts, &seen, None, 0, None);
-    judged.into_iter().filter(|refusal| refusal.about == "name").collect()
+    judged.into_iter().filter(|refusal| refusal.about == preflight::Subject::Name).collect()
 }
 
 /// Every call that changes something, for objects with our names and UUIDs, before this cluster has created any.
@@ -142,7 +142,8 @@ fn a_similar_foreign_object_is_never_changed_and_conflicts_are_reported() {
             // An object with only the same prefix, or a file in the image pool, is no conflict.
             let expected = usize::from(collision != Collision::Prefix && kind != Kind::Volume);
             assert_eq!(refused.len(), expected, "{kind:?} {collision:?}: {refused:?}");
-            assert!(refused.iter().all(|refusal| refusal.message.contains("not created by")), "{refused:?}");
+            // No state directory has these objects, so the hint must not suggest one.
+            assert!(refused.iter().all(|refusal| !refusal.hint.contains("--state-dir")), "{refused:?}");
         }
     }
 }

@@ -348,7 +348,8 @@ fn child_runs() {
             let result = match test_host.up() {
                 Ok(0) => "nothing to do".to_owned(),
                 Ok(_) => "done".to_owned(),
-                Err(error) if error.kind == Kind::Busy && error.message.contains("in use by process") => {
+                // Only the hint for a known holder of the lock has this command.
+                Err(error) if error.kind == Kind::Busy && error.text().contains("kill -INT") => {
                     format!("busy process {}", error.message)
                 }
                 Err(error) if error.kind == Kind::Busy => "exists".to_owned(),

@@ -67,11 +67,9 @@ async fn the_error_starts_with_the_vm_that_a_full_disk_has_paused() {
     let (_stop, stopped) = tokio::sync::watch::channel(false);
     let ran = apply::run(plan.clone(), vec![awaited], world, Arc::new(journal), events, stopped).await;
     let error = explain_with_host(&plan, host.clone(), ran.expect_err("no answer")).await;
-    let first = format!("{name}: the VM is paused: the host could not write to its disk (disk full?)\nssh {name}: ");
-    assert!(error.message.starts_with(&first), "{}", error.text());
-    let hint = error.hint.expect("a hint");
-    assert!(hint.starts_with("free disk space for the storage pool (df -h), then: ktcw-vm -c lab up; "), "{hint}");
-    assert!(hint.contains("ktcw-vm down -c lab"), "{hint}");
+    let lines: Vec<&str> = error.message.lines().collect();
+    assert!(lines[1].starts_with(&format!("ssh {name}")), "the step comes after its cause: {}", error.text());
+    insta::assert_snapshot!([lines[0], error.hint.as_deref().expect("a hint")].join("\n"));
 }
 
 /// The host has nothing to add, or does not answer.
@@ -107,10 +105,9 @@ fn a_detour_is_named_before_the_step_that_failed_because_of_it() {
         message: "vpn0 has the route to 192.168.77.0/24".to_owned(),
         hint: "disconnect it".to_owned(),
     };
-    let text = prepend_route_conflict(Some(conflict), failed()).text();
-    let expected =
-        "error: vpn0 has the route to 192.168.77.0/24\nssh controller-0: no answer\nhint: disconnect it; ktcw-vm up -c lab";
-    assert_eq!(text, expected);
+    let error = prepend_route_conflict(Some(conflict), failed());
+    assert_eq!(error.message, "vpn0 has the route to 192.168.77.0/24\nssh controller-0: no answer");
+    assert_eq!((error.left, error.hint.as_deref()), (None, Some("disconnect it; ktcw-vm up -c lab")));
 }
 
 /// Without free space, QEMU would pause the resumed VM again.
@@ -126,5 +123,7 @@ fn verify_says_to_free_disk_space_before_starting_a_vm_that_a_full_disk_has_paus
     let hints: Vec<_> =
         crate::verify::not_running_checks(&power, false, &plan.cluster).into_iter().map(|check| check.hint).collect();
     let back = "ktcw-vm start -c lab";
-    assert_eq!(hints, [Some(format!("free disk space for the storage pool (df -h), then: {back}")), Some(back.to_owned())]);
+    let [Some(paused), Some(off)] = hints.as_slice() else { panic!("{hints:?}") };
+    assert!(paused.split_once("df -h").is_some_and(|(_, after)| after.contains(back)), "{paused}");
+    assert_eq!(off, back);
 }

@@ -67,9 +67,9 @@ pub fn judge(plan: &Plan, facts: &Facts) -> Result<Vec<Line>, OpError> {
     if let Some(route_conflict) = &facts.route_conflict {
         lines.push(line("route", None, Severity::Fail, route_conflict.message.clone(), route_conflict.hint.clone()));
     }
-    for Obstacle { prevents, refusal } in &facts.obstacles {
+    for Obstacle { prevents, refusal, .. } in &facts.obstacles {
         let state = if *prevents { Severity::Fail } else { Severity::Warn };
-        lines.push(line(refusal.about, None, state, refusal.message.clone(), refusal.hint.clone()));
+        lines.push(line(refusal.about.as_str(), None, state, refusal.message.clone(), refusal.hint.clone()));
     }
     for node in &plan.nodes {
         let silent = NodeFacts { silent: Some("not checked".to_owned()), ..NodeFacts::default() };

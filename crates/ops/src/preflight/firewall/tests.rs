@@ -18,10 +18,8 @@ fn a_rule_that_drops_packets_between_vms_prevents_the_cluster() {
     let plan = samples::plan("ktcw", 3, 2, Accel::Tcg);
     let bridge = &plan.network.bridge;
     let obstacles = judged(&plan, true, Some(DROP), setting(Backend::Nftables, false));
-    let [Obstacle { prevents: true, refusal }, dns, outside] = obstacles.as_slice() else { panic!("{obstacles:?}") };
-    for words in ["bridge-nf-call-iptables is 1", "the policy of chain FORWARD is DROP", bridge] {
-        assert!(refusal.message.contains(words), "{words}: {refusal}");
-    }
+    let [Obstacle { prevents: true, refusal, .. }, dns, outside] = obstacles.as_slice() else { panic!("{obstacles:?}") };
+    insta::assert_snapshot!(refusal.message.replace(bridge.as_str(), "BRIDGE"));
     assert_eq!(refusal.hint, format!("sudo iptables -I FORWARD -i {bridge} -o {bridge} -j ACCEPT"));
     assert!(!dns.prevents && !outside.prevents);
     assert_eq!(dns.refusal.hint, format!("sudo iptables -I INPUT -i {bridge} -p udp --dport 53 -j ACCEPT"));
@@ -38,8 +36,10 @@ fn rules_that_libvirt_will_add_are_taken_into_account() {
     let running = judged(&plan, true, Some(DROP), setting(Backend::Iptables, true));
     assert!(running.first().is_some_and(|first| first.prevents), "another program has flushed them: {running:?}");
     let unknown = judged(&plan, true, Some(DROP), setting(Backend::Unknown, false));
-    let [Obstacle { prevents: false, refusal }] = unknown.as_slice() else { panic!("{unknown:?}") };
-    assert!(refusal.message.contains("may drop"), "{refusal}");
+    let [Obstacle { traffic: Traffic::BetweenMachines, prevents: false, refusal }] = unknown.as_slice() else {
+        panic!("{unknown:?}")
+    };
+    insta::assert_snapshot!(refusal.message.replace(plan.network.bridge.as_str(), "BRIDGE"));
 }
 
 #[test]
@@ -74,7 +74,10 @@ fn unreadable_rules_are_a_note_only_if_they_matter() {
     let plan = samples::plan("ktcw", 3, 2, Accel::Tcg);
     let unread = |bridged, backend| judged(&plan, bridged, None, setting(backend, false));
     let notes = unread(true, Backend::Nftables);
-    assert!(matches!(notes.as_slice(), [one] if !one.prevents && one.refusal.message.contains("only root")), "{notes:?}");
+    let [Obstacle { traffic: Traffic::BetweenMachines, prevents: false, refusal }] = notes.as_slice() else {
+        panic!("{notes:?}")
+    };
+    insta::assert_snapshot!(refusal.message);
     assert_eq!(unread(true, Backend::Iptables), [], "libvirt's own rules let the packets pass");
     assert_eq!(unread(false, Backend::Nftables), []);
 }
@@ -120,7 +123,7 @@ fn ufw_rules_for_the_bridge_remove_the_obstacles() {
     let allow_in = "-A ufw-user-input -i BRIDGE -j ACCEPT\n";
     let route_allow = "-A ufw-user-forward -i BRIDGE -o BRIDGE -j ACCEPT\n";
     let nftables = Setting { uplink: None, ..setting(Backend::Nftables, true) };
-    let (machines, queries) = ("packets between VMs", "their DNS queries are dropped");
+    let (machines, queries) = (Traffic::BetweenMachines, Traffic::Dns);
     for (rules, expected) in [
         (String::new(), vec![(true, machines), (false, queries)]),
         (allow_in.to_owned(), vec![(true, machines)]),
@@ -129,11 +132,8 @@ fn ufw_rules_for_the_bridge_remove_the_obstacles() {
     ] {
         let text = ufw.replace("COMMIT", &format!("{}COMMIT", rules.replace("BRIDGE", &plan.network.bridge)));
         let obstacles = judged(&plan, true, Some(&text), nftables);
-        assert_eq!(obstacles.len(), expected.len(), "{rules}: {obstacles:?}");
-        for (obstacle, (prevents, words)) in obstacles.iter().zip(expected) {
-            assert_eq!(obstacle.prevents, prevents, "{rules}: {obstacle:?}");
-            assert!(obstacle.refusal.message.contains(words), "{rules}: {obstacle:?}");
-        }
+        let found: Vec<_> = obstacles.iter().map(|obstacle| (obstacle.prevents, obstacle.traffic)).collect();
+        assert_eq!(found, expected, "{rules}: {obstacles:?}");
     }
 }
 
@@ -151,11 +151,13 @@ COMMIT
 ";
     let nftables = setting(Backend::Nftables, true);
     let notes = judged(&plan, true, Some(rules), nftables);
-    let [Obstacle { prevents: false, refusal }] = notes.as_slice() else { panic!("{notes:?}") };
-    assert!(refusal.message.contains("may drop packets between VMs"), "{refusal}");
+    let [Obstacle { traffic: Traffic::BetweenMachines, prevents: false, refusal }] = notes.as_slice() else {
+        panic!("{notes:?}")
+    };
+    insta::assert_snapshot!(refusal.message.replace(plan.network.bridge.as_str(), "BRIDGE"));
     // Packets between pods and answers from other networks do not have the VMs' addresses, so they are certainly dropped.
     let narrow = rules.replace("-m physdev", &format!("-s {} -m physdev", plan.network.subnet));
     let obstacles = judged(&plan, true, Some(&narrow), nftables);
     let [Obstacle { prevents: true, .. }, outside] = obstacles.as_slice() else { panic!("{obstacles:?}") };
-    assert!(outside.refusal.message.contains("cannot reach other networks"), "{outside:?}");
+    assert_eq!(outside.traffic, Traffic::Outside);
 }

@@ -45,10 +45,10 @@ fn a_golden_snapshot_is_valid_only_if_every_machine_has_it() {
     let judged =
         |record: Option<&Record>, facts: &HostFacts, worker: &str| restore_obstacle(record, &plan, &plan, facts, &kept(worker));
     assert_eq!(judged(Some(&record), &facts, NAME), None);
-    let why = judged(Some(&record), &facts, "another").expect("a part is missing");
-    assert!(why.starts_with("it does not include the current VM of worker-0"), "{why}");
+    let incomplete = judged(Some(&record), &facts, "another").expect("a part is missing");
     let newer = HostFacts { qemu_version: "99.0.0".to_owned(), ..facts.clone() };
-    assert!(judged(Some(&record), &newer, NAME).is_some_and(|why| why.contains("QEMU changed from")));
+    let incompatible = judged(Some(&record), &newer, NAME).expect("another QEMU");
+    insta::assert_snapshot!([incomplete, incompatible].join("\n"));
     assert!(judged(None, &facts, NAME).is_some());
 }
 
@@ -68,7 +68,8 @@ fn an_unreadable_golden_record_is_an_error_and_not_a_missing_one() {
     let stores = dir.path().join("etcd-snapshots");
     std::fs::create_dir_all(&stores).expect("made");
     std::fs::write(stores.join("one.json"), "{}").expect("written");
-    assert_eq!(etcd::count_suffix(&dir), ", 1 snapshot of etcd", "unreadable ones are deleted with the directory, too");
+    // Unreadable ones are deleted with the directory, too.
+    insta::assert_snapshot!(etcd::count_suffix(&dir));
 }
 
 /// Otherwise `node add` and `node remove` would create one for a cluster that never had one.
@@ -95,12 +96,10 @@ fn no_golden_snapshot_is_saved_if_an_etcd_snapshot_has_its_name() {
         assert_eq!(name_conflict(&kept.dir).expect("readable"), None, "another name does not conflict");
         kept.dir.save_etcd_snapshot(&lock, name, &"whatever is in it").expect("saved");
     }
-    let message = name_conflict(&kept.dir).expect("readable").expect("a conflict");
-    assert!(message.contains("cannot be restored, deleted or renewed"), "{message}");
+    let with_golden = name_conflict(&kept.dir).expect("readable").expect("a conflict");
     kept.dir.remove_snapshot(&lock, NAME).expect("removed");
-    let message = name_conflict(&kept.dir).expect("readable").expect("a conflict");
-    assert!(message.starts_with("no golden snapshot was saved: an etcd snapshot has the same name"), "{message}");
-    assert!(message.contains("ktcw-vm snapshot delete golden -c"), "{message}");
+    let without_golden = name_conflict(&kept.dir).expect("readable").expect("a conflict");
+    insta::assert_snapshot!([with_golden, without_golden].join("\n"));
 }
 
 #[test]
@@ -110,10 +109,13 @@ fn the_confirmation_lists_everything_that_is_discarded() {
         Discarded { snapshots, lab: lab.map(str::to_owned) }.to_string()
     };
     assert_eq!(message(&[], None), "");
-    assert_eq!(message(&["one"], None), ", and snapshot one");
-    assert_eq!(message(&["one", "two"], None), ", and snapshots one, two");
-    assert_eq!(message(&["one", "two"], Some("nospace")), ", and snapshots one, two and open lab nospace");
-    assert_eq!(message(&[], Some("nospace")), ", and open lab nospace");
+    let messages = [
+        message(&["one"], None),
+        message(&["one", "two"], None),
+        message(&["one", "two"], Some("nospace")),
+        message(&[], Some("nospace")),
+    ];
+    insta::assert_snapshot!(messages.join("\n"));
 }
 
 /// Including snapshots with an unreadable record.
@@ -129,8 +131,8 @@ fn the_shutdown_deletes_exactly_what_the_confirmation_lists() {
     let store = kept.dir.etcd_snapshot_file(&lock, "store").expect("a path");
     std::fs::write(&store, "store").expect("written");
     drop(lock);
-    let message = Discarded::of(&kept.dir).expect("readable");
-    assert_eq!(message.to_string(), ", and snapshots earlier, later and open lab full-disk");
+    let expected = Discarded { snapshots: vec!["earlier".to_owned(), "later".to_owned()], lab: Some("full-disk".to_owned()) };
+    assert_eq!(Discarded::of(&kept.dir).expect("readable"), expected);
     kept.run(async |context| shut_down_to_snapshot(context).await).expect("left");
     assert_eq!(Discarded::of(&kept.dir).expect("readable"), Discarded::default());
     assert!(is_kept(&kept.dir) && store.exists(), "nothing else is deleted");

@@ -2,6 +2,7 @@
 //! paused, and once there is space again the next commands recover.
 
 use super::*;
+use crate::power::error::PowerError;
 
 /// Number of writes of `work` without failures.
 fn writes(lab: impl Fn() -> Lab, work: impl Fn(&Lab) -> Result<(), SnapshotError>) -> u64 {
@@ -9,6 +10,14 @@ fn writes(lab: impl Fn() -> Lab, work: impl Fn(&Lab) -> Result<(), SnapshotError
     failpoint::full_from(0);
     work(&lab).expect("undisturbed");
     failpoint::full_from(0)
+}
+
+fn is_full(error: &SnapshotError) -> bool {
+    match error {
+        SnapshotError::Store(error) => error.is_full(),
+        SnapshotError::Journal(error) | SnapshotError::Power(PowerError::Journal(error)) => error.is_full(),
+        _ => false,
+    }
 }
 
 /// Runs `work` once for each write at which the disk becomes full, then calls `after` with space available again.
@@ -24,7 +33,7 @@ fn each(verb: &str, lab: impl Fn() -> Lab, work: impl Fn(&Lab) -> Result<(), Sna
         let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
         let message = causes.map(ToString::to_string).collect::<Vec<_>>().join(": ");
         assert!(message.contains("No space left on device"), "{about}: {message}");
-        assert!(error.hint().is_some_and(|hint| hint.contains("free up space")), "{about}: {error:?}");
+        assert!(is_full(&error) && error.hint().is_some(), "{about}: {error:?}");
         after(&lab, &about);
     }
     println!("{verb}: tested a full disk at each of {writes} writes");

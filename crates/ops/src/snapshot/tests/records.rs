@@ -19,8 +19,7 @@ fn record_files_are_private_and_versioned() {
     let body = text.split_once(",\n  \"sum\": \"").map_or_else(|| text.clone(), |(body, _)| format!("{body}\n}}\n"));
     std::fs::write(&path, body.replace("\"format\": 1", "\"format\": 2")).expect("written");
     let listed = lab.dir.load_snapshots::<Record>().expect("listed");
-    let error = listed[0].1.as_ref().expect_err("newer").to_string();
-    assert!(error.contains("newer version"), "{error}");
+    assert!(matches!(listed[0].1, Err(ktcw_state::StoreError::Newer { found: 2, .. })), "{listed:?}");
 }
 
 #[test]
@@ -28,17 +27,15 @@ fn names_are_valid_file_names_and_an_unknown_one_lists_the_existing() {
     for good in ["a", "before-upgrade", "v1.36_2", "0"] {
         assert_eq!(name(good).to_string(), good);
     }
-    for bad in ["", ".hidden", "-x", "A", "a/b", "a b", "ü", &"a".repeat(41), "a\n"] {
-        let message = Name::parse(bad).expect_err(bad);
-        assert!(message.contains("accepted"), "{message}");
-    }
+    let invalid =
+        ["", ".hidden", "-x", "A", "a/b", "a b", "ü", &"a".repeat(41), "a\n"].map(|bad| Name::parse(bad).expect_err(bad));
     let whole = |text: &str| Record { state: State::Complete, ..record(text, None) };
     let records = [whole("one"), record("half", None), whole("two")];
     assert_eq!(chosen(&records, &name("two")).expect("known").name, name("two"));
-    assert_eq!(chosen(&records, &name("half")).expect_err("incomplete"), "there is no snapshot half; existing: one, two");
+    let incomplete = chosen(&records, &name("half")).expect_err("incomplete");
     let slip = chosen(&[whole("golden"), whole("one")], &name("goldn")).expect_err("mistyped");
-    assert_eq!(slip, "there is no snapshot goldn; existing: golden, one; did you mean golden?");
-    assert!(chosen(&[], &name("x")).expect_err("none").contains("the cluster has none"));
+    let none = chosen(&[], &name("x")).expect_err("none");
+    insta::assert_snapshot!(format!("{}\n{incomplete}\n{slip}\n{none}", invalid.join("\n")));
 }
 
 #[test]
@@ -46,9 +43,9 @@ fn the_warning_includes_the_golden_snapshot_unless_it_is_renewed() {
     let whole = |text: &str| Record { state: State::Complete, ..record(text, None) };
     let (golden, both) = ([whole("golden")], [whole("golden"), whole("one"), record("half", None)]);
     assert_eq!(invalidation_warning(&golden, Some("golden")), None);
-    assert!(invalidation_warning(&golden, None).expect("a warning").ends_with("after this change: golden"));
-    assert!(invalidation_warning(&both, Some("golden")).expect("a warning").starts_with("1 snapshot can no longer be restored"));
-    assert!(invalidation_warning(&both, None).expect("a warning").ends_with("after this change: golden, one"));
+    let warnings =
+        [invalidation_warning(&golden, None), invalidation_warning(&both, Some("golden")), invalidation_warning(&both, None)];
+    insta::assert_snapshot!(warnings.map(|warning| warning.expect("a warning")).join("\n"));
 }
 
 #[test]
@@ -73,10 +70,9 @@ fn another_image_kernel_qemu_or_plan_is_named() {
     assert_eq!(then.differs(&then.clone()), Vec::<String>::new());
     let mut newer = facts.clone();
     newer.qemu_version = "11.0.0".into();
-    assert_eq!(then.differs(&Compatibility::of(&sample(1), &newer)), ["QEMU changed from 10.0.2 to 11.0.0"]);
-    let plan = then.differs(&Compatibility::of(&sample(2), &facts));
-    assert_eq!(plan, ["worker-1 was added since"]);
-    assert_eq!(Compatibility::of(&sample(2), &facts).differs(&then), ["worker-1 was removed since"]);
+    let qemu = then.differs(&Compatibility::of(&sample(1), &newer));
+    let added = then.differs(&Compatibility::of(&sample(2), &facts));
+    let removed = Compatibility::of(&sample(2), &facts).differs(&then);
     // A record of an older version, without nodes.
     let text = serde_json::to_string(&then).expect("prints");
     let mut old: serde_json::Value = serde_json::from_str(&text).expect("reads");
@@ -84,10 +80,7 @@ fn another_image_kernel_qemu_or_plan_is_named() {
     let old: Compatibility = serde_json::from_value(old).expect("still read");
     assert_eq!(old.differs(&then), Vec::<String>::new());
     let plan = old.differs(&Compatibility::of(&sample(2), &facts));
-    assert!(
-        plan.len() == 1 && plan[0].starts_with("the cluster's nodes, their sizes or their settings have changed"),
-        "{plan:?}"
-    );
+    insta::assert_snapshot!([qemu, added, removed, plan].map(|differences| differences.join("; ")).join("\n"));
     let image = Compatibility { image_key: "f".repeat(64), kernel_sha256: "e".repeat(64), ..then.clone() };
     assert_eq!(then.differs(&image).len(), 2);
 }
@@ -105,9 +98,8 @@ fn only_used_memory_counts_for_the_disk_space() {
     // 2 × 400 used memory, 2 × 192 later writes, 512 reserve.
     assert_eq!(free(1696), Ok(()));
     let message = free(1695).expect_err("one MiB short");
-    assert!(message.contains("1696 MiB") && message.contains("1695 MiB free"), "{message}");
     let untold = check_disk_space(&plan, &seen, &BTreeMap::new(), None).expect_err("all of the memory counts");
-    assert!(untold.contains(&format!("memory {}", plan.nodes.iter().map(|n| n.domain.memory_mib).sum::<u32>())), "{untold}");
+    insta::assert_snapshot!([message, untold].join("\n"));
     seen.pools.iter_mut().for_each(|pool| pool.available = None);
     let by_the_host = |free| check_disk_space(&plan, &seen, &resident, free);
     assert!(by_the_host(Some(1695)).is_err() && by_the_host(Some(1696)).is_ok() && by_the_host(None).is_ok());
@@ -123,19 +115,20 @@ fn a_member_passes_only_with_the_same_id_and_content_and_no_older_revision() {
     };
     assert_eq!(judged(Ok(then.clone())).0, Verdict::Pass);
     let later = ObservedMember { term: 5, leader: "b2".into(), revision: 60, ..then.clone() };
-    let (verdict, message) = judged(Ok(later));
-    assert!(verdict == Verdict::Pass && message.contains("2 elections since") && message.contains("another leader"), "{message}");
-    let compacted = judged(Ok(ObservedMember { compacted: 40, hash: 8, ..then.clone() }));
-    assert!(compacted.0 == Verdict::Pass && compacted.1.contains("not comparable"), "{}", compacted.1);
-    for (wrong, word) in [
-        (ObservedMember { id: "c3".into(), ..then.clone() }, "id changed from a1"),
-        (ObservedMember { term: 2, ..then.clone() }, "term went back from 3"),
-        (ObservedMember { revision: 49, ..then.clone() }, "revision went back from 50"),
-        (ObservedMember { hash: 8, ..then.clone() }, "hash at revision 50"),
-    ] {
-        let (verdict, message) = judged(Ok(wrong));
-        assert!(verdict == Verdict::Fail && message.contains(word), "{message}");
-    }
+    let cases = [
+        (later, Verdict::Pass),
+        (ObservedMember { compacted: 40, hash: 8, ..then.clone() }, Verdict::Pass),
+        (ObservedMember { id: "c3".into(), ..then.clone() }, Verdict::Fail),
+        (ObservedMember { term: 2, ..then.clone() }, Verdict::Fail),
+        (ObservedMember { revision: 49, ..then.clone() }, Verdict::Fail),
+        (ObservedMember { hash: 8, ..then.clone() }, Verdict::Fail),
+    ];
+    let messages = cases.map(|(now, expected)| {
+        let (verdict, message) = judged(Ok(now));
+        assert_eq!(verdict, expected, "{message}");
+        message
+    });
+    insta::assert_snapshot!(messages.join("\n"));
     assert_eq!(judged(Err("no SSH".into())).0, Verdict::Unknown);
     assert_eq!(compare(&BTreeMap::from([(node.clone(), then.clone())]), &BTreeMap::new())[0].verdict, Verdict::Unknown);
 }

@@ -3,6 +3,8 @@
 use super::super::read;
 use super::*;
 use crate::lab::{LabRecords, Open, Phase};
+use crate::preflight::firewall::Traffic;
+use crate::preflight::{Refusal, Subject};
 use ktcw_clients::libvirt::{HostFacts, ObservedPool, ObservedVolume};
 use ktcw_model::plan::samples;
 use ktcw_model::spec::Role;
@@ -64,11 +66,7 @@ fn healthy(plan: &Plan) -> Facts {
 
 #[test]
 fn the_message_names_the_number_of_tolerated_failures() {
-    let message = |members| tolerated(members);
-    assert_eq!(message(1), "1 etcd member tolerates no failure");
-    assert_eq!(message(3), "3 etcd members tolerate 1 failure");
-    assert_eq!(message(4), "4 etcd members tolerate 1 failure");
-    assert_eq!(message(5), "5 etcd members tolerate 2 failures");
+    insta::assert_snapshot!([1, 3, 4, 5].map(tolerated).join("\n"));
 }
 
 fn bad(plan: &Plan, facts: &Facts) -> Vec<(&'static str, Severity)> {
@@ -184,7 +182,7 @@ fn interrupted_work_names_the_command_that_finishes_it() {
         assert_eq!(message(steps, none()), (Severity::Warn, format!("ktcw-vm {next} -c ktcw")), "{steps:?}");
     }
     let (state, next) = message(&["fork"], none());
-    assert_eq!((state, next.starts_with("ktcw-vm down -c ktcw, then fork again")), (Severity::Fail, true), "{next}");
+    assert_eq!((state, next.starts_with("ktcw-vm down -c ktcw")), (Severity::Fail, true), "{next}");
     let faults = ["lab lost-quorum"];
     assert_eq!(message(&faults, of_lab(Phase::Breaking)), (Severity::Warn, "ktcw-vm lab reset -c ktcw".to_owned()));
     assert_eq!(message(&faults, none()), (Severity::Pass, String::new()), "that lab is over");
@@ -210,20 +208,16 @@ fn the_command_for_a_silent_node_is_one_that_is_allowed() {
 #[test]
 fn an_open_lab_is_a_warning_and_not_a_failure() {
     let plan = sample();
-    for (phase, message) in [
-        (Phase::Open, "lab lost-quorum is open: its faults are active until they are repaired"),
-        (Phase::Breaking, "the start of lab lost-quorum was interrupted"),
-        (Phase::Rewinding, "lab lost-quorum could not be closed, or closing it was interrupted"),
-    ] {
+    let mut messages = Vec::new();
+    for phase in [Phase::Open, Phase::Breaking, Phase::Rewinding] {
         let facts = Facts { labs: of_lab(phase), ..healthy(&plan) };
         assert_eq!(bad(&plan, &facts), [("lab", Severity::Warn)]);
         let lines = judge(&plan, &facts).expect("judged");
         let line = lines.iter().find(|line| line.what == "lab").expect("there");
-        assert!(
-            line.message == message && line.next.as_ref().is_some_and(|next| next.contains("ktcw-vm lab reset -c ktcw")),
-            "{line:?}"
-        );
+        assert!(line.next.as_ref().is_some_and(|next| next.contains("ktcw-vm lab reset -c ktcw")), "{line:?}");
+        messages.push(line.message.clone());
     }
+    insta::assert_snapshot!(messages.join("\n"));
 }
 
 #[test]
@@ -269,8 +263,9 @@ fn problems_of_routes_and_packet_filter_come_first() {
         hint: "disconnect it".to_owned(),
     };
     let obstacle = |prevents| Obstacle {
+        traffic: Traffic::BetweenMachines,
         prevents,
-        refusal: crate::preflight::Refusal { about: "firewall", message: "dropped".to_owned(), hint: "accept it".to_owned() },
+        refusal: Refusal { about: Subject::Firewall, message: "dropped".to_owned(), hint: "accept it".to_owned() },
     };
     let facts =
         Facts { route_conflict: Some(route_conflict), obstacles: vec![obstacle(true), obstacle(false)], ..healthy(&plan) };
