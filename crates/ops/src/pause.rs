@@ -3,6 +3,7 @@
 use crate::context::{LockedCluster, known, or_interrupted};
 use crate::env::Env;
 use crate::error::OpError;
+use crate::power::clocks::Memory;
 use crate::power::state::{ClusterPower, word};
 use crate::power::{self, Shift};
 use crate::preconditions::{self, Command};
@@ -100,7 +101,9 @@ pub async fn resume(env: &Env, node: Option<&NodeName>, verify: bool) -> Result<
     let (guests, since) = (opened.session.guests()?, jiff::Timestamp::now());
     let left = "Some clocks may be late.";
     let set = power::nodes_to_sync(clocks_pending || resumed.is_empty(), &resumed, &opened.machines.power().await?);
-    let clocks = or_interrupted(&opened.stop, left, power::sync_clocks(&plan, &*guests, jiff::Timestamp::now, &set))
+    // The interrupted run may have been a restore.
+    let memory = if clocks_pending { Memory::Restored } else { Memory::Kept };
+    let clocks = or_interrupted(&opened.stop, left, power::sync_clocks(&plan, &*guests, jiff::Timestamp::now, &set, memory))
         .await
         .map_err(|error| error.hint(clock_sync_hint(name)))?;
     if clocks.iter().all(|(_, shift)| shift.is_ok()) {

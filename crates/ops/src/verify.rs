@@ -215,7 +215,7 @@ pub async fn await_healthy(
     let message = |status: &str| {
         events.send(Event::Note { text: format!("not yet: {status}; retrying for up to {} s", timeout.as_secs()) });
     };
-    let asked = until("all checks to pass", timeout, Duration::from_secs(2), message, || async {
+    let asked = until("all checks to pass", timeout, Duration::from_secs(1), message, || async {
         let report = run_checks_since(plan, keyring, guests, since, events).await;
         if report.verdict() == Verdict::Pass {
             return Readiness::Ready(report);

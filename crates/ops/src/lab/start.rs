@@ -11,6 +11,7 @@ use crate::lab::open::{refused, snapshot_of};
 use crate::lab::record::{LabRecords, Open, Phase, StartFrom, load_lab_records};
 use crate::lab::words::Placeholders;
 use crate::lab::work::{ScriptOutput, ScriptRunner};
+use crate::power::clocks::Memory;
 use crate::preconditions::{self, Command};
 use crate::session::Session;
 use crate::snapshot::lookup::context;
@@ -155,7 +156,7 @@ pub async fn resume_after_save(opened: &LockedCluster, lab: &Lab) -> Result<bool
         let (resumed, _) = opened.machines.resume(sleeping).await?;
         let names = power::nodes_to_sync(late, &resumed, &opened.machines.power().await?);
         let guests = opened.session.guests()?;
-        let clocks = power::sync_clocks(&opened.session.plan, &*guests, Timestamp::now, &names).await;
+        let clocks = power::sync_clocks(&opened.session.plan, &*guests, Timestamp::now, &names, Memory::Restored).await;
         if clocks.iter().all(|(_, shift)| shift.is_ok()) {
             journal.done(ClusterStep::Clocks, None)?;
             power::mark_clocks_synced(&journal, &history)?;

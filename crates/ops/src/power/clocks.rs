@@ -50,6 +50,15 @@ pub struct Shift {
     pub left_ms: i64,
 }
 
+/// Where the memory of a resumed VM comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Memory {
+    /// The VM was only paused.
+    Kept,
+    /// It may be that of a snapshot, so the VM could repeat random numbers.
+    Restored,
+}
+
 /// This host's clock.
 pub type Now = fn() -> jiff::Timestamp;
 
@@ -62,21 +71,37 @@ pub async fn sync_clocks_after_boot(
 ) -> Vec<(NodeName, Result<Shift, String>)> {
     let deadline = plan.timers.probe_deadline();
     let timeout = plan.timers.boot_deadline();
-    join_all(nodes.iter().map(|node| async move { (node.clone(), sync_clock(guest, now, node, deadline, timeout).await) })).await
+    join_all(
+        nodes
+            .iter()
+            .map(|node| async move { (node.clone(), sync_clock(guest, now, node, Memory::Restored, deadline, timeout).await) }),
+    )
+    .await
 }
 
-/// Reseeds the random number generators of `nodes` and corrects their clocks, in parallel. A node that fails or does not answer
+/// Corrects the clocks of `nodes` in parallel, and reseeds restored ones. A node that fails or does not answer
 /// in time is returned with the reason and does not delay the others.
-pub async fn sync_clocks(plan: &Plan, guest: &dyn Guest, now: Now, nodes: &[NodeName]) -> Vec<(NodeName, Result<Shift, String>)> {
+pub async fn sync_clocks(
+    plan: &Plan,
+    guest: &dyn Guest,
+    now: Now,
+    nodes: &[NodeName],
+    memory: Memory,
+) -> Vec<(NodeName, Result<Shift, String>)> {
     let deadline = plan.timers.probe_deadline();
-    join_all(nodes.iter().map(|node| async move { (node.clone(), sync_clock(guest, now, node, deadline, deadline * 2).await) }))
-        .await
+    join_all(
+        nodes
+            .iter()
+            .map(|node| async move { (node.clone(), sync_clock(guest, now, node, memory, deadline, deadline * 2).await) }),
+    )
+    .await
 }
 
 async fn sync_clock(
     guest: &dyn Guest,
     now: Now,
     node: &NodeName,
+    memory: Memory,
     deadline: Duration,
     timeout: Duration,
 ) -> Result<Shift, String> {
@@ -89,7 +114,7 @@ async fn sync_clock(
         |_| (),
         || async {
             let sync = async {
-                let reseeded = reseed(guest, node, deadline).await?;
+                let reseeded = if memory == Memory::Restored { reseed(guest, node, deadline).await? } else { Ok(()) };
                 let corrected = clock::correct(guest, node, &now, deadline).await?;
                 Ok(reseeded.and(corrected))
             };

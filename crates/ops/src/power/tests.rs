@@ -252,7 +252,7 @@ async fn clocks_are_corrected_and_an_unreachable_node_is_reported() {
             Reply::ok("moved\n")
         });
     let names: Vec<NodeName> = plan.nodes.iter().map(|node| node.name.clone()).collect();
-    let shifts = sync_clocks(&plan, &guests, now, &names).await;
+    let shifts = sync_clocks(&plan, &guests, now, &names, clocks::Memory::Restored).await;
     assert_eq!(shifts[0].1, Ok(Shift { node: late.clone(), by_ms: 60_000, left_ms: 0 }));
     assert_eq!(shifts[1].1, Ok(Shift { node: NodeName::controller(1), by_ms: 0, left_ms: 0 }));
     assert!(shifts[2].1.as_ref().is_err_and(|why| why.contains("controller-2")), "{shifts:?}");

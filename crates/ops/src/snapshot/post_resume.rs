@@ -1,6 +1,6 @@
 //! After paused machines resume: syncs their clocks and compares the etcd members with those recorded before.
 
-use crate::power::clocks::clocks_lines;
+use crate::power::clocks::{Memory, clocks_lines};
 use crate::power::{self, Shift};
 use crate::snapshot::compare::{Compared, compare};
 use jiff::Timestamp;
@@ -27,7 +27,7 @@ pub struct PostResumeState {
 async fn after(plan: &Plan, keyring: &Keyring, guests: &dyn Guest, then: &BTreeMap<NodeName, ObservedMember>) -> PostResumeState {
     let now: fn() -> Timestamp = Timestamp::now;
     let nodes: Vec<NodeName> = plan.nodes.iter().map(|node| node.name.clone()).collect();
-    let clocks = power::sync_clocks(plan, guests, now, &nodes).await;
+    let clocks = power::sync_clocks(plan, guests, now, &nodes, Memory::Restored).await;
     let at = then.values().map(|member| member.hashed).next();
     let timeout = plan.timers.etcd_deadline();
     let web = crate::verify::web(keyring, guests);
