@@ -7,6 +7,7 @@ mod drills;
 mod forks;
 mod growth;
 mod labs;
+mod memory_images;
 mod outages;
 mod sizes;
 mod upgrades;
