@@ -266,14 +266,14 @@ pub fn in_caller_network<T: Send>(work: impl FnOnce() -> T + Send) -> std::io::R
 /// Whether this process runs in the network namespace of the user's shell, so that the same addresses are reachable from there.
 pub fn runs_in_caller_network() -> bool {
     match std::env::var(CALLER_NETNS_VAR) {
-        Ok(value) => is_current(Some(&value)),
+        Ok(value) => is_current(&value),
         // Without a wrapper, the user's shell is where this process started.
         Err(_) => ORIGINAL_NAMESPACE.get().is_none(),
     }
 }
 
-fn is_current(value: Option<&str>) -> bool {
-    value.and_then(namespace_path).is_none_or(|path| is_same_file(Path::new(CURRENT_NAMESPACE), &path))
+fn is_current(value: &str) -> bool {
+    namespace_path(value).is_none_or(|path| is_same_file(Path::new(CURRENT_NAMESPACE), &path))
 }
 
 /// The path for a value of `CALLER_NETNS_VAR`. `None`: the value is invalid.
@@ -343,7 +343,7 @@ mod tests {
         assert_eq!(namespace_path(&own), Some(PathBuf::from(&own)));
         assert_eq!(["", "-1", "net"].map(namespace_path), [None, None, None]);
         assert_eq!(in_namespace_at(Path::new(&own), || "here").expect("the current namespace"), "here");
-        assert!(is_current(None) && is_current(Some(&own)) && !is_current(Some("/proc/self/ns/mnt")));
+        assert!(is_current(&own) && !is_current("/proc/self/ns/mnt"));
         let error = in_namespace_at(Path::new("/proc/0/ns/net"), || "nowhere").expect_err("no such process");
         assert!(error.to_string().contains("/proc/0/ns/net"), "{error}");
     }
