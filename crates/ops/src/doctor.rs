@@ -4,6 +4,7 @@ use crate::env::Env;
 use crate::error::OpError;
 use crate::preconditions::command_to_finish;
 use crate::preflight::firewall::Obstacle;
+use crate::preflight::memory::Measured;
 use crate::preflight::{self, Refusal, Subject};
 use crate::session;
 use crate::snapshot::{self, Record, State};
@@ -114,17 +115,18 @@ fn libvirt(
         }
     };
     let parent = &env.state_dir;
-    let mark = match ClusterDir::exists(parent, &spec.name) {
-        true => Some(session::mark(&ClusterDir::open(parent, &spec.name)?)),
-        false => None,
-    };
+    let dir = ClusterDir::exists(parent, &spec.name).then(|| ClusterDir::open(parent, &spec.name)).transpose()?;
+    let mark = dir.as_ref().map(session::mark);
     let (mut resolved, mut refusals) = resolve::draft(spec, &facts, &seen, image);
     // Already reported by `accel`.
     refusals.retain(|refusal| ![Subject::Kvm, Subject::Qemu].contains(&refusal.about));
     resolved.accel = accel;
     let plan = plan(spec, &resolved);
     let base_mib = resolve::base_mib(image);
-    refusals.extend(preflight::judge(&plan, &facts, &seen, mark.as_ref(), base_mib, host.free_disk_mib()));
+    // Snapshots fit only the stored plan: a draft may have another subnet.
+    let stored = dir.as_ref().and_then(|dir| dir.load_plan().ok()?).filter(|stored| stored.spec == *spec);
+    let measured = stored.map(|stored| Measured::latest(dir.as_ref(), &stored, &facts)).unwrap_or_default();
+    refusals.extend(preflight::judge(&plan, &facts, &seen, mark.as_ref(), &measured, base_mib, host.free_disk_mib()));
     if !refusals.iter().any(|refusal| refusal.about == Subject::Memory) {
         let machines = format!("{} + {} VMs", spec.etcd, spec.workers);
         findings.push(Finding::ok(

@@ -1,15 +1,15 @@
 //! Checks whether this host can run a cluster: memory, disk space, names and subnets. Reports all problems at once.
 
 pub mod firewall;
+pub mod memory;
 
 use crate::error::OpError;
-use crate::preflight;
+use crate::preflight::memory::Measured;
 use crate::reason::Reason;
 use crate::snapshot::{SpaceEstimate, at_most};
 use ktcw_clients::libvirt::client::is_local;
-use ktcw_clients::libvirt::{DomainState, HostFacts, ObservedDomain, ObservedHost, ObservedPool, Owner};
+use ktcw_clients::libvirt::{HostFacts, ObservedHost, ObservedPool, Owner};
 use ktcw_model::plan::{Accel, DiskKind, NodePlan, Plan};
-use ktcw_model::spec::Role;
 use std::fmt;
 
 /// A reason why the cluster cannot run on this host, and what to do about it.
@@ -59,22 +59,10 @@ impl fmt::Display for Refusal {
     }
 }
 
-/// Memory of a QEMU process in addition to the guest's memory.
-pub const QEMU_OVERHEAD_MIB: u64 = 96;
-/// Memory that a controller uses until large workloads are installed.
-const CONTROLLER_AT_REST_MIB: u32 = 1280;
 /// Expected growth of a root overlay on the first day: journals, container layers.
 const ROOT_GROWTH_MIB: u64 = 1024;
 /// Kept free on the host, because a full disk pauses every VM.
 const DISK_RESERVE_MIB: u64 = 1024;
-
-/// Memory that a VM needs on the host, in MiB: guest memory, QEMU's own, and under TCG the translated code.
-/// Up to half of a controller's memory is a reserve for peaks. It does not count, because guests return unused memory to the host.
-pub fn resident_mib(node: &NodePlan) -> u64 {
-    let (domain, size) = (&node.domain, node.domain.memory_mib);
-    let guest = if node.role == Role::Controller { CONTROLLER_AT_REST_MIB.clamp(size / 2, size) } else { size };
-    u64::from(guest) + QEMU_OVERHEAD_MIB + domain.translations_mib.map_or(0, u64::from)
-}
 
 /// All reasons against the cluster. VMs that already run and volumes that exist need no further resources.
 /// `base_mib`: size of the base image if it still has to be uploaded.
@@ -83,10 +71,11 @@ pub fn judge(
     facts: &HostFacts,
     seen: &ObservedHost,
     mark: Option<&Owner>,
+    measured: &Measured,
     base_mib: u64,
     free_disk_mib: Option<u64>,
 ) -> Vec<Refusal> {
-    all_refusals(plan, facts, seen, mark, None, disk(plan, seen, mark, base_mib, free_disk_mib))
+    all_refusals(plan, facts, seen, mark, measured, None, disk(plan, seen, mark, base_mib, free_disk_mib))
 }
 
 /// Like `judge`, without the disk space check, for VMs that already have disks. `only`: the node to start; `None`: all VMs that
@@ -96,9 +85,10 @@ pub fn judge_start(
     facts: &HostFacts,
     seen: &ObservedHost,
     mark: Option<&Owner>,
+    measured: &Measured,
     only: Option<&NodePlan>,
 ) -> Vec<Refusal> {
-    all_refusals(plan, facts, seen, mark, only, None)
+    all_refusals(plan, facts, seen, mark, measured, only, None)
 }
 
 fn all_refusals(
@@ -106,13 +96,14 @@ fn all_refusals(
     facts: &HostFacts,
     seen: &ObservedHost,
     mark: Option<&Owner>,
+    measured: &Measured,
     only: Option<&NodePlan>,
     disk: Option<Refusal>,
 ) -> Vec<Refusal> {
     let mut refusals = Vec::new();
     refusals.extend(remote_libvirt(facts));
     refusals.extend(no_bridges(facts));
-    refusals.extend(memory(plan, facts, seen, mark, only));
+    refusals.extend(memory::refusal(plan, facts, seen, mark, measured, only));
     refusals.extend(disk);
     refusals.extend(names(plan, seen, mark));
     refusals.extend(ranges(plan, seen));
@@ -134,27 +125,6 @@ fn no_bridges(facts: &HostFacts) -> Option<Refusal> {
         about: Subject::Libvirt,
         message: format!("{} is a user session, which cannot create the bridge that the VMs need", facts.uri),
         hint: "use --connect qemu:///system; `make setup` gives you access".to_owned(),
-    })
-}
-
-fn memory(plan: &Plan, facts: &HostFacts, seen: &ObservedHost, mark: Option<&Owner>, only: Option<&NodePlan>) -> Option<Refusal> {
-    let ours = |domain: &ObservedDomain| owned(mark, domain.mark.as_ref());
-    // A paused VM still occupies its memory.
-    let has_memory = |state| !matches!(state, DomainState::ShutOff | DomainState::Crashed);
-    let runs = |name: &str| seen.domains.iter().any(|d| d.name == name && has_memory(d.state) && ours(d));
-    let wanted = |node: &NodePlan| only.is_none_or(|only| only.name == node.name);
-    let new: Vec<_> = plan.nodes.iter().filter(|node| wanted(node) && !runs(&node.domain.name)).collect();
-    let need: u64 = new.iter().map(|node| resident_mib(node)).sum();
-    (need > facts.free_memory_mib).then(|| Refusal {
-        about: Subject::Memory,
-        message: format!(
-            "{} {need} MiB to start, but the host has only {} of {} MiB free",
-            if new.len() == 1 { "1 VM needs".to_owned() } else { format!("{} VMs need", new.len()) },
-            facts.free_memory_mib,
-            facts.memory_mib
-        ),
-        hint: "free some memory, or use fewer VMs (--etcd, --workers) or smaller ones (--controller-mem, --worker-mem)"
-            .to_owned(),
     })
 }
 
@@ -307,7 +277,7 @@ pub fn judge_accel(accel: &Accel, qemu_refusal: Option<String>) -> Option<Refusa
 }
 
 /// Fails if there are any refusals, and lists all of them.
-pub fn refuse(refusals: &[preflight::Refusal]) -> Result<(), OpError> {
+pub fn refuse(refusals: &[Refusal]) -> Result<(), OpError> {
     if refusals.is_empty() {
         return Ok(());
     }

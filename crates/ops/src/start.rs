@@ -8,6 +8,7 @@ use crate::env::Env;
 use crate::error::OpError;
 use crate::outcome::Outcome;
 use crate::preconditions::{self, Command};
+use crate::preflight::memory::Measured;
 use crate::preflight::refuse;
 use crate::session::{self, Session};
 use crate::{network, preflight, resolve};
@@ -26,7 +27,8 @@ pub async fn start(env: &Env, node: Option<&NodeName>, verify: bool, events: &Ev
     let (observer, mark) = (host.clone(), session::mark(&dir));
     let (facts, seen) = blocking(move || Ok((observer.facts()?, observer.observe()?))).await?;
     let only = node.map(|node| opened.node(node)).transpose()?;
-    let mut refusals = preflight::judge_start(&plan, &facts, &seen, Some(&mark), only);
+    let measured = Measured::latest(Some(&dir), &plan, &facts);
+    let mut refusals = preflight::judge_start(&plan, &facts, &seen, Some(&mark), &measured, only);
     refusals.extend(network::refusals(&host, &facts, &seen.networks, &plan, true, events).await?);
     refuse(&refusals)?;
     DrillContext::repair_after_a_crash(env, &dir, &lock, host.clone(), "start").await?;

@@ -10,6 +10,7 @@ use crate::error::OpError;
 use crate::outcome::Outcome;
 use crate::power::Machines;
 use crate::preconditions::{self, Command};
+use crate::preflight::memory::Measured;
 use crate::preflight::refuse;
 use crate::session;
 use crate::settings::{self, SettingsFiles};
@@ -100,7 +101,7 @@ pub async fn create_or_update(
         let parts = snapshot::parts(&machines).await?;
         return match (kernel.or_else(|| golden::restore_obstacle(record.as_ref(), old, &draft, &facts, &parts)), record) {
             (None, Some(record)) => {
-                let mut refusals = preflight::judge_start(&draft, &facts, &seen, mark.as_ref(), None);
+                let mut refusals = preflight::judge_start(&draft, &facts, &seen, mark.as_ref(), &Measured::of(&record), None);
                 refusals.extend(network::refusals(&host, &facts, &seen.networks, &draft, true, events).await?);
                 refuse(&refusals)?;
                 stage.done(false);
@@ -158,7 +159,8 @@ pub async fn create_or_update(
             }
         }
     }
-    refusals.extend(preflight::judge(&draft, &facts, &seen, mark.as_ref(), base_mib, host.free_disk_mib()));
+    let measured = Measured::latest(existing.as_ref(), &draft, &facts);
+    refusals.extend(preflight::judge(&draft, &facts, &seen, mark.as_ref(), &measured, base_mib, host.free_disk_mib()));
     refusals.extend(old.as_ref().and_then(|old| resize::memory_refusal(old, &draft, &facts)));
     refusals.extend(network::refusals(&host, &facts, &seen.networks, &draft, old.is_some(), events).await?);
     // For an existing cluster, the image stage reports a damaged image if it needs one.
@@ -204,7 +206,7 @@ pub async fn create_or_update(
     }
     stage.done(false);
     let base_mib = image.map_or(0, |image| image.size_bytes >> 20);
-    refuse(&preflight::judge(&plan, &facts, &seen, mark.as_ref(), base_mib, host.free_disk_mib()))?;
+    refuse(&preflight::judge(&plan, &facts, &seen, mark.as_ref(), &measured, base_mib, host.free_disk_mib()))?;
 
     let checked = CheckedPlan { existing: existing.zip(lock), was_planned: old.is_some(), bootstrap_etcd, plan, host, files };
     apply_checked_plan(env, request, checked, events).await

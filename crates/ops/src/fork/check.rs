@@ -2,7 +2,8 @@
 
 use crate::context::LockedCluster;
 use crate::error::OpError;
-use crate::preflight::{self, QEMU_OVERHEAD_MIB, Refusal, Subject};
+use crate::preflight::memory::{Measured, QEMU_OVERHEAD_MIB};
+use crate::preflight::{self, Refusal, Subject};
 use crate::reason::Reason;
 use crate::snapshot::lookup::named;
 use crate::snapshot::{self, Compatibility, Name, Record, etcd};
@@ -46,8 +47,8 @@ pub async fn host(origin: &LockedCluster, record: &Record, plan: &Plan) -> Resul
     }
     let host = origin.host.clone();
     let (facts, seen) = blocking(move || Ok((host.facts()?, host.observe()?))).await?;
-    let mut refusals = preflight::judge_start(plan, &facts, &seen, None, None);
-    // The preflight only estimates the memory; the snapshot shows the real need.
+    let mut refusals = preflight::judge_start(plan, &facts, &seen, None, &Measured::of(record), None);
+    // `await_capacity` checks the memory, because KSM may still free some.
     refusals.retain(|refusal| refusal.about != Subject::Memory);
     preflight::refuse(&refusals)?;
 

@@ -1,13 +1,25 @@
 //! All refusals, checked against a fake host.
 
 use super::*;
-use ktcw_clients::libvirt::Host;
 use ktcw_clients::libvirt::fake::FakeHost;
+use ktcw_clients::libvirt::{DomainState, Host};
 use ktcw_model::plan::samples;
 use ktcw_model::spec::ClusterName;
 use uuid::Uuid;
 
 const PLENTY: Option<u64> = Some(1 << 20);
+
+/// For a cluster whose memory was never measured.
+fn judge(
+    plan: &Plan,
+    facts: &HostFacts,
+    seen: &ObservedHost,
+    mark: Option<&Owner>,
+    base: u64,
+    disk: Option<u64>,
+) -> Vec<Refusal> {
+    super::judge(plan, facts, seen, mark, &Measured::default(), base, disk)
+}
 
 /// Defines network, pools and VMs, without disks.
 fn define(host: &FakeHost, plan: &Plan, mark: &Owner) {
@@ -23,7 +35,7 @@ fn sample(etcd: u64, workers: u64) -> Plan {
 }
 
 fn mark(instance: u128, state_dir: &str) -> Owner {
-    let cluster = ClusterName::parse("ktcw").expect(Subject::Name);
+    let cluster = ClusterName::parse("ktcw").expect("a name");
     Owner { cluster, instance: Uuid::from_u128(instance), state_dir: state_dir.to_owned() }
 }
 
@@ -99,6 +111,30 @@ fn only_vms_that_are_not_running_need_memory() {
     assert_eq!(judged(1120), []);
 }
 
+#[test]
+fn the_newest_snapshot_of_the_same_plan_replaces_the_estimate() {
+    use crate::snapshot::record::{Compatibility, Name, Record, State};
+    let (host, plan, place) = (FakeHost::new(), sample(3, 2), tempfile::tempdir().expect("a directory"));
+    let (dir, lock) = ktcw_state::ClusterDir::create(place.path(), &plan.spec, "up", jiff::Timestamp::now()).expect("created");
+    let snapshots = [
+        (&plan, State::Complete, 900),
+        (&plan, State::Complete, 700),
+        (&plan, State::Making, 1),
+        (&sample(3, 1), State::Complete, 1),
+    ];
+    for (second, (of, state, mib)) in (0..).zip(snapshots) {
+        let (name, taken) =
+            (Name::parse(&format!("s{second}")).expect("a name"), jiff::Timestamp::from_second(second).expect("a time"));
+        let begun = Record::begun(name.clone(), Compatibility::of(of, &facts(&host, 0)), Default::default(), taken);
+        let resident_mib = of.nodes.iter().map(|node| (node.name.clone(), mib)).collect();
+        dir.save_snapshot(&lock, name.as_str(), &Record { state, resident_mib, ..begun }).expect("saved");
+    }
+    let (measured, seen) = (Measured::latest(Some(&dir), &plan, &facts(&host, 0)), host.observe().expect("observed"));
+    let judged = |free| about(&judge_start(&plan, &facts(&host, free), &seen, None, &measured, None));
+    assert_eq!((judged(5 * 700), judged(5 * 700 - 1)), (vec![], vec![Subject::Memory]));
+    assert_eq!(Measured::latest(Some(&dir), &sample(3, 3), &facts(&host, 0)), Measured::default());
+}
+
 /// `start --node worker-0` while two workers are off and there is memory for one.
 #[test]
 fn starting_one_node_needs_only_its_own_memory() {
@@ -108,7 +144,7 @@ fn starting_one_node_needs_only_its_own_memory() {
         host.set_state(&node.domain.name, DomainState::Running).expect("there");
     }
     let seen = host.observe().expect("observed");
-    let judged = |free, only| judge_start(&plan, &facts(&host, free), &seen, Some(&mark), only);
+    let judged = |free, only| judge_start(&plan, &facts(&host, free), &seen, Some(&mark), &Measured::default(), only);
     let worker = plan.workers().next();
     assert_eq!(judged(1120, worker), []);
     assert_eq!(about(&judged(1119, worker)), [Subject::Memory]);

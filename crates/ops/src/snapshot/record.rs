@@ -148,6 +148,9 @@ pub struct Record {
     pub stood_ms: u64,
     /// By how much the disks grew, in bytes.
     pub bytes: u64,
+    /// Host memory that each VM used, in MiB; empty in records of older versions.
+    #[serde(default)]
+    pub resident_mib: BTreeMap<NodeName, u64>,
 }
 
 impl Record {
@@ -170,6 +173,7 @@ impl Record {
             skew_at_most_us: 0,
             stood_ms: 0,
             bytes: 0,
+            resident_mib: BTreeMap::new(),
         }
     }
 }

@@ -4,8 +4,8 @@ use crate::context::{LockedCluster, or_interrupted};
 use crate::env::Env;
 use crate::error::OpError;
 use crate::preconditions::{self, Command};
-use crate::preflight;
-use crate::preflight::{Subject, refuse};
+use crate::preflight::memory::{self, Measured};
+use crate::preflight::refuse;
 use crate::reason::Reason;
 use crate::session::Session;
 use crate::snapshot::error::SnapshotError;
@@ -58,8 +58,8 @@ pub async fn may_restore(opened: &LockedCluster, name: &Name) -> Result<Record, 
     let (facts, seen) = blocking(move || Ok((host.facts()?, host.observe()?))).await?;
     ensure_compatible(&record, &Compatibility::of(&record.restored_plan(&plan), &facts), plan.cluster.as_str())?;
     crate::snapshot::parts::complete(&opened.machines, name).await?;
-    let refusals = preflight::judge(&plan, &facts, &seen, Some(&opened.session.mark()), 0, opened.host.free_disk_mib());
-    refuse(&refusals.into_iter().filter(|refusal| refusal.about == Subject::Memory).collect::<Vec<_>>())?;
+    let mark = opened.session.mark();
+    refuse(memory::refusal(&plan, &facts, &seen, Some(&mark), &Measured::of(&record), None).as_slice())?;
     Ok(record)
 }
 

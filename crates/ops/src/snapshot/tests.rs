@@ -57,6 +57,7 @@ fn record(text: &str, parent: Option<&str>) -> Record {
         skew_at_most_us: 0,
         stood_ms: 0,
         bytes: 0,
+        resident_mib: Default::default(),
     }
 }
 

@@ -4,6 +4,7 @@
 
 use crate::env::Env;
 use crate::error::OpError;
+use crate::preflight::memory::Measured;
 use crate::preflight::{self, Refusal, refuse};
 use crate::reason::Reason;
 use crate::resolve;
@@ -74,7 +75,7 @@ impl Recreate {
 
     fn refusals(&self, resolved: &Resolved, base_mib: u64) -> Vec<Refusal> {
         let plan = plan(&self.spec, resolved);
-        preflight::judge(&plan, &self.facts, &self.seen, Some(&self.mark), base_mib, self.free_disk_mib)
+        preflight::judge(&plan, &self.facts, &self.seen, Some(&self.mark), &Measured::default(), base_mib, self.free_disk_mib)
     }
 }
 

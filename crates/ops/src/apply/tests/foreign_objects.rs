@@ -82,7 +82,7 @@ fn foreign_objects(lab: &Lab) -> ObservedHost {
 
 fn in_the_way(lab: &Lab) -> Vec<preflight::Refusal> {
     let (seen, facts) = (lab.host.observe().expect("observed"), lab.host.facts().expect("facts"));
-    let judged = preflight::judge(&lab.plan, &facts, &seen, None, 0, None);
+    let judged = preflight::judge(&lab.plan, &facts, &seen, None, &Default::default(), 0, None);
     judged.into_iter().filter(|refusal| refusal.about == preflight::Subject::Name).collect()
 }
 
