@@ -123,9 +123,8 @@ fn libvirt(
     resolved.accel = accel;
     let plan = plan(spec, &resolved);
     let base_mib = resolve::base_mib(image);
-    // Snapshots fit only the stored plan: a draft may have another subnet.
-    let stored = dir.as_ref().and_then(|dir| dir.load_plan().ok()?).filter(|stored| stored.spec == *spec);
-    let measured = stored.map(|stored| Measured::latest(dir.as_ref(), &stored, &facts)).unwrap_or_default();
+    // A damaged journal must not hide the findings about the host.
+    let measured = dir.as_ref().and_then(|dir| Measured::of_cluster(dir).ok()).unwrap_or_default();
     refusals.extend(preflight::judge(&plan, &facts, &seen, mark.as_ref(), &measured, base_mib, host.free_disk_mib()));
     if !refusals.iter().any(|refusal| refusal.about == Subject::Memory) {
         let machines = format!("{} + {} VMs", spec.etcd, spec.workers);

@@ -27,7 +27,7 @@ pub async fn start(env: &Env, node: Option<&NodeName>, verify: bool, events: &Ev
     let (observer, mark) = (host.clone(), session::mark(&dir));
     let (facts, seen) = blocking(move || Ok((observer.facts()?, observer.observe()?))).await?;
     let only = node.map(|node| opened.node(node)).transpose()?;
-    let measured = Measured::latest(Some(&dir), &plan, &facts);
+    let measured = Measured::at_stop(&dir.history()?);
     let mut refusals = preflight::judge_start(&plan, &facts, &seen, Some(&mark), &measured, only);
     refusals.extend(network::refusals(&host, &facts, &seen.networks, &plan, true, events).await?);
     refuse(&refusals)?;

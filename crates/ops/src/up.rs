@@ -159,7 +159,7 @@ pub async fn create_or_update(
             }
         }
     }
-    let measured = Measured::latest(existing.as_ref(), &draft, &facts);
+    let measured = existing.as_ref().map(Measured::of_cluster).transpose()?.unwrap_or_default();
     refusals.extend(preflight::judge(&draft, &facts, &seen, mark.as_ref(), &measured, base_mib, host.free_disk_mib()));
     refusals.extend(old.as_ref().and_then(|old| resize::memory_refusal(old, &draft, &facts)));
     refusals.extend(network::refusals(&host, &facts, &seen.networks, &draft, old.is_some(), events).await?);

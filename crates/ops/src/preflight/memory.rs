@@ -2,11 +2,15 @@
 //! what KSM has merged.
 
 use super::{Refusal, Subject, owned};
-use crate::snapshot::record::{Compatibility, Record, State};
+use crate::error::OpError;
+use crate::snapshot::golden_record;
+use crate::snapshot::record::Record;
 use ktcw_clients::libvirt::{DomainState, HostFacts, ObservedDomain, ObservedHost, Owner};
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::spec::{NodeName, Role};
+use ktcw_model::step::{NodeStep, StepId};
 use ktcw_state::ClusterDir;
+use ktcw_state::journal::{Entry, History, Phase};
 use std::collections::BTreeMap;
 
 /// Memory of a QEMU process in addition to the guest's memory.
@@ -22,29 +26,42 @@ pub fn resident_mib(node: &NodePlan) -> u64 {
     u64::from(guest) + QEMU_OVERHEAD_MIB + domain.translations_mib.map_or(0, u64::from)
 }
 
-/// Host memory that the VMs of a cluster used when a snapshot was saved, in MiB.
+/// Host memory that the VMs of a cluster have used, in MiB.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Measured(pub BTreeMap<NodeName, u64>);
+pub struct Measured(BTreeMap<NodeName, u64>);
 
 impl Measured {
+    /// For VMs that continue from a snapshot.
     pub fn of(snapshot: &Record) -> Measured {
         Measured(snapshot.resident_mib.clone())
     }
 
-    /// From the newest snapshot of `plan`. Empty for a new cluster, and after its nodes or their sizes have changed.
-    pub fn latest(dir: Option<&ClusterDir>, plan: &Plan, facts: &HostFacts) -> Measured {
-        // The estimate can stand in for a record that cannot be read.
-        let records = dir.and_then(|dir| dir.load_snapshots::<Record>().ok()).unwrap_or_default();
-        let fits = |record: &Record| record.fits.differs(&Compatibility::of(&record.restored_plan(plan), facts)).is_empty();
-        let usable = records
-            .into_iter()
-            .filter_map(|(_, record)| record.ok())
-            .filter(|record| record.state == State::Complete && fits(record));
-        usable.max_by_key(|record| record.taken).as_ref().map(Measured::of).unwrap_or_default()
+    /// For VMs that boot: what `stop` has measured. VMs that are new, or have crashed, have no measurement.
+    pub fn at_stop(history: &History) -> Measured {
+        let mut measured = BTreeMap::new();
+        for record in &history.records {
+            let Entry::Step { step: StepId::Node(step, node), phase: Phase::Begin, detail, .. } = &record.entry else { continue };
+            match (step, detail["resident_mib"].as_u64()) {
+                (NodeStep::Stop, Some(mib)) => measured.insert(node.clone(), mib),
+                (NodeStep::Start | NodeStep::Remove, _) => measured.remove(node),
+                _ => None,
+            };
+        }
+        Measured(measured)
+    }
+
+    /// For the next `up` of a cluster.
+    pub fn of_cluster(dir: &ClusterDir) -> Result<Measured, OpError> {
+        let history = dir.history()?;
+        if golden_record::is_down(&history) {
+            return Ok(golden_record::record(dir)?.as_ref().map(Measured::of).unwrap_or_default());
+        }
+        Ok(Measured::at_stop(&history))
     }
 
     fn need_mib(&self, node: &NodePlan) -> u64 {
-        self.0.get(&node.name).copied().unwrap_or_else(|| resident_mib(node))
+        // libvirt reports 0 if it cannot measure a VM.
+        self.0.get(&node.name).copied().filter(|mib| *mib > 0).unwrap_or_else(|| resident_mib(node))
     }
 }
 

@@ -112,27 +112,25 @@ fn only_vms_that_are_not_running_need_memory() {
 }
 
 #[test]
-fn the_newest_snapshot_of_the_same_plan_replaces_the_estimate() {
-    use crate::snapshot::record::{Compatibility, Name, Record, State};
-    let (host, plan, place) = (FakeHost::new(), sample(3, 2), tempfile::tempdir().expect("a directory"));
-    let (dir, lock) = ktcw_state::ClusterDir::create(place.path(), &plan.spec, "up", jiff::Timestamp::now()).expect("created");
-    let snapshots = [
-        (&plan, State::Complete, 900),
-        (&plan, State::Complete, 700),
-        (&plan, State::Making, 1),
-        (&sample(3, 1), State::Complete, 1),
-    ];
-    for (second, (of, state, mib)) in (0..).zip(snapshots) {
-        let (name, taken) =
-            (Name::parse(&format!("s{second}")).expect("a name"), jiff::Timestamp::from_second(second).expect("a time"));
-        let begun = Record::begun(name.clone(), Compatibility::of(of, &facts(&host, 0)), Default::default(), taken);
-        let resident_mib = of.nodes.iter().map(|node| (node.name.clone(), mib)).collect();
-        dir.save_snapshot(&lock, name.as_str(), &Record { state, resident_mib, ..begun }).expect("saved");
+fn the_memory_at_the_last_stop_replaces_the_estimate_until_the_next_start() {
+    use ktcw_model::step::NodeStep;
+    use ktcw_state::journal::{self, Journal};
+    let (host, plan, place) = (FakeHost::new(), sample(1, 1), tempfile::tempdir().expect("a directory"));
+    let (path, worker) = (place.path().join("journal.jsonl"), plan.workers().next().expect("a worker"));
+    let (journal, _) = Journal::open(&path, Uuid::from_u128(1), "stop").expect("opens");
+    let seen = host.observe().expect("observed");
+    let needs = |mib| {
+        let measured = Measured::at_stop(&journal::read(&path).expect("reads"));
+        let judged = |free| about(&judge_start(&plan, &facts(&host, free), &seen, None, &measured, Some(worker)));
+        assert_eq!((judged(mib), judged(mib - 1)), (vec![], vec![Subject::Memory]), "{measured:?}");
+    };
+    for (measured, need) in [(900, 900), (0, 1120), (700, 700)] {
+        let detail = serde_json::json!({ "resident_mib": measured });
+        journal.begin_with(NodeStep::Stop.of(&worker.name), Some(&worker.name), detail).expect("written");
+        needs(need);
     }
-    let (measured, seen) = (Measured::latest(Some(&dir), &plan, &facts(&host, 0)), host.observe().expect("observed"));
-    let judged = |free| about(&judge_start(&plan, &facts(&host, free), &seen, None, &measured, None));
-    assert_eq!((judged(5 * 700), judged(5 * 700 - 1)), (vec![], vec![Subject::Memory]));
-    assert_eq!(Measured::latest(Some(&dir), &sample(3, 3), &facts(&host, 0)), Measured::default());
+    journal.begin(NodeStep::Start.of(&worker.name), Some(&worker.name)).expect("written");
+    needs(1120);
 }
 
 /// `start --node worker-0` while two workers are off and there is memory for one.
