@@ -19,6 +19,7 @@ use crate::session;
 use crate::snapshot::golden::{self, SaveOutcome};
 use crate::{lab, resolve, snapshot, verify};
 use ktcw_clients::libvirt::Host;
+use ktcw_clients::ssh::reseed::reseed;
 use ktcw_health::Since;
 use ktcw_model::event::{Event, Events, Stage, Verdict};
 use ktcw_model::plan::Plan;
@@ -137,7 +138,13 @@ pub async fn converge(env: &Env, request: ConvergeRequest, events: &Events) -> R
             Keyring::prune_user_files(&dir.pki(), &files)?;
         }
         apply::mark_nodes_added(&run.journal, &history)?;
-        // The steps have checked every clock and corrected it where needed.
+        if history.is_unfinished(&ClusterStep::Clocks.into()) || history.is_unfinished(&ClusterStep::ResumeAfterSnapshot.into()) {
+            // A restore may have been interrupted. The steps have corrected the clocks, but not reseeded the VMs.
+            for node in &plan.nodes {
+                let reseeded = reseed(&*world.guest, &node.name, plan.timers.probe_deadline()).await?;
+                reseeded.map_err(|why| OpError::failed(format!("{}: {why}", node.name)))?;
+            }
+        }
         power::mark_clocks_synced(&run.journal, &history)?;
     }
     let Run { host, only, stop, applied, journal, .. } = run;
