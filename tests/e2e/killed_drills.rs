@@ -6,6 +6,7 @@ use crate::excuses::healthy;
 use crate::rig::{Rig, step};
 use crate::running_drill::{RunningDrill, residue};
 use ktcw_drill::model::catalogue::built_in;
+use ktcw_drill::run::options::HOLDING;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -27,23 +28,23 @@ pub type Row = (&'static str, &'static str, usize, u64, Next);
 pub const ALL: [Row; 30] = [
     ("leader-kill", "kill etcd", 1, 0, Repair),
     ("quorum-loss", "kill etcd", 2, 0, Drill("move-leader")),
-    ("apiserver-kill", "keeping the fault active for", 1, 0, Repair),
-    ("lease-holder-kill", "keeping the fault active for", 1, 0, Up),
+    ("apiserver-kill", HOLDING, 1, 0, Repair),
+    ("lease-holder-kill", HOLDING, 1, 0, Up),
     ("leader-stop", "stop etcd", 1, 0, Up),
-    ("kubelet-stop", "keeping the fault active for", 1, 0, Drill("move-leader")),
-    ("leader-pause", "keeping the fault active for", 1, 0, Drill("follower-kill")),
-    ("leader-freeze", "keeping the fault active for", 1, 0, Repair),
+    ("kubelet-stop", HOLDING, 1, 0, Drill("move-leader")),
+    ("leader-pause", HOLDING, 1, 0, Drill("follower-kill")),
+    ("leader-freeze", HOLDING, 1, 0, Repair),
     ("leader-freeze", "resume", 1, 0, Up),
-    ("leader-power-off", "keeping the fault active for", 1, 0, Repair),
+    ("leader-power-off", HOLDING, 1, 0, Repair),
     ("blackout", "power off", 2, 0, Up),
     ("worker-power-off", "power on", 1, 0, Repair),
     ("move-leader", "move leadership", 1, 0, Repair),
     ("rolling-restart", "wait until all members follow", 2, 0, Drill("move-leader")),
     ("leader-flap", "kill the leader", 1, 10, Repair),
-    ("isolate-leader", "keeping the fault active for", 1, 0, Up),
+    ("isolate-leader", HOLDING, 1, 0, Up),
     ("split-all", "drop packets", 2, 0, KilledRepair(1)),
-    ("slow-link", "keeping the fault active for", 1, 0, Repair),
-    ("stalled-disk", "keeping the fault active for", 1, 0, Up),
+    ("slow-link", HOLDING, 1, 0, Repair),
+    ("stalled-disk", HOLDING, 1, 0, Up),
     ("full-quota", "with a quota of", 2, 0, Repair),
     ("full-quota", "fill the etcd database", 1, 2, Up),
     ("full-quota", "compact", 1, 0, KilledRepair(4)),
@@ -52,9 +53,9 @@ pub const ALL: [Row; 30] = [
     ("disaster-restore", "save a snapshot", 1, 0, Repair),
     ("disaster-restore", "delete etcd's data", 2, 0, KilledRepair(6)),
     ("disaster-restore", "restore the snapshot", 1, 3, Repair),
-    ("clock-skew", "keeping the fault active for", 1, 0, Up),
+    ("clock-skew", HOLDING, 1, 0, Up),
     ("cert-expiry", "give", 1, 3, Repair),
-    ("cert-expiry", "keeping the fault active for", 1, 0, Drill("move-leader")),
+    ("cert-expiry", HOLDING, 1, 0, Drill("move-leader")),
 ];
 
 /// The catalogue's fault kinds that no row covers.

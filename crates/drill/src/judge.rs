@@ -176,7 +176,9 @@ fn figures(record: &Record, checked: &Checked) -> Figures {
         .filter(|op| marks.settled != At::ZERO && op.inv >= marks.settled)
         .map(|op| op.latency())
         .collect();
-    let gaps = gaps_longer_than(&acks, marks.inject, end, record.baseline.p99 * 5);
+    // The writers of an upgrade pause for longer than that.
+    let pause = if record.upgrade.is_some() { record.baseline.interval } else { Duration::ZERO };
+    let gaps = gaps_longer_than(&acks, marks.inject, end, (record.baseline.p99 * 5).max(pause));
     let no_violations = checked.violations.is_empty();
     let known = !matches!(record.after.log_source, LogSource::Missing(_));
     Figures {

@@ -35,7 +35,7 @@ use crate::model::time_bounds::Timing;
 use crate::run::admin::perform;
 use crate::run::etcd::{EtcdCluster, read_prefix};
 use crate::run::load::Load;
-use crate::run::options::{Options, RunError, Stage};
+use crate::run::options::{HOLDING, Options, RunError, Stage};
 use crate::run::phases::{Phases, Running, names};
 use crate::run::repair::{disarm_if_repaired, leftovers, perform_each, undo};
 use crate::run::settle::kube_timeout;
@@ -161,7 +161,7 @@ impl Phases<'_> {
         self.record.marks.injected = self.clock.now();
         self.check_claims(&script, false).await;
         self.record.marks.proven = self.clock.now();
-        self.report_stage(Stage::Hold(hold), &format!("keeping the fault active for {}", human(hold)));
+        self.report_stage(Stage::Hold(hold), &format!("{HOLDING} {}", human(hold)));
         sleep(hold).await;
         self.check_claims(&script, true).await;
         Ok(())

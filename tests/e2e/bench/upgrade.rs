@@ -5,6 +5,9 @@ use crate::rig::{Remove, Rig, step};
 use crate::upgrade::{OLD, upgrade};
 use serde_json::{Value, json};
 
+/// Exit code of a drill that proves nothing, for example on a busy host.
+const INVALID: i32 = 4;
+
 /// `KTCW_UPGRADE_ROUNDS`: how often to upgrade and go back (default: 20). A lost write fails the run.
 #[test]
 fn upgrades_there_and_back() {
@@ -12,7 +15,10 @@ fn upgrades_there_and_back() {
     let rig = Rig::native("bench");
     let _guard = Remove(&rig);
     let up_s = rig.up(&SIZE).exits(0).took.as_secs_f64();
-    let drill = |name| rig.run(&["drill", "run", name, "--format", "json"]).json()["judgement"]["figures"].take();
+    let drill = |name| {
+        let mut runs = (0..3).map(|_| rig.run_json(&["drill", "run", name]));
+        runs.find(|run| run.code != INVALID).expect("a valid run").json()["judgement"]["figures"].take()
+    };
     let (move_leader_s, kill_s) = (write_gap(&drill("move-leader")), api_gap(&drill("apiserver-kill")));
     rig.run(&["down", "--yes"]).exits(0);
 

@@ -7,6 +7,7 @@ use crate::excuses::{healthy, slow};
 use crate::killed_drills::{Next, killed_and_repaired};
 use crate::rig::{keep, step};
 use crate::running_drill::{RunningDrill, residue};
+use ktcw_drill::run::options::HOLDING;
 use ktcw_ops::Reason;
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ fn refused_drills_inject_nothing() {
 fn a_running_drill_excludes_others_and_ctrl_c_repairs() {
     let cluster = ready();
     healthy(&cluster);
-    let mut running = RunningDrill::at(&cluster, "isolate-leader", "keeping the fault active for", 1);
+    let mut running = RunningDrill::at(&cluster, "isolate-leader", HOLDING, 1);
     cluster.run(&["drill", "run", "leader-kill"]).exits(75).mentions("drill run isolate-leader");
     cluster.run(&["drill", "repair"]).exits(75);
     assert_eq!(running.end("INT"), Some(130));
@@ -69,6 +70,6 @@ fn another_leader_is_elected_and_no_write_is_lost() {
 #[test]
 fn a_killed_drill_is_repaired_and_leaves_nothing() {
     let cluster = ready();
-    killed_and_repaired(&cluster, ("isolate-leader", "keeping the fault active for", 1, 0, Next::Repair));
+    killed_and_repaired(&cluster, ("isolate-leader", HOLDING, 1, 0, Next::Repair));
     cluster.unchanged();
 }

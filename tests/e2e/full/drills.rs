@@ -7,6 +7,7 @@ use crate::excuses::{crashed_in, crashes_during, excuse, healthy, of_the_host, o
 use crate::killed_drills::{ALL, killed_and_repaired, kinds_without_a_row};
 use crate::rig::{Remove, Rig, eventually, keep, libvirt_names, mode, step, virsh};
 use crate::running_drill::{CONTROLLERS, RunningDrill, on, residue};
+use ktcw_drill::run::options::HOLDING;
 use serde_json::json;
 use std::time::Duration;
 
@@ -94,7 +95,7 @@ fn nobody_repairs_and_the_guests_do() {
     rig.up(three_members()).exits(0);
     for name in TIMED {
         healthy(&rig);
-        RunningDrill::at(&rig, name, "keeping the fault active for", 1).end("KILL");
+        RunningDrill::at(&rig, name, HOLDING, 1).end("KILL");
         // The timers themselves, and what they keep, are there until they have gone off.
         let left = || CONTROLLERS.iter().flat_map(|node| on(&rig, node)).collect::<Vec<String>>();
         assert!(!left().is_empty(), "{name} is in force");
@@ -115,7 +116,7 @@ fn nobody_repairs_and_the_watch_does() {
     let timeout = Duration::from_secs(if mode() == "tcg" { 900 } else { 120 });
     for name in undone_from_outside() {
         healthy(&rig);
-        RunningDrill::at(&rig, name, "keeping the fault active for", 1).end("KILL");
+        RunningDrill::at(&rig, name, HOLDING, 1).end("KILL");
         let running = || virsh(&["list", "--state-running", "--name"]).exits(0).out.split_whitespace().count();
         assert_eq!(running(), 2, "{name} is in force");
         let took = eventually("all machines run again", Duration::from_secs(240), || running() == 3);
@@ -143,7 +144,7 @@ fn down_takes_whatever_a_killed_drill_has_left() {
         let _guard = Remove(&rig);
         rig.up(three_members()).exits(0);
         healthy(&rig);
-        RunningDrill::at(&rig, name, "keeping the fault active for", 1).end("KILL");
+        RunningDrill::at(&rig, name, HOLDING, 1).end("KILL");
         let down = rig.run(&["down", "--yes"]).exits(0);
         assert!(!rig.dir().exists(), "{name}");
         assert_eq!(libvirt_names(), before, "{name}");

@@ -35,7 +35,7 @@ fn a_worker_comes_and_goes(rig: &Rig, workers: u8) {
     let before = boots(rig, &others);
     let added = rig.run(&["node", "add"]).exits(0);
     step(&format!("{name} added and verified in {:.1} s", added.took.as_secs_f64()));
-    rig.run(&["kubectl", "get", "node", &name]).exits(0).mentions("Ready");
+    rig.run(&["kubectl", "wait", "--for=condition=Ready", "node", &name]).exits(0);
     let asked = format!("{workers}");
     rig.refuses(&["up", "--workers", &asked], Reason::CannotChange).exits(2).mentions(&format!("ktcw-vm node remove {name}"));
     let removed = rig.run(&["node", "remove", &name, "--yes"]).exits(0);
@@ -125,16 +125,17 @@ fn made_anew_it_has_no_part(rig: &Rig) {
     rig.run(&["snapshot", "save", "earlier", "--etcd-only"]).exits(0);
     step("a new machine has no part in an older snapshot");
     rig.run(&["node", "add"]).exits(0);
-    rig.run(&["snapshot", "save", "before"]).exits(0);
+    rig.run(&["snapshot", "save", "with-worker"]).exits(0);
     rig.run(&["snapshot", "save", "store", "--etcd-only"]).exits(0);
-    rig.run(&["node", "remove", "worker-1", "--yes"]).exits(0).mentions("before");
-    rig.refuses(&["snapshot", "restore", "before"], Reason::Incompatible).exits(69).mentions("worker-1");
+    rig.run(&["node", "remove", "worker-1", "--yes"]).exits(0).mentions("with-worker");
+    rig.refuses(&["snapshot", "restore", "with-worker"], Reason::Incompatible).exits(69).mentions("worker-1");
     rig.run(&["node", "add"]).exits(0);
     let journal = rig.journal();
-    rig.refuses(&["snapshot", "restore", "before"], Reason::Incompatible).exits(69).mentions("worker-1");
+    rig.refuses(&["snapshot", "restore", "with-worker"], Reason::Incompatible).exits(69).mentions("worker-1");
     assert!(rig.journal() == journal, "the refused restore has begun a step");
-    rig.run(&["snapshot", "list", "-o", "json"]).exits(0).mentions("worker-1");
-    rig.run(&["snapshot", "delete", "before"]).exits(0);
+    let row = rig.snapshots().into_iter().find(|row| row["snapshot"]["name"] == "with-worker").expect("the snapshot");
+    assert!(row["obstacle"].to_string().contains("worker-1"), "{row}");
+    rig.run(&["snapshot", "delete", "with-worker"]).exits(0);
     step("a removal that is killed is over when it is typed again");
     rig.killed_at(&["node", "remove", "worker-1", "--yes"], "✓ drain worker-1");
     rig.run(&["node", "remove", "worker-1", "--yes"]).exits(0);
@@ -147,7 +148,7 @@ fn made_anew_it_has_no_part(rig: &Rig) {
     step("nor does one of earlier lose a node that has come since");
     rig.run(&["node", "add"]).exits(0);
     rig.run(&["snapshot", "restore", "earlier"]).exits(0);
-    rig.run(&["kubectl", "get", "node", "worker-1"]).exits(0).mentions("Ready");
+    rig.run(&["kubectl", "wait", "--for=condition=Ready", "node", "worker-1"]).exits(0);
     rig.run(&["snapshot", "delete", "earlier"]).exits(0);
     rig.run(&["node", "remove", "worker-1", "--yes"]).exits(0);
 }

@@ -22,18 +22,27 @@ fn starts_from_memory(rig: &Rig) -> bool {
     loaded
 }
 
+/// Deletes all memory images but these, so that a failed run does not spoil the next one.
+struct KeepOnly(BTreeSet<PathBuf>);
+
+impl Drop for KeepOnly {
+    fn drop(&mut self) {
+        memory_images().difference(&self.0).for_each(|file| drop(std::fs::remove_file(file)));
+    }
+}
+
 #[test]
 fn a_damaged_memory_image_is_deleted_and_the_vm_boots() {
     let rig = Rig::native("damaged");
-    let (_guard, others) = (Remove(&rig), memory_images());
+    let (_guard, others) = (Remove(&rig), KeepOnly(memory_images()));
     assert!(starts_from_memory(&rig));
 
-    let own: Vec<PathBuf> = memory_images().difference(&others).cloned().collect();
+    let own: Vec<PathBuf> = memory_images().difference(&others.0).cloned().collect();
     let root = own.iter().max_by_key(|file| file.metadata().expect("a file").len()).expect("a new memory image");
     // The disk stays valid, and only QEMU notices that the saved state has lost its magic number.
     let magic = std::fs::read(root).expect("read").windows(8).position(|bytes| bytes == b"QEVM\0\0\0\x03").expect("saved state");
     std::fs::File::options().write(true).open(root).and_then(|file| file.write_all_at(b"none", magic as u64)).expect("written");
 
     assert!(!starts_from_memory(&rig));
-    assert_eq!(memory_images(), others);
+    assert_eq!(memory_images(), others.0);
 }

@@ -1,5 +1,6 @@
 //! Upgrades that are refused, interrupted, hit by power failures, or rolled back with their data.
 
+use crate::excuses::healthy;
 use crate::rig::{Remove, Rig, command, eventually, virsh};
 use crate::upgrade::{OLD, create, runs, upgrade};
 use ktcw_ops::Reason;
@@ -52,6 +53,7 @@ fn a_large_cluster_is_upgraded_although_the_command_dies_in_each_phase() {
     let rig = Rig::native("large");
     let _guard = Remove(&rig);
     rig.up(&[&["--etcd", "5", "--workers", "3", "--addons", "none"][..], &OLD].concat()).exits(0);
+    healthy(&rig);
     rig.killed_at(&["upgrade"], "restarting etcd");
     rig.refuses(&["node", "add"], Reason::Unfinished).exits(1).mentions("ktcw-vm upgrade");
     assert!(rig.interrupted_at(&["upgrade"], "restarting kube-apiserver").contains("ktcw-vm upgrade --back"));

@@ -145,9 +145,7 @@ fn machine_leftover(node: &NodeName, state: Option<DomainState>) -> Option<Lefto
         None => ("a VM missing in libvirt", Act::PowerOn { node: node.clone() }),
         Some(DomainState::Paused) => ("a suspended VM", Act::Resume { node: node.clone() }),
         // Not caused by a drill. Resuming fails as long as the host's disk is full.
-        Some(DomainState::PausedIoError) => {
-            ("a VM paused after a disk write error on the host", Act::Resume { node: node.clone() })
-        }
+        Some(DomainState::PausedIoError) => ("a VM paused by a host disk error", Act::Resume { node: node.clone() }),
         _ => ("a powered-off VM", Act::PowerOn { node: node.clone() }),
     };
     Some(Leftover { node: node.clone(), what: what.to_owned(), undo })

@@ -11,6 +11,7 @@ use crate::model::kube::{ApiEndpoint, ApiProbe};
 use crate::model::record::{Marks, Record};
 use ktcw_model::event::Verdict;
 use ktcw_model::plan::lease_holder;
+use ktcw_model::plural::counted;
 use ktcw_model::spec::NodeName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -204,7 +205,7 @@ fn pods(record: &Record, fate: PodExpectation) -> Check {
             if before.is_empty() {
                 Check::new("pods", title, Verdict::Unknown, format!("there were no pods to check{suffix}"))
             } else if wrong.is_empty() {
-                Check::new("pods", title, Verdict::Pass, format!("{} pods{suffix}", before.len()))
+                Check::new("pods", title, Verdict::Pass, format!("{}{suffix}", counted(before.len(), "pod")))
             } else {
                 Check::new("pods", title, Verdict::Fail, format!("{}{suffix}", examples(&wrong)))
             }

@@ -11,6 +11,7 @@ use crate::model::record::{LogSource, Record};
 use crate::model::script_actions::Act;
 use ktcw_clients::etcd::Id;
 use ktcw_model::event::Verdict;
+use ktcw_model::plural::counted;
 use ktcw_model::spec::NodeName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -431,7 +432,7 @@ pub fn i11_bystanders(record: &Record) -> Option<Check> {
                 }
                 // If all nodes were affected, there are no pods to check here.
                 if !healthy.is_empty() {
-                    seen.push(format!("{} pods{}", healthy.len(), unchecked_pods_suffix(&unhealthy)));
+                    seen.push(format!("{}{}", counted(healthy.len(), "pod"), unchecked_pods_suffix(&unhealthy)));
                 }
             }
             (Some(Err(error)), _) | (_, Some(Err(error))) => unknown.push(error.clone()),

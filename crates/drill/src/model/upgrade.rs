@@ -13,6 +13,9 @@ pub struct UpgradeRecord {
     pub steps: Vec<TimedStep>,
     /// When a watch through the virtual address received events.
     pub watch_events: Vec<At>,
+    /// How long the snapshot had suspended all VMs before the measurements began, in milliseconds. `None`: this run took no snapshot.
+    #[serde(default)]
+    pub suspended_ms: Option<u64>,
 }
 
 /// The upgrade of etcd or Kubernetes on one node.

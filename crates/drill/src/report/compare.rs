@@ -15,7 +15,9 @@ pub fn compare(a: &Report, b: &Report) -> String {
     }
     let _ = writeln!(out, "  {:26} {:>14} {:>14}", "", "A", "B");
     let _ = writeln!(out, "  {:26} {:>14} {:>14}", "verdict", short(a), short(b));
-    for ((name, left, _), (_, right, _)) in key_figures(a).into_iter().zip(key_figures(b)) {
+    let of_b = key_figures(b);
+    for (name, left, _) in key_figures(a) {
+        let right = of_b.iter().find(|(other, ..)| *other == name).map_or("–", |(_, right, _)| right);
         let _ = writeln!(out, "  {name:26} {left:>14} {right:>14}");
     }
     let count = |name: &str, of: &dyn Fn(&Report) -> usize| format!("  {name:26} {:>14} {:>14}\n", of(a), of(b));

@@ -111,6 +111,8 @@ pub fn key_figures(report: &Report) -> Vec<(&'static str, String, String)> {
             ("time to full membership", us(figures.time_to_full_membership_us), gate("membership")),
         ],
     });
+    let suspended = report.record.upgrade.as_ref().and_then(|upgrade| upgrade.suspended_ms).map(Duration::from_millis);
+    rows.extend(suspended.map(|time| ("suspended for the snapshot", human(time), "–".to_owned())));
     let takeover = report.judgement.checks.iter().find(|check| check.id == "takeover" && check.verdict == Verdict::Pass);
     rows.extend(takeover.map(|check| ("time to take over", check.seen.clone(), gate("takeover"))));
     rows.push(("lost acknowledged writes", lost, "0".to_owned()));

@@ -74,3 +74,6 @@ pub enum RunError {
 
 /// Name of the snapshot file in `Options::directory`.
 pub const SNAPSHOT: &str = "snapshot.db";
+
+/// Begins the progress line of `Stage::Hold`.
+pub const HOLDING: &str = "keeping the fault active for";

@@ -139,7 +139,7 @@ async fn healthy_kubernetes(kube: &dyn Kube, timeout: Duration) -> Result<KubeVi
             Err(error) => Readiness::NotYet(error),
         }
     };
-    let waited = wait::until("every API server and node ready", timeout, Duration::from_secs(1), |_| (), look);
+    let waited = wait::until("ready (API servers and nodes)", timeout, Duration::from_secs(1), |_| (), look);
     waited.await.map_err(|error| error.to_string())
 }
 

@@ -60,7 +60,8 @@ pub async fn measure<S: Display>(
         phases.record.after.leftovers = leftovers(injector, &[]).await.map_err(|error| error.to_string());
     }
     drop(watcher);
-    phases.record.upgrade = Some(UpgradeRecord { steps: finished, watch_events: received.try_iter().collect() });
+    phases.record.upgrade =
+        Some(UpgradeRecord { steps: finished, watch_events: received.try_iter().collect(), suspended_ms: None });
     let (record, _nothing_to_undo) = phases.finish(ended.is_none()).await;
     ended.map(|_| record).ok_or(RunError::Interrupted)
 }

@@ -206,7 +206,7 @@ pub(super) fn addons(names: &[String], existing: &[String], problems: &mut Vec<P
     let wanted: Vec<&str> = names.iter().map(String::as_str).filter(|name| *name != "none").collect();
     for name in wanted.iter().filter(|name| !known.contains(name)) {
         let suggestion = did_you_mean(name, known.iter().copied());
-        reject(format!("there is no add-on {name:?}{suggestion}; accepted: none, {}", known.join(", ")));
+        reject(format!("there is no add-on {name:?}; accepted: none, {}{suggestion}", known.join(", ")));
     }
     let stays = |name: &str| existing.iter().any(|existing| existing == name);
     known.into_iter().filter(|name| wanted.contains(name) || stays(name)).map(str::to_owned).collect()

@@ -169,7 +169,7 @@ fn check_disk_space(store: u64, free: u64) -> Result<(), String> {
     if need <= free {
         return Ok(());
     }
-    Err(format!("etcd's data takes {} MiB and {need} MiB must be free; {free} MiB are", need - RESERVE_MIB))
+    Err(format!("the etcd snapshot needs {need} MiB of disk space, but only {free} MiB are free"))
 }
 
 /// Checks the file that etcd sent and writes its record, which completes the save.

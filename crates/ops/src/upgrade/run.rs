@@ -44,9 +44,7 @@ pub async fn run(prepared: &Prepared, options: RunOptions, observer: &mut dyn Ru
     prepared.check()?;
     let Prepared { cluster, upgrade, steps, .. } = prepared;
     let session = &cluster.session;
-    if prepared.takes_snapshot() {
-        save_snapshot(cluster, upgrade).await?;
-    }
+    let suspended_ms = if prepared.takes_snapshot() { Some(save_snapshot(cluster, upgrade).await?) } else { None };
     let context = drill_context(cluster)?;
     upgrade.begin(&context.log.journal)?;
     let (steps, later) = steps.split_at(options.stop_after.unwrap_or(usize::MAX).min(steps.len()));
@@ -58,9 +56,11 @@ pub async fn run(prepared: &Prepared, options: RunOptions, observer: &mut dyn Ru
         let steps = if prepared.is_midway {
             or_interrupted(&cluster.stop, unfinished, recover(&mut upgrader, steps)).await??
         } else {
+            // A large cluster may need a moment after the snapshot.
+            or_interrupted(&cluster.stop, unfinished, context.settle()).await??;
             steps
         };
-        if steps.is_empty() { Ok(None) } else { measure(&mut upgrader, steps, observer).await.map(Some) }
+        if steps.is_empty() { Ok(None) } else { measure(&mut upgrader, steps, suspended_ms, observer).await.map(Some) }
     };
     let measured =
         work.await.map_err(|error| error.left(unfinished).hint(unfinished_upgrade_hint(session.plan.cluster.as_str())))?;
@@ -77,16 +77,17 @@ pub async fn run(prepared: &Prepared, options: RunOptions, observer: &mut dyn Ru
     Ok(Upgraded { remaining_steps: later.len(), measured, health })
 }
 
-/// Replaces the snapshot of an earlier upgrade from the same versions.
-async fn save_snapshot(cluster: &LockedCluster, upgrade: &Upgrade) -> Result<(), OpError> {
+/// Replaces the snapshot of an earlier upgrade from the same versions. Returns how long the VMs were suspended, in milliseconds.
+async fn save_snapshot(cluster: &LockedCluster, upgrade: &Upgrade) -> Result<u64, OpError> {
     let (name, env) = (upgrade.snapshot().map_err(OpError::failed)?, &cluster.session.env);
     if named(&cluster.session.dir, &name).is_ok() {
         let (journal, _) = cluster.journal(Command::Upgrade.words())?;
         snapshot::remove(&context(cluster, &journal, &|text| env.status(text)), &name).await?;
     }
     let request = SaveRequest { name, note: Some(format!("before the upgrade to {}", upgrade.to)), force: true };
-    env.status(&save_opened(cluster, &request).await?.line());
-    Ok(())
+    let saved = save_opened(cluster, &request).await?;
+    env.status(&saved.line());
+    Ok(saved.record.stood_ms)
 }
 
 /// Makes the cluster healthy after an interruption, which measurements require. Returns the steps that are left.
@@ -115,6 +116,7 @@ async fn recover<'a>(upgrader: &mut NodeUpgrader<'_>, mut steps: &'a [Step]) -> 
 async fn measure(
     upgrader: &mut NodeUpgrader<'_>,
     steps: &[Step],
+    suspended_ms: Option<u64>,
     observer: &mut dyn RunObserver,
 ) -> Result<DrillOutcome, OpError> {
     let (context, upgrade) = (upgrader.context, upgrader.upgrade);
@@ -129,7 +131,7 @@ async fn measure(
     options.kube = Some(Arc::new(ApiProbes { only_vip: true, ..(*context.kube).clone() }));
     let perform = async |step: &Step| upgrader.perform(step).await.map_err(|error| error.message);
     let etcd = context.current_etcd_cluster();
-    let record = match ktcw_drill::run::upgrade::measure(&drill, &etcd, &context.machines, &options, steps, perform).await {
+    let mut record = match ktcw_drill::run::upgrade::measure(&drill, &etcd, &context.machines, &options, steps, perform).await {
         Ok(record) => record,
         Err(RunError::NotStarted | RunError::Interrupted) => return Err(OpError::new(Kind::Interrupted, "interrupted")),
         Err(RunError::Unhealthy(why) | RunError::Leftovers(why)) => {
@@ -137,6 +139,9 @@ async fn measure(
         }
         Err(error) => return Err(OpError::failed(error)),
     };
+    if let Some(upgrade) = &mut record.upgrade {
+        upgrade.suspended_ms = suspended_ms;
+    }
     let report = Report::new(record);
     let (failure, outcome) = (report.record.aborted.clone(), outcome(&report));
     judged(&context.env, observer, &context.dir, report);
