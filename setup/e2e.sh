@@ -24,7 +24,8 @@ cd "$root"
 
 suite=${1:-}
 [ $# -eq 0 ] || shift
-profile=debug cargo_flags=(--locked)
+# With --workspace, dependencies get the same features as in `make test`, so nothing is compiled twice.
+profile=debug cargo_flags=(--locked --workspace)
 case $suite in
   smoke) deadline=1500 filter=(smoke::) ;;
   e2e) deadline=4000 filter=(--skip smoke:: --skip bench:: --skip soak:: --skip emulated:: --skip full::) ;;
@@ -47,7 +48,7 @@ esac
 
 # Build as the calling user, and before entering the namespace, which has no internet access.
 if [ "${KTCW_E2E_BUILT:-}" != 1 ]; then
-  cargo build "${cargo_flags[@]}" --bin ktcw-vm
+  # This builds the program too.
   cargo test "${cargo_flags[@]}" --test e2e --test libvirt_real --no-run
   "$root/setup/images.sh" "$program"
   # The versions that tests/e2e/upgrade.rs starts with.

@@ -17,7 +17,7 @@ deadline=${KTCW_NATIVE_DEADLINE:-600}
 
 # Build as the calling user, before sudo.
 if [ -z "${KTCW_NATIVE_BINARY:-}" ]; then
-  messages=$(cargo test --locked --test drills_native --no-run --message-format json-render-diagnostics)
+  messages=$(cargo test --locked --workspace --test drills_native --no-run --message-format json-render-diagnostics)
   KTCW_NATIVE_BINARY=$(sed -n 's/.*"name":"drills_native".*"executable":"\([^"]*\)".*/\1/p' <<<"$messages")
   [ -x "$KTCW_NATIVE_BINARY" ] || die 1 "cargo did not build drills_native"
   export KTCW_NATIVE_BINARY

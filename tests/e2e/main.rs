@@ -4,7 +4,7 @@
 //! - `smoke`: one machine, in `make test`.
 //! - `cluster`: one test per case on a shared cluster, in `make e2e`; `down` removes it, `without_kvm` and `bad_input` need none.
 //! - `upgrade`: a cluster with older versions, in `make e2e`.
-//! - `full`: long runs and other clusters, only in `make e2e-full`, which runs everything else too.
+//! - `full` and `cluster::full`: long runs and other clusters, only in `make e2e-full`, which runs everything else too.
 //! - `bench` and `emulated`: `make bench`; `soak`: `make soak`.
 //!
 //! All other modules help these.

@@ -1,7 +1,7 @@
 //! One upgrade and the way back, on a cluster of its own. `full::upgrades` has the obstacles and interruptions.
 
 use crate::cluster::SIZE;
-use crate::excuses::{Consoles, healthy};
+use crate::excuses::{Consoles, crashes_during, excuse, healthy};
 use crate::rig::{Remove, Rig, command, eventually, step};
 use jiff::Timestamp;
 use ktcw_model::step::ClusterStep;
@@ -62,7 +62,7 @@ fn a_cluster_is_upgraded_under_load_and_goes_back() {
         || journal::read(&rig.dir().join("journal.jsonl")).is_ok_and(|now| now.is_unfinished(&ClusterStep::Upgrade.into()));
     let attempt = || {
         std::thread::scope(|scope| {
-            let upgrading = scope.spawn(|| upgrade(&rig, &["--kubernetes", "1.37", "--etcd-version", "3.7"]));
+            let upgrading = scope.spawn(|| upgrade_unless_crashed(&rig, &["--kubernetes", "1.37", "--etcd-version", "3.7"]));
             let (mut answered, mut failed_at) = (0, Vec::new());
             while !upgrading.is_finished() {
                 match (answered > 0 || snapshot_is_saved()).then(answers) {
@@ -72,16 +72,16 @@ fn a_cluster_is_upgraded_under_load_and_goes_back() {
                 }
                 std::thread::sleep(Duration::from_millis(500));
             }
-            upgrading.join().map(|_| (answered, failed_at))
+            upgrading.join().expect("the upgrade succeeds").map(|_| (answered, failed_at))
         })
     };
     let mut result = attempt();
-    if consoles.crashes() > crashes && !result.as_ref().is_ok_and(|(_, failed_at)| failed_at.is_empty()) {
+    if consoles.crashes() > crashes && !result.as_ref().is_some_and(|(_, failed_at)| failed_at.is_empty()) {
         step("the test kernel crashed during the upgrade: going back for a second attempt");
         rig.run(&["upgrade", "--back"]).exits(0);
         result = attempt();
     }
-    let (answered, failed_at) = result.expect("the upgrade succeeds");
+    let (answered, failed_at) = result.expect("the test kernel does not crash in both attempts");
     assert!(answered > 0 && failed_at.is_empty(), "{answered} requests were answered; others failed at {failed_at:?}");
     runs(&rig, "1.37", "3.7");
     rig.refuses(&["upgrade", "--etcd-version", "3.6"], Reason::VersionSkew).exits(2).mentions("3.7").mentions("upgrade --back");
@@ -102,15 +102,25 @@ pub struct Upgraded {
 /// Runs an upgrade that must succeed without losing a write.
 #[track_caller]
 pub fn upgrade(rig: &Rig, options: &[&str]) -> Upgraded {
-    let ran = rig.run(&[&["upgrade", "--format", "json"], options].concat());
+    upgrade_unless_crashed(rig, options).expect("the test kernel does not crash")
+}
+
+/// Like `upgrade`, but returns `None` if the upgrade failed after a crash of the test kernel. A crash never excuses a lost write.
+#[track_caller]
+pub fn upgrade_unless_crashed(rig: &Rig, options: &[&str]) -> Option<Upgraded> {
+    let (ran, crashes) = crashes_during(rig, || rig.run(&[&["upgrade", "--format", "json"], options].concat()));
     step(&rig.run(&["drill", "report", "last"]).out);
+    let report: Value = ran.out.lines().nth(1).map(|line| serde_json::from_str(line).expect("JSON")).unwrap_or_default();
+    if ran.code != 0 && !crashes.is_empty() && excuse(&report["judgement"], true).is_some() {
+        step(&format!("the test kernel crashed at {crashes:?}, and the upgrade failed: {}", ran.err));
+        return None;
+    }
     assert_eq!(ran.code, 0, "{}\n{}", ran.err, ran.out.lines().last().unwrap_or_default());
-    let report: Value = serde_json::from_str(ran.out.lines().nth(1).expect("a report")).expect("JSON");
     let figures = report["judgement"]["figures"].clone();
     assert_eq!((&figures["lost_acknowledged_writes"], &figures["checker"]), (&json!(0), &json!("pass")));
     assert!(figures["acked_writes"].as_u64() > Some(0) && report["record"]["upgrade"]["watch_events"][0].is_number());
     step(&format!("upgrade {} took {:.1} s", options.join(" "), ran.took.as_secs_f64()));
-    Upgraded { seconds: ran.took.as_secs_f64(), figures }
+    Some(Upgraded { seconds: ran.took.as_secs_f64(), figures })
 }
 
 /// Asserts that the cluster is healthy, and that all containers on all nodes have these minor versions.

@@ -2,16 +2,18 @@
 
 use super::{SIZE, judged, median};
 use crate::rig::{Remove, Rig, step};
-use crate::upgrade::{OLD, upgrade};
+use crate::upgrade::{OLD, upgrade_unless_crashed};
 use serde_json::{Value, json};
 
 /// Exit code of a drill that proves nothing, for example on a busy host.
 const INVALID: i32 = 4;
+/// Rounds that may be repeated after a crash of the test kernel.
+const CRASHES: usize = 3;
 
 /// `KTCW_UPGRADE_ROUNDS`: how often to upgrade and go back (default: 20). A lost write fails the run.
 #[test]
 fn upgrades_there_and_back() {
-    let rounds: usize = std::env::var("KTCW_UPGRADE_ROUNDS").map_or(20, |rounds| rounds.parse().expect("a number"));
+    let wanted: usize = std::env::var("KTCW_UPGRADE_ROUNDS").map_or(20, |rounds| rounds.parse().expect("a number"));
     let rig = Rig::native("bench");
     let _guard = Remove(&rig);
     let up_s = rig.up(&SIZE).exits(0).took.as_secs_f64();
@@ -20,15 +22,20 @@ fn upgrades_there_and_back() {
         runs.find(|run| run.code != INVALID).expect("a valid run").json()["judgement"]["figures"].take()
     };
     let (move_leader_s, kill_s) = (write_gap(&drill("move-leader")), api_gap(&drill("apiserver-kill")));
+    step(&format!("up: {up_s:.1} s; write gap of move-leader: {move_leader_s:.2} s; API gap of apiserver-kill: {kill_s:.2} s"));
     rig.run(&["down", "--yes"]).exits(0);
 
     let old_up_s = rig.up(&[SIZE, OLD].concat()).exits(0).took.as_secs_f64();
-    let round = |_| {
-        let there = upgrade(&rig, &[]);
+    let round = |number| {
+        let there = upgrade_unless_crashed(&rig, &[]);
         let back = rig.run(&["upgrade", "--back"]).exits(0);
-        [there.seconds, back.took.as_secs_f64(), write_gap(&there.figures), api_gap(&there.figures)]
+        let seconds =
+            there.map(|there| [there.seconds, back.took.as_secs_f64(), write_gap(&there.figures), api_gap(&there.figures)]);
+        step(&format!("round {number}: upgrade, back, write gap and API gap in seconds: {seconds:.2?}"));
+        seconds
     };
-    let rounds: Vec<[f64; 4]> = (0..rounds).map(round).collect();
+    let rounds: Vec<[f64; 4]> = (1..=wanted + CRASHES).filter_map(round).take(wanted).collect();
+    assert_eq!(rounds.len(), wanted, "the test kernel crashed too often");
     let column = |at: usize| median(&rounds.iter().map(|round| round[at]).collect::<Vec<_>>());
     let figures = [
         ("upgrade / cold up", column(0) / up_s, 1.5, ""),

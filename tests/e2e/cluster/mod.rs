@@ -12,6 +12,7 @@ mod conformance;
 mod creation;
 mod drills;
 mod forks;
+mod full;
 mod images;
 mod labs;
 mod ports;

@@ -1,8 +1,7 @@
-//! Machines that are paused, or lose power all at once.
+//! Machines that are paused.
 
 use super::{NODES, ready};
-use crate::rig::{clocks_are_right, eventually, step, virsh};
-use crate::writer::{all_kept, there, written_while};
+use crate::rig::{clocks_are_right, eventually, step};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -57,27 +56,5 @@ fn top_shows_a_paused_machine_and_does_not_wait_for_it() {
     assert_eq!(of_nodes(&paused.json(), "/machine"), ["running", "running", "paused", "running", "running"]);
     assert!(paused.took < Duration::from_secs(20), "{:?}", paused.took);
     cluster.run(&["resume", "--node", "controller-2", "--no-verify"]).exits(0);
-    cluster.put_back();
-}
-
-/// All machines lose power while a client writes, and this computer's network and pools are off too, as after its reboot.
-#[test]
-fn a_power_failure_of_all_machines_loses_no_acknowledged_write() {
-    let cluster = ready();
-    let ((), acknowledged) = written_while(&cluster, "acked-", 0, || {
-        // Each write starts the program: on a busy computer ten of them take a while.
-        eventually("ten writes", Duration::from_secs(120), || there(&cluster, "acked-").len() >= 10);
-        for node in NODES {
-            virsh(&["destroy", &format!("ha3-{node}")]).exits(0);
-        }
-    });
-    virsh(&["net-destroy", "ktcw-ha3"]).exits(0);
-    for pool in virsh(&["pool-list", "--name"]).exits(0).out.split_whitespace() {
-        virsh(&["pool-destroy", pool]).exits(0);
-    }
-    let started = cluster.run(&["start"]).exits(0);
-    step(&format!("started and verified in {:.1} s", started.took.as_secs_f64()));
-    all_kept(&cluster, "acked-", &acknowledged);
-    cluster.run(&["etcdctl", "del", "acked-", "--prefix"]).exits(0);
     cluster.put_back();
 }

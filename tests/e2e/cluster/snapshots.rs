@@ -1,14 +1,12 @@
-//! Snapshots of all machines and of etcd alone: what is written after a save is gone after its restore.
+//! Snapshots of all machines: what is written after a save is gone after its restore.
 
 use super::{Cluster, NODES, SIZE, ready};
 use crate::excuses::healthy;
 use crate::random::{drawn_since_restore, have_nothing_in_common, start_drawing};
-use crate::rig::{JSON, clocks_are_right, command, eventually, step, virsh};
+use crate::rig::{JSON, clocks_are_right, command, step, virsh};
 use crate::writer::{get, put};
-use ktcw_model::step::ClusterStep;
 use ktcw_ops::Reason;
 use serde_json::Value;
-use std::time::Duration;
 
 const CONTROLLERS: [&str; 3] = [NODES[0], NODES[1], NODES[2]];
 
@@ -102,63 +100,6 @@ fn a_snapshot_of_another_qemu_is_refused(cluster: &Cluster) {
     std::fs::write(&path, older).expect("written");
     cluster.refuses(&["snapshot", "restore", "one"], Reason::Incompatible).exits(69).mentions(&version);
     std::fs::write(&path, record).expect("put back");
-}
-
-/// etcd's own snapshots can be restored also when members have lost their data.
-#[test]
-fn a_snapshot_of_etcd_is_restored_into_members_without_data() {
-    let cluster = ready();
-    put(&cluster, "store", "kept");
-    let saved = cluster.run_json(&["snapshot", "save", "store", "--etcd-only", "-m", "by etcd"]).exits(0).json();
-    assert!(saved["etcd_snapshot"]["revision"].as_i64() > Some(0), "{saved}");
-    assert!(cluster.snapshots().iter().any(|row| row["etcd_snapshot"] == saved["etcd_snapshot"]), "{saved} is listed");
-    cluster.run(&["snapshot", "list"]).exits(0).mentions("by etcd");
-    cluster.refuses(&["snapshot", "save", "store"], Reason::AlreadyExists).exits(2);
-    cluster.refuses(&["snapshot", "fork", "store", "--as", "lab3"], Reason::Incompatible).exits(2);
-    put(&cluster, "store", "written after");
-    cluster.on("controller-1", "systemctl stop etcd && rm -rf /var/lib/etcd/data");
-    let file = cluster.dir().join("etcd-snapshots/store.db");
-    let whole = std::fs::read(&file).expect("the store");
-    assert_eq!(std::os::unix::fs::MetadataExt::mode(&file.metadata().expect("there")) & 0o777, 0o600);
-    let mut broken = whole.clone();
-    broken[700] ^= 1;
-    std::fs::write(&file, broken).expect("written");
-    let journal = cluster.journal();
-    cluster.refuses(&["snapshot", "restore", "store"], Reason::Damaged).exits(1);
-    assert!(cluster.journal() == journal, "the refused restore has begun a step");
-    std::fs::write(&file, whole).expect("put back");
-    let restored = cluster.run(&["snapshot", "restore", "store"]).exits(0);
-    step(&format!("etcd restored and verified in {:.1} s", restored.took.as_secs_f64()));
-    assert_eq!(get(&cluster, "store"), "kept");
-    cluster.run(&["snapshot", "delete", "store"]).exits(0);
-    assert!(!file.exists());
-    cluster.run(&["etcdctl", "del", "store"]).exits(0);
-    cluster.put_back();
-}
-
-/// The program is killed while machines are saved: they are paused then, and the next save removes what is incomplete.
-#[test]
-fn a_killed_save_leaves_the_machines_paused_and_no_snapshot() {
-    let cluster = ready();
-    healthy(&cluster);
-    let list = || cluster.snapshots().iter().map(|one| one["snapshot"]["name"].to_string()).collect::<Vec<_>>();
-    let before = list();
-    cluster.killed_in(&["snapshot", "save", "half"], ClusterStep::CaptureSnapshot);
-    // libvirt finishes what it has begun.
-    eventually("no machine is busy", Duration::from_secs(60), || {
-        NODES.iter().all(|node| virsh(&["domjobinfo", &format!("ha3-{node}")]).out.contains("None"))
-    });
-    assert_eq!(cluster.status()["machines"], "paused");
-    cluster.run(&["status"]).exits(0).mentions("ktcw-vm resume");
-    cluster.refuses(&["snapshot", "save", "more"], Reason::NotRunning).exits(1).mentions("ktcw-vm resume");
-    assert_eq!(list(), before);
-    cluster.run(&["resume", "--no-verify"]).exits(0);
-    assert_eq!(cluster.status()["machines"], "running");
-    for node in NODES {
-        let kept = virsh(&["snapshot-list", "--name", &format!("ha3-{node}")]).exits(0).out;
-        assert_eq!(kept.split_whitespace().collect::<Vec<_>>(), ["ktcw.golden"], "{node}");
-    }
-    cluster.put_back();
 }
 
 /// The disks of the cluster's machines.

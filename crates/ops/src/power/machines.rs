@@ -78,6 +78,12 @@ impl Machines {
         }
     }
 
+    /// Host memory that each running VM uses, in bytes.
+    pub async fn resident_bytes(&self, nodes: Vec<NodePlan>) -> Result<BTreeMap<NodeName, u64>, PowerError> {
+        let sizes = self.each(nodes, |host, domain, _| host.resident_bytes(domain)).await?;
+        Ok(sizes.into_iter().map(|(node, (bytes, _))| (node, bytes)).collect())
+    }
+
     /// Suspends VMs at the same moment. Returns an upper bound for the time between any two.
     pub async fn suspend(&self, nodes: Vec<NodePlan>) -> Result<Duration, PowerError> {
         let done = self.each(nodes, |host, domain, mark| host.suspend(domain, mark)).await?;

@@ -154,7 +154,7 @@ async fn power_off(
     machines.resume(paused.cloned().collect()).await?;
     on_progress(&format!("shutting down {}", on.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")));
     let running = machines.plan.nodes.iter().filter(|node| on.contains(&node.name)).cloned().collect();
-    for (node, (bytes, _)) in machines.each(running, |host, domain, _| host.resident_bytes(domain)).await? {
+    for (node, bytes) in machines.resident_bytes(running).await? {
         // The next start checks that the host has this much memory.
         journal.begin_with(NodeStep::Stop.of(&node), Some(&node), serde_json::json!({ "resident_mib": bytes >> 20 }))?;
     }

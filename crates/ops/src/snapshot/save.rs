@@ -18,8 +18,6 @@ use ktcw_clients::libvirt::{Host, HostFacts, blocking};
 use ktcw_health::Since;
 use ktcw_model::event::Events;
 use ktcw_model::plan::Plan;
-use ktcw_model::spec::NodeName;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -138,8 +136,7 @@ impl Saved {
 
 /// Facts about the host, or an error if it has no room for a snapshot.
 pub async fn ensure_disk_space(machines: &Machines, host: &Arc<dyn Host>) -> Result<HostFacts, OpError> {
-    let sizes = machines.each(machines.nodes(None), |host, domain, _| host.resident_bytes(domain)).await?;
-    let resident: BTreeMap<NodeName, u64> = sizes.into_iter().map(|(node, (bytes, _))| (node, bytes)).collect();
+    let resident = machines.resident_bytes(machines.nodes(None)).await?;
     let free_disk_mib = host.free_disk_mib();
     let host = host.clone();
     let (facts, seen) = blocking(move || Ok((host.facts()?, host.observe()?))).await?;
@@ -157,6 +154,7 @@ mod tests {
     use super::*;
     use crate::snapshot::record::State;
     use ktcw_state::ClusterDir;
+    use std::collections::BTreeMap;
 
     /// The record is marked complete before the first machine resumes.
     #[test]

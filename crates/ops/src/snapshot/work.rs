@@ -120,8 +120,8 @@ fn save_step(name: &Name) -> StepId {
 /// Suspends and saves all machines, then marks the record complete.
 async fn capture(context: &SnapshotContext<'_>, record: &mut Record) -> Result<(), SnapshotError> {
     let machines = context.machines;
-    let sizes = machines.each(machines.nodes(None), |host, domain, _| host.resident_bytes(domain)).await?;
-    record.resident_mib = sizes.into_iter().map(|(node, (bytes, _))| (node, bytes >> 20)).collect();
+    let sizes = machines.resident_bytes(machines.nodes(None)).await?;
+    record.resident_mib = sizes.into_iter().map(|(node, bytes)| (node, bytes >> 20)).collect();
     (context.on_progress)("suspending all VMs");
     let began = Instant::now();
     let skew = context.step(ClusterStep::SuspendForSnapshot, machines.suspend(machines.nodes(None))).await?;

@@ -1,0 +1,88 @@
+//! The cluster recovers from a power failure, from lost etcd data and from a killed `snapshot save`.
+
+use crate::cluster::{NODES, ready};
+use crate::excuses::healthy;
+use crate::rig::{eventually, step, virsh};
+use crate::writer::{all_kept, get, put, there, written_while};
+use ktcw_model::step::ClusterStep;
+use ktcw_ops::Reason;
+use std::time::Duration;
+
+/// All machines lose power while a client writes, and this computer's network and pools are off too, as after its reboot.
+#[test]
+fn a_power_failure_of_all_machines_loses_no_acknowledged_write() {
+    let cluster = ready();
+    let ((), acknowledged) = written_while(&cluster, "acked-", 0, || {
+        // Each write starts the program: on a busy computer ten of them take a while.
+        eventually("ten writes", Duration::from_secs(120), || there(&cluster, "acked-").len() >= 10);
+        for node in NODES {
+            virsh(&["destroy", &format!("ha3-{node}")]).exits(0);
+        }
+    });
+    virsh(&["net-destroy", "ktcw-ha3"]).exits(0);
+    for pool in virsh(&["pool-list", "--name"]).exits(0).out.split_whitespace() {
+        virsh(&["pool-destroy", pool]).exits(0);
+    }
+    let started = cluster.run(&["start"]).exits(0);
+    step(&format!("started and verified in {:.1} s", started.took.as_secs_f64()));
+    all_kept(&cluster, "acked-", &acknowledged);
+    cluster.run(&["etcdctl", "del", "acked-", "--prefix"]).exits(0);
+    cluster.put_back();
+}
+
+/// etcd's own snapshots can be restored also when members have lost their data.
+#[test]
+fn a_snapshot_of_etcd_is_restored_into_members_without_data() {
+    let cluster = ready();
+    put(&cluster, "store", "kept");
+    let saved = cluster.run_json(&["snapshot", "save", "store", "--etcd-only", "-m", "by etcd"]).exits(0).json();
+    assert!(saved["etcd_snapshot"]["revision"].as_i64() > Some(0), "{saved}");
+    assert!(cluster.snapshots().iter().any(|row| row["etcd_snapshot"] == saved["etcd_snapshot"]), "{saved} is listed");
+    cluster.run(&["snapshot", "list"]).exits(0).mentions("by etcd");
+    cluster.refuses(&["snapshot", "save", "store"], Reason::AlreadyExists).exits(2);
+    cluster.refuses(&["snapshot", "fork", "store", "--as", "lab3"], Reason::Incompatible).exits(2);
+    put(&cluster, "store", "written after");
+    cluster.on("controller-1", "systemctl stop etcd && rm -rf /var/lib/etcd/data");
+    let file = cluster.dir().join("etcd-snapshots/store.db");
+    let whole = std::fs::read(&file).expect("the store");
+    assert_eq!(std::os::unix::fs::MetadataExt::mode(&file.metadata().expect("there")) & 0o777, 0o600);
+    let mut broken = whole.clone();
+    broken[700] ^= 1;
+    std::fs::write(&file, broken).expect("written");
+    let journal = cluster.journal();
+    cluster.refuses(&["snapshot", "restore", "store"], Reason::Damaged).exits(1);
+    assert!(cluster.journal() == journal, "the refused restore has begun a step");
+    std::fs::write(&file, whole).expect("put back");
+    let restored = cluster.run(&["snapshot", "restore", "store"]).exits(0);
+    step(&format!("etcd restored and verified in {:.1} s", restored.took.as_secs_f64()));
+    assert_eq!(get(&cluster, "store"), "kept");
+    cluster.run(&["snapshot", "delete", "store"]).exits(0);
+    assert!(!file.exists());
+    cluster.run(&["etcdctl", "del", "store"]).exits(0);
+    cluster.put_back();
+}
+
+/// The program is killed while machines are saved: they are paused then, and the next save removes what is incomplete.
+#[test]
+fn a_killed_save_leaves_the_machines_paused_and_no_snapshot() {
+    let cluster = ready();
+    healthy(&cluster);
+    let list = || cluster.snapshots().iter().map(|one| one["snapshot"]["name"].to_string()).collect::<Vec<_>>();
+    let before = list();
+    cluster.killed_in(&["snapshot", "save", "half"], ClusterStep::CaptureSnapshot);
+    // libvirt finishes what it has begun.
+    eventually("no machine is busy", Duration::from_secs(60), || {
+        NODES.iter().all(|node| virsh(&["domjobinfo", &format!("ha3-{node}")]).out.contains("None"))
+    });
+    assert_eq!(cluster.status()["machines"], "paused");
+    cluster.run(&["status"]).exits(0).mentions("ktcw-vm resume");
+    cluster.refuses(&["snapshot", "save", "more"], Reason::NotRunning).exits(1).mentions("ktcw-vm resume");
+    assert_eq!(list(), before);
+    cluster.run(&["resume", "--no-verify"]).exits(0);
+    assert_eq!(cluster.status()["machines"], "running");
+    for node in NODES {
+        let kept = virsh(&["snapshot-list", "--name", &format!("ha3-{node}")]).exits(0).out;
+        assert_eq!(kept.split_whitespace().collect::<Vec<_>>(), ["ktcw.golden"], "{node}");
+    }
+    cluster.put_back();
+}
