@@ -1,15 +1,15 @@
-//! `make audit` reports one of three results: no known advisories, known advisories, or that it could not check. Stubs imitate the real
-//! tools; what those find in our dependencies is not tested here.
+//! `make audit` reports one of three results: no known advisories, known advisories, or that it could not check. Stubs imitate
+//! the real tools; this file does not audit our dependencies.
 
-#![expect(clippy::expect_used, reason = "a test fails where it finds a fault")]
-#![expect(clippy::disallowed_methods, reason = "it makes programs of its own")]
+#![expect(clippy::expect_used, reason = "tests panic on failure")]
+#![expect(clippy::disallowed_methods, reason = "tests make their stubs executable")]
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-const CHECKED: i32 = 0;
-const KNOWN: i32 = 1;
+const CLEAN: i32 = 0;
+const VULNERABLE: i32 = 1;
 const NOT_CHECKED: i32 = 69;
 
 /// A cargo-deny stub: simulates whether the database can be fetched and whether it has an advisory.
@@ -38,16 +38,18 @@ fn audit(deny: &str, vulncheck: &str) -> (i32, String) {
     // setup/tool.sh caches the tools it builds here.
     let versions = std::fs::read_to_string(root.join("setup/tool.sh")).expect("read");
     for (name, body) in [("cargo-deny", deny), ("govulncheck", vulncheck)] {
-        let line = versions.lines().find(|line| line.trim_start().starts_with(&format!("{name}) version="))).expect("pinned");
+        let line =
+            versions.lines().find(|line| line.trim_start().starts_with(&format!("{name}) version="))).expect("a pinned version");
         let version = line.split("version=").nth(1).and_then(|rest| rest.split(' ').next()).expect("a version");
         let bin = cache.path().join(format!("tools/{name}-{version}/bin"));
-        std::fs::create_dir_all(&bin).expect("made");
+        std::fs::create_dir_all(&bin).expect("created");
         std::fs::write(bin.join(name), format!("#!/bin/sh\n{body}")).expect("written");
-        std::fs::set_permissions(bin.join(name), std::fs::Permissions::from_mode(0o755)).expect("a program");
+        std::fs::set_permissions(bin.join(name), std::fs::Permissions::from_mode(0o755)).expect("made executable");
     }
-    let ran = Command::new(root.join("setup/audit.sh")).env("KTCW_CACHE_DIR", cache.path()).output().expect("it runs");
-    let message = format!("{}{}", String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
-    (ran.status.code().expect("it ends"), message)
+    let output =
+        Command::new(root.join("setup/audit.sh")).env("KTCW_CACHE_DIR", cache.path()).output().expect("the script starts");
+    let message = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    (output.status.code().expect("an exit code"), message)
 }
 
 #[test]
@@ -69,11 +71,11 @@ fn a_known_advisory_outweighs_a_failed_query() {
     let mut messages = Vec::new();
     for (rust, go) in [((true, false), (false, true)), ((false, true), (true, false)), ((true, false), (true, false))] {
         let (code, message) = audit(&deny(rust.0, rust.1), &vulncheck(go.0, go.1));
-        assert_eq!(code, KNOWN, "{message}");
+        assert_eq!(code, VULNERABLE, "{message}");
         messages.push(message);
     }
     let (code, message) = audit(&deny(true, true), &vulncheck(true, true));
-    assert_eq!(code, CHECKED, "{message}");
+    assert_eq!(code, CLEAN, "{message}");
     messages.push(message);
     insta::assert_snapshot!(messages.join("\n"));
 }

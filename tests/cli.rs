@@ -1,8 +1,8 @@
-//! Runs the real program against exact transcripts of commands and their output: `tests/cli/**/*.trycmd`. No VM, network or libvirt daemon
-//! is needed: the tests use nonexistent directories, a cache with a tiny image, and libvirt's test driver. After an intended change, run
-//! `TRYCMD=overwrite cargo test --test cli` and read the diff.
+//! Runs the real program against exact transcripts of commands and their output: `tests/cli/**/*.trycmd`. No VM, network or
+//! libvirt daemon is needed: the tests use nonexistent directories, a cache with a tiny image, and libvirt's test driver. After
+//! an intended change, run `TRYCMD=overwrite cargo test --test cli` and read the diff.
 
-#![expect(clippy::expect_used, reason = "a test fails where it finds a fault")]
+#![expect(clippy::expect_used, reason = "tests panic on failure")]
 
 use ktcw_image::{FileRecord, Image, Inputs, Suite, Versions};
 use ktcw_model::step::StepId;
@@ -21,7 +21,7 @@ use kept::kept_cluster;
 
 /// Transcripts that are isolated from the host's tools, images, clusters, libvirt and current user.
 fn cases(glob: &str, connect: &str, cache: &Path) -> TestCases {
-    // A glob that finds nothing would pass.
+    // trycmd would pass if the glob matched no files.
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join(glob).with_file_name("");
     let mut entries = dir.read_dir().expect("a directory of transcripts").map(|entry| entry.expect("an entry").path());
     assert!(entries.any(|path| path.extension().is_some_and(|ext| ext == "trycmd")), "no transcript in {}", dir.display());
@@ -102,17 +102,17 @@ fn on_a_host_with_nothing_installed() {
 /// In a container without systemd, no hint tells the user to start a daemon with it.
 #[test]
 fn on_a_host_without_systemd() {
-    let (nowhere, cache) = ("qemu+unix:///system?socket=/nonexistent/libvirt-sock", Path::new("/nonexistent/cache"));
-    let cases = cases("tests/cli/no-systemd/*.trycmd", nowhere, cache);
+    let (missing_socket, cache) = ("qemu+unix:///system?socket=/nonexistent/libvirt-sock", Path::new("/nonexistent/cache"));
+    let cases = cases("tests/cli/no-systemd/*.trycmd", missing_socket, cache);
     cases.env("KTCW_SYSTEMD_DIR", "/nonexistent/systemd");
     cases.run();
 }
 
-/// A non-root user needs one more program, and the keyring is checked for like a program.
+/// A non-root user needs one more program, and a missing keyring is reported like a missing program.
 #[test]
 fn as_an_ordinary_user_without_a_keyring() {
-    let (nowhere, cache) = ("qemu+unix:///system?socket=/nonexistent/libvirt-sock", Path::new("/nonexistent/cache"));
-    let cases = cases("tests/cli/ordinary-user/*.trycmd", nowhere, cache);
+    let (missing_socket, cache) = ("qemu+unix:///system?socket=/nonexistent/libvirt-sock", Path::new("/nonexistent/cache"));
+    let cases = cases("tests/cli/ordinary-user/*.trycmd", missing_socket, cache);
     cases.env("KTCW_AS_ROOT", "0");
     cases.env("KTCW_KEYRING", "/nonexistent/keyring.gpg");
     cases.run();
@@ -123,8 +123,8 @@ fn as_an_ordinary_user_without_a_keyring() {
 fn on_other_distributions_with_nothing_installed() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     for name in ["fedora", "rocky", "arch", "opensuse", "unknown"] {
-        let (nowhere, cache) = ("qemu+unix:///system?socket=/nonexistent/libvirt-sock", Path::new("/nonexistent/cache"));
-        let cases = cases(&format!("tests/cli/distributions/{name}.trycmd"), nowhere, cache);
+        let (missing_socket, cache) = ("qemu+unix:///system?socket=/nonexistent/libvirt-sock", Path::new("/nonexistent/cache"));
+        let cases = cases(&format!("tests/cli/distributions/{name}.trycmd"), missing_socket, cache);
         cases.env("KTCW_OS_RELEASE", root.join("tests/fixtures/os-release").join(name).display().to_string());
         cases.run();
     }
@@ -142,7 +142,7 @@ fn with_a_broken_image() {
 fn with_an_altered_image() {
     let cache = cache_with_image("base.qcow2");
     let disk = image_in(&cache).join("base.qcow2");
-    let bytes = vec![7; std::fs::read(&disk).expect("there").len()];
+    let bytes = vec![7; std::fs::read(&disk).expect("it exists").len()];
     std::fs::write(&disk, bytes).expect("written");
     cases("tests/cli/altered-image/*.trycmd", "test:///default", cache.path()).run();
 }
@@ -152,8 +152,8 @@ fn with_an_altered_image() {
 fn with_an_intact_image() {
     let cache = cache_with_image("base.qcow2");
     let image = image_in(&cache);
-    let bill = r#"{"suite":"trixie","guest_packages":{"libc6":"2.41-12"},"go_modules":{"etcd":{"go.etcd.io/bbolt":"v1.4.0"}}}"#;
-    std::fs::write(image.join("sbom.json"), bill).expect("written");
+    let sbom = r#"{"suite":"trixie","guest_packages":{"libc6":"2.41-12"},"go_modules":{"etcd":{"go.etcd.io/bbolt":"v1.4.0"}}}"#;
+    std::fs::write(image.join("sbom.json"), sbom).expect("written");
     cases("tests/cli/whole-image/*.trycmd", "test:///default", cache.path()).run();
 }
 
@@ -180,7 +180,7 @@ fn with_a_cluster_whose_libvirt_is_unreachable() {
     let plan = dir.load_plan().expect("readable");
     cases_with_cluster("tests/cli/cluster/*.trycmd", parent.path()).run();
     assert_eq!(dir.load_plan().expect("readable"), plan);
-    assert_eq!(ClusterDir::open(parent.path(), dir.name()).expect("there"), dir);
+    assert_eq!(ClusterDir::open(parent.path(), dir.name()).expect("it exists"), dir);
 }
 
 /// Another process is working on the cluster: commands that modify it name that process, and read-only commands are not blocked.
@@ -188,26 +188,26 @@ fn with_a_cluster_whose_libvirt_is_unreachable() {
 fn with_a_cluster_that_is_busy() {
     let parent = tempfile::tempdir().expect("a directory");
     let dir = kept_cluster(parent.path());
-    let lock = dir.lock("up --workers 2").expect("free");
+    let lock = dir.lock("up --workers 2").expect("the lock is free");
     cases_with_cluster("tests/cli/busy/*.trycmd", parent.path()).run();
     drop(lock);
 }
 
-/// A restore was interrupted. Commands that would run VMs from different points in time together are refused, and the error names the
-/// command that finishes the restore.
+/// A restore was interrupted. Commands that would run VMs from different points in time together are refused, and the error names
+/// the command that finishes the restore.
 #[test]
 fn with_a_cluster_that_is_half_restored() {
     let parent = tempfile::tempdir().expect("a directory");
     let dir = kept_cluster(parent.path());
-    noted(&dir, "snapshot", |journal| {
+    append_to_journal(&dir, "snapshot", |journal| {
         journal.begin_with(StepId::parse("restore"), None, serde_json::json!({ "snapshot": "one" }))
     });
     let records = dir.path().join("snapshots");
-    ktcw_state::files::ensure_dir(&records).expect("made");
-    with_snapshots(&dir);
-    let of_etcd = dir.path().join("etcd-snapshots");
-    ktcw_state::files::ensure_dir(&of_etcd).expect("made");
-    for path in [records.join("broken.json"), of_etcd.join("odd.json")] {
+    ktcw_state::files::ensure_dir(&records).expect("created");
+    add_snapshots(&dir);
+    let etcd_snapshots = dir.path().join("etcd-snapshots");
+    ktcw_state::files::ensure_dir(&etcd_snapshots).expect("created");
+    for path in [records.join("broken.json"), etcd_snapshots.join("odd.json")] {
         ktcw_state::files::write_atomic(&path, b"{", ktcw_state::files::SECRET).expect("written");
     }
     cases_with_cluster("tests/cli/half-restored/*.trycmd", parent.path()).run();
@@ -218,17 +218,17 @@ fn with_a_cluster_that_is_half_restored() {
 fn with_a_cluster_that_is_down_to_its_golden_snapshot() {
     let parent = tempfile::tempdir().expect("a directory");
     let dir = kept_cluster(parent.path());
-    with_snapshots(&dir);
-    begun(&dir, "down", "down to golden");
+    add_snapshots(&dir);
+    record_unfinished_step(&dir, "down", "down to golden");
     cases_with_cluster("tests/cli/golden-only/*.trycmd", parent.path()).run();
 }
 
 /// A full snapshot, `one`, and an etcd-only snapshot, `store`.
-fn with_snapshots(dir: &ClusterDir) {
-    let lock = dir.lock("snapshot save").expect("free");
+fn add_snapshots(dir: &ClusterDir) {
+    let lock = dir.lock("snapshot save").expect("the lock is free");
     let text = |text: &str| text.to_owned();
     let (image_key, qemu_version) = (text("2"), text("10.0.0"));
-    let fits = Compatibility {
+    let compatibility = Compatibility {
         plan_sha256: text("1"),
         image_key,
         kernel_sha256: text("3"),
@@ -237,7 +237,7 @@ fn with_snapshots(dir: &ClusterDir) {
         versions: Default::default(),
     };
     let name = Name::parse("one").expect("a name");
-    let begun = Record::begun(name, fits, BTreeMap::new(), jiff::Timestamp::now());
+    let begun = Record::begun(name, compatibility, BTreeMap::new(), jiff::Timestamp::now());
     dir.save_snapshot(&lock, "one", &Record { state: State::Complete, ..begun }).expect("saved");
     let file = dir.etcd_snapshot_file(&lock, "store").expect("a path");
     ktcw_state::files::write_atomic(&file, b"store", ktcw_state::files::SECRET).expect("written");
@@ -251,7 +251,7 @@ fn with_snapshots(dir: &ClusterDir) {
 #[test]
 fn with_a_snapshot_of_each_kind() {
     let parent = tempfile::tempdir().expect("a directory");
-    with_snapshots(&kept_cluster(parent.path()));
+    add_snapshots(&kept_cluster(parent.path()));
     cases_with_cluster("tests/cli/snapshots/*.trycmd", parent.path()).run();
 }
 
@@ -260,9 +260,9 @@ fn with_a_snapshot_of_each_kind() {
 fn with_an_etcd_that_is_half_restored() {
     let parent = tempfile::tempdir().expect("a directory");
     let dir = kept_cluster(parent.path());
-    with_snapshots(&dir);
-    let of = serde_json::json!({ "snapshot": "store", "etcd_only": true });
-    noted(&dir, "snapshot", |journal| journal.begin_with(StepId::parse("restore"), None, of));
+    add_snapshots(&dir);
+    let details = serde_json::json!({ "snapshot": "store", "etcd_only": true });
+    append_to_journal(&dir, "snapshot", |journal| journal.begin_with(StepId::parse("restore"), None, details));
     cases_with_cluster("tests/cli/half-restored-etcd/*.trycmd", parent.path()).run();
 }
 
@@ -271,12 +271,12 @@ fn with_an_etcd_that_is_half_restored() {
 fn with_an_active_fault() {
     let parent = tempfile::tempdir().expect("a directory");
     let dir = kept_cluster(parent.path());
-    with_snapshots(&dir);
+    add_snapshots(&dir);
     let fault = serde_json::json!({ "run": "isolate-leader-1", "drill": "isolate-leader", "repair": [], "tidy": [] });
-    noted(&dir, "drill", |journal| journal.undo("drill isolate-leader-1", None, fault));
+    append_to_journal(&dir, "drill", |journal| journal.undo("drill isolate-leader-1", None, fault));
     let before = dir.history().expect("readable").records.len();
     cases_with_cluster("tests/cli/fault-in-force/*.trycmd", parent.path()).run();
-    assert_eq!(dir.history().expect("readable").records.len(), before, "nothing was begun");
+    assert_eq!(dir.history().expect("readable").records.len(), before, "no run may have started");
 }
 
 /// A user stopped or paused these VMs. Neither a drill nor a repair may start them.
@@ -286,7 +286,7 @@ fn with_vms_that_the_user_stopped_or_paused() {
         let parent = tempfile::tempdir().expect("a directory");
         let dir = kept_cluster(parent.path());
         let worker = ktcw_model::spec::NodeName::worker(0);
-        noted(&dir, "stop", |journal| journal.begin(StepId::parse("stop worker-0"), Some(&worker)));
+        append_to_journal(&dir, "stop", |journal| journal.begin(StepId::parse("stop worker-0"), Some(&worker)));
         let host = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/cli/at-rest/{name}.xml"));
         let glob = format!("tests/cli/at-rest/{name}.trycmd");
         let cases = cases(&glob, &format!("test://{}", host.display()), Path::new("/nonexistent/cache"));
@@ -298,19 +298,19 @@ fn with_vms_that_the_user_stopped_or_paused() {
 #[test]
 fn with_an_interrupted_fork() {
     let parent = tempfile::tempdir().expect("a directory");
-    begun(&kept_cluster(parent.path()), "fork", "fork");
+    record_unfinished_step(&kept_cluster(parent.path()), "fork", "fork");
     cases_with_cluster("tests/cli/half-forked/*.trycmd", parent.path()).run();
 }
 
-/// A lab is open. Commands that would break more, repair the fault or delete the lab's snapshot are refused, and the error names the
-/// command that undoes everything.
+/// A lab is open. Commands that would inject another fault, repair the fault or delete the lab's snapshot are refused, and the
+/// error names the command that undoes everything.
 #[test]
 fn with_a_lab_that_is_open() {
     let parent = tempfile::tempdir().expect("a directory");
     let dir = kept_cluster(parent.path());
-    let lock = dir.lock("lab start").expect("free");
+    let lock = dir.lock("lab start").expect("the lock is free");
     let text = |text: &str| text.to_owned();
-    let fits = Compatibility {
+    let compatibility = Compatibility {
         versions: Default::default(),
         plan_sha256: text("1"),
         image_key: text("2"),
@@ -320,17 +320,18 @@ fn with_a_lab_that_is_open() {
     };
     for name in ["lab-full-disk", "other"] {
         let name = Name::parse(name).expect("a name");
-        let begun = Record::begun(name.clone(), fits.clone(), BTreeMap::new(), jiff::Timestamp::now());
+        let begun = Record::begun(name.clone(), compatibility.clone(), BTreeMap::new(), jiff::Timestamp::now());
         dir.save_snapshot(&lock, name.as_str(), &Record { state: State::Complete, ..begun }).expect("saved");
     }
-    let lab = ktcw_ops::lab::catalogue::labs(None).expect("labs").into_iter().find(|lab| lab.name == "full-disk").expect("there");
+    let lab =
+        ktcw_ops::lab::catalogue::labs(None).expect("labs").into_iter().find(|lab| lab.name == "full-disk").expect("it exists");
     let (phase, begun) = (Phase::Open, jiff::Timestamp::now());
     let open = Open { lab, phase, seed: 1, hit: vec![], begun, hints: 0, looks: 0, best: 0, solved: None };
-    let book = LabRecords { open: Some(open), ..LabRecords::default() };
-    dir.save_labs(&lock, &book).expect("saved");
+    let records = LabRecords { open: Some(open), ..LabRecords::default() };
+    dir.save_labs(&lock, &records).expect("saved");
     drop(lock);
     cases_with_cluster("tests/cli/lab-open/*.trycmd", parent.path()).run();
-    assert_eq!(dir.load_labs().expect("readable"), Some(book));
+    assert_eq!(dir.load_labs().expect("readable"), Some(records));
 }
 
 /// The start of a custom lab was interrupted: it restarts without its file, and hints name only the command that finishes it.
@@ -338,9 +339,9 @@ fn with_a_lab_that_is_open() {
 fn with_a_custom_lab_whose_start_was_interrupted() {
     let parent = tempfile::tempdir().expect("a directory");
     let dir = kept_cluster(parent.path());
-    let lock = dir.lock("lab start").expect("free");
+    let lock = dir.lock("lab start").expect("the lock is free");
     let labs = ktcw_ops::lab::catalogue::labs(None).expect("labs");
-    let lab = labs.into_iter().find(|lab| lab.name == "full-disk").expect("there");
+    let lab = labs.into_iter().find(|lab| lab.name == "full-disk").expect("it exists");
     let lab = ktcw_ops::lab::catalogue::Lab { name: "mine".to_owned(), ..lab };
     let (phase, begun) = (Phase::Breaking, jiff::Timestamp::now());
     let open = Open { lab, phase, seed: 1, hit: vec![], begun, hints: 0, looks: 0, best: 0, solved: None };
@@ -354,29 +355,29 @@ fn with_a_custom_lab_whose_start_was_interrupted() {
 fn with_a_lab_whose_reset_was_interrupted() {
     let parent = tempfile::tempdir().expect("a directory");
     let dir = kept_cluster(parent.path());
-    with_snapshots(&dir);
-    let lock = dir.lock("lab reset").expect("free");
+    add_snapshots(&dir);
+    let lock = dir.lock("lab reset").expect("the lock is free");
     let labs = ktcw_ops::lab::catalogue::labs(None).expect("labs");
-    let lab = labs.into_iter().find(|lab| lab.name == "nospace").expect("there");
+    let lab = labs.into_iter().find(|lab| lab.name == "nospace").expect("it exists");
     let snapshot = lab.snapshot();
     let (phase, begun) = (Phase::Rewinding, jiff::Timestamp::now());
     let open = Open { lab, phase, seed: 1, hit: vec![], begun, hints: 0, looks: 0, best: 0, solved: None };
     dir.save_labs(&lock, &LabRecords { open: Some(open), ..LabRecords::default() }).expect("saved");
     drop(lock);
-    noted(&dir, "snapshot", |journal| {
+    append_to_journal(&dir, "snapshot", |journal| {
         journal.begin_with(StepId::parse("restore"), None, serde_json::json!({ "snapshot": snapshot }))
     });
     cases_with_cluster("tests/cli/lab-reset-cut-off/*.trycmd", parent.path()).run();
 }
 
 /// Records a run that began `step` and never finished.
-fn begun(dir: &ClusterDir, verb: &str, step: &str) {
-    noted(dir, verb, |journal| journal.begin(StepId::parse(step), None));
+fn record_unfinished_step(dir: &ClusterDir, verb: &str, step: &str) {
+    append_to_journal(dir, verb, |journal| journal.begin(StepId::parse(step), None));
 }
 
-/// Writes a run's last journal record.
-fn noted<E: std::fmt::Debug>(dir: &ClusterDir, verb: &str, write: impl FnOnce(&Journal) -> Result<(), E>) {
-    let lock = dir.lock(verb).expect("free");
-    let (journal, _) = dir.journal(&lock, ktcw_state::random_id(), verb).expect("opens");
+/// Starts a run of `verb` in the journal and lets `write` append the run's last record.
+fn append_to_journal<E: std::fmt::Debug>(dir: &ClusterDir, verb: &str, write: impl FnOnce(&Journal) -> Result<(), E>) {
+    let lock = dir.lock(verb).expect("the lock is free");
+    let (journal, _) = dir.journal(&lock, ktcw_state::random_id(), verb).expect("the journal opens");
     write(&journal).expect("written");
 }

@@ -1,11 +1,6 @@
-//! The seeds of real plans, read as a guest reads them: with PyYAML, against cloud-init's own schemas. Needs a python3 with
-//! yaml (Debian: python3-yaml). Without it the tests that need it say so and pass, except under CI.
-#![expect(
-    clippy::expect_used,
-    clippy::panic,
-    clippy::print_stderr,
-    reason = "a test may fail loudly, and says what it leaves out"
-)]
+//! Parses the seeds of real plans with PyYAML, as a guest does, and validates them against cloud-init's own schemas. Needs
+//! python3 with PyYAML (Debian: python3-yaml). Without it, the tests that need it print a notice and pass, except under CI.
+#![expect(clippy::expect_used, clippy::panic, clippy::print_stderr, reason = "tests panic on failure and report what they skip")]
 
 use base64::Engine as _;
 use flate2::read::GzDecoder;
@@ -42,16 +37,16 @@ fn pem(item: &PkiItem) -> String {
 
 fn seed_of(plan: &Plan, node: &NodePlan) -> Seed {
     let routes = AddressPlan::new(plan.resolved.subnet, &plan.spec.network).pod_routes();
-    seed(node, &plan.network, &routes, &|item| Some(pem(item).into()), &ssh()).expect("made")
+    seed(node, &plan.network, &routes, &|item| Some(pem(item).into()), &ssh()).expect("created")
 }
 
 /// Returns `None` if PyYAML is missing, except under CI.
 fn python() -> Option<&'static str> {
     static FOUND: LazyLock<Option<&str>> = LazyLock::new(|| {
-        let able = |python: &&str| {
+        let has_yaml = |python: &&str| {
             Command::new(python).args(["-c", "import yaml"]).stderr(Stdio::null()).status().is_ok_and(|s| s.success())
         };
-        ["/usr/bin/python3", "python3"].into_iter().find(able)
+        ["/usr/bin/python3", "python3"].into_iter().find(has_yaml)
     });
     if FOUND.is_none() {
         assert!(std::env::var_os("CI").is_none(), "CI needs PyYAML (package python3-yaml)");
@@ -61,14 +56,14 @@ fn python() -> Option<&'static str> {
 }
 
 /// Parses the documents as the guest's YAML loader does.
-fn loaded(python: &str, documents: &[&str]) -> Vec<Value> {
+fn parse_yaml(python: &str, documents: &[&str]) -> Vec<Value> {
     let script = "import json, sys, yaml; json.dump([yaml.safe_load(d) for d in json.load(sys.stdin)], sys.stdout)";
     let mut child =
         Command::new(python).args(["-c", script]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("python runs");
     let input = serde_json::to_vec(documents).expect("json");
     child.stdin.take().expect("stdin").write_all(&input).expect("written");
-    let output = child.wait_with_output().expect("ended");
-    assert!(output.status.success(), "PyYAML refuses one of {documents:#?}");
+    let output = child.wait_with_output().expect("python exits");
+    assert!(output.status.success(), "PyYAML rejects one of {documents:#?}");
     serde_json::from_slice(&output.stdout).expect("json")
 }
 
@@ -76,7 +71,7 @@ fn schema(text: &str) -> Validator {
     jsonschema::validator_for(&serde_json::from_str(text).expect("json")).expect("a schema")
 }
 
-fn problems(validator: &Validator, document: &Value) -> Vec<String> {
+fn schema_errors(validator: &Validator, document: &Value) -> Vec<String> {
     validator.iter_errors(document).map(|error| format!("{}: {error}", error.instance_path())).collect()
 }
 
@@ -97,18 +92,18 @@ fn content(file: &Value) -> String {
 }
 
 #[test]
-fn every_node_of_every_sample_is_valid_and_says_what_the_plan_says() {
+fn every_seed_is_valid_and_matches_the_plan() {
     let Some(python) = python() else { return };
     let (user, network) = (schema(USER_DATA), schema(NETWORK_CONFIG));
     for plan in [sample(1, 0), sample(3, 2), sample(5, 3)] {
         for node in &plan.nodes {
             let seed = seed_of(&plan, node);
             assert!(seed.user_data.expose().starts_with("#cloud-config\n"));
-            let read = loaded(python, &[seed.user_data.expose(), &seed.network_config, &seed.meta_data]);
-            assert_eq!(problems(&user, &read[0]), [""; 0], "{}", node.name);
-            assert_eq!(problems(&network, &read[1]), [""; 0], "{}", node.name);
+            let parsed = parse_yaml(python, &[seed.user_data.expose(), &seed.network_config, &seed.meta_data]);
+            assert_eq!(schema_errors(&user, &parsed[0]), [""; 0], "{}", node.name);
+            assert_eq!(schema_errors(&network, &parsed[1]), [""; 0], "{}", node.name);
 
-            let files = read[0]["write_files"].as_array().expect("files");
+            let files = parsed[0]["write_files"].as_array().expect("files");
             assert_eq!(files.len(), node.files.len());
             for (file, planned) in files.iter().zip(&node.files) {
                 assert_eq!(file["path"], planned.path.as_str());
@@ -123,19 +118,19 @@ fn every_node_of_every_sample_is_valid_and_says_what_the_plan_says() {
                 }
             }
             let keys = ssh();
-            assert_eq!(read[0]["ssh_keys"]["ed25519_private"], keys.host_private.expose());
-            assert_eq!(read[0]["ssh_keys"]["ed25519_public"], keys.host_public.as_str());
-            assert_eq!(read[0]["users"], json!([{ "name": "root", "ssh_authorized_keys": [keys.authorized] }]));
-            assert_eq!(read[0]["hostname"], node.name.to_string());
-            let eth0 = &read[1]["ethernets"]["eth0"];
+            assert_eq!(parsed[0]["ssh_keys"]["ed25519_private"], keys.host_private.expose());
+            assert_eq!(parsed[0]["ssh_keys"]["ed25519_public"], keys.host_public.as_str());
+            assert_eq!(parsed[0]["users"], json!([{ "name": "root", "ssh_authorized_keys": [keys.authorized] }]));
+            assert_eq!(parsed[0]["hostname"], node.name.to_string());
+            let eth0 = &parsed[1]["ethernets"]["eth0"];
             assert_eq!(eth0["match"]["macaddress"], node.mac.as_str());
             assert_eq!(eth0["addresses"], json!([format!("{}/24", node.ip)]));
             let routes = eth0["routes"].as_array().expect("routes");
             assert_eq!(routes[0], json!({ "to": "0.0.0.0/0", "via": plan.network.gateway }));
-            // A next hop that is the node itself is refused by the kernel.
+            // The kernel rejects a route whose next hop is the node itself.
             assert!(routes.iter().all(|route| route["via"] != node.ip.to_string()));
             let meta_data = json!({ "instance-id": seed.instance_id, "local-hostname": node.name, "system-uuid": node.uuid });
-            assert_eq!(read[2], meta_data);
+            assert_eq!(parsed[2], meta_data);
         }
     }
 }
@@ -145,10 +140,10 @@ fn mistakes_in_a_document_do_not_pass_the_schema() {
     let Some(python) = python() else { return };
     let plan = sample(3, 2);
     let seed = seed_of(&plan, &plan.nodes[0]);
-    let read = loaded(python, &[seed.user_data.expose(), &seed.network_config]);
+    let parsed = parse_yaml(python, &[seed.user_data.expose(), &seed.network_config]);
     let (user, network) = (schema(USER_DATA), schema(NETWORK_CONFIG));
     type Change = fn(&mut Value);
-    let wrong: [(&str, Change); 9] = [
+    let mistakes: [(&str, Change); 9] = [
         ("unknown module", |v| v["write_filez"] = json!([])),
         ("runcmds", |v| v["runcmds"] = json!(["true"])),
         ("permission", |v| v["write_files"][0]["permission"] = json!("0644")),
@@ -159,20 +154,20 @@ fn mistakes_in_a_document_do_not_pass_the_schema() {
         ("disable_root as text", |v| v["disable_root"] = json!("no")),
         ("users with a typo", |v| v["users"][0]["ssh_authorised_keys"] = json!(["x"])),
     ];
-    for (what, change) in wrong {
-        let mut document = read[0].clone();
+    for (what, change) in mistakes {
+        let mut document = parsed[0].clone();
         change(&mut document);
-        assert_ne!(problems(&user, &document), [""; 0], "{what}");
+        assert_ne!(schema_errors(&user, &document), [""; 0], "{what}");
     }
-    let wrong: [(&str, Change); 3] = [
+    let mistakes: [(&str, Change); 3] = [
         ("a MAC read as base 60", |v| v["ethernets"]["eth0"]["match"]["macaddress"] = json!(41_135_085_296_u64)),
         ("dhcp4 as text", |v| v["ethernets"]["eth0"]["dhcp4"] = json!("maybe")),
         ("addresses as text", |v| v["ethernets"]["eth0"]["addresses"] = json!("192.168.77.11/24")),
     ];
-    for (what, change) in wrong {
-        let mut document = read[1].clone();
+    for (what, change) in mistakes {
+        let mut document = parsed[1].clone();
         change(&mut document);
-        assert_ne!(problems(&network, &document), [""; 0], "{what}");
+        assert_ne!(schema_errors(&network, &document), [""; 0], "{what}");
     }
 }
 
@@ -183,7 +178,7 @@ fn the_same_plan_gives_the_same_seed_and_any_change_gives_a_new_instance() {
     let first = seed_of(&plan, node);
     assert_eq!(first, seed_of(&plan, node));
     assert_eq!(first.instance_id.len(), 32);
-    assert_eq!(seed_of(&sample(3, 3), node), first, "another worker changes no other node");
+    assert_eq!(seed_of(&sample(3, 3), node), first, "adding a worker must not change other nodes");
     let mut ids = vec![first.instance_id];
     let mut changed = node.clone();
     changed.files[0].mode = 0o600;
@@ -191,7 +186,7 @@ fn the_same_plan_gives_the_same_seed_and_any_change_gives_a_new_instance() {
     changed = node.clone();
     changed.mac = "52:54:00:12:34:57".to_owned();
     ids.push(seed_of(&plan, &changed).instance_id);
-    let other = seed(node, &plan.network, &[], &|item| Some((pem(item) + "renewed").into()), &ssh()).expect("made");
+    let other = seed(node, &plan.network, &[], &|item| Some((pem(item) + "renewed").into()), &ssh()).expect("created");
     ids.push(other.instance_id);
     ids.sort();
     ids.dedup();
@@ -202,8 +197,8 @@ fn the_same_plan_gives_the_same_seed_and_any_change_gives_a_new_instance() {
 fn a_missing_key_is_named_and_no_key_is_printed() {
     let plan = sample(1, 0);
     let node = &plan.nodes[0];
-    let none = seed(node, &plan.network, &[], &|item| (!item.is_secret()).then(|| pem(item).into()), &ssh());
-    let Err(SeedError::Missing { path, .. }) = &none else { panic!("{none:?}") };
+    let result = seed(node, &plan.network, &[], &|item| (!item.is_secret()).then(|| pem(item).into()), &ssh());
+    let Err(SeedError::Missing { path, .. }) = &result else { panic!("{result:?}") };
     let missing = node.files.iter().find(|file| matches!(&file.content, Content::Pki { item } if item.is_secret()));
     assert_eq!(Some(path), missing.map(|file| &file.path));
     let printed = format!("{:?} {:?}", seed_of(&plan, node), ssh());
@@ -216,16 +211,16 @@ fn the_preview_needs_no_key_and_every_file_can_be_read_in_it() {
     let Some(python) = python() else { return };
     let (plan, user) = (sample(3, 1), schema(USER_DATA));
     for node in &plan.nodes {
-        let shown = preview(node, &plan.network, &[]).expect("made");
-        let read = loaded(python, &[shown.user_data.expose()]);
-        assert_eq!(problems(&user, &read[0]), [""; 0]);
+        let shown = preview(node, &plan.network, &[]).expect("created");
+        let parsed = parse_yaml(python, &[shown.user_data.expose()]);
+        assert_eq!(schema_errors(&user, &parsed[0]), [""; 0]);
         let key = node.files.iter().find_map(|file| match &file.content {
             Content::Pki { item: item @ PkiItem::Key { .. } } => Some(item),
             _ => None,
         });
         let placeholder = format!("    <{}>", key.expect("every node has a key"));
         assert!(shown.user_data.expose().contains(&placeholder), "{}", shown.user_data.expose());
-        for (file, planned) in read[0]["write_files"].as_array().expect("files").iter().zip(&node.files) {
+        for (file, planned) in parsed[0]["write_files"].as_array().expect("files").iter().zip(&node.files) {
             if let Content::Text { text } = &planned.content {
                 let readable = text.bytes().all(|byte| byte == b'\n' || byte == b'\t' || (b' '..=b'~').contains(&byte));
                 assert!(!readable || file["encoding"].is_null(), "{}", planned.path);
@@ -235,7 +230,7 @@ fn the_preview_needs_no_key_and_every_file_can_be_read_in_it() {
     }
 }
 
-/// Words that YAML 1.1 and 1.2 read differently, and blocks that are hard to write.
+/// Scalars that YAML 1.1 and 1.2 parse differently, and strings that are hard to encode as YAML.
 fn tricky() -> impl Strategy<Value = String> {
     let words = prop::sample::select(vec![
         "yes",
@@ -315,7 +310,7 @@ proptest! {
 
     /// For any text, the guest's YAML parser gives cloud-init exactly what was planned.
     #[test]
-    fn any_text_arrives_as_it_was(texts in prop::collection::vec((tricky(), tricky()), 1..40), mac in "52:54:00(:[0-5][0-9]){3}", key in tricky()) {
+    fn any_text_survives_yaml_encoding(texts in prop::collection::vec((tricky(), tricky()), 1..40), mac in "52:54:00(:[0-5][0-9]){3}", key in tricky()) {
         let Some(python) = python() else { return Ok(()) };
         let plan = sample(1, 0);
         let mut node = plan.nodes[0].clone();
@@ -325,12 +320,12 @@ proptest! {
             .map(|(path, text)| FilePlan { path, mode: 0o600, content: Content::Text { text } })
             .collect();
         let keys = SshKeys { authorized: key.clone(), host_private: Secret::new(key.clone()), host_public: key.clone() };
-        let seed = seed(&node, &plan.network, &[], &|_| None, &keys).expect("made");
-        let read = loaded(python, &[seed.user_data.expose(), &seed.network_config]);
-        prop_assert_eq!(&read[1]["ethernets"]["eth0"]["match"]["macaddress"], &json!(node.mac));
-        prop_assert_eq!(&read[0]["users"][0]["ssh_authorized_keys"][0], &json!(key));
-        prop_assert_eq!(&read[0]["ssh_keys"], &json!({ "ed25519_private": key, "ed25519_public": key }));
-        for (file, planned) in read[0]["write_files"].as_array().expect("files").iter().zip(&node.files) {
+        let seed = seed(&node, &plan.network, &[], &|_| None, &keys).expect("created");
+        let parsed = parse_yaml(python, &[seed.user_data.expose(), &seed.network_config]);
+        prop_assert_eq!(&parsed[1]["ethernets"]["eth0"]["match"]["macaddress"], &json!(node.mac));
+        prop_assert_eq!(&parsed[0]["users"][0]["ssh_authorized_keys"][0], &json!(key));
+        prop_assert_eq!(&parsed[0]["ssh_keys"], &json!({ "ed25519_private": key, "ed25519_public": key }));
+        for (file, planned) in parsed[0]["write_files"].as_array().expect("files").iter().zip(&node.files) {
             let Content::Text { text } = &planned.content else { continue };
             prop_assert_eq!(&file["path"], &json!(planned.path));
             prop_assert_eq!(&content(file), text);

@@ -1,7 +1,7 @@
-//! The documentation: the command reference is what the program's help says, links lead to files, and the book has every page. That
-//! the command line accepts the commands in it is tested in `src/cli/args.rs`.
+//! Checks the documentation: the command reference matches the program's help, links point to existing files, and the book lists
+//! every page. `src/cli/args.rs` tests that the program accepts the documented commands.
 
-#![expect(clippy::expect_used, reason = "a test fails where it finds a fault")]
+#![expect(clippy::expect_used, reason = "tests panic on failure")]
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,11 +13,11 @@ fn read(path: &Path) -> String {
 /// README.md and all pages of docs/.
 fn documents() -> Vec<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut left = vec![root.join("README.md"), root.join("docs")];
+    let mut pending = vec![root.join("README.md"), root.join("docs")];
     let mut documents = Vec::new();
-    while let Some(path) = left.pop() {
+    while let Some(path) = pending.pop() {
         if path.is_dir() {
-            left.extend(std::fs::read_dir(path).expect("a directory").map(|entry| entry.expect("an entry").path()));
+            pending.extend(std::fs::read_dir(path).expect("a directory").map(|entry| entry.expect("an entry").path()));
         } else if path.extension().is_some_and(|extension| extension == "md") {
             documents.push(path);
         }
@@ -25,8 +25,8 @@ fn documents() -> Vec<PathBuf> {
     documents
 }
 
-/// The files that a document links to, without those on the web.
-fn linked(document: &Path) -> Vec<PathBuf> {
+/// The local files that a document links to.
+fn linked_files(document: &Path) -> Vec<PathBuf> {
     let text = read(document);
     let targets = text.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
     let files = targets.filter(|target| !target.is_empty() && !target.contains("://"));
@@ -36,7 +36,8 @@ fn linked(document: &Path) -> Vec<PathBuf> {
 #[test]
 fn the_command_reference_is_what_the_help_says() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let output = Command::new(root.join("setup/reference.sh")).arg(env!("CARGO_BIN_EXE_ktcw-vm")).output().expect("it runs");
+    let output =
+        Command::new(root.join("setup/reference.sh")).arg(env!("CARGO_BIN_EXE_ktcw-vm")).output().expect("the script starts");
     assert!(output.status.success(), "{output:?}");
     let reference = String::from_utf8(output.stdout).expect("text");
     let page = root.join("docs/commands.md");
@@ -49,7 +50,7 @@ fn the_command_reference_is_what_the_help_says() {
 #[test]
 fn links_lead_to_files() {
     for document in documents() {
-        for file in linked(&document) {
+        for file in linked_files(&document) {
             assert!(file.exists(), "{} links to {}", document.display(), file.display());
         }
     }
@@ -59,7 +60,7 @@ fn links_lead_to_files() {
 fn the_book_has_every_page() {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
     let summary = docs.join("SUMMARY.md");
-    let pages = linked(&summary);
+    let pages = linked_files(&summary);
     for page in documents().into_iter().filter(|page| page.starts_with(&docs) && *page != summary) {
         assert!(pages.contains(&page), "{} is not in docs/SUMMARY.md", page.display());
     }

@@ -1,4 +1,4 @@
-//! Golden plans: what a change does to a cluster shows up in `tests/snapshots/`.
+//! Golden tests for plans: the files in `tests/snapshots/` show how a code change affects a cluster.
 
 use ktcw_clients::libvirt::Owner;
 use ktcw_clients::libvirt::xml::{Layout, domain_xml};
@@ -45,50 +45,54 @@ fn every_text_file_of_a_controller_and_a_worker() {
     }
 }
 
-/// Which members an API server asks, as its unit says.
+/// Counts the etcd members in the `--etcd-servers` flag of an API server's unit.
 #[test]
 fn emulated_api_servers_ask_their_own_member() {
-    let asked = |etcd, control_planes, accel| {
+    let etcd_server_count = |etcd, control_planes, accel| {
         let raw = RawSpec { etcd: Some(etcd), control_planes: Some(control_planes), workers: Some(0), ..RawSpec::default() };
         let plan = plan(&validate(&raw).expect("valid"), &samples::resolved(accel));
         let node = &plan.nodes[0];
-        let unit = node.files.iter().find(|file| file.path.ends_with("kube-apiserver.container")).expect("it is planned");
-        let Content::Text { text } = &unit.content else { panic!("a unit is no secret") };
-        let (_, after) = text.split_once("--etcd-servers=").expect("it is told");
-        after.split_whitespace().next().expect("some").split(',').count()
+        let unit =
+            node.files.iter().find(|file| file.path.ends_with("kube-apiserver.container")).expect("the unit is in the plan");
+        let Content::Text { text } = &unit.content else { panic!("a unit must be a text file") };
+        let (_, after) = text.split_once("--etcd-servers=").expect("the flag is set");
+        after.split_whitespace().next().expect("a value").split(',').count()
     };
-    assert_eq!((asked(3, 3, kvm()), asked(3, 1, kvm())), (3, 3));
-    assert_eq!((asked(3, 3, Accel::Tcg), asked(3, 1, Accel::Tcg), asked(1, 1, Accel::Tcg)), (1, 1, 1));
+    assert_eq!((etcd_server_count(3, 3, kvm()), etcd_server_count(3, 1, kvm())), (3, 3));
+    assert_eq!(
+        (etcd_server_count(3, 3, Accel::Tcg), etcd_server_count(3, 1, Accel::Tcg), etcd_server_count(1, 1, Accel::Tcg)),
+        (1, 1, 1)
+    );
 }
 
 #[test]
-fn what_cloud_init_and_libvirt_are_told() {
+fn seeds_and_domain_xml() {
     let (ha3, solo) = (sample(3, 2, kvm()), sample(1, 0, Accel::Tcg));
     let layout = Layout { pool_dir: "/pools/ktcw".to_owned(), image_dir: "/pools/images".to_owned(), direct_io: true };
     for (of, plan, name) in
         [("ha3", &ha3, NodeName::controller(0)), ("ha3", &ha3, NodeName::worker(1)), ("solo", &solo, NodeName::controller(0))]
     {
         let node = plan.node(&name).expect("planned");
-        let seed = preview(node, &plan.network, &plan.pod_routes()).expect("made");
-        // The files are in `files-*` already: of the user-data, what is around them.
-        let (message, _) = seed.user_data.expose().split_once("write_files:").expect("there are files");
+        let seed = preview(node, &plan.network, &plan.pod_routes()).expect("created");
+        // The `files-*` snapshots already cover the files, so keep only the user-data before `write_files`.
+        let (user_data, _) = seed.user_data.expose().split_once("write_files:").expect("there are files");
         let instance = uuid::Uuid::from_u128(7);
         let mark = Owner { cluster: plan.cluster.clone(), instance, state_dir: "/state/ktcw".to_owned() };
         let xml = domain_xml(&node.domain, &plan.storage, &layout, &name, &mark).expect("renders");
         let all =
-            format!("{}=== user-data\n{message}=== network-config\n{}=== domain\n{xml}", seed.meta_data, seed.network_config);
+            format!("{}=== user-data\n{user_data}=== network-config\n{}=== domain\n{xml}", seed.meta_data, seed.network_config);
         insta::assert_snapshot!(format!("machine-{of}-{name}"), all);
     }
 }
 
 #[test]
 fn a_root_disk_larger_than_the_images_is_grown_at_boot() {
-    let message = |root_disk| {
+    let is_resized = |root_disk| {
         let spec = validate(&RawSpec { root_disk, ..RawSpec::default() }).expect("valid");
         let plan = plan(&spec, &samples::resolved(kvm()));
-        preview(&plan.nodes[0], &plan.network, &[]).expect("made").user_data.expose().contains("resize2fs")
+        preview(&plan.nodes[0], &plan.network, &[]).expect("created").user_data.expose().contains("resize2fs")
     };
-    assert!(message(Some(20)) && !message(Some(10)) && !message(None));
+    assert!(is_resized(Some(20)) && !is_resized(Some(10)) && !is_resized(None));
 }
 
 #[test]
@@ -101,7 +105,7 @@ fn the_same_spec_gives_the_same_plan_and_adding_a_worker_changes_no_other_node()
 }
 
 #[test]
-fn every_address_uuid_and_mac_of_the_largest_cluster_is_its_own() {
+fn addresses_uuids_and_macs_are_unique_in_the_largest_cluster() {
     let plan = sample(7, 50, kvm());
     let unique = |values: Vec<String>| values.len() == values.iter().collect::<BTreeSet<_>>().len();
     assert!(unique(plan.nodes.iter().map(|n| n.ip.to_string()).chain([plan.network.vip.to_string()]).collect()));

@@ -1,9 +1,9 @@
-//! Tests the libvirt host against libvirt's test driver (`test:///default`), in process, without a daemon or root. All definitions pass
-//! libvirt's schema, ownership is respected, and operations are idempotent. `libvirt_real.rs` covers what the driver cannot do (streams,
-//! running VMs).
+//! Tests the libvirt host against libvirt's test driver (`test:///default`), in process, without a daemon or root. All
+//! definitions pass libvirt's schema, ownership is respected, and operations are idempotent. `libvirt_real.rs` covers what the
+//! driver cannot do (streams, running VMs).
 
-#![expect(clippy::expect_used, reason = "a test fails where it finds a fault")]
-#![expect(clippy::disallowed_methods, reason = "it waits in its own thread")]
+#![expect(clippy::expect_used, reason = "tests panic on failure")]
+#![expect(clippy::disallowed_methods, reason = "tests sleep while they wait")]
 
 #[path = "fixtures/host_plan.rs"]
 mod host_plan;
@@ -116,26 +116,26 @@ fn contract(host: &dyn Host, name: &str) {
     );
     assert_eq!(host.resident_bytes(domain).expect("off"), 0);
 
-    // The same cluster name from another state directory: everything is seen, nothing is touched.
-    let stranger = Owner { instance: Uuid::from_u128(99), state_dir: "/elsewhere".into(), ..mark.clone() };
+    // A cluster with the same name from another state directory must not modify any of these objects.
+    let other_owner = Owner { instance: Uuid::from_u128(99), state_dir: "/elsewhere".into(), ..mark.clone() };
     let refusals = [
-        ("ensure_network", host.ensure_network(network, &stranger)),
-        ("remove_network", host.remove_network(&network.name, &stranger)),
-        ("ensure_pools", host.ensure_pools(storage, &stranger)),
-        ("remove_pool", host.remove_pool(&storage.pool, &stranger)),
-        ("ensure_blank", host.ensure_blank(storage, "x", 1 << 20, &stranger)),
-        ("ensure_content", host.ensure_content(storage, "x", b"x", &stranger)),
-        ("remove_volume", host.remove_volume(storage, "controller-0-etcd.qcow2", &stranger)),
-        ("ensure_domain", host.ensure_domain(domain, storage, &lab.node, &stranger)),
-        ("ensure_running", host.ensure_running(domain, &stranger)),
-        ("power_off", host.power_off(domain, &stranger)),
-        ("shutdown", host.shutdown(domain, &stranger)),
-        ("suspend", host.suspend(domain, &stranger)),
-        ("resume", host.resume(domain, &stranger)),
-        ("ensure_snapshot", host.ensure_snapshot(domain, "one", &stranger)),
-        ("revert", host.revert(domain, "one", &stranger)),
-        ("remove_snapshot", host.remove_snapshot(domain, "one", &stranger)),
-        ("remove_domain", host.remove_domain(&domain.name, domain.uuid, &stranger)),
+        ("ensure_network", host.ensure_network(network, &other_owner)),
+        ("remove_network", host.remove_network(&network.name, &other_owner)),
+        ("ensure_pools", host.ensure_pools(storage, &other_owner)),
+        ("remove_pool", host.remove_pool(&storage.pool, &other_owner)),
+        ("ensure_blank", host.ensure_blank(storage, "x", 1 << 20, &other_owner)),
+        ("ensure_content", host.ensure_content(storage, "x", b"x", &other_owner)),
+        ("remove_volume", host.remove_volume(storage, "controller-0-etcd.qcow2", &other_owner)),
+        ("ensure_domain", host.ensure_domain(domain, storage, &lab.node, &other_owner)),
+        ("ensure_running", host.ensure_running(domain, &other_owner)),
+        ("power_off", host.power_off(domain, &other_owner)),
+        ("shutdown", host.shutdown(domain, &other_owner)),
+        ("suspend", host.suspend(domain, &other_owner)),
+        ("resume", host.resume(domain, &other_owner)),
+        ("ensure_snapshot", host.ensure_snapshot(domain, "one", &other_owner)),
+        ("revert", host.revert(domain, "one", &other_owner)),
+        ("remove_snapshot", host.remove_snapshot(domain, "one", &other_owner)),
+        ("remove_domain", host.remove_domain(&domain.name, domain.uuid, &other_owner)),
     ];
     for (call, refusal) in refusals {
         let error = refusal.expect_err(call);
@@ -188,7 +188,7 @@ fn every_kind_of_machine_and_network_passes_libvirts_schema() {
             lab.storage.initrd_volume = None;
             lab.domain.disks.truncate(2);
         }
-        // Text that any user may type reaches the XML: a directory, kernel arguments.
+        // User input ends up in the XML: the state directory and the kernel arguments.
         lab.mark.state_dir = "/home/o'hara & sons/\"lab\" <1>/%41".into();
         lab.domain.cmdline.push_str(" dyndbg=\"file drivers/* +p\" a<b>&c'd");
         host.ensure_pools(&lab.storage, &lab.mark).expect("pools");
@@ -241,7 +241,7 @@ fn a_foreign_domain_of_our_uuid_is_refused_and_stays_as_it_was() {
     let before = domain.xml_desc(0).expect("xml");
     let error = host.ensure_domain(&lab.domain, &lab.storage, &lab.node, &lab.mark).expect_err("foreign");
     assert!(matches!(&error, HostError::NotOurs { name, .. } if name == "somebody-elses"), "{error}");
-    assert_eq!(host.remove_domain(&lab.domain.name, lab.domain.uuid, &lab.mark).expect("nothing of ours"), Done::Unchanged);
+    assert_eq!(host.remove_domain(&lab.domain.name, lab.domain.uuid, &lab.mark).expect("nothing to remove"), Done::Unchanged);
     assert_eq!(domain.xml_desc(0).expect("still there"), before);
     domain.undefine().expect("undefined");
 }
@@ -275,8 +275,8 @@ fn foreign_networks_and_pools_are_refused_and_stay_as_they_were() {
     pool.undefine().expect("undefined");
 }
 
-/// libvirt silently replaces an object that is redefined with the same name and UUID; only the ownership mark prevents that. No operation
-/// may touch an object that merely shares our prefix, or has our UUID under another name, either.
+/// libvirt silently replaces an object that is redefined with the same name and UUID; only the ownership mark prevents that. No
+/// operation may touch an object that merely shares our prefix, or has our UUID under another name, either.
 #[test]
 fn foreign_objects_with_our_name_and_uuid_or_our_prefix_are_untouched() {
     let (host, conn) = (std::sync::Arc::new(test_host()), libvirt());
@@ -333,7 +333,7 @@ fn foreign_objects_with_our_name_and_uuid_or_our_prefix_are_untouched() {
         assert_eq!(all(), before, "{call}");
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
-    let removed = runtime.block_on(ktcw_ops::apply::remove(host.clone(), mark, |_| ())).expect("nothing of ours");
+    let removed = runtime.block_on(ktcw_ops::apply::remove(host.clone(), mark, |_| ())).expect("nothing to remove");
     assert!(removed.is_empty(), "{removed:?}");
     assert_eq!(all(), before, "down");
     assert_eq!(host.definitions(mark).expect("read").iter().filter(|(name, _)| !name.contains("images")).count(), 0);
@@ -342,16 +342,17 @@ fn foreign_objects_with_our_name_and_uuid_or_our_prefix_are_untouched() {
     pools.iter().for_each(|pool| pool.undefine().expect("undefined"));
 }
 
-/// Clusters are created and removed while others are observed. An object that vanishes meanwhile is skipped and does not fail `up`.
+/// Clusters are created and removed while others are observed. An object that vanishes meanwhile is skipped and does not fail
+/// `up`.
 #[test]
 fn observing_never_fails_while_other_clusters_are_created_and_removed() {
     let begin = std::time::Instant::now();
     std::thread::scope(|scope| {
-        let makers: Vec<_> = ["comes-a", "comes-b"]
+        let threads: Vec<_> = ["comes-a", "comes-b"]
             .map(|name| {
                 scope.spawn(move || {
                     let (host, lab) = (test_host(), lab(name, Accel::Tcg));
-                    let mut turns = 0;
+                    let mut rounds = 0;
                     while begin.elapsed() < std::time::Duration::from_secs(3) {
                         host.ensure_network(&lab.network, &lab.mark).expect("network");
                         host.ensure_pools(&lab.storage, &lab.mark).expect("pools");
@@ -360,21 +361,21 @@ fn observing_never_fails_while_other_clusters_are_created_and_removed() {
                         host.remove_domain(&lab.domain.name, lab.domain.uuid, &lab.mark).expect("removed");
                         host.remove_network(&lab.network.name, &lab.mark).expect("removed");
                         host.remove_pool(&lab.storage.pool, &lab.mark).expect("removed");
-                        turns += 1;
+                        rounds += 1;
                     }
-                    turns
+                    rounds
                 })
             })
             .into_iter()
             .collect();
         let host = test_host();
-        let mut looks = 0;
-        while makers.iter().any(|maker| !maker.is_finished()) {
+        let mut observations = 0;
+        while threads.iter().any(|thread| !thread.is_finished()) {
             host.observe().expect("observed");
-            looks += 1;
+            observations += 1;
         }
-        let turns: Vec<i32> = makers.into_iter().map(|maker| maker.join().expect("no panic")).collect();
-        println!("{looks} looks at {turns:?} comings and goings");
+        let rounds: Vec<i32> = threads.into_iter().map(|thread| thread.join().expect("no panic")).collect();
+        println!("{observations} observations during {rounds:?} rounds of creation and removal");
     });
 }
 
@@ -393,24 +394,24 @@ fn a_vm_runs_pauses_stops_and_is_removed_with_its_snapshots() {
     }
     assert_eq!(host.suspend(domain, mark).expect("suspend"), Done::Changed);
     assert_eq!((host.suspend(domain, mark).expect("again"), state()), (Done::Unchanged, Some(DomainState::Paused)));
-    assert_eq!(host.ensure_running(domain, mark).expect("goes on"), Done::Changed);
+    assert_eq!(host.ensure_running(domain, mark).expect("resumed"), Done::Changed);
     assert_eq!((host.resume(domain, mark).expect("runs"), state()), (Done::Unchanged, Some(DomainState::Running)));
     assert_eq!(host.power_off(domain, mark).expect("off"), Done::Changed);
     assert_eq!((host.power_off(domain, mark).expect("again"), state()), (Done::Unchanged, Some(DomainState::ShutOff)));
     assert_eq!(host.shutdown(domain, mark).expect("off already"), Done::Unchanged);
 
-    // libvirt refuses to undefine a domain with snapshots or a saved state, unless told to drop them.
+    // libvirt refuses to undefine a domain with snapshots or a saved state, unless the call also removes them.
     host.ensure_running(domain, mark).expect("on");
-    let theirs = conn.lookup_domain_by_name(&domain.name).expect("there");
+    let theirs = conn.lookup_domain_by_name(&domain.name).expect("it exists");
     theirs.create_snapshot_xml("<domainsnapshot><name>before</name></domainsnapshot>", 0).expect("snapshot");
     theirs.managed_save(0).expect("saved");
-    assert!(theirs.undefine().is_err(), "the premise of this test");
+    assert!(theirs.undefine().is_err(), "this test assumes that a plain undefine fails");
     assert_eq!(host.remove_domain(&domain.name, domain.uuid, mark).expect("removed"), Done::Changed);
     assert_eq!(state(), None);
 }
 
-/// Snapshots are taken while paused, reverted to from running, paused and shut off, and deleted in any order. Foreign snapshots do not
-/// count as ours.
+/// Snapshots are taken while paused, reverted to from running, paused and shut off, and deleted in any order. Foreign snapshots
+/// do not count as ours.
 #[test]
 fn a_vm_reverts_to_a_snapshot_and_stays_paused() {
     let mut messages = Vec::new();
@@ -429,7 +430,7 @@ fn a_vm_reverts_to_a_snapshot_and_stays_paused() {
         messages.push(error.to_string());
         if real {
             host.ensure_running(domain, mark).expect("running");
-            let theirs = conn.lookup_domain_by_name(&domain.name).expect("there");
+            let theirs = conn.lookup_domain_by_name(&domain.name).expect("it exists");
             theirs.create_snapshot_xml("<domainsnapshot><name>theirs</name></domainsnapshot>", 0).expect("snapshot");
             host.suspend(domain, mark).expect("paused");
             assert_eq!(host.snapshots(domain, mark).expect("listed"), Vec::<String>::new());
@@ -447,12 +448,15 @@ fn a_vm_reverts_to_a_snapshot_and_stays_paused() {
             host.power_off(domain, mark).expect("off");
             host.revert(domain, "two", mark).expect("from off");
             if real {
-                // The host was suspended in between, as libvirt-guests does it.
-                host.resume(domain, mark).expect("goes on");
-                let theirs = conn.lookup_domain_by_name(&domain.name).expect("there");
+                // Simulate a managed save, which libvirt-guests performs when the host shuts down.
+                host.resume(domain, mark).expect("resumed");
+                let theirs = conn.lookup_domain_by_name(&domain.name).expect("it exists");
                 theirs.managed_save(0).expect("saved");
                 host.revert(domain, "two", mark).expect("from saved");
-                assert!(!theirs.has_managed_save(0).expect("asked"), "memory of another moment waits for the next start");
+                assert!(
+                    !theirs.has_managed_save(0).expect("managed save state"),
+                    "the next start would load a stale managed save"
+                );
             }
             assert_eq!(state(), Some(DomainState::Paused));
             for expected in [Done::Changed, Done::Unchanged] {
@@ -464,7 +468,7 @@ fn a_vm_reverts_to_a_snapshot_and_stays_paused() {
         let error = host.revert(domain, "nowhere", mark).expect_err("unknown");
         assert!(matches!(&error, HostError::Missing { name, .. } if name.contains("nowhere")), "{error}");
         assert_eq!(host.remove_domain(&domain.name, domain.uuid, mark).expect("removed"), Done::Changed);
-        assert_eq!(host.remove_snapshot(domain, "two", mark).expect("gone with it"), Done::Unchanged);
+        assert_eq!(host.remove_snapshot(domain, "two", mark).expect("deleted with the domain"), Done::Unchanged);
     }
     insta::assert_snapshot!(messages.join("\n"));
 }
@@ -478,19 +482,22 @@ fn overlays_need_a_finished_base_and_keep_it() {
     let make = |name: &str, capacity: u64| {
         let xml =
             format!("<volume><name>{name}</name><capacity>{capacity}</capacity><target><format type='qcow2'/></target></volume>");
-        StorageVol::create_xml(&images, &xml, 0).expect("made");
+        StorageVol::create_xml(&images, &xml, 0).expect("created");
     };
     let (base, root) = ("base-of-overlays.qcow2", "controller-0-root.qcow2");
     let ensure = |base: &str, size: u64| host.ensure_overlay(&lab.storage, root, base, size, &lab.mark);
     make(base, 3 << 30);
-    let error = ensure(base, 10 << 30).expect_err("an upload that was not finished is no base");
+    let error = ensure(base, 10 << 30).expect_err("an unfinished upload cannot be a base");
     assert!(matches!(error, HostError::Missing { kind: "volume", .. }), "{error}");
     make(&format!("{base}.complete"), 0);
     let error = ensure(base, 1 << 30).expect_err("smaller than its base");
     let HostError::Libvirt { action: "create", reason, .. } = &error else { panic!("{error}") };
-    assert!([1_u64 << 30, 3 << 30].iter().all(|bytes| reason.contains(&bytes.to_string())), "both sizes are named: {error}");
-    assert_eq!(ensure(base, 10 << 30).expect("made"), Done::Changed);
-    assert_eq!(ensure(base, 10 << 30).expect("there"), Done::Unchanged);
+    assert!(
+        [1_u64 << 30, 3 << 30].iter().all(|bytes| reason.contains(&bytes.to_string())),
+        "the error must name both sizes: {error}"
+    );
+    assert_eq!(ensure(base, 10 << 30).expect("created"), Done::Changed);
+    assert_eq!(ensure(base, 10 << 30).expect("it exists"), Done::Unchanged);
     make("another-base.qcow2", 3 << 30);
     make("another-base.qcow2.complete", 0);
     let error = ensure("another-base.qcow2", 10 << 30).expect_err("another base");
@@ -498,8 +505,8 @@ fn overlays_need_a_finished_base_and_keep_it() {
     host.remove_pool(&lab.storage.pool, &lab.mark).expect("removed");
 }
 
-/// The driver rejects all data, like a full pool. The volume created for the upload is deleted. This also holds after another process's
-/// unfinished upload, which counts as abandoned once it has stalled for long enough.
+/// The driver rejects all data, like a full pool. The volume created for the upload is deleted. This also holds after another
+/// process's unfinished upload, which counts as abandoned once it has stalled for long enough.
 #[test]
 fn an_upload_that_fails_leaves_nothing_on_the_disk() {
     let (host, conn) = (test_host().with_abandoned_after(Duration::from_millis(300)), libvirt());
@@ -509,33 +516,33 @@ fn an_upload_that_fails_leaves_nothing_on_the_disk() {
     let mut file = tempfile::NamedTempFile::new().expect("a file");
     file.write_all(&[7; 4096]).expect("written");
     let image = "kernel-of-uploads";
-    let fails = || {
+    let failing_upload = || {
         let begin = Instant::now();
         let done = host.ensure_image_volume(&lab.storage, image, VolumeFormat::Raw, file.path(), &mut |_, _| ());
-        let error = done.expect_err("there are no streams");
+        let error = done.expect_err("the test driver has no streams");
         assert!(matches!(&error, HostError::Libvirt { action: "upload", name, .. } if name == image), "{error}");
         let left = images.lookup_storage_vol_by_name(image).and_then(|volume| volume.path());
-        assert!(left.is_err(), "{left:?} is left");
+        assert!(left.is_err(), "{left:?} was left behind");
         begin.elapsed()
     };
-    fails();
-    let torso = format!("<volume><name>{image}</name><capacity>4096</capacity></volume>");
-    StorageVol::create_xml(&images, &torso, 0).expect("somebody's");
-    let took = fails();
+    failing_upload();
+    let partial_volume = format!("<volume><name>{image}</name><capacity>4096</capacity></volume>");
+    StorageVol::create_xml(&images, &partial_volume, 0).expect("another process's volume");
+    let took = failing_upload();
     assert!(took > Duration::from_millis(300) && took < Duration::from_secs(30), "{took:?}");
     // An upload that finishes while we wait for it is not recreated, because it may be the backing image of VMs.
-    StorageVol::create_xml(&images, &torso, 0).expect("somebody's");
+    StorageVol::create_xml(&images, &partial_volume, 0).expect("another process's volume");
     let host = test_host();
     let done = std::thread::scope(|scope| {
         let file = file.path();
-        let waits = scope.spawn(|| host.ensure_image_volume(&lab.storage, image, VolumeFormat::Raw, file, &mut |_, _| ()));
+        let upload = scope.spawn(|| host.ensure_image_volume(&lab.storage, image, VolumeFormat::Raw, file, &mut |_, _| ()));
         let mark = format!("<volume><name>{image}.complete</name><capacity>0</capacity></volume>");
-        while !waits.is_finished() {
+        while !upload.is_finished() {
             // The call deletes any existing completion mark before it waits, so our first mark may come too early.
             std::thread::sleep(Duration::from_millis(500));
             let _ = StorageVol::create_xml(&images, &mark, 0);
         }
-        waits.join().expect("no panic")
+        upload.join().expect("no panic")
     });
     assert_eq!(done.expect("it is there"), Done::Unchanged);
     assert_eq!(host.remove_image_volume(&lab.storage, image).expect("removed"), Done::Changed);
@@ -543,7 +550,7 @@ fn an_upload_that_fails_leaves_nothing_on_the_disk() {
 }
 
 #[test]
-fn facts_are_read_even_where_the_driver_knows_little() {
+fn host_facts_are_read_from_the_test_driver() {
     let host = test_host();
     let facts = host.facts().expect("facts");
     assert!(facts.uri.starts_with("test:"), "{facts:?}");

@@ -1,11 +1,12 @@
 //! Tests the libvirt host and the acceleration probe against a real daemon and a real guest. A private libvirtd
 //! (`setup/libvirt-private.sh`) runs in its own namespace, so the system's libvirt is not touched.
 //!
-//! Needs root, libvirtd, QEMU and qemu-img, and reports clearly if any is missing. Run with `cargo test --test libvirt_real -- --ignored`.
-//! The guest runs `KTCW_TEST_KERNEL` under KVM if that boots, and otherwise `KTCW_TEST_KERNEL_TCG` under TCG.
+//! Needs root, libvirtd, QEMU and qemu-img, and reports clearly if any is missing. Run with
+//! `cargo test --test libvirt_real -- --ignored`. The guest runs `KTCW_TEST_KERNEL` under KVM if that boots, and otherwise
+//! `KTCW_TEST_KERNEL_TCG` under TCG.
 
-#![expect(clippy::expect_used, clippy::print_stdout, reason = "a test fails where it finds a fault, and shows its figures")]
-#![expect(clippy::disallowed_methods, reason = "it waits in its own thread")]
+#![expect(clippy::expect_used, clippy::print_stdout, reason = "tests panic on failure and print measurements")]
+#![expect(clippy::disallowed_methods, reason = "tests sleep while they wait")]
 
 #[path = "fixtures/host_plan.rs"]
 mod host_plan;
@@ -38,10 +39,10 @@ const GUEST: &[u8] = &[
     b'g', b'u', b'e', b's', b't', b'-', b'u', b'p', b'\n',
 ];
 
-/// The volume name of the uploaded image.
+/// The volume names of the uploaded image: base disk, kernel and initrd.
 const VOLUMES: [&str; 3] = ["base.qcow2", "kernel", "initrd"];
 
-/// A cpio archive with that program as `/init`, in an ELF of one segment.
+/// A cpio archive with that program as `/init`, in an ELF file with one segment.
 fn initrd() -> Vec<u8> {
     let load: u64 = 0x40_0000;
     let size = 120 + GUEST.len() as u64;
@@ -64,7 +65,7 @@ fn initrd() -> Vec<u8> {
     out
 }
 
-/// The private libvirt; stopped and removed when the test ends, also when it fails.
+/// The private libvirtd. It is stopped and removed when the test ends, even if the test fails.
 struct Private {
     dir: tempfile::TempDir,
     namespace: String,
@@ -112,15 +113,15 @@ impl Drop for Private {
 /// The kernel and the acceleration to use, according to the probe.
 fn kernel(private: &Private, host: &LibvirtHost) -> (PathBuf, Accel) {
     let facts = host.facts().expect("facts");
-    let named = std::env::var_os("KTCW_TEST_KERNEL").map(PathBuf::from);
+    let from_env = std::env::var_os("KTCW_TEST_KERNEL").map(PathBuf::from);
     let shared = Path::new(env!("CARGO_MANIFEST_DIR")).join("../shared/kernel/vmlinux.zst");
-    if let Some(packed) = named.or_else(|| shared.exists().then_some(shared)) {
+    if let Some(source_file) = from_env.or_else(|| shared.exists().then_some(shared)) {
         let kernel = private.dir.path().join("vmlinux");
-        if packed.extension().is_some_and(|ending| ending == "zst") {
-            let status = Command::new("zstd").args(["-qdf"]).arg(&packed).arg("-o").arg(&kernel).status().expect("zstd");
+        if source_file.extension().is_some_and(|extension| extension == "zst") {
+            let status = Command::new("zstd").args(["-qdf"]).arg(&source_file).arg("-o").arg(&kernel).status().expect("zstd");
             assert!(status.success());
         } else {
-            std::fs::copy(&packed, &kernel).expect("copy");
+            std::fs::copy(&source_file, &kernel).expect("copy");
         }
         let start = Instant::now();
         let boot = accel::Boot { kernel: &kernel, initrd: None, args: "" };
@@ -131,13 +132,13 @@ fn kernel(private: &Private, host: &LibvirtHost) -> (PathBuf, Accel) {
             return (kernel, Accel::Kvm { cpu });
         }
     }
-    accel::check_qemu(&facts.qemu_version, &Accel::Tcg).expect("a QEMU that emulates well");
-    let stock =
-        std::env::var_os("KTCW_TEST_KERNEL_TCG").expect("no kernel boots under KVM: KTCW_TEST_KERNEL_TCG names one for TCG");
-    (PathBuf::from(stock), Accel::Tcg)
+    accel::check_qemu(&facts.qemu_version, &Accel::Tcg).expect("a QEMU version that is suitable for TCG");
+    let tcg_kernel = std::env::var_os("KTCW_TEST_KERNEL_TCG")
+        .expect("no kernel boots under KVM: set KTCW_TEST_KERNEL_TCG to a kernel for TCG");
+    (PathBuf::from(tcg_kernel), Accel::Tcg)
 }
 
-fn until(what: &str, deadline: Duration, condition: impl Fn() -> bool) -> Duration {
+fn wait_until(what: &str, deadline: Duration, condition: impl Fn() -> bool) -> Duration {
     let start = Instant::now();
     while !condition() {
         assert!(start.elapsed() < deadline, "not {what} after {} s", deadline.as_secs());
@@ -217,24 +218,28 @@ fn full_vm_lifecycle_on_a_real_libvirt() {
     // Images: two concurrent calls upload only once; a partial upload is repaired; a complete one is left alone.
     let base = base_image(&private);
     let upload = |name: &str, format, file: &Path| {
-        let mut heard = (0, 0);
+        let mut progress = (0, 0);
         let start = Instant::now();
-        let done = host.ensure_image_volume(&storage, name, format, file, &mut |done, all| heard = (done, all)).expect("upload");
-        (done, heard, start.elapsed())
+        let done =
+            host.ensure_image_volume(&storage, name, format, file, &mut |done, all| progress = (done, all)).expect("upload");
+        (done, progress, start.elapsed())
     };
     let (one, two) = std::thread::scope(|scope| {
         let other = scope.spawn(|| upload(&storage.base_volume, VolumeFormat::Qcow2, &base).0);
         (upload(&storage.base_volume, VolumeFormat::Qcow2, &base).0, other.join().expect("thread"))
     });
-    assert!(one != two, "one uploads, the other finds it there: {one:?} {two:?}");
+    assert!(one != two, "exactly one of the two calls must upload: {one:?} {two:?}");
     let volume = pools.join("images").join(&storage.base_volume);
-    std::fs::remove_file(pools.join("images/base.qcow2.complete")).expect("the mark of a finished upload");
-    std::fs::File::options().write(true).open(&volume).and_then(|file| file.set_len(1000)).expect("a torso");
-    let (done, heard, took) = upload(&storage.base_volume, VolumeFormat::Qcow2, &base);
+    std::fs::remove_file(pools.join("images/base.qcow2.complete")).expect("the completion mark");
+    std::fs::File::options().write(true).open(&volume).and_then(|file| file.set_len(1000)).expect("truncated");
+    let (done, progress, took) = upload(&storage.base_volume, VolumeFormat::Qcow2, &base);
     let length = std::fs::metadata(&base).expect("base").len();
-    assert_eq!((done, heard), (Done::Changed, (length, length)));
+    assert_eq!((done, progress), (Done::Changed, (length, length)));
     println!("upload of {} MiB: {:.1} s (3 s of it to see that nobody else is at it)", length >> 20, took.as_secs_f32());
-    assert!(std::fs::read(&volume).expect("volume") == std::fs::read(&base).expect("base"), "byte for byte");
+    assert!(
+        std::fs::read(&volume).expect("volume") == std::fs::read(&base).expect("base"),
+        "the volume differs from the uploaded file"
+    );
     assert_eq!(upload(&storage.base_volume, VolumeFormat::Qcow2, &base).0, Done::Unchanged);
     let broken = private.dir.path().join("broken");
     std::fs::write(&broken, vec![7; 4096]).expect("write");
@@ -242,7 +247,7 @@ fn full_vm_lifecycle_on_a_real_libvirt() {
         host.ensure_image_volume(&storage, "broken.qcow2", VolumeFormat::Qcow2, &broken, &mut |_, _| ()).expect_err("no qcow2");
     let HostError::Libvirt { action: "upload", reason, .. } = &error else { panic!("{error}") };
     assert!(reason.contains(&broken.display().to_string()), "{error}");
-    assert!(!pools.join("images/broken.qcow2").exists(), "what was refused is not left on the disk");
+    assert!(!pools.join("images/broken.qcow2").exists(), "a rejected upload must be deleted");
 
     // A file that is truncated during the upload leaves no hidden volume behind.
     let cut = private.dir.path().join("cut");
@@ -257,19 +262,19 @@ fn full_vm_lifecycle_on_a_real_libvirt() {
     assert!(!pools.join("images/cut").exists());
 
     // Another process considered the upload abandoned and restarted it: we neither mark its volume complete nor delete it.
-    let (taken, marked) = (pools.join("images/taken"), pools.join("images/taken.complete"));
+    let (taken, completion_mark) = (pools.join("images/taken"), pools.join("images/taken.complete"));
     let mut take_over = |done: u64, all: u64| {
         if done == all {
-            std::fs::remove_file(&taken).expect("deleted under the upload");
-            std::fs::File::create(&taken).and_then(|file| file.set_len(all)).expect("begun anew");
+            std::fs::remove_file(&taken).expect("deleted during the upload");
+            std::fs::File::create(&taken).and_then(|file| file.set_len(all)).expect("recreated");
         }
     };
     let error = host.ensure_image_volume(&storage, "taken", VolumeFormat::Raw, &base, &mut take_over).expect_err("not ours");
     assert!(matches!(&error, HostError::Libvirt { reason, .. } if reason.starts_with(UPLOAD_TAKEN_OVER)), "{error}");
     assert!(error.hint().is_some(), "{error}");
-    assert!(taken.exists() && !marked.exists());
+    assert!(taken.exists() && !completion_mark.exists());
     assert_eq!(upload("taken", VolumeFormat::Raw, &base).0, Done::Changed);
-    assert!(marked.exists());
+    assert!(completion_mark.exists());
     assert_eq!(host.remove_image_volume(&storage, "taken").expect("image"), Done::Changed);
     upload(&storage.kernel_volume, VolumeFormat::Raw, &kernel);
     let archive = private.dir.path().join("initrd");
@@ -288,7 +293,7 @@ fn full_vm_lifecycle_on_a_real_libvirt() {
     let mode = std::os::unix::fs::PermissionsExt::mode(
         &std::fs::metadata(own_dir.join("controller-0-seed.iso")).expect("seed").permissions(),
     );
-    assert_eq!(mode & 0o777, 0o600, "the seed carries keys");
+    assert_eq!(mode & 0o777, 0o600, "the seed contains private keys");
     std::fs::write(own_dir.join("controller-0-seed.iso"), vec![0; 300_000]).expect("write");
     assert_eq!(host.ensure_content(&storage, "controller-0-seed.iso", &vec![1; 300_000], &mark).expect("seed"), Done::Changed);
     assert!(std::fs::read(own_dir.join("controller-0-seed.iso")).expect("seed") == vec![1; 300_000]);
@@ -331,22 +336,22 @@ fn full_vm_lifecycle_on_a_real_libvirt() {
     }
     println!("start call: {:.2} s", start.elapsed().as_secs_f32());
     let tail = || host.console_tail(&storage, &domain, 50).expect("console");
-    let up = until("up", Duration::from_secs(120), || tail().contains("guest-up"));
+    let up = wait_until("up", Duration::from_secs(120), || tail().contains("guest-up"));
     println!("guest-up after {:.1} s; {} MiB resident", up.as_secs_f32(), host.resident_bytes(&domain).expect("resident") >> 20);
     assert!(host.resident_bytes(&domain).expect("resident") > 20 << 20);
     assert_eq!(host.ensure_domain(&domain, &storage, &node, &mark).expect("define"), Done::Unchanged, "while it runs");
 
     let console = host.open_console(&domain, &mark).expect("console");
-    assert!(host.open_console(&domain, &mark).is_err(), "a second reader would steal half of it");
-    console.write(b"hello there\r").expect("typed");
+    assert!(host.open_console(&domain, &mark).is_err(), "a second reader would take part of the output");
+    console.write(b"hello there\r").expect("written");
     let seen = read_until(&console, "hello there", 2);
-    assert!(seen.matches("hello there").count() >= 2, "the terminal's echo and the guest's: {seen:?}");
+    assert!(seen.matches("hello there").count() >= 2, "both the terminal and the guest must echo: {seen:?}");
     let waiting = console.clone();
     let reader = std::thread::spawn(move || waiting.read(&mut [0; 16]));
     std::thread::sleep(Duration::from_millis(200));
     console.close();
-    until("ended", Duration::from_secs(10), || reader.is_finished());
-    assert!(tail().contains("hello there"), "the log has it too");
+    wait_until("ended", Duration::from_secs(10), || reader.is_finished());
+    assert!(tail().contains("hello there"), "the console log must contain the input too");
 
     let state =
         || host.observe().expect("observe").domains.into_iter().find(|found| found.name == domain.name).map(|found| found.state);
@@ -361,17 +366,17 @@ fn full_vm_lifecycle_on_a_real_libvirt() {
     assert_eq!(host.ensure_network(&network, &mark).expect("network"), Done::Unchanged);
 
     // A cluster with the same name from another state directory.
-    let stranger = Owner { instance: identity::uuid(&cluster, "another"), state_dir: "/elsewhere".into(), ..mark.clone() };
-    let error = host.remove_pool(&storage.pool, &stranger).expect_err("not theirs");
+    let other_owner = Owner { instance: identity::uuid(&cluster, "another"), state_dir: "/elsewhere".into(), ..mark.clone() };
+    let error = host.remove_pool(&storage.pool, &other_owner).expect_err("not theirs");
     assert!(matches!(&error, HostError::NotOurs { .. }), "{error}");
     let seen = host.observe().expect("observe");
     let pool = seen.pools.iter().find(|pool| pool.name == storage.pool).expect("pool");
-    assert_eq!(pool.mark.as_ref(), Some(&mark), "with the state directory, for messages");
+    assert_eq!(pool.mark.as_ref(), Some(&mark), "the mark must include the state directory, which messages show");
 
     assert_eq!(host.power_off(&domain, &mark).expect("off"), Done::Changed);
     assert_eq!((state(), host.resident_bytes(&domain).expect("resident")), (Some(DomainState::ShutOff), 0));
     assert_eq!(host.ensure_running(&domain, &mark).expect("on again"), Done::Changed);
-    until("up again", Duration::from_secs(120), || tail().matches("guest-up").count() == 2);
+    wait_until("up again", Duration::from_secs(120), || tail().matches("guest-up").count() == 2);
 
     // A foreign file among the disks is kept, and so is the pool.
     std::fs::write(own_dir.join("holiday.qcow2"), "theirs").expect("written");
@@ -380,8 +385,8 @@ fn full_vm_lifecycle_on_a_real_libvirt() {
         assert_eq!(host.remove_pool(&storage.pool, &mark).expect("kept"), expected);
     }
     assert_eq!(std::fs::read_to_string(own_dir.join("holiday.qcow2")).expect("kept"), "theirs");
-    std::fs::remove_file(own_dir.join("holiday.qcow2")).expect("taken away");
-    assert_eq!(host.ensure_pools(&storage, &mark).expect("there"), Done::Unchanged);
+    std::fs::remove_file(own_dir.join("holiday.qcow2")).expect("removed");
+    assert_eq!(host.ensure_pools(&storage, &mark).expect("it exists"), Done::Unchanged);
 
     // Nothing is left but the shared images.
     for expected in [Done::Changed, Done::Unchanged] {
@@ -404,7 +409,7 @@ fn full_vm_lifecycle_on_a_real_libvirt() {
     assert!(host.observe().expect("observe").pools.is_empty() && !pools.join("images").exists());
 }
 
-/// `KTCW_TEST_BASE`, or a qcow2 of 64 MiB that no compression helps.
+/// `KTCW_TEST_BASE`, or a qcow2 image with 64 MiB of incompressible data.
 fn base_image(private: &Private) -> PathBuf {
     if let Some(base) = std::env::var_os("KTCW_TEST_BASE") {
         return PathBuf::from(base);
@@ -436,17 +441,17 @@ fn an_unresponsive_daemon_times_out_and_is_used_again_when_it_resumes() {
     let send = |signal: &str| assert!(Command::new("kill").args([signal, pid.trim()]).status().expect("kill").success());
     send("-STOP");
     let begin = Instant::now();
-    let error = host.observe().expect_err("nobody answers");
-    let gave_up = begin.elapsed();
+    let error = host.observe().expect_err("the daemon is stopped");
+    let elapsed = begin.elapsed();
     send("-CONT");
-    println!("given up after {:.0} s: {error}", gave_up.as_secs_f64());
-    assert!(gave_up < Duration::from_secs(90), "{gave_up:?}");
+    println!("given up after {:.0} s: {error}", elapsed.as_secs_f64());
+    assert!(elapsed < Duration::from_secs(90), "{elapsed:?}");
     assert!(error.hint().is_some(), "{error}");
-    host.observe().expect("found again");
+    host.observe().expect("the daemon responds again");
 }
 
-/// A daemon's first XML validation initializes libxml2's tables, and concurrent callers get the error that libvirt's own schema is broken. `up`
-/// creates the network and the pools concurrently, so it would hit this on every freshly booted host.
+/// A daemon's first XML validation initializes libxml2's tables, and concurrent callers get the error that libvirt's own schema
+/// is broken. `up` creates the network and the pools concurrently, so it would hit this on every freshly booted host.
 #[test]
 #[ignore = "needs root and libvirtd; run with `cargo test --test libvirt_real -- --ignored`"]
 fn clusters_are_created_concurrently_on_a_freshly_started_daemon() {
@@ -455,16 +460,16 @@ fn clusters_are_created_concurrently_on_a_freshly_started_daemon() {
     let pools = private.dir.path().join("pools");
     for round in 0..10 {
         private.restart_daemon();
-        let together = Barrier::new(usize::from(AT_ONCE));
+        let barrier = Barrier::new(usize::from(AT_ONCE));
         std::thread::scope(|scope| {
             for number in 0..AT_ONCE {
-                let (together, uri, pools) = (&together, private.uri(), pools.clone());
+                let (barrier, uri, pools) = (&barrier, private.uri(), pools.clone());
                 scope.spawn(move || {
                     let cluster = ClusterName::parse(&format!("at-once-{number}")).expect("name");
                     let host = LibvirtHost::connect(Some(&uri)).expect("connected").with_pool_root(Some(pools));
                     let (network, storage, mark) =
                         (network(&cluster, [192, 168, 100 + number]), storage(&cluster, VOLUMES), mark(&cluster));
-                    together.wait();
+                    barrier.wait();
                     if number % 2 == 0 {
                         host.ensure_network(&network, &mark).unwrap_or_else(|error| panic!("round {round}: {error}"));
                         host.remove_network(&network.name, &mark).expect("removed");

@@ -1,11 +1,11 @@
-//! Our SSH client against the server that runs on the nodes: OpenSSH's sshd, on a loopback port of its own, as the user
-//! who runs the tests. Needs `/usr/sbin/sshd` (Debian: openssh-server; it need not be running). Without it these tests say
-//! so and pass, except under CI.
+//! Tests our SSH client against OpenSSH's sshd, the server that runs on the nodes. Each test starts one on a loopback port, as
+//! the current user. Needs `/usr/sbin/sshd` (Debian: openssh-server; it need not be running). Without it, these tests print a
+//! notice and pass, except under CI.
 #![expect(
     clippy::expect_used,
     clippy::print_stderr,
     clippy::disallowed_methods,
-    reason = "a test may fail loudly, says what it leaves out, and waits for real processes"
+    reason = "tests panic on failure, report what they skip, and wait for real processes"
 )]
 
 use ktcw_clients::ssh::client::{SshGuests, Target, Timing};
@@ -39,24 +39,24 @@ fn user() -> String {
     String::from_utf8(out.stdout).expect("a name").trim().to_owned()
 }
 
-fn private(path: &Path, text: &str) {
+fn write_private(path: &Path, text: &str) {
     std::fs::write(path, text).expect("written");
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).expect("mode");
 }
 
 impl Sshd {
     /// Returns `None` if sshd is missing, except under CI.
-    fn start(more: &str) -> Option<Self> {
+    fn start(extra_config: &str) -> Option<Self> {
         if !Path::new("/usr/sbin/sshd").exists() {
             assert!(std::env::var_os("CI").is_none(), "CI needs /usr/sbin/sshd (package openssh-server)");
             eprintln!("not run: there is no /usr/sbin/sshd (package openssh-server)");
             return None;
         }
         let dir = tempfile::tempdir().expect("dir");
-        let (host_private, host_key) = keys::generate("host").expect("made");
-        let (client_key, client) = keys::generate("client").expect("made");
-        private(&dir.path().join("host"), host_private.expose());
-        private(&dir.path().join("authorized"), &client);
+        let (host_private, host_key) = keys::generate("host").expect("created");
+        let (client_key, client) = keys::generate("client").expect("created");
+        write_private(&dir.path().join("host"), host_private.expose());
+        write_private(&dir.path().join("authorized"), &client);
         if user() == "root" {
             // Debian's unit file normally creates this directory.
             std::fs::create_dir_all("/run/sshd").expect("privilege separation directory");
@@ -68,10 +68,10 @@ impl Sshd {
         let config = format!(
             "Port {}\nListenAddress 127.0.0.1\nHostKey {at}/host\nAuthorizedKeysFile {at}/authorized\nPidFile none\n\
              PermitRootLogin prohibit-password\nStrictModes no\nUsePAM no\nPasswordAuthentication no\n\
-             SetEnv SHLVL=9\n{more}",
+             SetEnv SHLVL=9\n{extra_config}",
             addr.port()
         );
-        private(&dir.path().join("config"), &config);
+        write_private(&dir.path().join("config"), &config);
         let child = Command::new("/usr/sbin/sshd")
             .args(["-D", "-e", "-f"])
             .arg(dir.path().join("config"))
@@ -83,7 +83,7 @@ impl Sshd {
         let end = Instant::now() + Duration::from_secs(10);
         while std::net::TcpStream::connect(addr).is_err() {
             let log = std::fs::read_to_string(sshd.dir.path().join("log")).unwrap_or_default();
-            assert!(Instant::now() < end, "sshd does not answer: {log}");
+            assert!(Instant::now() < end, "sshd does not accept connections: {log}");
             std::thread::sleep(Duration::from_millis(20));
         }
         Some(sshd)
@@ -120,74 +120,74 @@ async fn commands_exits_and_large_streams() {
     assert_eq!((late.exit, late.stdout_text()), (Exit::Code(3), "early\nlate\n".into()));
     let script = Cmd::script("set -e\nread -r x </dev/null || x=\"it's $((40 + 2))\"\necho \"$x\"\n", Duration::from_secs(30));
     assert_eq!(guests.run(&node(), script).await.expect("ran").stdout_text(), "it's 42\n");
-    let typed: Vec<u8> = (0..20_u32 << 20).map(|i| (i % 249) as u8).collect();
-    let back = guests.run(&node(), Cmd { stdin: Some(typed.clone()), limit: 32 << 20, ..cmd("cat") }).await.expect("ran");
-    assert!(back.ok() && back.stdout == typed);
+    let input: Vec<u8> = (0..20_u32 << 20).map(|i| (i % 249) as u8).collect();
+    let echoed = guests.run(&node(), Cmd { stdin: Some(input.clone()), limit: 32 << 20, ..cmd("cat") }).await.expect("ran");
+    assert!(echoed.ok() && echoed.stdout == input);
     let flood = guests.run(&node(), Cmd { limit: 1 << 20, ..cmd("head -c 100000000 /dev/zero") }).await.expect("ran");
     assert_eq!((flood.stdout.len(), flood.truncated), (1 << 20, true));
     // None of these commands exits until eight of them are running.
-    let (name, meet) = (node(), sshd.path("meet"));
-    run_ok(&guests, &name, cmd(&format!("mkdir {meet}"))).await.expect("made");
+    let (name, dir) = (node(), sshd.path("meet"));
+    run_ok(&guests, &name, cmd(&format!("mkdir {dir}"))).await.expect("created");
     let line = format!(
-        "mktemp -q {meet}/XXXXXX; for i in $(seq 200); do [ $(ls {meet} | wc -l) -ge 8 ] && exit 0; sleep 0.1; done; exit 1"
+        "mktemp -q {dir}/XXXXXX; for i in $(seq 200); do [ $(ls {dir} | wc -l) -ge 8 ] && exit 0; sleep 0.1; done; exit 1"
     );
     let all = futures::future::join_all((0..8).map(|_| guests.run(&name, cmd(&line)))).await;
     assert!(all.iter().all(|output| output.as_ref().is_ok_and(|output| output.ok())), "{all:?}");
 }
 
 #[tokio::test]
-async fn a_file_arrives_whole() {
+async fn an_uploaded_file_is_intact() {
     let Some(sshd) = Sshd::start("") else { return };
     let guests = sshd.guests(Timing::default());
     let path = sshd.path("it's here");
     let content: Vec<u8> = (0..3_000_000_u32).map(|i| (i % 241) as u8).collect();
     for bytes in [&content[..], b"short"] {
         put(&guests, &node(), &path, bytes, 0o640, Duration::from_secs(30)).await.expect("put");
-        assert!(std::fs::read(&path).expect("there") == bytes);
-        assert_eq!(std::fs::metadata(&path).expect("there").permissions().mode() & 0o7777, 0o640);
+        assert!(std::fs::read(&path).expect("it exists") == bytes);
+        assert_eq!(std::fs::metadata(&path).expect("it exists").permissions().mode() & 0o7777, 0o640);
     }
     let deeper = sshd.path("a new/directory/file");
     put(&guests, &node(), &deeper, b"x", 0o600, Duration::from_secs(30)).await.expect("put");
-    assert_eq!(std::fs::read(&deeper).expect("there"), b"x");
+    assert_eq!(std::fs::read(&deeper).expect("it exists"), b"x");
     let error =
         put(&guests, &node(), "/proc/nowhere/at/all", b"x", 0o600, Duration::from_secs(30)).await.expect_err("no directory");
     assert!(matches!(error, GuestError::Failed { .. }), "{error}");
 }
 
 #[tokio::test]
-async fn what_is_given_up_is_ended_in_the_guest_too() {
+async fn a_timed_out_command_is_killed_in_the_guest() {
     let Some(sshd) = Sshd::start("") else { return };
     let guests = sshd.guests(Timing::default());
     let mark = sshd.path("mark");
     let line = format!("echo $$ > {mark}; exec sleep 300");
-    let error = guests.run(&node(), Cmd::new(line, Duration::from_secs(3))).await.expect_err("late");
+    let error = guests.run(&node(), Cmd::new(line, Duration::from_secs(3))).await.expect_err("a timeout");
     assert!(matches!(error, GuestError::Deadline { .. }), "{error}");
     let pid = std::fs::read_to_string(&mark).expect("it ran");
-    let gone = format!("for i in $(seq 100); do kill -0 {} 2>/dev/null || exit 0; sleep 0.1; done; exit 1", pid.trim());
-    run_ok(&guests, &node(), cmd(&gone)).await.expect("its process has ended");
+    let wait_for_exit = format!("for i in $(seq 100); do kill -0 {} 2>/dev/null || exit 0; sleep 0.1; done; exit 1", pid.trim());
+    run_ok(&guests, &node(), cmd(&wait_for_exit)).await.expect("its process has ended");
 }
 
 /// sshd counts a session until its process exits, even if we closed the channel.
 #[tokio::test]
-async fn sessions_used_up_by_processes_that_will_not_end_do_not_lock_us_out() {
+async fn stuck_sessions_do_not_block_new_commands() {
     let Some(sshd) = Sshd::start("MaxSessions 2\n") else { return };
     let guests = sshd.guests(Timing::default());
     for _ in 0..3 {
         // The timeout includes the login, so it must be long enough for that on a busy host.
-        let stubborn = Cmd::new("trap '' TERM; for i in 1 2 3 4 5 6 7 8; do sleep 1; done", Duration::from_secs(2));
-        let error = guests.run(&node(), stubborn).await.expect_err("late");
+        let ignores_sigterm = Cmd::new("trap '' TERM; for i in 1 2 3 4 5 6 7 8; do sleep 1; done", Duration::from_secs(2));
+        let error = guests.run(&node(), ignores_sigterm).await.expect_err("a timeout");
         assert!(matches!(error, GuestError::Deadline { .. }), "{error}");
     }
     assert!(guests.run(&node(), cmd("true")).await.expect("ran").ok());
 }
 
-/// The same for a shell, which must also report a valid time.
+/// A shell also opens when all sessions are in use, and it reports a valid time.
 #[tokio::test]
-async fn a_shell_is_opened_beside_sessions_that_are_used_up_and_knows_the_time() {
+async fn a_shell_opens_and_reports_the_time_when_sessions_are_exhausted() {
     let Some(sshd) = Sshd::start("MaxSessions 1\n") else { return };
     let guests = sshd.guests(Timing::default());
-    let stubborn = Cmd::new("trap '' TERM; for i in 1 2 3 4 5 6 7 8; do sleep 1; done", Duration::from_secs(2));
-    guests.run(&node(), stubborn).await.expect_err("late");
+    let ignores_sigterm = Cmd::new("trap '' TERM; for i in 1 2 3 4 5 6 7 8; do sleep 1; done", Duration::from_secs(2));
+    guests.run(&node(), ignores_sigterm).await.expect_err("a timeout");
     let mut shell = guests.shell(&node(), Duration::from_secs(30)).await.expect("a shell");
     let seen = clock::read_from_shell(&mut shell, &jiff::Timestamp::now).await.expect("a time").expect("a time");
     assert!(seen.ahead_s.abs() <= seen.uncertain_s + clock::TOLERANCE_S, "{seen:?}");
@@ -213,19 +213,19 @@ async fn a_stopped_server_is_noticed_and_a_new_one_is_used() {
     assert!(signal("-CONT").success());
     assert!(matches!(result, Err(GuestError::Lost { .. })), "{result:?}");
     assert!(guests.run(&node(), cmd("true")).await.expect("ran").ok());
-    assert_eq!(std::fs::read_to_string(&mark).expect("there"), "x\n", "it was not run again");
+    assert_eq!(std::fs::read_to_string(&mark).expect("it exists"), "x\n", "the command must not be retried");
 
     sshd.child.kill().expect("killed");
     sshd.child.wait().expect("gone");
     guests.forget(&node()).await;
-    let error = guests.run(&node(), cmd("true")).await.expect_err("nobody");
+    let error = guests.run(&node(), cmd("true")).await.expect_err("the server is gone");
     assert!(matches!(error, GuestError::Connect { .. }), "{error}");
 }
 
 #[tokio::test]
-async fn another_machine_is_not_talked_to() {
+async fn a_wrong_host_key_is_rejected() {
     let Some(sshd) = Sshd::start("") else { return };
-    let (_, other) = keys::generate("other").expect("made");
+    let (_, other) = keys::generate("other").expect("created");
     let target = Target { node: node(), addr: sshd.addr, host_key: other };
     let guests = SshGuests::new(vec![target], &user(), &sshd.client_key).expect("keys");
     let error = guests.run(&node(), cmd("true")).await.expect_err("refused");
@@ -247,21 +247,24 @@ async fn streams_and_tunnels() {
     let follow = guests.exec_stream(&name, "while echo line; do sleep 0.05; done", tokio::io::empty(), writer, tokio::io::sink());
     let read = async move {
         let mut reader = reader;
-        let mut some = [0; 12];
-        reader.read_exact(&mut some).await.expect("lines");
+        let mut buffer = [0; 12];
+        reader.read_exact(&mut buffer).await.expect("lines");
     };
     let (end, ()) = tokio::join!(follow, read);
     assert!(matches!(end, Err(GuestError::OutputClosed { .. })), "{end:?}");
 
     // Read the SSH server's banner through a tunnel to the server itself.
     let mut tunnel = guests.direct_tcpip(&node(), "127.0.0.1", sshd.addr.port()).await.expect("open");
-    let mut greeting = [0; 8];
-    tunnel.read_exact(&mut greeting).await.expect("greeted");
-    assert_eq!(&greeting, b"SSH-2.0-");
+    let mut banner = [0; 8];
+    tunnel.read_exact(&mut banner).await.expect("the banner");
+    assert_eq!(&banner, b"SSH-2.0-");
     tunnel.write_all(b"SSH-2.0-nobody\r\n").await.expect("sent");
     tunnel.shutdown().await.expect("shut down");
     let mut rest = Vec::new();
-    tokio::time::timeout(Duration::from_secs(30), tunnel.read_to_end(&mut rest)).await.expect("hung up").expect("in order");
-    let error = guests.direct_tcpip(&node(), "127.0.0.1", 1).await.expect_err("nobody there");
+    tokio::time::timeout(Duration::from_secs(30), tunnel.read_to_end(&mut rest))
+        .await
+        .expect("the server closes the connection")
+        .expect("no read error");
+    let error = guests.direct_tcpip(&node(), "127.0.0.1", 1).await.expect_err("the port is closed");
     assert!(matches!(error, GuestError::Connect { .. }), "{error}");
 }

@@ -1,9 +1,9 @@
-//! Tests what the scripts do through sudo for a non-root user, and what `make setup` installs for that user. A stub replaces sudo and
-//! clears the environment as the real one does. Our scripts run from a copy, as an unnamed user if root runs the tests. Nothing is
-//! installed, built or started.
+//! Tests what the scripts do through sudo for a non-root user, and what `make setup` installs for that user. A stub replaces sudo
+//! and clears the environment as the real one does. Our scripts run from a copy, as a UID without an account if root runs the
+//! tests. Nothing is installed, built or started.
 
-#![expect(clippy::expect_used, reason = "a test fails where it finds a fault")]
-#![expect(clippy::disallowed_methods, reason = "it makes programs of its own")]
+#![expect(clippy::expect_used, reason = "tests panic on failure")]
+#![expect(clippy::disallowed_methods, reason = "tests make their stubs executable")]
 
 use ktcw_image::ImageError;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// A UID without an account, used when root runs the tests.
-const SOMEBODY: u32 = 12345;
+const TEST_UID: u32 = 12345;
 
 /// A sudo stub that logs the call and clears the environment.
 const SUDO: &str = r#"#!/bin/sh
@@ -35,15 +35,15 @@ struct Place {
 impl Place {
     fn new() -> Place {
         let place = Place { dir: tempfile::tempdir().expect("a directory") };
-        open(place.dir.path());
+        make_accessible(place.dir.path());
         for name in ["tree", "tree/setup", "tree/bin", "programs", "a home"] {
-            std::fs::create_dir(place.at(name)).expect("made");
-            open(&place.at(name));
+            std::fs::create_dir(place.at(name)).expect("created");
+            make_accessible(&place.at(name));
         }
-        place.owned_by_the_user("a home");
+        place.chown_to_user("a home");
         for script in ["setup/env.sh", "setup/libvirt.sh", "setup/images.sh", "bin/ktcw-vm"] {
             let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(script)).expect("read");
-            place.written(&format!("tree/{script}"), &text);
+            place.write_file(&format!("tree/{script}"), &text);
         }
         place.program("sudo", SUDO);
         place.program("go", GO);
@@ -58,28 +58,28 @@ impl Place {
         self.at("a home")
     }
 
-    fn written(&self, name: &str, text: &str) -> PathBuf {
+    fn write_file(&self, name: &str, text: &str) -> PathBuf {
         let path = self.at(name);
         std::fs::write(&path, text).expect("written");
-        open(&path);
+        make_accessible(&path);
         path
     }
 
     fn program(&self, name: &str, text: &str) -> PathBuf {
-        self.written(&format!("programs/{name}"), text)
+        self.write_file(&format!("programs/{name}"), text)
     }
 
-    fn owned_by_the_user(&self, name: &str) {
-        if root() {
-            chown(self.at(name), Some(SOMEBODY), Some(SOMEBODY)).expect("given");
+    fn chown_to_user(&self, name: &str) {
+        if is_root() {
+            chown(self.at(name), Some(TEST_UID), Some(TEST_UID)).expect("chown");
         }
     }
 
     /// A command for a copied script, with only HOME and PATH in its environment.
     fn script(&self, name: &str, by_root: bool) -> Command {
         let mut command = Command::new("setpriv");
-        if root() && !by_root {
-            let id = SOMEBODY.to_string();
+        if is_root() && !by_root {
+            let id = TEST_UID.to_string();
             command.args(["--reuid", &id, "--regid", &id, "--clear-groups"]);
         }
         command.arg("--").arg(self.at("tree").join(name));
@@ -90,26 +90,26 @@ impl Place {
     }
 
     /// The calls that the stubs logged, in order.
-    fn asked(&self) -> Vec<String> {
-        let asked = std::fs::read_to_string(self.home().join("asked")).unwrap_or_default();
-        asked.lines().map(str::to_owned).collect()
+    fn logged_calls(&self) -> Vec<String> {
+        let log = std::fs::read_to_string(self.home().join("asked")).unwrap_or_default();
+        log.lines().map(str::to_owned).collect()
     }
 }
 
-/// Gives the unnamed user access, regardless of the umask of the user who runs the tests.
-fn open(path: &Path) {
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).expect("open to all");
+/// Gives `TEST_UID` access, regardless of the umask of the user who runs the tests.
+fn make_accessible(path: &Path) {
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).expect("chmod");
 }
 
-fn root() -> bool {
+fn is_root() -> bool {
     nix::unistd::geteuid().is_root()
 }
 
 /// Returns the exit code, stdout and stderr.
-fn ran(command: &mut Command) -> (Option<i32>, String, String) {
-    let ran = command.output().expect("it starts");
+fn run(command: &mut Command) -> (Option<i32>, String, String) {
+    let output = command.output().expect("it starts");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    (ran.status.code(), text(&ran.stdout), text(&ran.stderr))
+    (output.status.code(), text(&output.stdout), text(&output.stderr))
 }
 
 /// When libvirt runs in its own namespace, the program still uses the caller's files and network.
@@ -117,16 +117,16 @@ fn ran(command: &mut Command) -> (Option<i32>, String, String) {
 fn through_sudo_the_program_has_the_users_files_and_network() {
     let place = Place::new();
     let text = std::fs::read_to_string(place.at("tree/setup/libvirt.sh")).expect("read");
-    let there = text.replace(r#"private_is_there() { [ -e "/run/netns/$namespace" ]; }"#, "private_is_there() { true; }");
-    assert_ne!(there, text, "setup/libvirt.sh asks in other words now");
-    place.written("tree/setup/libvirt.sh", &there);
-    place.written("tree/setup/libvirt-private.sh", "#!/bin/sh\nshift 3\nexec \"$@\"\n");
+    let patched = text.replace(r#"private_is_there() { [ -e "/run/netns/$namespace" ]; }"#, "private_is_there() { true; }");
+    assert_ne!(patched, text, "private_is_there in setup/libvirt.sh has changed; update this test");
+    place.write_file("tree/setup/libvirt.sh", &patched);
+    place.write_file("tree/setup/libvirt-private.sh", "#!/bin/sh\nshift 3\nexec \"$@\"\n");
     let program = place.program(
         "ktcw-vm",
         "#!/bin/sh\necho \"words $*\"\nenv\necho \"caller $(readlink \"$KTCW_CALLER_NETNS\")\"\n\
          echo \"own $(readlink /proc/self/ns/net)\"\n",
     );
-    let set = [
+    let variables = [
         ("XDG_STATE_HOME", "/elsewhere/with a space"),
         ("XDG_CACHE_HOME", "/elsewhere/it's a cache"),
         ("KUBECONFIG", "here"),
@@ -135,35 +135,35 @@ fn through_sudo_the_program_has_the_users_files_and_network() {
         ("KTCW_PROGRAM", &program.display().to_string()),
     ];
     let mut script = place.script("bin/ktcw-vm", false);
-    let (code, out, message) = ran(script.args(["proxy", "two words"]).envs(set));
-    assert_eq!((code, place.asked()), (Some(0), vec!["sudo".to_owned()]), "{out}{message}");
-    let line = |line: String| assert!(out.lines().any(|had| had == line), "{line:?} is not in\n{out}{message}");
+    let (code, out, message) = run(script.args(["proxy", "two words"]).envs(variables));
+    assert_eq!((code, place.logged_calls()), (Some(0), vec!["sudo".to_owned()]), "{out}{message}");
+    let line = |line: String| assert!(out.lines().any(|actual| actual == line), "{line:?} is not in\n{out}{message}");
     line("words proxy two words".to_owned());
-    for (name, value) in set {
+    for (name, value) in variables {
         line(format!("{name}={value}"));
     }
     line(format!("HOME={}", place.home().display()));
-    let after = |name: &str| out.lines().find_map(|line| line.strip_prefix(name)).expect("said").to_owned();
+    let after = |name: &str| out.lines().find_map(|line| line.strip_prefix(name)).expect("the line is printed").to_owned();
     // It must be a path, because sudo passes no file descriptors on, and it must exist as long as the program runs.
     assert!(after("KTCW_CALLER_NETNS=").ends_with("/ns/net"), "{out}");
     assert!(after("own ").starts_with("net:[") && after("caller ") == after("own "), "{out}{message}");
 }
 
 /// The program's message to an ordinary user who lacks permission.
-fn refused() -> String {
+fn permission_error() -> String {
     let (reason, sudo_command) = ("unshare failed: Operation not permitted".to_owned(), "sudo env …".to_owned());
     let error = ImageError::Namespaces { root: false, reason, sudo_command };
     format!("error: {error}\nhint: {}\n", error.hint().expect("a hint"))
 }
 
 /// A stub program that can build an image only through sudo.
-fn only_root_builds(place: &Place, says: &str) -> PathBuf {
-    let says = place.written("says", says).display().to_string();
+fn root_only_builder(place: &Place, error_text: &str) -> PathBuf {
+    let error_text = place.write_file("says", error_text).display().to_string();
     place.program(
         "builder",
         &format!(
             "#!/bin/sh\necho \"$* for ${{KTCW_BUILD_FOR:-nobody}}\" >>\"$HOME/asked\"\n\
-             [ -n \"$SUDO_UID\" ] && {{ echo built; exit 7; }}\necho first >&2; cat '{says}' >&2; exit 69\n"
+             [ -n \"$SUDO_UID\" ] && {{ echo built; exit 7; }}\necho first >&2; cat '{error_text}' >&2; exit 69\n"
         ),
     )
 }
@@ -171,14 +171,14 @@ fn only_root_builds(place: &Place, says: &str) -> PathBuf {
 #[test]
 fn root_builds_the_image_where_an_ordinary_user_may_not() {
     let place = Place::new();
-    let program = only_root_builds(&place, &refused());
-    let (code, out, message) = ran(place.script("setup/images.sh", false).arg(program).args(["--mirror", "M N"]));
+    let program = root_only_builder(&place, &permission_error());
+    let (code, out, message) = run(place.script("setup/images.sh", false).arg(program).args(["--mirror", "M N"]));
     assert_eq!((code, out.as_str()), (Some(7), "built\n"), "{message}");
-    let home = std::fs::metadata(place.home()).expect("there");
+    let home = std::fs::metadata(place.home()).expect("it exists");
     let owner = format!("{}:{}", home.uid(), home.gid());
-    let asked = ["image build --mirror M N for nobody", "sudo", &format!("image build --mirror M N for {owner}")];
-    assert_eq!(place.asked(), asked, "{message}");
-    // This is not an error yet, so the error's hint is not shown either.
+    let expected = ["image build --mirror M N for nobody", "sudo", &format!("image build --mirror M N for {owner}")];
+    assert_eq!(place.logged_calls(), expected, "{message}");
+    // The script retries with sudo, so it shows neither the first attempt's error nor its hint.
     assert!(message.starts_with("first\n") && !message.contains("error:"), "{message}");
     assert!(!message.contains("hint:"), "{message}");
     insta::assert_snapshot!(message.lines().find(|line| line.starts_with("images.sh: ")).expect("it announces sudo"));
@@ -191,41 +191,41 @@ fn root_builds_the_image_where_an_ordinary_user_may_not() {
 #[test]
 fn other_build_failures_are_not_retried_as_root() {
     let place = Place::new();
-    let program = only_root_builds(&place, "error: a tool needed to build the image is missing: tar\nhint: install it\n");
-    let (code, _, message) = ran(place.script("setup/images.sh", false).arg(program));
-    assert_eq!((code, place.asked().len()), (Some(69), 1), "{message}");
+    let program = root_only_builder(&place, "error: a tool needed to build the image is missing: tar\nhint: install it\n");
+    let (code, _, message) = run(place.script("setup/images.sh", false).arg(program));
+    assert_eq!((code, place.logged_calls().len()), (Some(69), 1), "{message}");
     assert!(message.ends_with("is missing: tar\nhint: install it\n"), "{message}");
 }
 
 /// Only root can change file owners; for any other user there is nothing to hand back.
 #[test]
 fn the_user_owns_the_files_root_built_even_after_a_failure() {
-    if !root() {
+    if !is_root() {
         return;
     }
     let place = Place::new();
     for dir in ["a home/.cache", "a home/.cache/ktcw-vm", "a home/go"] {
-        std::fs::create_dir_all(place.at(dir)).expect("made");
-        place.owned_by_the_user(dir);
+        std::fs::create_dir_all(place.at(dir)).expect("created");
+        place.chown_to_user(dir);
     }
     // Here Go's cache does not belong to this user.
-    std::fs::create_dir_all(place.at("a home/go/GOCACHE")).expect("made");
+    std::fs::create_dir_all(place.at("a home/go/GOCACHE")).expect("created");
     let program = place.program(
         "builder",
         "#!/bin/sh\nmkdir -p \"$HOME/.cache/ktcw-vm/images/one\"\necho x >\"$HOME/.cache/ktcw-vm/images/one/disk\"\n\
          ln -s /etc/hostname \"$HOME/.cache/ktcw-vm/link\"\necho x >\"$HOME/go/GOCACHE/one\"\nexit 3\n",
     );
-    let owner = |path: PathBuf| std::fs::symlink_metadata(path).expect("there").uid();
+    let owner = |path: PathBuf| std::fs::symlink_metadata(path).expect("it exists").uid();
     let owned =
         || ["images", "images/one", "images/one/disk", "link"].map(|name| owner(place.at("a home/.cache/ktcw-vm").join(name)));
     let (code, _, message) =
-        ran(place.script("setup/images.sh", true).arg(&program).env("KTCW_BUILD_FOR", format!("{SOMEBODY}:1")));
-    assert_eq!((code, owned()), (Some(3), [SOMEBODY; 4]), "{message}");
+        run(place.script("setup/images.sh", true).arg(&program).env("KTCW_BUILD_FOR", format!("{TEST_UID}:1")));
+    assert_eq!((code, owned()), (Some(3), [TEST_UID; 4]), "{message}");
     assert_eq!((owner(place.at("a home/go/GOCACHE/one")), owner("/etc".into())), (0, 0));
     // When root builds for itself, it keeps the files.
     std::fs::remove_dir_all(place.at("a home/.cache/ktcw-vm/images")).expect("removed");
     std::fs::remove_file(place.at("a home/.cache/ktcw-vm/link")).expect("removed");
-    let (code, _, message) = ran(place.script("setup/images.sh", true).arg(&program));
+    let (code, _, message) = run(place.script("setup/images.sh", true).arg(&program));
     assert_eq!((code, owned()), (Some(3), [0; 4]), "{message}");
 }
 
@@ -240,9 +240,9 @@ fn programs_that_the_readme_uses_are_installed() {
     let mut programs: Vec<&str> = words.filter(|word| !word.contains('=') && !["ktcw-vm", "kill"].contains(word)).collect();
     programs.sort_unstable();
     programs.dedup();
-    assert_eq!(programs, ["curl"], "a word of the shell, or a program to install?");
+    assert_eq!(programs, ["curl"], "the tour uses a new command: is it a shell builtin, or must it be installed?");
     for program in programs {
         let needed = installer.lines().any(|line| line.starts_with(&format!("run   cmd:{program} ")));
-        assert!(needed, "{program} is not among what setup/install.sh installs to run");
+        assert!(needed, "{program} is not a runtime dependency in setup/install.sh");
     }
 }

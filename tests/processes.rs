@@ -1,14 +1,9 @@
-//! Tests many concurrent processes of the program, and a hanging libvirt: which process gets the lock, which error the others get, and what a
-//! killed holder leaves behind. A socket that accepts connections and never responds replaces libvirt, so a process holds a cluster's lock
-//! until the test releases it. No VM is needed.
+//! Tests many concurrent processes of the program, and a hanging libvirt: which process gets the lock, which error the others
+//! get, and what a killed holder leaves behind. A socket that accepts connections and never responds replaces libvirt, so a
+//! process holds a cluster's lock until the test releases it. No VM is needed.
 
-#![expect(
-    clippy::expect_used,
-    clippy::panic,
-    clippy::print_stdout,
-    reason = "a test fails where it finds a fault, and says its figures"
-)]
-#![expect(clippy::disallowed_methods, reason = "it starts processes and waits in its own thread")]
+#![expect(clippy::expect_used, clippy::panic, clippy::print_stdout, reason = "tests panic on failure and print measurements")]
+#![expect(clippy::disallowed_methods, reason = "tests start processes and sleep while they wait")]
 
 use ktcw_model::spec::{ClusterName, RawSpec, validate};
 use ktcw_state::{ClusterDir, StoreError};
@@ -37,7 +32,7 @@ impl TestHost {
         for name in clusters {
             let raw = RawSpec { cluster: Some((*name).to_owned()), ..RawSpec::default() };
             let spec = validate(&raw).expect("valid");
-            ClusterDir::create(&test_host.state(), &spec, "up", jiff::Timestamp::now()).expect("made");
+            ClusterDir::create(&test_host.state(), &spec, "up", jiff::Timestamp::now()).expect("created");
         }
         test_host
     }
@@ -72,14 +67,14 @@ impl TestHost {
     }
 
     /// Whether the child has written its pid to the lock file. Does not take the lock.
-    fn signed(&self, cluster: &str, child: &Child) -> bool {
+    fn wrote_pid(&self, cluster: &str, child: &Child) -> bool {
         let text = std::fs::read_to_string(self.state().join(cluster).join("lock")).unwrap_or_default();
         text.contains(&format!("\"pid\":{},", child.id()))
     }
 
     /// The holder of the cluster's lock, according to the lock file.
     fn holder(&self, cluster: &str) -> Option<u32> {
-        let dir = ClusterDir::open(&self.state(), &ClusterName::parse(cluster).expect("a name")).expect("there");
+        let dir = ClusterDir::open(&self.state(), &ClusterName::parse(cluster).expect("a name")).expect("the cluster exists");
         match dir.lock("a look") {
             Err(StoreError::Busy { holder, .. }) => holder.map(|holder| holder.pid),
             _ => None,
@@ -92,7 +87,7 @@ fn eventually<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
     loop {
         match probe() {
             Some(found) => return found,
-            None if begin.elapsed() > Duration::from_secs(100) => panic!("waited in vain: {what}"),
+            None if begin.elapsed() > Duration::from_secs(100) => panic!("timed out waiting until {what}"),
             None => std::thread::sleep(Duration::from_millis(20)),
         }
     }
@@ -105,12 +100,12 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 }
 
 /// The holder's pid, from the hint of a process that was refused.
-fn told_of(text: &str) -> Option<u32> {
+fn reported_holder(text: &str) -> Option<u32> {
     text.split("kill -INT ").nth(1)?.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }
 
-/// One process works at a time: it waits for libvirt and gives up after 20 s. If the host is so busy that not all fifty have started by
-/// then, another may get the lock next. All the others name a process that held it.
+/// One process holds the lock at a time: it waits for libvirt and gives up after 20 s. If the host is so busy that not all fifty
+/// have started by then, another may get the lock next. All the others name a process that held it.
 #[test]
 fn one_of_fifty_processes_gets_the_lock_and_the_others_name_it() {
     let test_host = TestHost::with(&["lab"]);
@@ -139,47 +134,50 @@ fn one_of_fifty_mixed_commands_gets_the_lock_and_the_others_name_it() {
 
 fn race(test_host: &TestHost, cluster: &str, verb: impl Fn(usize) -> &'static [&'static str]) {
     // Everything except the lock file.
-    let kept = || -> Vec<PathBuf> {
+    let state_files = || -> Vec<PathBuf> {
         files(&test_host.state().join(cluster)).into_iter().filter(|path| !path.ends_with("lock")).collect()
     };
-    let before = kept();
+    let before = state_files();
     let begin = Instant::now();
     let children: Vec<Child> = (0..50).map(|i| test_host.start(verb(i), cluster)).collect();
-    let (mut worked, mut message) = (Vec::new(), Vec::new());
+    let (mut holders, mut reported) = (Vec::new(), Vec::new());
     for (i, child) in children.into_iter().enumerate() {
         let pid = child.id();
-        let Output { status, stderr, .. } = child.wait_with_output().expect("ended");
+        let Output { status, stderr, .. } = child.wait_with_output().expect("the process exits");
         let text = String::from_utf8_lossy(&stderr).into_owned();
         match status.code() {
-            Some(HOST) => worked.push(pid),
+            Some(HOST) => holders.push(pid),
             Some(BUSY) => {
-                let holder = told_of(&text).unwrap_or_else(|| panic!("it names nobody: {text}"));
+                let holder = reported_holder(&text).unwrap_or_else(|| panic!("the error names no lock holder: {text}"));
                 assert!(text.lines().any(|line| !line.contains("kill -INT") && line.contains(&holder.to_string())), "{text}");
-                message.push(holder);
+                reported.push(holder);
             }
             other => panic!("{:?}: {other:?}: {text}", verb(i)),
         }
     }
     println!(
         "50 processes: {} worked, {} exit {BUSY} and name it, {} ms",
-        worked.len(),
-        message.len(),
+        holders.len(),
+        reported.len(),
         begin.elapsed().as_millis()
     );
-    assert!(message.iter().all(|pid| worked.contains(pid)), "{message:?} of {worked:?}");
-    assert!(!worked.is_empty() && worked.len() as u64 <= 1 + begin.elapsed().as_secs() / 20, "never two at a time: {worked:?}");
-    assert_eq!(kept(), before, "nothing was changed by all these");
+    assert!(reported.iter().all(|pid| holders.contains(pid)), "reported holders: {reported:?}, actual holders: {holders:?}");
+    assert!(
+        !holders.is_empty() && holders.len() as u64 <= 1 + begin.elapsed().as_secs() / 20,
+        "only one process may hold the lock at a time: {holders:?}"
+    );
+    assert_eq!(state_files(), before, "the processes must not add or remove files");
 }
 
 #[test]
 fn killing_the_holder_releases_the_lock() {
     let test_host = TestHost::with(&["lab"]);
     let mut holder = test_host.down("lab");
-    eventually("it signed for the cluster", || test_host.signed("lab", &holder).then_some(()));
+    eventually("the process has written its pid to the lock file", || test_host.wrote_pid("lab", &holder).then_some(()));
     assert_eq!(test_host.holder("lab"), Some(holder.id()));
     holder.kill().expect("killed");
-    holder.wait().expect("ended");
-    assert_eq!(test_host.holder("lab"), None, "its lock went with it");
+    holder.wait().expect("the process exits");
+    assert_eq!(test_host.holder("lab"), None, "the lock must be released when its holder dies");
 }
 
 #[test]
@@ -189,12 +187,12 @@ fn different_clusters_do_not_block_each_other_and_a_hanging_libvirt_times_out() 
     let begin = Instant::now();
     let children: Vec<Child> = names.iter().map(|name| test_host.down(name)).collect();
     // Taking a lock to check it would disturb the processes, so first wait until each has written its pid to its lock file.
-    let all = || names.iter().zip(&children).all(|(name, child)| test_host.signed(name, child)).then_some(());
-    eventually("all eight clusters signed for", all);
-    println!("8 clusters in the hands of 8 processes after {} ms", begin.elapsed().as_millis());
+    let all = || names.iter().zip(&children).all(|(name, child)| test_host.wrote_pid(name, child)).then_some(());
+    eventually("all eight processes have written their pid to a lock file", all);
+    println!("8 processes locked 8 clusters after {} ms", begin.elapsed().as_millis());
     let mut messages = Vec::new();
     for child in children {
-        let Output { status, stderr, .. } = child.wait_with_output().expect("ended");
+        let Output { status, stderr, .. } = child.wait_with_output().expect("the process exits");
         let text = String::from_utf8_lossy(&stderr);
         assert_eq!(status.code(), Some(HOST), "{text}");
         let error: Vec<&str> = text.lines().skip_while(|line| !line.starts_with("error: ")).collect();

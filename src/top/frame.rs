@@ -85,25 +85,25 @@ fn heading(state: &State) -> Paragraph<'static> {
     Paragraph::new(vec![title, Line::styled(warning, caution())])
 }
 
-/// The nodes for a table of `room` rows, and a summary of the others if not all fit. If they fit, their order does not change.
-fn select_nodes(state: &State, room: usize) -> (Vec<&Node>, Option<Line<'static>>) {
+/// The nodes for a table of `max_rows` rows, and a summary of the rest if not all fit. If they fit, their order does not change.
+fn select_nodes(state: &State, max_rows: usize) -> (Vec<&Node>, Option<Line<'static>>) {
     let mut nodes: Vec<&Node> = state.nodes.iter().collect();
-    if nodes.len() <= room || room == 0 {
-        nodes.truncate(room);
+    if nodes.len() <= max_rows || max_rows == 0 {
+        nodes.truncate(max_rows);
         return (nodes, None);
     }
     nodes.sort_by_key(|node| node.health());
-    let rest = nodes.split_off(room - 1);
+    let rest = nodes.split_off(max_rows - 1);
     let count = |health| rest.iter().filter(|node| node.health() == health).count();
     let (unhealthy, unknown) = (count(NodeHealth::Unhealthy), count(NodeHealth::Unknown));
     let parts = [(unhealthy, "unhealthy"), (unknown, "unknown")].into_iter().filter(|(count, _)| *count > 0);
-    let parts: Vec<String> = parts.map(|(count, how)| format!("{count} {how}")).collect();
-    let (how, style) = match (unhealthy, unknown) {
+    let parts: Vec<String> = parts.map(|(count, label)| format!("{count} {label}")).collect();
+    let (label, style) = match (unhealthy, unknown) {
         (0, 0) => ("all healthy".to_owned(), Style::new()),
         (0, _) => (parts.join(", "), caution()),
         _ => (parts.join(", "), bad()),
     };
-    let line = Line::styled(format!("… and {} more, {how}", rest.len()), style);
+    let line = Line::styled(format!("… and {} more, {label}", rest.len()), style);
     (nodes, Some(line))
 }
 
@@ -164,8 +164,9 @@ fn units(node: &Node) -> (String, Style) {
         Reading::NotPolled => (String::new(), Style::new()),
         Reading::NoAnswer => ("no SSH".to_owned(), bad()),
         Reading::Value(units) => {
-            let off: Vec<&str> = units.iter().filter(|(_, state)| *state != "active").map(|(unit, _)| unit.as_str()).collect();
-            match off.as_slice() {
+            let inactive: Vec<&str> =
+                units.iter().filter(|(_, state)| *state != "active").map(|(unit, _)| unit.as_str()).collect();
+            match inactive.as_slice() {
                 [] => (format!("{} active", units.len()), Style::new()),
                 [one] => (format!("✗ {}", short_name(one)), bad()),
                 more => (format!("✗ {} units", more.len()), bad()),
@@ -198,9 +199,9 @@ fn holders(state: &State) -> Paragraph<'static> {
 }
 
 /// The most recent events that fit, newest last.
-fn recent_events(state: &State, room: usize) -> Paragraph<'static> {
-    let room = room.saturating_sub(1);
-    let from = state.events.len().saturating_sub(room);
+fn recent_events(state: &State, max_rows: usize) -> Paragraph<'static> {
+    let max_rows = max_rows.saturating_sub(1);
+    let from = state.events.len().saturating_sub(max_rows);
     let mut lines = vec![Line::raw("")];
     lines.extend(state.events.iter().skip(from).map(|(at, text)| {
         Line::from(vec![

@@ -11,7 +11,7 @@ fn at(second: i64) -> Timestamp {
 
 fn node(index: usize) -> Node {
     let units = ["etcd", "kube-apiserver", "kube-scheduler"].map(|unit| (unit.to_owned(), "active".to_owned()));
-    let (leads, index_of) = (index == 1, 1234 - u64::try_from(index).expect("small"));
+    let (leads, raft_index) = (index == 1, 1234 - u64::try_from(index).expect("small"));
     Node {
         name: format!("controller-{index}"),
         member: true,
@@ -25,7 +25,7 @@ fn node(index: usize) -> Node {
             learner: false,
             follows: true,
             term: 7,
-            index: index_of,
+            index: raft_index,
             db_bytes: 5 << 20,
             errors: vec![],
         }),
@@ -149,7 +149,7 @@ fn nodes_that_do_not_fit_are_counted() {
     let names = listed(&text);
     assert_eq!((names.len(), names[0], names[15]), (16, "controller-0", "worker-8"), "{text}");
     let tall = shown(&largest(), 80, 100);
-    assert_eq!(listed(&tall).len(), 57, "all of it fits: {tall}");
+    assert_eq!(listed(&tall).len(), 57, "all nodes must fit: {tall}");
     insta::assert_snapshot!([below_the_table(&text), below_the_table(&tall)].join("\n\n"));
 }
 
@@ -177,7 +177,7 @@ fn unhealthy_nodes_are_shown_first() {
 }
 
 #[test]
-fn height_of_all_shows_every_node() {
+fn full_height_shows_every_node() {
     let mut all = largest();
     all.nodes[56].ready = Reading::Value(false);
     all.open = vec!["drill leader-kill".to_owned()];
@@ -195,7 +195,7 @@ fn a_node_is_healthy_if_all_its_answers_are() {
     let healthy = [node(0), worker()];
     assert!(healthy.iter().all(|node| node.health() == NodeHealth::Healthy));
     let [controller, worker] = healthy;
-    let of = |node: &Node, change: fn(&mut Node)| {
+    let health_after = |node: &Node, change: fn(&mut Node)| {
         let mut changed = node.clone();
         change(&mut changed);
         changed.health()
@@ -219,7 +219,7 @@ fn a_node_is_healthy_if_all_its_answers_are() {
         (&worker, |node| node.ready = Reading::NotPolled, NodeHealth::Unknown),
     ];
     for (node, change, expected) in cases {
-        assert_eq!(of(node, change), expected, "{}", node.name);
+        assert_eq!(health_after(node, change), expected, "{}", node.name);
     }
 }
 
@@ -269,7 +269,7 @@ fn a_move_is_reported_even_after_a_time_without_holder() {
     now.leases.insert("kube-scheduler".to_owned(), Some("controller-0".to_owned()));
     let message = |state: State| state.after(&between).events.into_iter().map(|(_, text)| text).collect::<Vec<_>>();
     insta::assert_snapshot!(message(now).join("\n"));
-    assert_eq!(message(first), Vec::<String>::new(), "it is back on its previous holder");
+    assert_eq!(message(first), Vec::<String>::new(), "returning to the previous holder is not a move");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use crate::faulty_injector::{Flaw, Flawed};
 use crate::faulty_store::{FaultyStore, StoreFault};
 use crate::injector::Native;
 use crate::passes::{DATA, NETWORKS, PROCESSES};
-use crate::runs::{drill, drilled};
+use crate::runs::{drill, run_drill};
 use ktcw_drill::judge::checker::Violation;
 use ktcw_drill::judge::{DrillOutcome, Judgement};
 use ktcw_drill::run::admin::await_healthy;
@@ -19,7 +19,7 @@ fn all_invalid(flaw: Flaw, names: &[&str]) {
     cluster.block_on(async {
         for name in names {
             let flawed = Flawed::new(Native::new(cluster.clone()), flaw);
-            let (_, judgement) = drilled(&drill(name), &etcd_cluster, &flawed, &cluster).await;
+            let (_, judgement) = run_drill(&drill(name), &etcd_cluster, &flawed, &cluster).await;
             assert_eq!(judgement.result, DrillOutcome::Invalid, "{flaw:?} {name}: {:?}", judgement.reasons);
             assert!(judgement.reasons.iter().any(|reason| reason.starts_with("V1")), "{flaw:?} {name}: {:?}", judgement.reasons);
         }
@@ -56,7 +56,7 @@ fn a_fault_that_does_not_last_is_invalid() {
 }
 
 /// Runs drills through proxies that misbehave. All must fail.
-fn all_fail(fault: StoreFault, names: &[&str], wanted: impl Fn(&str, &Judgement) + Sync) {
+fn all_fail(fault: StoreFault, names: &[&str], check: impl Fn(&str, &Judgement) + Sync) {
     let cluster = Arc::new(Cluster::start(3));
     cluster.block_on(async {
         let mut etcd_cluster = cluster.etcd_cluster();
@@ -68,14 +68,14 @@ fn all_fail(fault: StoreFault, names: &[&str], wanted: impl Fn(&str, &Judgement)
         }
         for name in names {
             let native = Native::new(cluster.clone());
-            let (_, judgement) = drilled(&drill(name), &etcd_cluster, &native, &cluster).await;
+            let (_, judgement) = run_drill(&drill(name), &etcd_cluster, &native, &cluster).await;
             assert_eq!(judgement.result, DrillOutcome::Fail, "{name}: {:?}", judgement.reasons);
-            wanted(name, &judgement);
+            check(name, &judgement);
         }
     });
 }
 
-/// The reason must name the loss.
+/// The verdict's reasons must name a lost write.
 #[test]
 fn a_store_that_drops_acknowledged_writes_fails() {
     let drills = ["follower-kill", "leader-kill", "isolate-leader", "quorum-loss"];

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 static NEXT: AtomicU32 = AtomicU32::new(0);
 /// Prefix of this suite's namespaces, followed by the process ID.
-const MARK: &str = "kd";
+const NAMESPACE_PREFIX: &str = "kd";
 /// Prefix of this suite's directories.
 const DIR_PREFIX: &str = "ktcw-drill-";
 /// Environment variable that makes a process attach to a cluster: its name, number of members and directory.
@@ -40,20 +40,20 @@ pub struct Member {
     pub node: NodeName,
     pub namespace: String,
     pub address: Ipv4Addr,
-    /// The process seen last. Locked while one is started, so that there is never a second.
+    /// The member's last known process. The lock is held while a process starts, so that a member never has two.
     seen: Mutex<Option<Process>>,
 }
 
 /// Runs a tool that must succeed.
-pub fn must(program: &str, args: &[&str]) {
+pub fn run_checked(program: &str, args: &[&str]) {
     let out = Command::new(program).args(args).output().unwrap_or_else(|e| panic!("{program}: {e}"));
     assert!(out.status.success(), "{program} {args:?}: {}", String::from_utf8_lossy(&out.stderr));
 }
 
 /// The directory with the etcd binary, from `KTCW_ETCD_BIN_DIR` or the image cache.
 fn tools() -> PathBuf {
-    assert!(nix::unistd::geteuid().is_root(), "this suite makes network namespaces: run it as root");
-    let given = std::env::var_os("KTCW_ETCD_BIN_DIR").map(PathBuf::from);
+    assert!(nix::unistd::geteuid().is_root(), "this suite creates network namespaces: run it as root");
+    let from_env = std::env::var_os("KTCW_ETCD_BIN_DIR").map(PathBuf::from);
     let cache = std::env::var_os("XDG_CACHE_HOME")
         .map(PathBuf::from)
         .or_else(|| std::env::var_os("HOME").map(|home| Path::new(&home).join(".cache")))
@@ -64,23 +64,24 @@ fn tools() -> PathBuf {
             entries.flatten().filter(|e| e.file_name().to_string_lossy().starts_with("etcd-") && e.path().join("etcd").exists());
         newest.max_by_key(|e| e.metadata().and_then(|m| m.modified()).ok()).map(|e| e.path())
     };
-    given
+    from_env
         .or_else(staged)
         .unwrap_or_else(|| panic!("no etcd binary: run `ktcw-vm image build`, or set KTCW_ETCD_BIN_DIR to its directory"))
 }
 
-/// In memory if possible. The tests kill processes, not the host, so a disk would only add noise.
-fn parent() -> PathBuf {
+/// The parent of the clusters' directories, in memory if possible. The tests kill processes, not the host, so a disk would only
+/// add noise.
+fn parent_dir() -> PathBuf {
     if Path::new("/dev/shm").is_dir() { PathBuf::from("/dev/shm") } else { std::env::temp_dir() }
 }
 
 impl Cluster {
     /// Creates the namespaces and starts `count` members, without waiting for a leader.
     pub fn start(count: u8) -> Cluster {
-        sweep();
+        remove_stale();
         let source = tools();
-        let name = format!("{MARK}{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        let dir = parent().join(format!("{DIR_PREFIX}{name}"));
+        let name = format!("{NAMESPACE_PREFIX}{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+        let dir = parent_dir().join(format!("{DIR_PREFIX}{name}"));
         fs::create_dir(&dir).expect("a directory");
         let tools = dir.join("bin");
         fs::create_dir(&tools).expect("bin");
@@ -91,19 +92,19 @@ impl Cluster {
         }
         let cluster = Cluster::of(name, dir, count, true);
         let hub = &cluster.hub;
-        must("ip", &["netns", "add", hub]);
-        must("ip", &["-n", hub, "link", "set", "lo", "up"]);
-        must("ip", &["-n", hub, "link", "add", "br0", "type", "bridge"]);
-        must("ip", &["-n", hub, "addr", "add", "10.77.0.1/24", "dev", "br0"]);
-        must("ip", &["-n", hub, "link", "set", "br0", "up"]);
+        run_checked("ip", &["netns", "add", hub]);
+        run_checked("ip", &["-n", hub, "link", "set", "lo", "up"]);
+        run_checked("ip", &["-n", hub, "link", "add", "br0", "type", "bridge"]);
+        run_checked("ip", &["-n", hub, "addr", "add", "10.77.0.1/24", "dev", "br0"]);
+        run_checked("ip", &["-n", hub, "link", "set", "br0", "up"]);
         for (i, Member { namespace, address, .. }) in cluster.members.iter().enumerate() {
             let port = format!("v{i}");
-            must("ip", &["netns", "add", namespace]);
-            must("ip", &["-n", namespace, "link", "set", "lo", "up"]);
-            must("ip", &["-n", hub, "link", "add", &port, "type", "veth", "peer", "name", "eth0", "netns", namespace]);
-            must("ip", &["-n", hub, "link", "set", &port, "master", "br0", "up"]);
-            must("ip", &["-n", namespace, "addr", "add", &format!("{address}/24"), "dev", "eth0"]);
-            must("ip", &["-n", namespace, "link", "set", "eth0", "up"]);
+            run_checked("ip", &["netns", "add", namespace]);
+            run_checked("ip", &["-n", namespace, "link", "set", "lo", "up"]);
+            run_checked("ip", &["-n", hub, "link", "add", &port, "type", "veth", "peer", "name", "eth0", "netns", namespace]);
+            run_checked("ip", &["-n", hub, "link", "set", &port, "master", "br0", "up"]);
+            run_checked("ip", &["-n", namespace, "addr", "add", &format!("{address}/24"), "dev", "eth0"]);
+            run_checked("ip", &["-n", namespace, "link", "set", "eth0", "up"]);
         }
         for i in 0..usize::from(count) {
             cluster.spawn(i);
@@ -143,7 +144,7 @@ impl Cluster {
     }
 
     pub fn index(&self, node: &NodeName) -> usize {
-        self.members.iter().position(|member| member.node == *node).unwrap_or_else(|| panic!("{node} is not here"))
+        self.members.iter().position(|member| member.node == *node).unwrap_or_else(|| panic!("{node} is not a member"))
     }
 
     pub fn path(&self, file: &str) -> PathBuf {
@@ -163,8 +164,8 @@ impl Cluster {
     }
 
     pub fn initial_cluster(&self) -> String {
-        let of = |member: &Member| format!("{}=http://{}:2380", member.node, member.address);
-        self.members.iter().map(of).collect::<Vec<_>>().join(",")
+        let entry = |member: &Member| format!("{}=http://{}:2380", member.node, member.address);
+        self.members.iter().map(entry).collect::<Vec<_>>().join(",")
     }
 
     /// File with a temporary quota for a member.
@@ -194,7 +195,7 @@ impl Cluster {
     /// `state` is the value of `--initial-cluster-state`: `new`, or `existing` to join a cluster.
     pub fn spawn_as(&self, i: usize, state: &str) {
         let member = &self.members[i];
-        // Like systemd: a stop in progress ends first.
+        // As systemd does, finish a pending stop before starting.
         if self.stopping(i) {
             let _ = self.end(i, Signal::SIGTERM);
         }
@@ -250,7 +251,7 @@ impl Cluster {
         }
     }
 
-    /// File with the identity of a process that is being stopped, because whoever stops it may be killed.
+    /// Records which process is being stopped. This is a file because the process that stops it may be killed.
     fn stopping_file(&self, i: usize) -> PathBuf {
         self.path(&format!("stopping-{i}"))
     }
@@ -295,20 +296,20 @@ impl Cluster {
     }
 
     pub fn stop_timers(&self) {
-        for sleeper in self.timers() {
+        for timer in self.timers() {
             // Kill the process group, which includes `sleep`.
-            let _ = kill(Pid::from_raw(-sleeper.pid.as_raw()), Signal::SIGKILL);
+            let _ = kill(Pid::from_raw(-timer.pid.as_raw()), Signal::SIGKILL);
         }
     }
 
     /// Keeps the members' logs after a failed test.
     fn keep_logs(&self) {
-        let kept = crate::runs::kept().join(format!("failed-{}", self.name));
-        let _ = fs::create_dir_all(&kept);
+        let log_dir = crate::runs::results_dir().join(format!("failed-{}", self.name));
+        let _ = fs::create_dir_all(&log_dir);
         for i in 0..self.members.len() {
-            let _ = fs::copy(self.log(i), kept.join(format!("log-{i}")));
+            let _ = fs::copy(self.log(i), log_dir.join(format!("log-{i}")));
         }
-        eprintln!("logs of the members: {}", kept.display());
+        eprintln!("logs of the members: {}", log_dir.display());
     }
 
     /// The cluster as seen by drills.
@@ -397,18 +398,18 @@ fn namespaces() -> Vec<String> {
     String::from_utf8_lossy(&list.stdout).lines().filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
 }
 
-/// Removes what killed test runs have left, recognized by the ID of a process that no longer exists.
-fn sweep() {
+/// Removes the namespaces and directories of killed test runs. Their names contain the ID of a process that no longer exists.
+fn remove_stale() {
     static ONCE: std::sync::Once = std::sync::Once::new();
     /// `kd123-4-hub` → `kd123`, if there is no process 123.
     fn stale_prefix(name: &str) -> Option<String> {
-        let pid = name.strip_prefix(MARK)?.split('-').next()?;
-        let number = !pid.is_empty() && pid.chars().all(|c| c.is_ascii_digit());
-        (number && !Path::new("/proc").join(pid).exists()).then(|| format!("{MARK}{pid}"))
+        let pid = name.strip_prefix(NAMESPACE_PREFIX)?.split('-').next()?;
+        let is_number = !pid.is_empty() && pid.chars().all(|c| c.is_ascii_digit());
+        (is_number && !Path::new("/proc").join(pid).exists()).then(|| format!("{NAMESPACE_PREFIX}{pid}"))
     }
     ONCE.call_once(|| {
         namespaces().iter().filter_map(|namespace| stale_prefix(namespace)).for_each(|name| remove(&name));
-        for entry in fs::read_dir(parent()).into_iter().flatten().flatten() {
+        for entry in fs::read_dir(parent_dir()).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
             if name.strip_prefix(DIR_PREFIX).and_then(stale_prefix).is_some() {
                 let _ = fs::remove_dir_all(entry.path());

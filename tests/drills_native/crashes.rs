@@ -79,30 +79,30 @@ const LOSSES: [Row; 5] = [
 
 #[test]
 fn process_faults_are_cleaned_up() {
-    all(&PROCESSES);
+    kill_and_check(&PROCESSES);
 }
 
 #[test]
 fn repeated_process_faults_are_cleaned_up() {
-    all(&SERIES);
+    kill_and_check(&SERIES);
 }
 
 #[test]
 fn network_faults_are_cleaned_up() {
-    all(&NETWORKS);
+    kill_and_check(&NETWORKS);
 }
 
 #[test]
 fn data_faults_are_cleaned_up() {
-    all(&DATA);
+    kill_and_check(&DATA);
 }
 
 #[test]
 fn data_loss_is_cleaned_up() {
-    all(&LOSSES);
+    kill_and_check(&LOSSES);
 }
 
-/// Faults that need machines. `tests/e2e` covers those.
+/// Faults that need VMs. `tests/e2e` covers those.
 fn needs_machines(fault: &Fault) -> bool {
     match fault {
         Fault::Kill { process } | Fault::Stop { process } | Fault::Pause { process } => *process != Process::Etcd,
@@ -124,10 +124,10 @@ fn every_kind_of_process_fault_is_covered() {
     let covered: BTreeSet<String> = drills.iter().filter(|d| killed.contains(d.name.as_str())).map(|d| kind(&d.fault)).collect();
     let missing: Vec<String> =
         drills.iter().map(|d| &d.fault).filter(|f| !needs_machines(f)).map(kind).filter(|kind| !covered.contains(kind)).collect();
-    assert!(missing.is_empty(), "no row kills {missing:?}");
+    assert!(missing.is_empty(), "no row covers the fault types {missing:?}");
 }
 
-fn all(rows: &[Row]) {
+fn kill_and_check(rows: &[Row]) {
     let cluster = Arc::new(Cluster::start(3));
     for (i, row) in rows.iter().enumerate() {
         let (name, step, nth, delay, next) = *row;
@@ -137,11 +137,11 @@ fn all(rows: &[Row]) {
         etcdctl(&cluster, 0, &["put", &marker.0, marker.1]);
 
         let began = std::time::Instant::now();
-        let mut dying = Driver::start(&cluster, name);
-        dying.wait_for(step, nth);
-        dying.kill_after(Duration::from_millis(delay));
+        let mut driver = Driver::start(&cluster, name);
+        driver.wait_for(step, nth);
+        driver.kill_after(Duration::from_millis(delay));
         assert_eq!(
-            journal(&cluster).pending().expect("a list").len(),
+            journal(&cluster).pending().expect("pending faults").len(),
             1,
             "{row:?}: the fault must be in the journal before it is injected"
         );
@@ -173,27 +173,28 @@ fn all(rows: &[Row]) {
     }
 }
 
-/// While the fault of a killed run is active, other runs must be refused with its name.
-fn assert_refused(cluster: &Arc<Cluster>, dead: &str) {
+/// While the fault of a killed run is active, other runs must be refused with an error that names the killed drill.
+fn assert_refused(cluster: &Arc<Cluster>, killed_drill: &str) {
     let (native, log) = (Native::new(cluster.clone()), journal(cluster));
     let refused =
         cluster.block_on(async { run(&drill("leader-kill"), &cluster.etcd_cluster(), &native, &log, &options(cluster)).await });
     match refused {
-        Err(RunError::Active { drill, .. }) => assert_eq!(drill, dead),
-        other => panic!("{dead} is open, and a run came to {:?}", other.map(|_| ())),
+        Err(RunError::Active { drill, .. }) => assert_eq!(drill, killed_drill),
+        other => panic!("{killed_drill} is still active, but another run returned {:?}", other.map(|_| ())),
     }
 }
 
-/// Everything that a fault may have left, found without the drill engine, and finally what the engine finds.
+/// Lists everything that a fault left behind. Checks without the drill engine first, then adds the leftovers that the engine
+/// finds.
 fn residue(cluster: &Arc<Cluster>) -> Vec<String> {
     let mut left = Vec::new();
-    let mut add_if = |what: String, so: bool| left.extend(so.then_some(what));
+    let mut add_if = |what: String, condition: bool| left.extend(condition.then_some(what));
     for (i, member) in cluster.members.iter().enumerate() {
         let node = &member.node;
-        add_if(format!("rules on {node}"), !inside(&member.namespace, &["nft", "list", "tables"]).trim().is_empty());
+        add_if(format!("rules on {node}"), !run_in_namespace(&member.namespace, &["nft", "list", "tables"]).trim().is_empty());
         add_if(
             format!("a queue on {node}"),
-            inside(&member.namespace, &["tc", "qdisc", "show", "dev", "eth0"]).contains("netem"),
+            run_in_namespace(&member.namespace, &["tc", "qdisc", "show", "dev", "eth0"]).contains("netem"),
         );
         add_if(format!("a quota on {node}"), cluster.quota(i).is_some());
         let processes = cluster.processes(i);
@@ -203,23 +204,23 @@ fn residue(cluster: &Arc<Cluster>) -> Vec<String> {
     add_if("timers".to_owned(), !cluster.timers().is_empty());
     let keys = etcdctl(cluster, 0, &["get", "/ktcw/", "--prefix", "--keys-only"]);
     add_if(format!("{} keys", keys.split_whitespace().count()), !keys.trim().is_empty());
-    add_if("an open fault in the journal".to_owned(), !journal(cluster).pending().expect("a list").is_empty());
+    add_if("an open fault in the journal".to_owned(), !journal(cluster).pending().expect("pending faults").is_empty());
     let native = Native::new(cluster.clone());
-    let engine = cluster.block_on(async { native.leftovers().await.expect("a look") });
+    let engine = cluster.block_on(async { native.leftovers().await.expect("leftovers") });
     add_if(format!("leftovers found by the engine: {engine:?}"), !engine.is_empty());
     left
 }
 
 /// Runs a command in a namespace and returns its output. It must succeed.
-fn inside(namespace: &str, words: &[&str]) -> String {
-    let out = Command::new("ip").args(["netns", "exec", namespace]).args(words).output().expect("ip netns exec");
-    assert!(out.status.success(), "{words:?}: {}", String::from_utf8_lossy(&out.stderr));
+fn run_in_namespace(namespace: &str, args: &[&str]) -> String {
+    let out = Command::new("ip").args(["netns", "exec", namespace]).args(args).output().expect("ip netns exec");
+    assert!(out.status.success(), "{args:?}: {}", String::from_utf8_lossy(&out.stderr));
     String::from_utf8_lossy(&out.stdout).into_owned()
 }
 
-fn etcdctl(cluster: &Cluster, member: usize, words: &[&str]) -> String {
+fn etcdctl(cluster: &Cluster, member: usize, args: &[&str]) -> String {
     let (tool, endpoint) = (cluster.tool("etcdctl").display().to_string(), &cluster.etcd_cluster().members[member].client_url);
     let mut line = vec![tool.as_str(), "--endpoints", endpoint, "--command-timeout=20s"];
-    line.extend(words);
-    inside(&cluster.hub, &line)
+    line.extend(args);
+    run_in_namespace(&cluster.hub, &line)
 }

@@ -5,7 +5,7 @@
 
 use crate::cluster::Cluster;
 use crate::injector::Native;
-use crate::runs::{Steady, drill, kept, stamp, steadily};
+use crate::runs::{Steady, drill, results_dir, run_with_retries, timestamp};
 use ktcw_drill::judge::DrillOutcome;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ const SLACK_MS: f64 = 400.0;
 /// A split vote adds another election. With thirty runs, the 99th percentile is the longest outage.
 const SPLIT_MS: f64 = 1000.0;
 
-/// Runs the drill several times on a new cluster. Returns the figures and the environment.
+/// Runs the drill several times on a new cluster. Returns the measurements and the environment.
 fn series(runs: usize) -> (Vec<Value>, Value) {
     let cluster = Arc::new(Cluster::start(3));
     let native = Native::new(cluster.clone());
@@ -28,7 +28,7 @@ fn series(runs: usize) -> (Vec<Value>, Value) {
     let all = cluster.block_on(async {
         let mut all = Vec::new();
         for _ in 0..runs {
-            let Steady { record, judgement, discarded } = steadily(&drill, &etcd_cluster, &native, &cluster).await;
+            let Steady { record, judgement, discarded } = run_with_retries(&drill, &etcd_cluster, &native, &cluster).await;
             let figures = &judgement.figures;
             all.push(json!({
                 "result": judgement.result,
@@ -50,29 +50,29 @@ fn series(runs: usize) -> (Vec<Value>, Value) {
 
 #[test]
 fn outages_after_a_leader_kill_match_the_model() {
-    let (mut each, mut environment) = (Vec::new(), Value::Null);
+    let (mut results, mut environment) = (Vec::new(), Value::Null);
     std::thread::scope(|scope| {
-        let beside: Vec<_> = (0..CLUSTERS).map(|_| scope.spawn(|| series(RUNS / CLUSTERS))).collect();
-        for thread in beside {
-            let (runs, of) = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-            each.extend(runs);
-            environment = of;
+        let threads: Vec<_> = (0..CLUSTERS).map(|_| scope.spawn(|| series(RUNS / CLUSTERS))).collect();
+        for thread in threads {
+            let (runs, series_environment) = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            results.extend(runs);
+            environment = series_environment;
         }
     });
-    let mut gaps: Vec<f64> = each.iter().filter_map(|run| run["write_gap_ms"].as_f64()).collect();
+    let mut gaps: Vec<f64> = results.iter().filter_map(|run| run["write_gap_ms"].as_f64()).collect();
     gaps.sort_by(f64::total_cmp);
     assert_eq!(gaps.len(), RUNS);
-    let at = |percent: usize| gaps[(gaps.len() * percent).div_ceil(100).max(1) - 1];
-    let discarded: usize = each.iter().filter_map(|run| run["discarded_before"].as_array()).map(Vec::len).sum();
+    let percentile = |percent: usize| gaps[(gaps.len() * percent).div_ceil(100).max(1) - 1];
+    let discarded: usize = results.iter().filter_map(|run| run["discarded_before"].as_array()).map(Vec::len).sum();
     let summary = json!({
         "drill": "leader-kill", "runs": gaps.len(), "discarded": discarded,
         "clusters_at_a_time": CLUSTERS, "environment": environment,
-        "write_gap_ms": { "min": gaps[0], "median": at(50), "p95": at(95), "p99": at(99) },
+        "write_gap_ms": { "min": gaps[0], "median": percentile(50), "p95": percentile(95), "p99": percentile(99) },
         "model_ms": { "median": MEDIAN_MS, "p99": P99_MS },
-        "above_the_model_ms": { "median": at(50) - MEDIAN_MS, "p99": at(99) - P99_MS },
-        "each": each,
+        "above_the_model_ms": { "median": percentile(50) - MEDIAN_MS, "p99": percentile(99) - P99_MS },
+        "each": results,
     });
-    let file = kept().join(format!("leader-kill-{RUNS}-{}.json", stamp()));
+    let file = results_dir().join(format!("leader-kill-{RUNS}-{}.json", timestamp()));
     std::fs::write(&file, serde_json::to_vec_pretty(&summary).expect("json")).expect("written");
     eprintln!(
         "leader-kill ×{RUNS} ({discarded} invalid runs discarded): write gap, ms: {}; above the model: {} → {}",
@@ -81,8 +81,8 @@ fn outages_after_a_leader_kill_match_the_model() {
         file.display()
     );
     // Save the results first, because they are needed most after a failure.
-    let failed: Vec<&Value> = each.iter().filter(|run| run["result"] != json!(DrillOutcome::Pass)).collect();
+    let failed: Vec<&Value> = results.iter().filter(|run| run["result"] != json!(DrillOutcome::Pass)).collect();
     assert!(failed.is_empty(), "{failed:#?}");
-    assert!(at(50) <= MEDIAN_MS + SLACK_MS, "{}", summary["write_gap_ms"]);
-    assert!(at(95) <= P99_MS + SLACK_MS && at(99) <= P99_MS + SPLIT_MS, "{}", summary["write_gap_ms"]);
+    assert!(percentile(50) <= MEDIAN_MS + SLACK_MS, "{}", summary["write_gap_ms"]);
+    assert!(percentile(95) <= P99_MS + SLACK_MS && percentile(99) <= P99_MS + SPLIT_MS, "{}", summary["write_gap_ms"]);
 }

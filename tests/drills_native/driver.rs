@@ -18,9 +18,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Environment variable with the command: `repair`, or the name of a drill.
-const DO: &str = "KTCW_NATIVE_DO";
+const COMMAND_VAR: &str = "KTCW_NATIVE_DO";
 /// Prefix of progress lines.
-const MARK: &str = "· ";
+const PROGRESS_PREFIX: &str = "· ";
 
 /// The cluster's fault log, shared by all processes.
 pub fn journal(cluster: &Cluster) -> JournalLog {
@@ -32,33 +32,33 @@ pub fn journal(cluster: &Cluster) -> JournalLog {
 #[test]
 #[ignore = "`crashes` starts it in a process of its own"]
 fn run_command() {
-    let command = std::env::var(DO).expect("started by `crashes`");
-    let say = |text: &str| eprintln!("{MARK}{text}");
+    let command = std::env::var(COMMAND_VAR).expect("started by `crashes`");
+    let report = |text: &str| eprintln!("{PROGRESS_PREFIX}{text}");
     let cluster = Arc::new(Cluster::attached());
     let native = Native::new(cluster.clone());
     let (etcd_cluster, log) = (cluster.etcd_cluster(), journal(&cluster));
     cluster.block_on(async {
-        if command == "repair" || !log.pending().expect("a list").is_empty() {
+        if command == "repair" || !log.pending().expect("pending faults").is_empty() {
             let done = repair(&etcd_cluster, &native, &log).await.expect("repaired");
-            done.iter().for_each(|what| say(&format!("repaired: {what}")));
+            done.iter().for_each(|what| report(&format!("repaired: {what}")));
         }
         if command == "repair" {
             return;
         }
         let mut drill = drill(&command);
         drill.load.baseline = "0.4 s".parse().expect("a bound");
-        let progress = move |stage: Stage, text: &str| say(&format!("{}: {text}", step_name(&stage)));
+        let progress = move |stage: Stage, text: &str| report(&format!("{}: {text}", step_name(&stage)));
         let options = Options { progress: Arc::new(progress), ..options(&cluster) };
         let record =
             run(&drill, &etcd_cluster, &native, &log, &options).await.unwrap_or_else(|error| panic!("{command}: {error}"));
         let judgement = judge(&record);
         // Other tests run at the same time, so only check safety, not times.
-        assert!(judgement.result != DrillOutcome::Fail || safe(&judgement.reasons), "{command}: {:?}", judgement.reasons);
-        say("judged");
+        assert!(judgement.result != DrillOutcome::Fail || is_safe(&judgement.reasons), "{command}: {:?}", judgement.reasons);
+        report("judged");
     });
 }
 
-/// The name by which `crashes` waits for a step. Acts have the names that they have in the journal.
+/// The name by which `crashes` waits for a step. Acts have the same names as in the journal.
 fn step_name(stage: &Stage) -> String {
     match stage {
         Stage::BaselineMeasured => "baseline".to_owned(),
@@ -69,7 +69,7 @@ fn step_name(stage: &Stage) -> String {
     }
 }
 
-fn safe(reasons: &[String]) -> bool {
+fn is_safe(reasons: &[String]) -> bool {
     !reasons.iter().any(|reason| reason.starts_with('I'))
 }
 
@@ -86,7 +86,7 @@ impl Driver {
         let mut child = Command::new(std::env::current_exe().expect("our own binary"))
             .args(["driver::run_command", "--exact", "--ignored", "--nocapture"])
             .env(name, value)
-            .env(DO, command)
+            .env(COMMAND_VAR, command)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
@@ -99,7 +99,7 @@ impl Driver {
     /// Waits until the process has reported a step `nth` times. For the names, see `step_name`.
     #[track_caller]
     pub fn wait_for(&mut self, what: &str, nth: usize) {
-        let (prefix, mut times) = (format!("{MARK}{what}: "), 0);
+        let (prefix, mut times) = (format!("{PROGRESS_PREFIX}{what}: "), 0);
         while let Some(Ok(line)) = self.output.next() {
             times += usize::from(line.starts_with(&prefix));
             self.lines.push(line);
@@ -121,10 +121,10 @@ impl Driver {
     #[track_caller]
     pub fn wait_for_success(mut self) -> Vec<String> {
         self.lines.extend(self.output.by_ref().map_while(Result::ok));
-        let status = self.child.wait().expect("it ends");
+        let status = self.child.wait().expect("the driver exits");
         let output: Vec<&str> =
             self.lines.iter().map(String::as_str).take_while(|line| !line.starts_with("stack backtrace")).collect();
         assert!(status.success(), "{status}:\n{}", output.join("\n"));
-        self.lines.iter().filter_map(|line| line.strip_prefix(MARK)).map(str::to_owned).collect()
+        self.lines.iter().filter_map(|line| line.strip_prefix(PROGRESS_PREFIX)).map(str::to_owned).collect()
     }
 }

@@ -32,7 +32,7 @@ impl Flawed {
     }
 
     /// The act that makes a claim false.
-    fn undoing(claim: &Claim) -> Option<Act> {
+    fn undo_act(claim: &Claim) -> Option<Act> {
         match claim {
             Claim::Dropping { node } => Some(Act::Uncut { node: node.clone() }),
             Claim::Paused { node, process } => Some(Act::Continue { node: node.clone(), process: *process }),
@@ -61,7 +61,7 @@ impl Injector for Flawed {
                     let proof = self.native.prove(claim).await?;
                     if proof.held
                         && self.looks.fetch_add(1, Ordering::Relaxed) == 0
-                        && let Some(undo) = Flawed::undoing(claim)
+                        && let Some(undo) = Flawed::undo_act(claim)
                     {
                         self.native.perform(&undo).await?;
                     }

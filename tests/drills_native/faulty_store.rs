@@ -80,17 +80,17 @@ async fn exchange(
 ) -> Option<()> {
     let (parts, body) = request.into_parts();
     let path = parts.uri.path().to_owned();
-    let forget = path == "/etcdserverpb.KV/Put" && store.drops_now();
+    let drop_write = path == "/etcdserverpb.KV/Put" && store.drops_now();
     let mut outgoing = Request::new(());
     *outgoing.method_mut() = parts.method;
     *outgoing.uri_mut() = parts.uri;
     *outgoing.headers_mut() = parts.headers;
     let (response, mut up) = client.ready().await.ok()?.send_request(outgoing, false).ok()?;
     if let (StoreFault::Stale { every }, "/etcdserverpb.KV/Range") = (store.fault, path.as_str()) {
-        return reread(body, up, response, respond, &store, every).await;
+        return forward_read(body, up, response, respond, &store, every).await;
     }
     // Watches are bidirectional streams, so forward both directions at the same time.
-    tokio::spawn(async move { pump(body, &mut up, forget).await });
+    tokio::spawn(async move { pump(body, &mut up, drop_write).await });
     let (parts, body) = response.await.ok()?.into_parts();
     let mut answer = Response::new(());
     *answer.status_mut() = parts.status;
@@ -100,11 +100,11 @@ async fn exchange(
     if ended { Some(()) } else { pump(body, &mut down, false).await }
 }
 
-async fn pump(mut from: RecvStream, to: &mut SendStream<Bytes>, forget: bool) -> Option<()> {
+async fn pump(mut from: RecvStream, to: &mut SendStream<Bytes>, drop_write: bool) -> Option<()> {
     while let Some(data) = from.data().await {
         let data = data.ok()?;
         let _ = from.flow_control().release_capacity(data.len());
-        to.send_data(if forget { redirect_write(&data) } else { data }, false).ok()?;
+        to.send_data(if drop_write { redirect_write(&data) } else { data }, false).ok()?;
     }
     end(to, from.trailers().await.ok()?)
 }
@@ -136,8 +136,8 @@ async fn read_all(mut from: RecvStream) -> Option<(Bytes, Option<HeaderMap>)> {
     Some((all.into(), from.trailers().await.ok()?))
 }
 
-/// Forwards a read, and sometimes replaces the response by the first one to the same request.
-async fn reread(
+/// Forwards a read, and sometimes replaces the response with the first one to the same request.
+async fn forward_read(
     body: RecvStream,
     mut up: SendStream<Bytes>,
     response: client::ResponseFuture,
@@ -145,17 +145,17 @@ async fn reread(
     store: &FaultyStore,
     every: u32,
 ) -> Option<()> {
-    let (question, trailers) = read_all(body).await?;
-    up.send_data(question.clone(), trailers.is_none()).ok()?;
+    let (request_body, trailers) = read_all(body).await?;
+    up.send_data(request_body.clone(), trailers.is_none()).ok()?;
     if let Some(trailers) = trailers {
         up.send_trailers(trailers).ok()?;
     }
     let (parts, body) = response.await.ok()?.into_parts();
     let (mut data, trailers) = read_all(body).await?;
     // Only for reads of one key: the final read of all keys is the evidence and must be correct. Ignore empty responses.
-    let single = question.windows(7).filter(|window| *window == b"/probe/").count() == 1;
+    let single = request_body.windows(7).filter(|window| *window == b"/probe/").count() == 1;
     if single && !data.is_empty() {
-        let first = store.first.lock().expect("first").entry(question).or_insert_with(|| data.clone()).clone();
+        let first = store.first.lock().expect("first").entry(request_body).or_insert_with(|| data.clone()).clone();
         if store.due(every) {
             data = first;
         }

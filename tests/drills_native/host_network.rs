@@ -3,7 +3,7 @@
 //! One network namespace with a bridge is the host, two are machines, and one is the Internet. Each test checks the warning, runs
 //! the suggested command, and checks that packets pass.
 
-use crate::cluster::must;
+use crate::cluster::run_checked;
 use ktcw_clients::libvirt::firewall::{self, Backend};
 use ktcw_clients::libvirt::route::route_conflict;
 use ktcw_model::plan::{Accel, Plan};
@@ -17,12 +17,12 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 /// Prefix of the namespaces of these tests, followed by the process ID.
-const MARK: &str = "tnet-";
+const NAMESPACE_PREFIX: &str = "tnet-";
 static NEXT: AtomicU32 = AtomicU32::new(0);
 /// An address on the Internet (RFC 5737, TEST-NET-2).
-const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
-/// Timeout for a packet within the host. Dropped packets take all of it.
-const PATIENCE: Duration = Duration::from_millis(1500);
+const INTERNET_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
+/// Timeout for a packet within the host. If the packet is dropped, the test waits this long.
+const PACKET_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Exit code: the host does not meet a requirement, and nothing was changed.
 const HOST_UNFIT: i32 = 69;
 
@@ -34,25 +34,25 @@ struct TestHost {
 
 impl TestHost {
     fn new() -> TestHost {
-        assert!(nix::unistd::geteuid().is_root(), "this suite makes network namespaces: run it as root");
-        sweep();
-        let name = format!("{MARK}{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+        assert!(nix::unistd::geteuid().is_root(), "this suite creates network namespaces: run it as root");
+        remove_stale();
+        let name = format!("{NAMESPACE_PREFIX}{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         let test_host = TestHost { name, plan: ktcw_model::plan::samples::plan("ktcw", 3, 0, Accel::Tcg) };
-        let (hub, network) = (test_host.space("hub"), &test_host.plan.network);
-        must("ip", &["netns", "add", &hub]);
-        must("ip", &["-n", &hub, "link", "set", "lo", "up"]);
-        must("ip", &["-n", &hub, "link", "add", &network.bridge, "type", "bridge"]);
-        must("ip", &["-n", &hub, "addr", "add", &format!("{}/24", network.gateway), "dev", &network.bridge]);
-        must("ip", &["-n", &hub, "link", "set", &network.bridge, "up"]);
+        let (hub, network) = (test_host.namespace("hub"), &test_host.plan.network);
+        run_checked("ip", &["netns", "add", &hub]);
+        run_checked("ip", &["-n", &hub, "link", "set", "lo", "up"]);
+        run_checked("ip", &["-n", &hub, "link", "add", &network.bridge, "type", "bridge"]);
+        run_checked("ip", &["-n", &hub, "addr", "add", &format!("{}/24", network.gateway), "dev", &network.bridge]);
+        run_checked("ip", &["-n", &hub, "link", "set", &network.bridge, "up"]);
         for (i, node) in test_host.plan.nodes.iter().take(2).enumerate() {
             let port = format!("port{i}");
             test_host.join(&format!("machine{i}"), &port, &format!("{}/24", node.ip), network.gateway);
-            must("ip", &["-n", &hub, "link", "set", &port, "master", &network.bridge]);
+            run_checked("ip", &["-n", &hub, "link", "set", &port, "master", &network.bridge]);
         }
         let uplink = Ipv4Addr::new(198, 51, 100, 2);
-        test_host.join("internet", "uplink", &format!("{ELSEWHERE}/24"), uplink);
-        must("ip", &["-n", &hub, "addr", "add", &format!("{uplink}/24"), "dev", "uplink"]);
-        must("ip", &["-n", &hub, "route", "add", "default", "via", &ELSEWHERE.to_string()]);
+        test_host.join("internet", "uplink", &format!("{INTERNET_ADDRESS}/24"), uplink);
+        run_checked("ip", &["-n", &hub, "addr", "add", &format!("{uplink}/24"), "dev", "uplink"]);
+        run_checked("ip", &["-n", &hub, "route", "add", "default", "via", &INTERNET_ADDRESS.to_string()]);
         // Fails if the module is built in, which is fine.
         let _ = Command::new("modprobe").arg("br_netfilter").output();
         test_host.inside("hub", || {
@@ -64,22 +64,22 @@ impl TestHost {
 
     /// Creates a namespace and connects its `eth0` to the host's interface `port`.
     fn join(&self, part: &str, port: &str, address: &str, gateway: Ipv4Addr) {
-        let (hub, space) = (self.space("hub"), self.space(part));
-        must("ip", &["netns", "add", &space]);
-        must("ip", &["-n", &hub, "link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", &space]);
-        must("ip", &["-n", &hub, "link", "set", port, "up"]);
-        must("ip", &["-n", &space, "addr", "add", address, "dev", "eth0"]);
-        must("ip", &["-n", &space, "link", "set", "eth0", "up"]);
-        must("ip", &["-n", &space, "route", "add", "default", "via", &gateway.to_string()]);
+        let (hub, namespace) = (self.namespace("hub"), self.namespace(part));
+        run_checked("ip", &["netns", "add", &namespace]);
+        run_checked("ip", &["-n", &hub, "link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", &namespace]);
+        run_checked("ip", &["-n", &hub, "link", "set", port, "up"]);
+        run_checked("ip", &["-n", &namespace, "addr", "add", address, "dev", "eth0"]);
+        run_checked("ip", &["-n", &namespace, "link", "set", "eth0", "up"]);
+        run_checked("ip", &["-n", &namespace, "route", "add", "default", "via", &gateway.to_string()]);
     }
 
-    fn space(&self, part: &str) -> String {
+    fn namespace(&self, part: &str) -> String {
         format!("{}-{part}", self.name)
     }
 
     /// Runs `work` in a namespace. Its sockets and child processes belong to that namespace.
     fn inside<T: Send>(&self, part: &str, work: impl FnOnce() -> T + Send) -> T {
-        let namespace = File::open(Path::new("/run/netns").join(self.space(part))).expect("a namespace");
+        let namespace = File::open(Path::new("/run/netns").join(self.namespace(part))).expect("a namespace");
         std::thread::scope(|scope| {
             let inside = scope.spawn(|| {
                 setns(&namespace, CloneFlags::CLONE_NEWNET).expect("setns");
@@ -107,14 +107,14 @@ impl TestHost {
     }
 
     fn halves(&self) -> Vec<String> {
-        self.plan.network.subnet.subnets(25).expect("two of them").map(|half| half.to_string()).collect()
+        self.plan.network.subnet.subnets(25).expect("two subnets").map(|half| half.to_string()).collect()
     }
 
     /// Whether a TCP connection between two namespaces succeeds.
     fn connects(&self, from: &str, to: &str, address: Ipv4Addr, port: u16) -> bool {
         let address = SocketAddr::from((address, port));
         let _listener = self.inside(to, || TcpListener::bind(address)).expect("a free port");
-        self.inside(from, || TcpStream::connect_timeout(&address, PATIENCE)).is_ok()
+        self.inside(from, || TcpStream::connect_timeout(&address, PACKET_TIMEOUT)).is_ok()
     }
 
     fn machines_connect(&self) -> bool {
@@ -122,14 +122,14 @@ impl TestHost {
     }
 
     fn machines_reach_the_internet(&self) -> bool {
-        self.connects("machine0", "internet", ELSEWHERE, 443)
+        self.connects("machine0", "internet", INTERNET_ADDRESS, 443)
     }
 
     /// Whether UDP packets from a machine reach the port of libvirt's DNS server.
     fn dns_queries_arrive(&self) -> bool {
         let server = SocketAddr::from((self.plan.network.gateway, 53));
         let socket = self.inside("hub", || UdpSocket::bind(server)).expect("a free port");
-        socket.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+        socket.set_read_timeout(Some(PACKET_TIMEOUT)).expect("a timeout");
         let sent = self.inside("machine0", || UdpSocket::bind("0.0.0.0:0").and_then(|client| client.send_to(b"?", server)));
         assert_eq!(sent.expect("sent"), 1);
         socket.recv(&mut [0; 8]).is_ok()
@@ -140,7 +140,7 @@ impl TestHost {
         self.inside("hub", || judge(&self.plan, &firewall::read(), setting))
     }
 
-    /// Runs the suggested commands. Returns the number of obstacles that prevent a cluster, and of the others.
+    /// Runs the suggested commands. Returns how many obstacles prevent a cluster from working, and how many do not.
     fn follow_hints(&self) -> (usize, usize) {
         let obstacles = self.obstacles();
         for obstacle in &obstacles {
@@ -154,16 +154,17 @@ impl TestHost {
 impl Drop for TestHost {
     fn drop(&mut self) {
         for part in ["machine0", "machine1", "internet", "hub"] {
-            let _ = Command::new("ip").args(["netns", "delete", &self.space(part)]).output();
+            let _ = Command::new("ip").args(["netns", "delete", &self.namespace(part)]).output();
         }
     }
 }
 
-/// Removes namespaces of killed test runs, recognized by the ID of a process that no longer exists.
-fn sweep() {
+/// Removes the namespaces of killed test runs. Their names contain the ID of a process that no longer exists.
+fn remove_stale() {
     for entry in fs::read_dir("/run/netns").into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
-        let pid = name.strip_prefix(MARK).and_then(|rest| rest.split('-').next()).and_then(|pid| pid.parse::<u32>().ok());
+        let pid =
+            name.strip_prefix(NAMESPACE_PREFIX).and_then(|rest| rest.split('-').next()).and_then(|pid| pid.parse::<u32>().ok());
         if pid.is_some_and(|pid| !Path::new("/proc").join(pid.to_string()).exists()) {
             let _ = Command::new("ip").args(["netns", "delete", &name]).output();
         }
@@ -224,9 +225,9 @@ fn a_conflicting_route_is_named_and_the_hint_fixes_it() {
 
     test_host.connect_vpn();
     assert!(!reached());
-    let taken = found().expect("a detour");
-    assert!(taken.interfaces == ["vpn0"] && taken.routes.contains(&test_host.halves()[0]), "{taken}");
-    test_host.run_commands(&taken.hint[taken.hint.find("sudo ").expect("a command")..]);
+    let conflict = found().expect("a conflicting route");
+    assert!(conflict.interfaces == ["vpn0"] && conflict.routes.contains(&test_host.halves()[0]), "{conflict}");
+    test_host.run_commands(&conflict.hint[conflict.hint.find("sudo ").expect("a command")..]);
     assert!(reached());
     assert_eq!(found(), None);
 

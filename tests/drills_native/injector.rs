@@ -74,7 +74,7 @@ impl Native {
             Act::Start { node, process } => {
                 etcd_only(process)?;
                 let i = cluster.index(node);
-                // Like on machines: without data, etcd would start as a new, empty member.
+                // Refuse, as on VMs: without data, etcd would start as a new, empty member.
                 if !cluster.data(i).join("member").exists() {
                     return Err("etcd has no data".to_owned());
                 }
@@ -122,8 +122,8 @@ impl Native {
                 if nodes.iter().all(|node| cluster.data(cluster.index(node)).join("member").exists()) {
                     return Ok(());
                 }
-                // Wipe all members before restoring the first. Otherwise, after an interruption, the next repair could mistake old
-                // data for restored data.
+                // Wipe all members before restoring the first. Otherwise, after an interruption, the next repair could mistake
+                // old data for restored data.
                 for node in nodes {
                     self.act(&Act::Down { node: node.clone(), process: Process::Etcd, graceful: false })?;
                     self.act(&Act::Wipe { node: node.clone() })?;
@@ -265,8 +265,8 @@ impl Injector for Native {
                 let text = fs::read(self.cluster.log(i)).unwrap_or_default();
                 let new = String::from_utf8_lossy(text.get(*offset as usize..).unwrap_or_default()).into_owned();
                 let alarming = |line: &&str| {
-                    let signs = ["\"level\":\"panic\"", "\"level\":\"fatal\"", "panic: ", "fatal error: "];
-                    signs.iter().any(|sign| line.contains(sign))
+                    let patterns = ["\"level\":\"panic\"", "\"level\":\"fatal\"", "panic: ", "fatal error: "];
+                    patterns.iter().any(|pattern| line.contains(pattern))
                 };
                 lines.extend(new.lines().filter(alarming).map(str::to_owned));
             }

@@ -1,4 +1,4 @@
-//! Tests of drills on real etcd processes in network namespaces. Need root and an etcd binary.
+//! Tests of drills on real etcd processes in network namespaces. They need root and an etcd binary.
 //! Also tests how the host's firewall and routes affect a cluster's network (`host_network`).
 //!
 //! `setup/native.sh` runs everything, with the tests that measure times first. To run a single drill:
@@ -9,7 +9,7 @@
     clippy::panic,
     clippy::print_stderr,
     clippy::disallowed_methods,
-    reason = "tests panic, print figures and wait for processes"
+    reason = "tests panic, print measurements and wait for processes"
 )]
 
 mod caught;

@@ -4,7 +4,7 @@
 
 use crate::cluster::Cluster;
 use crate::injector::Native;
-use crate::runs::{Steady, drill, drilled, kept, steadily};
+use crate::runs::{Steady, drill, results_dir, run_drill, run_with_retries};
 use ktcw_drill::judge::DrillOutcome;
 use ktcw_drill::model::catalogue::find;
 use ktcw_drill::model::drill::Drill;
@@ -24,9 +24,9 @@ fn all_pass(names: &[&str]) {
     let failures: Vec<String> = cluster.block_on(async {
         let mut failures = Vec::new();
         for name in names {
-            let Steady { record, judgement, .. } = steadily(&drill(name), &etcd_cluster, &native, &cluster).await;
+            let Steady { record, judgement, .. } = run_with_retries(&drill(name), &etcd_cluster, &native, &cluster).await;
             if judgement.result != DrillOutcome::Pass {
-                let file = kept().join(format!("{}-{}.json", record.run, record.drill.name));
+                let file = results_dir().join(format!("{}-{}.json", record.run, record.drill.name));
                 let _ = std::fs::write(&file, serde_json::to_vec(&record).expect("json"));
                 failures.push(format!(
                     "{name}: {:?}: {} (record in {})",
@@ -60,9 +60,9 @@ fn data_drills_and_restarts_pass() {
 /// A drill file based on the printed definition of a built-in drill.
 #[test]
 fn a_drill_from_a_file_passes() {
-    let own = Drill { name: "my-handover".to_owned(), id: String::new(), ..find("move-leader").expect("in the catalogue") };
+    let custom = Drill { name: "my-handover".to_owned(), id: String::new(), ..find("move-leader").expect("in the catalogue") };
     let file = tempfile::Builder::new().suffix(".toml").tempfile().expect("a file");
-    std::fs::write(file.path(), toml::to_string(&own).expect("prints")).expect("written");
+    std::fs::write(file.path(), toml::to_string(&custom).expect("prints")).expect("written");
     let path = file.path().to_str().expect("a path");
     assert_eq!(drill(path).name, "my-handover");
     all_pass(&[path]);
@@ -76,19 +76,19 @@ fn one() {
     let cluster = Arc::new(Cluster::start(3));
     let native = Native::new(cluster.clone());
     cluster.block_on(async {
-        let (record, judgement) = drilled(&drill(&name), &cluster.etcd_cluster(), &native, &cluster).await;
+        let (record, judgement) = run_drill(&drill(&name), &cluster.etcd_cluster(), &native, &cluster).await;
         for note in &record.notes {
             eprintln!("{:>9} {}", note.at.to_string(), note.text);
         }
         for check in &judgement.checks {
             eprintln!("{:7} {:13} {} {}", check.verdict, check.id, check.seen, check.expected.as_deref().unwrap_or(""));
         }
-        let kept = kept().join(&record.run);
-        std::fs::create_dir_all(&kept).expect("a directory");
-        std::fs::write(kept.join("record.json"), serde_json::to_vec(&record).expect("json")).expect("written");
+        let run_dir = results_dir().join(&record.run);
+        std::fs::create_dir_all(&run_dir).expect("a directory");
+        std::fs::write(run_dir.join("record.json"), serde_json::to_vec(&record).expect("json")).expect("written");
         for i in 0..cluster.members.len() {
-            std::fs::copy(cluster.log(i), kept.join(format!("log-{i}"))).expect("copied");
+            std::fs::copy(cluster.log(i), run_dir.join(format!("log-{i}"))).expect("copied");
         }
-        eprintln!("kept in {}", kept.display());
+        eprintln!("kept in {}", run_dir.display());
     });
 }

@@ -43,9 +43,9 @@ pub fn refreshed(seen: &mut Option<Process>, argument: &str) -> Option<Process> 
 /// All processes with exactly this argument.
 pub fn with_argument(argument: &str) -> Vec<Process> {
     let pids = fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    let given = |pid: &u32| {
+    let has_argument = |pid: &u32| {
         let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         line.split(|byte| *byte == 0).any(|one| one == argument.as_bytes())
     };
-    pids.filter(given).filter_map(Process::of).collect()
+    pids.filter(has_argument).filter_map(Process::of).collect()
 }

@@ -14,7 +14,7 @@ use ktcw_drill::run::run;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Refuses impossible drills, drills during another fault, and drills on an unhealthy cluster.
+/// The engine refuses impossible drills, drills during another fault, and drills on an unhealthy cluster.
 #[test]
 fn refused_drills_change_nothing() {
     let cluster = Arc::new(Cluster::start(3));
@@ -39,12 +39,12 @@ fn refused_drills_change_nothing() {
         assert!(matches!(&error, RunError::Active { drill, run } if drill == "bridge" && run == "earlier"), "{error}");
         assert!(error.to_string().contains("ktcw-vm drill repair"), "{error}");
         assert_eq!(processes(), before);
-        assert!(log.pending().expect("a list").is_empty());
+        assert!(log.pending().expect("pending faults").is_empty());
 
         // An unhealthy cluster. A stopped member counts as a leftover, which a repair starts again.
         let node = etcd_cluster.members[2].node.clone();
         native.perform(&Act::Down { node: node.clone(), process: Process::Etcd, graceful: true }).await.expect("down");
-        let found = native.leftovers().await.expect("a look");
+        let found = native.leftovers().await.expect("leftovers");
         let [stopped] = &found[..] else { panic!("{found:?}") };
         assert_eq!(stopped.undo, Act::Start { node, process: Process::Etcd });
         let error = refused("leader-kill", &log).await;

@@ -24,15 +24,15 @@ fn ctrl_c_and_timers_undo_a_fault() {
         let mut long = drill("isolate-leader");
         long.hold = "60 s".parse().expect("a bound");
         let interrupter = async {
-            while native.leftovers().await.expect("a look").is_empty() {
+            while native.leftovers().await.expect("leftovers").is_empty() {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
             cancel.cancel();
         };
-        let (ended, ()) = tokio::join!(run(&long, &etcd_cluster, &native, &log, &options), interrupter);
-        assert!(matches!(ended, Err(RunError::Interrupted)), "{:?}", ended.map(|_| ()));
-        assert_eq!(native.leftovers().await.expect("a look"), []);
-        assert!(log.pending().expect("a list").is_empty());
+        let (result, ()) = tokio::join!(run(&long, &etcd_cluster, &native, &log, &options), interrupter);
+        assert!(matches!(result, Err(RunError::Interrupted)), "{:?}", result.map(|_| ()));
+        assert_eq!(native.leftovers().await.expect("leftovers"), []);
+        assert!(log.pending().expect("pending faults").is_empty());
 
         let node = etcd_cluster.members[0].node.clone();
         let undo = [Act::Uncut { node: node.clone() }];
@@ -51,8 +51,8 @@ fn ctrl_c_and_timers_undo_a_fault() {
             other => panic!("{other}"),
         };
         native.perform(&Act::Cut { node, rules }).await.expect("cut");
-        assert_eq!(native.leftovers().await.expect("a look").len(), 1);
+        assert_eq!(native.leftovers().await.expect("leftovers").len(), 1);
         tokio::time::sleep(Duration::from_millis(1800)).await;
-        assert_eq!(native.leftovers().await.expect("a look"), []);
+        assert_eq!(native.leftovers().await.expect("leftovers"), []);
     });
 }

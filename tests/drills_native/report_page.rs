@@ -4,7 +4,7 @@
 
 use crate::cluster::Cluster;
 use crate::injector::Native;
-use crate::runs::{Steady, drill, kept, steadily};
+use crate::runs::{Steady, drill, results_dir, run_with_retries};
 use ktcw_drill::report::{Report, html};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 const BROWSERS: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
 /// Timeout for a browser run, in seconds.
-const PATIENCE: &str = "90";
+const TIMEOUT_SECONDS: &str = "90";
 /// Inspects the rendered page and adds the result as JSON. Only added to a copy, because the report has no scripts.
 const PROBE: &str = r##"<script>addEventListener("load", () => {
   const box = (s) => { const r = document.querySelector(s).getBoundingClientRect(); return [r.width, r.height]; };
@@ -31,17 +31,17 @@ fn browser() -> Option<&'static str> {
     let found = BROWSERS.into_iter().find(|name| {
         std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).any(|directory| directory.join(name).is_file())
     });
-    let chosen = chosen(found, is_set("KTCW_NO_BROWSER"), is_set("CI")).unwrap_or_else(|why| panic!("{why}"));
+    let chosen = choose_browser(found, is_set("KTCW_NO_BROWSER"), is_set("CI")).unwrap_or_else(|why| panic!("{why}"));
     if chosen.is_none() {
         eprintln!("NOT TESTED: the HTML report in a browser (KTCW_NO_BROWSER is set)");
     }
     chosen
 }
 
-/// Chooses the browser. `None`: the check is declined, and this is not CI. A missing browser is an error.
-fn chosen(found: Option<&'static str>, declined: bool, ci: bool) -> Result<Option<&'static str>, &'static str> {
+/// Chooses the browser. Returns `None` if the user asked to skip the test outside CI. Otherwise a missing browser is an error.
+fn choose_browser(found: Option<&'static str>, skip: bool, ci: bool) -> Result<Option<&'static str>, &'static str> {
     match found {
-        _ if declined && !ci => Ok(None),
+        _ if skip && !ci => Ok(None),
         Some(browser) => Ok(Some(browser)),
         None if ci => Err("no browser found, which CI requires: setup/install.sh browser (package chromium)"),
         None => {
@@ -51,9 +51,9 @@ fn chosen(found: Option<&'static str>, declined: bool, ci: bool) -> Result<Optio
 }
 
 /// Opens a page in a network namespace without connections, so that every request fails and is logged.
-fn open_page(browser: &str, profile: &Path, page: &Path, more: &[String]) -> Output {
+fn open_page(browser: &str, profile: &Path, page: &Path, extra_args: &[String]) -> Output {
     let mut command = Command::new("unshare");
-    command.args(["--net", "timeout", "--kill-after=5", PATIENCE, browser]);
+    command.args(["--net", "timeout", "--kill-after=5", TIMEOUT_SECONDS, browser]);
     command.args(["--headless", "--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-sync"]);
     command.args([
         "--disable-background-networking",
@@ -62,7 +62,7 @@ fn open_page(browser: &str, profile: &Path, page: &Path, more: &[String]) -> Out
         "--disable-dev-shm-usage",
     ]);
     command.args(["--enable-logging=stderr", "--window-size=1200,1600", "--virtual-time-budget=2000"]);
-    command.arg(format!("--user-data-dir={}", profile.display())).args(more).arg(format!("file://{}", page.display()));
+    command.arg(format!("--user-data-dir={}", profile.display())).args(extra_args).arg(format!("file://{}", page.display()));
     command.stdin(Stdio::null()).output().expect("unshare runs")
 }
 
@@ -88,24 +88,24 @@ fn the_report_renders_without_console_messages_or_requests() {
     let cluster = Arc::new(Cluster::start(3));
     let native = Native::new(cluster.clone());
     let Steady { record, judgement, .. } =
-        cluster.block_on(async { steadily(&drill("leader-kill"), &cluster.etcd_cluster(), &native, &cluster).await });
+        cluster.block_on(async { run_with_retries(&drill("leader-kill"), &cluster.etcd_cluster(), &native, &cluster).await });
     let page = html(&Report::new(record)).expect("a page");
-    let place = tempfile::tempdir().expect("a directory");
-    let file = |name: &str| -> PathBuf { place.path().join(name) };
-    let kept = kept();
+    let temp_dir = tempfile::tempdir().expect("a directory");
+    let file = |name: &str| -> PathBuf { temp_dir.path().join(name) };
+    let out_dir = results_dir();
 
     // The unchanged page: no console messages and no requests.
     std::fs::write(file("report.html"), &page).expect("written");
-    std::fs::write(kept.join("drill-report.html"), &page).expect("written");
-    let (picture, network) = (kept.join("drill-report.png"), file("network.json"));
-    let _ = std::fs::remove_file(&picture);
-    let more = [format!("--screenshot={}", picture.display()), format!("--log-net-log={}", network.display())];
-    let out = open_page(browser, &file("profile"), &file("report.html"), &more);
+    std::fs::write(out_dir.join("drill-report.html"), &page).expect("written");
+    let (screenshot, network) = (out_dir.join("drill-report.png"), file("network.json"));
+    let _ = std::fs::remove_file(&screenshot);
+    let extra_args = [format!("--screenshot={}", screenshot.display()), format!("--log-net-log={}", network.display())];
+    let out = open_page(browser, &file("profile"), &file("report.html"), &extra_args);
     let log = String::from_utf8_lossy(&out.stderr).into_owned();
     assert!(out.status.success(), "{log}");
     assert_eq!(console(&log), Vec::<&str>::new());
     assert_eq!(requested_urls(&network), Vec::<String>::new());
-    let png = std::fs::read(&picture).expect("a picture");
+    let png = std::fs::read(&screenshot).expect("a picture");
     assert!(png.starts_with(b"\x89PNG") && png.len() > 20_000, "{} bytes", png.len());
 
     // The page with the probe: every part exists and has a size.
@@ -127,19 +127,19 @@ fn the_report_renders_without_console_messages_or_requests() {
     assert_eq!(seen["asked"], serde_json::json!([]), "{seen}");
     assert_ne!(seen["colour"], "rgb(0, 0, 0)", "the style sheet applies: {seen}");
     assert!(seen["verdict"].as_str().is_some_and(|text| !text.is_empty()), "it is shown as passed: {seen}");
-    eprintln!("page: {seen} → {}", picture.display());
+    eprintln!("page: {seen} → {}", screenshot.display());
 }
 
 /// Checks that the test can fail.
 #[test]
 fn console_messages_and_requests_are_detected() {
     let Some(browser) = browser() else { return };
-    let place = tempfile::tempdir().expect("a directory");
-    let (page, network) = (place.path().join("bad.html"), place.path().join("network.json"));
+    let temp_dir = tempfile::tempdir().expect("a directory");
+    let (page, network) = (temp_dir.path().join("bad.html"), temp_dir.path().join("network.json"));
     let bad = "<!doctype html><title>bad</title><img src=\"http://192.0.2.1/x.png\"><script>console.error(\"wrong\"); undefined.x;</script>";
     std::fs::write(&page, bad).expect("written");
-    let more = ["--dump-dom".to_owned(), format!("--log-net-log={}", network.display())];
-    let out = open_page(browser, &place.path().join("profile"), &page, &more);
+    let extra_args = ["--dump-dom".to_owned(), format!("--log-net-log={}", network.display())];
+    let out = open_page(browser, &temp_dir.path().join("profile"), &page, &extra_args);
     let log = String::from_utf8_lossy(&out.stderr).into_owned();
     assert!(console(&log).iter().any(|line| line.contains("wrong")), "{log}");
     assert!(requested_urls(&network).iter().any(|url| url == "http://192.0.2.1/x.png"), "{:?}", requested_urls(&network));
@@ -147,13 +147,13 @@ fn console_messages_and_requests_are_detected() {
 
 #[test]
 fn a_missing_browser_is_an_error_unless_the_test_is_skipped() {
-    assert_eq!(chosen(Some("chromium"), false, false), Ok(Some("chromium")));
-    assert!(chosen(None, false, false).expect_err("no browser").contains("KTCW_NO_BROWSER=1"));
-    assert_eq!(chosen(None, true, false), Ok(None));
-    assert_eq!(chosen(Some("chromium"), true, false), Ok(None), "skipped although there is one");
+    assert_eq!(choose_browser(Some("chromium"), false, false), Ok(Some("chromium")));
+    assert!(choose_browser(None, false, false).expect_err("no browser").contains("KTCW_NO_BROWSER=1"));
+    assert_eq!(choose_browser(None, true, false), Ok(None));
+    assert_eq!(choose_browser(Some("chromium"), true, false), Ok(None), "skipped even if a browser is installed");
     // CI never skips the test.
-    assert_eq!(chosen(Some("chromium"), true, true), Ok(Some("chromium")));
-    assert!(chosen(None, true, true).is_err() && chosen(None, false, true).is_err());
+    assert_eq!(choose_browser(Some("chromium"), true, true), Ok(Some("chromium")));
+    assert!(choose_browser(None, true, true).is_err() && choose_browser(None, false, true).is_err());
 }
 
 /// `make test` must install one of the browsers that this test uses.

@@ -19,10 +19,10 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 static RUNS: AtomicU64 = AtomicU64::new(1);
-/// How often to repeat a run that is invalid because the host stalled.
-const STALLS: usize = 2;
-/// How often to repeat a run that is invalid for another reason, which can also be a busy host.
-const DOUBTS: usize = 1;
+/// How many times to repeat a run that is invalid because the host stalled.
+const STALL_RETRIES: usize = 2;
+/// How many times to repeat a run that is invalid for another reason, which can also be a busy host.
+const OTHER_RETRIES: usize = 1;
 
 pub fn drill(name: &str) -> Drill {
     let mut drill = find(name).expect("in the catalogue");
@@ -48,21 +48,21 @@ pub fn options(cluster: &Cluster) -> Options {
     }
 }
 
-/// Runs one drill, prints its figures, and returns the record and its judgement.
-pub async fn drilled(
+/// Runs one drill, prints its measurements, and returns the record and its judgement.
+pub async fn run_drill(
     drill: &Drill,
     etcd_cluster: &EtcdCluster,
     injector: &dyn Injector,
     cluster: &Cluster,
 ) -> (Record, Judgement) {
     let log = MemoryLog::default();
-    await_healthy(etcd_cluster, Duration::from_secs(30)).await.expect("healthy before");
+    await_healthy(etcd_cluster, Duration::from_secs(30)).await.expect("the cluster is healthy before the drill");
     let record = run(drill, etcd_cluster, injector, &log, &options(cluster))
         .await
         .unwrap_or_else(|error| panic!("{}: {error}", drill.name));
-    assert!(log.pending().expect("a list").is_empty(), "{}: the fault is still recorded", drill.name);
+    assert!(log.pending().expect("pending faults").is_empty(), "{}: the fault is still recorded", drill.name);
     let judgement = judge(&record);
-    eprintln!("{}", line(&record, &judgement));
+    eprintln!("{}", summary_line(&record, &judgement));
     (record, judgement)
 }
 
@@ -74,16 +74,16 @@ pub struct Steady {
     pub discarded: Vec<Vec<String>>,
 }
 
-/// Like `drilled`, but repeats invalid runs.
-pub async fn steadily(drill: &Drill, etcd_cluster: &EtcdCluster, injector: &dyn Injector, cluster: &Cluster) -> Steady {
-    let (mut stalls, mut doubts) = (0, 0);
+/// Like `run_drill`, but repeats invalid runs.
+pub async fn run_with_retries(drill: &Drill, etcd_cluster: &EtcdCluster, injector: &dyn Injector, cluster: &Cluster) -> Steady {
+    let (mut stall_retries, mut other_retries) = (0, 0);
     let mut discarded = Vec::new();
     loop {
-        let (record, judgement) = drilled(drill, etcd_cluster, injector, cluster).await;
-        if judgement.result == DrillOutcome::Invalid && stalled(&judgement) && stalls < STALLS {
-            stalls += 1;
-        } else if judgement.result == DrillOutcome::Invalid && doubts < DOUBTS {
-            doubts += 1;
+        let (record, judgement) = run_drill(drill, etcd_cluster, injector, cluster).await;
+        if judgement.result == DrillOutcome::Invalid && stalled(&judgement) && stall_retries < STALL_RETRIES {
+            stall_retries += 1;
+        } else if judgement.result == DrillOutcome::Invalid && other_retries < OTHER_RETRIES {
+            other_retries += 1;
         } else {
             return Steady { record, judgement, discarded };
         }
@@ -96,7 +96,7 @@ fn stalled(judgement: &Judgement) -> bool {
     judgement.reasons.iter().all(|reason| reason.contains(STALLED))
 }
 
-fn line(record: &Record, judgement: &Judgement) -> String {
+fn summary_line(record: &Record, judgement: &Judgement) -> String {
     let us = |us: Option<u64>| us.map_or("–".to_owned(), |us| human(Duration::from_micros(us)));
     let figures = &judgement.figures;
     format!(
@@ -119,14 +119,14 @@ fn line(record: &Record, judgement: &Judgement) -> String {
 }
 
 /// Directory for results: `KTCW_DRILL_OUT`, or `bench` in the target directory.
-pub fn kept() -> PathBuf {
-    let below = || Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("the target directory").join("bench");
-    let kept = std::env::var_os("KTCW_DRILL_OUT").map_or_else(below, PathBuf::from);
-    std::fs::create_dir_all(&kept).expect("a directory");
-    kept
+pub fn results_dir() -> PathBuf {
+    let default_dir = || Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("the target directory").join("bench");
+    let dir = std::env::var_os("KTCW_DRILL_OUT").map_or_else(default_dir, PathBuf::from);
+    std::fs::create_dir_all(&dir).expect("a directory");
+    dir
 }
 
 /// The current time for use in file names.
-pub fn stamp() -> String {
+pub fn timestamp() -> String {
     jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S").to_string()
 }

@@ -1,10 +1,10 @@
-//! What cannot be: each a clear error, its documented exit code, and nothing made.
+//! Invalid requests: each fails with a clear error and its documented exit code, and creates nothing.
 
 use crate::rig::{JSON, libvirt_names, program, step, virsh};
 use ktcw_ops::Reason;
 
 #[test]
-fn what_cannot_be_is_refused_before_anything_is_made() {
+fn invalid_input_is_refused_before_anything_is_created() {
     let before = libvirt_names();
     let state = std::env::temp_dir().join(format!("ktcw-bad-{}", std::process::id()));
     let long = "a".repeat(300);
@@ -22,7 +22,7 @@ fn what_cannot_be_is_refused_before_anything_is_made() {
         (vec!["up", "--kernel", "/nonexistent"], 2, Reason::InvalidSettings, "--kernel"),
         (vec!["up", "--config", "/nonexistent.toml"], 2, Reason::InvalidSettings, "--config"),
         (vec!["up", "--connect", "qemu+unix:///system?socket=/nonexistent"], 69, Reason::Unreachable, "socket=/nonexistent"),
-        // The option in the hint tells a lack of memory from a lack of disk space.
+        // The option in the hint distinguishes a lack of memory from a lack of disk space.
         (vec!["up", "--workers", "50", "--worker-mem", "65536"], 69, Reason::HostUnfit, "--worker-mem"),
         (
             vec!["up", "--etcd-disk", "64", "--etcd", "7", "--workers", "50", "--worker-mem", "512"],
@@ -36,7 +36,7 @@ fn what_cannot_be_is_refused_before_anything_is_made() {
         ran(&words).exits(code).fails_with(reason).mentions(data);
     }
 
-    step("an unknown key in the config file names its line");
+    step("the error for an unknown key in the config file gives its line number");
     let config = std::env::temp_dir().join(format!("ktcw-bad-{}.toml", std::process::id()));
     std::fs::write(&config, "etcd = 3\nworkerz = 2\n").expect("write");
     let path = config.display().to_string();
@@ -44,7 +44,7 @@ fn what_cannot_be_is_refused_before_anything_is_made() {
     assert!(unknown.err.replace(&path, "").split(|c: char| !c.is_alphanumeric()).any(|word| word == "2"), "{}", unknown.err);
     std::fs::remove_file(&config).expect("remove");
 
-    step("a network that is taken is refused with its holder's name");
+    step("a subnet that is in use is refused, and the error names the network that uses it");
     let network = "<network><name>somebody-elses</name><ip address='192.168.55.1' netmask='255.255.255.0'/></network>";
     let path = std::env::temp_dir().join(format!("ktcw-net-{}.xml", std::process::id()));
     std::fs::write(&path, network).expect("write");
@@ -54,9 +54,9 @@ fn what_cannot_be_is_refused_before_anything_is_made() {
     virsh(&["net-undefine", "somebody-elses"]).exits(0);
     std::fs::remove_file(&path).expect("remove");
     taken.exits(69).fails_with(Reason::HostUnfit).mentions("somebody-elses");
-    assert_ne!(foreign.code, 0, "the other network was still there, untouched");
+    assert_ne!(foreign.code, 0, "the other network must still exist");
 
-    step("a stranger's machine of our name, and a cluster of that name in another state directory, stay as they are");
+    step("up leaves a domain with a conflicting name alone, whether it is foreign or from another state directory");
     for (name, data, metadata) in [
         ("taken-controller-0", "-c taken-2", String::new()),
         (
@@ -81,10 +81,15 @@ fn what_cannot_be_is_refused_before_anything_is_made() {
         virsh(&["undefine", name]).exits(0);
         std::fs::remove_file(&path).expect("remove");
         let refused = refused.exits(69).fails_with(Reason::HostUnfit).mentions(name).mentions(data);
-        assert_eq!(refused.err.contains("--state-dir"), !metadata.is_empty(), "only ours has a state directory: {}", refused.err);
-        assert_eq!(after, defined, "{name} was not touched");
+        assert_eq!(
+            refused.err.contains("--state-dir"),
+            !metadata.is_empty(),
+            "--state-dir is only for our domains: {}",
+            refused.err
+        );
+        assert_eq!(after, defined, "{name} must not change");
     }
 
-    assert!(!state.exists(), "a refusal makes no directory");
+    assert!(!state.exists(), "a refused command must not create the state directory");
     assert_eq!(libvirt_names(), before);
 }

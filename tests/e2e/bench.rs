@@ -1,6 +1,6 @@
-//! The figures of the main job, all from one run on one machine: `up`, the
-//! program's own cost, `plan`, `verify`, and what the machines take of the host's memory after ten minutes.
-//! The JSON is kept in `target/bench`; a target that is missed fails the benchmark after everything was measured.
+//! The main benchmark. One run on one host measures `up`, the program's own CPU and memory usage, `plan`, `verify`, and the host
+//! memory that the VMs use after ten minutes. The results are saved as JSON in `target/bench`. A missed target fails the
+//! benchmark, but only after everything has been measured.
 
 mod bare_qemu;
 mod from_memory;
@@ -14,19 +14,19 @@ use std::time::{Duration, Instant};
 
 /// How often `up` is measured.
 const ROUNDS: usize = 3;
-/// What `up` may take before it is given up; the target is a twentieth.
-const PATIENCE: Duration = Duration::from_secs(1200);
+/// The timeout for `up`, twenty times its target.
+const UP_TIMEOUT: Duration = Duration::from_secs(1200);
 pub const SIZE: [&str; 4] = ["--etcd", "3", "--workers", "2"];
 
 #[test]
-fn figures_of_the_main_job() {
+fn up_plan_and_verify_meet_their_targets() {
     let rig = Rig::native("bench");
     let _guard = Remove(&rig);
     let (mut plan, mut rounds) = (Vec::new(), Vec::new());
     for round in 1..=ROUNDS {
-        // The program alone, while there are no machines that take their share of the processors; not all in one moment of the host's.
+        // Time `plan` while no VMs compete for the CPUs. Spreading the samples over the rounds evens out the host's load.
         plan.extend((0..9).map(|_| big_plan_ms()));
-        let up = measured_up(&rig, PATIENCE);
+        let up = measured_up(&rig, UP_TIMEOUT);
         step(&format!(
             "round {round}: up {:.1} s with {:.2} s of processor time (Ready {:.1} s, DNS answers {:.1} s)",
             up.whole_s, up.cpu_s, up.ready_s, up.served_s
@@ -37,10 +37,10 @@ fn figures_of_the_main_job() {
         }));
         rig.run(&["down", "--yes"]).exits(0);
     }
-    let up = measured_up(&rig, PATIENCE);
+    let up = measured_up(&rig, UP_TIMEOUT);
     let began = Instant::now();
-    step("the machines' memory after ten minutes, then what is asked of a settled cluster …");
-    // A figure at a time, not a wait for a condition.
+    step("waiting ten minutes to measure the VMs' memory, then verify and a restore …");
+    // The measurement is defined at ten minutes, so there is no condition to wait for.
     std::thread::sleep(Duration::from_secs(600).saturating_sub(began.elapsed()));
     let resident = resident_gib();
     let verify: Vec<f64> = (0..5).map(|_| rig.run(&["verify"]).exits(0).took.as_secs_f64()).collect();
@@ -64,14 +64,14 @@ fn figures_of_the_main_job() {
     judged("main-job", measured, &figures);
 }
 
-/// Seconds that `up` takes after `down --keep-golden`, verify and all.
+/// Seconds that `up` takes after `down --keep-golden`, including `verify`.
 pub fn back_from_memory(rig: &Rig, size: &[&str]) -> f64 {
     rig.run(&["snapshot", "save", "golden"]).exits(0);
     rig.run(&["down", "--yes", "--keep-golden"]).exits(0);
     rig.up_from_golden(size).took.as_secs_f64()
 }
 
-/// Keeps the JSON and says what was met; in `make bench`, which is about the figures, fails when something was not.
+/// Saves the report as JSON and prints which targets were met. A missed target fails the test only in `make bench`.
 pub fn judged(name: &str, mut report: Value, figures: &[(&str, f64, f64, &str)]) {
     let rows = figures
         .iter()
@@ -96,7 +96,7 @@ pub fn judged(name: &str, mut report: Value, figures: &[(&str, f64, f64, &str)])
 
 pub struct Up {
     pub whole_s: f64,
-    /// Until both workers are Ready, as the prototype was timed.
+    /// Until both workers are Ready, which is how the prototype was timed.
     pub ready_s: f64,
     /// Until pods run on both and DNS answers.
     served_s: f64,
@@ -146,14 +146,14 @@ fn measured_up_of(program: &str, rig: &Rig, timeout: Duration) -> Up {
     };
     let started = [named("load memory image "), named("start ")].concat().iter().map(|row| row.0).fold(f64::INFINITY, f64::min);
     let last = |verb: &str| named(verb).iter().map(|row| row.1).fold(0.0, f64::max);
-    // Of all steps the last waits for pods and DNS.
+    // The last step waits for pods and DNS.
     let (answered, ready_s, served_s) = (last("ssh "), last("ready "), last(""));
     assert!(named("ssh ").len() == 5 && answered > started && named("ready ").len() == 2, "{timings}");
     let stages = summary["stages"].clone();
     Up { whole_s, ready_s, served_s, ssh_s: answered - started, cpu_s, peak_mb, timings, stages }
 }
 
-/// A duration as `--timings` has it.
+/// Converts a duration from `--timings` to seconds.
 pub fn seconds(value: &Value) -> f64 {
     value["secs"].as_f64().expect("secs") + value["nanos"].as_f64().expect("nanos") / 1e9
 }

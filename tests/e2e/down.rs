@@ -1,4 +1,4 @@
-//! The end of the shared cluster: nothing of it is left.
+//! Removes the shared cluster and checks that nothing is left.
 
 use crate::cluster::{disks, ready};
 use crate::rig::{command, libvirt_names};
@@ -13,7 +13,7 @@ fn a_killed_down_is_repeated_and_leaves_nothing() {
         let kept = command("qemu-img", &["snapshot", "-l", "-U", &disk]).exits(0).out;
         assert!(!kept.contains("ktcw."), "{disk}: {kept}");
     }
-    // The network is named when its turn has come, after the VMs.
+    // `down` prints the network's name when it gets to the network, after the VMs.
     cluster.killed_at(&["down", "--yes"], "ktcw-ha3");
     cluster.run(&["down", "--yes"]).exits(0);
     assert_eq!(libvirt_names(), cluster.creation().names_before);

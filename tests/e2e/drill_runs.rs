@@ -1,7 +1,7 @@
-//! Runs drills for tests on a healthy cluster, and repeats them if the host was too slow to measure anything. `excuses` decides which runs
-//! are excused.
+//! Runs drills for tests on a healthy cluster, and repeats them if the host was too slow to measure anything. `excuses` decides
+//! which runs are excused.
 
-use crate::excuses::{Consoles, excuse, healthy, not_served, of_the_host, reasons};
+use crate::excuses::{Consoles, caused_by_the_host, excuse, failed_required_checks, healthy, reasons};
 use crate::rig::{Ran, Rig, mode, step};
 use serde_json::Value;
 
@@ -14,11 +14,11 @@ pub fn drilled(rig: &Rig, name: &str, gates: &[&str]) -> String {
     row_of(rig, name, &report)
 }
 
-/// Runs a drill on a host that may be too slow to measure anything. In that case every run must report it, and at least one must show the
-/// fault, its repair, and that all invariants held.
+/// Runs a drill on a host that may be too slow to measure anything. In that case every run must report it, and at least one must
+/// show the fault, its repair, and that all invariants held.
 pub fn tried(rig: &Rig, name: &str, gates: &[&str]) -> String {
     let mut runs = repeated(rig, name, gates);
-    let missing: Vec<Vec<String>> = runs.iter().map(|ran| not_served(&report_of(ran)["judgement"])).collect();
+    let missing: Vec<Vec<String>> = runs.iter().map(|ran| failed_required_checks(&report_of(ran)["judgement"])).collect();
     let ran = runs.pop().expect("it ran");
     // With a production kernel, slowness has a cause that should be investigated.
     if ran.code == 0 || mode() == "kvm" {
@@ -27,10 +27,10 @@ pub fn tried(rig: &Rig, name: &str, gates: &[&str]) -> String {
     let report = ran.exits(4).json();
     let judgement = &report["judgement"];
     let reasons = reasons(judgement);
-    assert!(of_the_host(&reasons), "{reasons:?}");
+    assert!(caused_by_the_host(&reasons), "{reasons:?}");
     assert_eq!(judgement["figures"]["checker"], "pass", "{judgement}");
-    assert!(missing.iter().any(Vec::is_empty), "what the runs of {name} have not shown, a run each: {missing:#?}");
-    format!("{} (its times prove nothing on this host: {})", row_of(rig, name, &report), reasons.join("; "))
+    assert!(missing.iter().any(Vec::is_empty), "no run of {name} passed all required checks; missing in each run: {missing:#?}");
+    format!("{} (its timings are inconclusive on this host: {})", row_of(rig, name, &report), reasons.join("; "))
 }
 
 fn row_of(rig: &Rig, name: &str, report: &Value) -> String {
@@ -51,7 +51,7 @@ fn repeated(rig: &Rig, name: &str, gates: &[&str]) -> Vec<Ran> {
             break;
         }
         let Some(why) = excuse(&report_of(last)["judgement"], now > crashes) else { break };
-        step(&format!("{name}: {why}; once more"));
+        step(&format!("{name}: {why}; retrying"));
         crashes = now;
         runs.push(drill(rig, name, gates));
     }
@@ -63,7 +63,7 @@ fn report_of(ran: &Ran) -> Value {
     serde_json::from_str(&ran.out).unwrap_or_default()
 }
 
-/// A run's line in a table.
+/// Formats a run's figures as a table row.
 pub fn in_figures(name: &str, figures: &Value) -> String {
     let ms = |value: Option<u64>| value.map_or("–".to_owned(), |us| format!("{} ms", us / 1000));
     let gap = &figures["longest_write_gap"];

@@ -1,6 +1,6 @@
-//! Tests for hosts without KVM. One starts the usual cluster with staggered controllers and checks that `up` and `verify` finish in time.
-//! The other runs three etcd members and one API server, at their own pace, through an election, a loss of quorum and a restore from
-//! memory. `make e2e-full` and `make bench` run them; the figures and the drill table are saved in `target/bench`.
+//! Tests for hosts without KVM. One starts the usual cluster with staggered controllers and checks that `up` and `verify` finish
+//! in time. The other runs three etcd members and one API server, at their own pace, through an election, a loss of quorum and a
+//! restore from memory. `make e2e-full` and `make bench` run them; the figures and the drill table are saved in `target/bench`.
 
 use crate::bench::{SIZE, back_from_memory, judged, measured_up, median, seconds};
 use crate::drill_runs::drilled;
@@ -9,10 +9,10 @@ use crate::rig::{Remove, Rig, keep, step};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// The time to restore from memory divided by the time of the first `up`. The goal of 1/20 is out of reach: memory is restored in seconds,
-/// but the emulated VMs must then answer SSH for their clocks and for `verify`, which is not skipped (ARCHITECTURE.md:
+/// The time to restore from memory divided by the time of the first `up`. The goal of 1/20 is out of reach: memory is restored in
+/// seconds, but the emulated VMs must then answer SSH for their clocks and for `verify`, which is not skipped (ARCHITECTURE.md:
 /// "`down --keep-golden` leaves the machines defined"). We measured 0.17 to 0.26.
-const BACK_BY_THERE: f64 = 0.3;
+const MAX_RESTORE_RATIO: f64 = 0.3;
 
 #[test]
 fn three_and_two_without_kvm() {
@@ -22,13 +22,13 @@ fn three_and_two_without_kvm() {
     let up = measured_up(&rig, Duration::from_secs(3600));
     step(&format!("up took {:.0} s, Ready after {:.0} s", up.whole_s, up.ready_s));
     keep("emulation-timings.json", &up.timings.to_string());
-    the_first_before_the_others(&up.timings);
+    first_api_server_starts_alone(&up.timings);
 
     healthy(&rig);
     let verify: Vec<f64> = (0..3).map(|_| rig.run(&["verify"]).exits(0).took.as_secs_f64()).collect();
     step(&format!("verify took {verify:.1?} s"));
     let back = back_from_memory(&rig, &SIZE);
-    step(&format!("back from its golden snapshot in {back:.0} s"));
+    step(&format!("restored from its golden snapshot in {back:.0} s"));
 
     rig.run(&["down", "--yes"]).exits(0);
     judged(
@@ -37,7 +37,7 @@ fn three_and_two_without_kvm() {
         &[
             ("3 + 2 Ready under TCG", up.ready_s, 600.0, " s"),
             ("verify of a healthy 3 + 2 under TCG", median(&verify), 15.0, " s"),
-            ("up from the golden snapshot / cold up, under TCG", back / up.whole_s, BACK_BY_THERE, ""),
+            ("up from the golden snapshot / cold up, under TCG", back / up.whole_s, MAX_RESTORE_RATIO, ""),
         ],
     );
 }
@@ -52,7 +52,7 @@ fn three_members_without_kvm() {
     let up = rig.up(&MEMBERS).exits(0).took.as_secs_f64();
     healthy(&rig);
     let back = back_from_memory(&rig, &MEMBERS);
-    step(&format!("up took {up:.0} s, back from its golden snapshot in {back:.0} s: {:.1} times as fast", up / back));
+    step(&format!("up took {up:.0} s, the restore of its golden snapshot {back:.0} s: {:.1} times as fast", up / back));
 
     let rows: Vec<String> = ["leader-kill", "quorum-loss"].iter().map(|name| drilled(&rig, name, &[])).collect();
     rows.iter().for_each(|row| step(row));
@@ -60,12 +60,12 @@ fn three_members_without_kvm() {
     let report: Value = rig.run(&["drill", "report", "last", "--format", "json"]).exits(0).json();
     assert_eq!(report["record"]["environment"]["acceleration"], "tcg");
     rig.run(&["down", "--yes"]).exits(0);
-    let figure = ("up from the golden snapshot / cold up, three members", back / up, BACK_BY_THERE, "");
+    let figure = ("up from the golden snapshot / cold up, three members", back / up, MAX_RESTORE_RATIO, "");
     judged("emulation-members", json!({ "up_s": up, "golden_up_s": back }), &[figure]);
 }
 
 /// The first API server starts alone, the others when it is ready: together they would starve each other.
-fn the_first_before_the_others(timings: &Value) {
+fn first_api_server_starts_alone(timings: &Value) {
     let (_, ready) = span(timings, "apiserver ready controller-0");
     for other in ["controller-1", "controller-2"] {
         let (began, _) = span(timings, &format!("apiserver {other}"));

@@ -1,4 +1,4 @@
-//! What VMs could share by mistake if they start from the same memory.
+//! Identities that VMs could share by mistake if they start from the same memory image.
 
 use crate::rig::Rig;
 use std::collections::BTreeSet;

@@ -1,6 +1,6 @@
-//! A table of cases that send `kill -9` during every kind of fault, its preparation and its repair. After each case the fault is repaired
-//! and must leave no trace. `make e2e` runs one case, `make e2e-full` all of them. `tests/drills_native` covers the faults that need only
-//! processes, a hundred times faster.
+//! A table of cases that send `kill -9` during every kind of fault, its preparation and its repair. After each case the fault is
+//! repaired and must leave no trace. `make e2e` runs one case, `make e2e-full` all of them. `tests/drills_native` covers the
+//! faults that need only processes, a hundred times faster.
 
 use crate::excuses::healthy;
 use crate::rig::{Rig, step};

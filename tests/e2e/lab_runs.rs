@@ -23,21 +23,21 @@ fn missing(ran: &Ran) -> String {
 }
 
 /// The checks that already pass, except those that are meant to pass throughout.
-fn always_green(ran: &Ran) -> Vec<String> {
+fn already_passing(ran: &Ran) -> Vec<String> {
     let result = ran.json();
     let checks = result["score"]["checks"].as_array().into_iter().flatten();
     let green = checks.filter(|check| check["got"] == check["of"] && check["stays"] == false);
     green.map(|check| format!("{}: {}", check["what"], check["outcomes"])).collect()
 }
 
-/// Runs the commands of the open lab's solution in one shell, which ends at the first that fails.
-fn typed(rig: &Rig) -> Ran {
+/// Runs the commands of the open lab's solution in one shell, which exits at the first failure.
+fn run_solution(rig: &Rig) -> Ran {
     let commands = rig.run(&["lab", "solution", "--commands"]).exits(0).out;
     let place = tempfile::tempdir().expect("a directory");
     let bin = std::path::Path::new(env!("CARGO_BIN_EXE_ktcw-vm")).parent().expect("a directory").display().to_string();
     let script = format!("set -ex\nexport PATH={bin}:$PATH\ncd {}\n{commands}", place.path().display());
     let ran = command("timeout", &["300", "bash", "-c", &script]).exits(0);
-    let left = std::fs::read_dir(place.path()).expect("the place").count();
+    let left = std::fs::read_dir(place.path()).expect("the working directory").count();
     assert_eq!(left, 0, "a solution leaves no file behind");
     ran
 }
@@ -45,7 +45,7 @@ fn typed(rig: &Rig) -> Ran {
 /// Runs a lab from start to reset and returns its timings and score as one line.
 pub fn solved(rig: &Rig, name: &str) -> String {
     step(&format!("lab {name}"));
-    eventually("the cluster is well before it", PATIENCE, || rig.not_passing().0 == 0);
+    eventually("the cluster is healthy before the lab", PATIENCE, || rig.not_passing().0 == 0);
     let started = rig.run(&["lab", "start", name, "--format", "json"]).exits(0);
     assert_eq!(started.json()["snapshot"], format!("lab-{name}"));
     rig.refuses(&["lab", "start", name], Reason::LabOpen).exits(1).mentions("lab reset");
@@ -56,19 +56,19 @@ pub fn solved(rig: &Rig, name: &str) -> String {
     let before = rig.run(&["lab", "check", "--format", "json"]).exits(3);
     let (got, of) = score(&before);
     assert!(got < of, "{got} of {of} before anything is done");
-    assert_eq!(always_green(&before), Vec::<String>::new(), "checks of lab {name} that pass with nothing done");
+    assert_eq!(already_passing(&before), Vec::<String>::new(), "checks of lab {name} that pass with nothing done");
     step(&format!("   broken: {got} of {of} points\n{}", missing(&before)));
     let begun = Instant::now();
-    typed(rig);
+    run_solution(rig);
     let mut last = String::new();
     let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        eventually("all points", PATIENCE, || {
+        eventually("the lab check awards all points", PATIENCE, || {
             let ran = rig.run(&["lab", "check", "--format", "json"]);
             last = missing(&ran);
             ran.code == 0
         })
     }));
-    assert!(done.is_ok(), "lab {name} was solved and is not:\n{last}");
+    assert!(done.is_ok(), "lab {name} still fails after its solution ran:\n{last}");
     let took = begun.elapsed();
     assert_eq!(rig.run_json(&["lab", "check"]).exits(0).json()["hints"], 1);
     let reset = rig.run_json(&["lab", "reset"]).exits(0);

@@ -1,5 +1,5 @@
-//! The VM suite: the real program and real machines. `setup/e2e.sh` starts it in a network namespace with a libvirt of its own, and
-//! selects tests by the names of their modules:
+//! The VM suite: the real program and real machines. `setup/e2e.sh` starts it in a network namespace with a libvirt of its own,
+//! and selects tests by the names of their modules:
 //!
 //! - `smoke`: one machine, in `make test`.
 //! - `cluster`: one test per case on a shared cluster, in `make e2e`; `down` removes it, `without_kvm` and `bad_input` need none.
@@ -7,7 +7,7 @@
 //! - `full` and `cluster::full`: long runs and other clusters, only in `make e2e-full`, which runs everything else too.
 //! - `bench` and `emulated`: `make bench`; `soak`: `make soak`.
 //!
-//! All other modules help these.
+//! All other modules are helpers.
 
 #![expect(
     clippy::expect_used,

@@ -4,7 +4,8 @@ use crate::rig::{Rig, eventually, step};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// For a minute, draws 16 random bytes every 2 ms into a file in memory, and notes there when the kernel says that it has reseeded.
+/// For a minute, draws 16 random bytes every 2 ms into a file in memory, and notes there when the kernel logs that it has
+/// reseeded.
 const DRAW: &str = "systemd-run --quiet --unit=draw --property=StandardOutput=truncate:/run/draws python3 -u -c '\
 import os, time
 log = os.open(\"/dev/kmsg\", os.O_RDONLY | os.O_NONBLOCK)
@@ -37,11 +38,11 @@ pub fn drawn_since_restore(rig: &Rig, nodes: &[&str]) -> BTreeMap<String, Vec<St
     nodes.iter().map(of).collect()
 }
 
-/// Numbers drawn after two restores of one snapshot: none may be the same.
+/// Asserts that two restores of one snapshot have no random number in common.
 pub fn have_nothing_in_common(first: &BTreeMap<String, Vec<String>>, second: &BTreeMap<String, Vec<String>>) {
     for (node, values) in first {
         let again = second[node].iter().filter(|value| values.contains(value)).count();
-        step(&format!("{node}: {again} of {} random numbers are those of the restore before", second[node].len()));
+        step(&format!("{node}: {again} of {} random numbers also appeared after the previous restore", second[node].len()));
         assert_eq!(again, 0, "{node} repeats its random numbers");
     }
 }

@@ -1,4 +1,4 @@
-//! Runs the program as a user would and looks at the host beside it.
+//! Runs the program as a user would, and inspects the host.
 
 use ktcw_model::step::StepId;
 use ktcw_ops::Reason;
@@ -73,22 +73,22 @@ impl Ran {
     }
 }
 
-/// What `setup/e2e.sh` found out: `kvm`, `kvm-test-kernel` or `tcg`.
+/// The virtualization mode that `setup/e2e.sh` detected: `kvm`, `kvm-test-kernel` or `tcg`.
 pub fn mode() -> String {
     std::env::var("KTCW_E2E_MODE").expect("started by setup/e2e.sh")
 }
 
-/// Whether it runs this suite: `e2e`, `full`, `bench` …
+/// Whether the running suite has this name: `e2e`, `full`, `bench` …
 pub fn suite_is(name: &str) -> bool {
     std::env::var("KTCW_E2E").is_ok_and(|suite| suite == name)
 }
 
-/// Where reports of a run go that are worth keeping.
+/// The directory for a run's reports and other artefacts.
 pub fn artefacts() -> PathBuf {
     PathBuf::from(std::env::var_os("KTCW_E2E_ARTEFACTS").expect("started by setup/e2e.sh"))
 }
 
-/// A directory of `setup/test-images.sh`, by the name of its variable.
+/// A directory that `setup/test-images.sh` built, given the name of its environment variable.
 pub fn test_images(variable: &str) -> String {
     std::env::var(variable).expect("started by setup/e2e.sh")
 }
@@ -100,7 +100,7 @@ pub fn image_programs() -> String {
     format!("{}/bin", image["dir"].as_str().expect("a directory"))
 }
 
-/// Keeps a table or a report beyond this run and the next, in `target/bench`.
+/// Saves a table or a report in `target/bench`, where it outlives this run.
 pub fn keep(name: &str, text: &str) {
     let kept = artefacts().parent().expect("the target directory").join("bench");
     std::fs::create_dir_all(&kept).expect("a directory");
@@ -108,15 +108,15 @@ pub fn keep(name: &str, text: &str) {
 }
 
 impl Rig {
-    /// A cluster that runs as well as this machine can.
+    /// A cluster that uses the fastest accelerator on this host.
     pub fn native(cluster: &'static str) -> Rig {
         let accel = match mode().as_str() {
             "kvm" => vec!["--accel".into(), "kvm".into()],
             "kvm-test-kernel" => {
                 let kernel = std::env::var("KTCW_E2E_KERNEL").expect("the unpacked test kernel");
-                // Under the software KVM that this kernel is for, each timer interrupt costs a fifth of a millisecond: a tick
-                // of 4 ms gathers them, and a controller at rest takes half as much of a core.
-                // That KVM has no 1 GiB pages, which the kernel would use in VMs with more than 2 GiB.
+                // This kernel is built for a software KVM, under which each timer interrupt costs 0.2 ms. A 4 ms tick batches the
+                // interrupts, which halves the CPU usage of an idle controller. That KVM has no 1 GiB pages, which the kernel
+                // would use in VMs with more than 2 GiB.
                 let args = "nokaslr dummy.numdummies=0 highres=off nogbpages";
                 vec!["--accel".into(), "kvm".into(), "--kernel".into(), kernel, "--kernel-args".into(), args.into()]
             }
@@ -176,7 +176,7 @@ impl Rig {
         &self.accel
     }
 
-    /// `up` without a golden snapshot: what is not about it need not wait for it.
+    /// Runs `up` without saving a golden snapshot, so that tests that do not need one do not wait for it.
     pub fn up(&self, flags: &[&str]) -> Ran {
         self.up_with_golden(&[&["--no-golden"], flags].concat())
     }
@@ -204,14 +204,14 @@ impl Rig {
         up
     }
 
-    /// Starts a verb and kills it as soon as the journal shows that it has begun a step.
+    /// Starts a command and kills it as soon as the journal shows that it has begun a step.
     #[track_caller]
     pub fn killed_in(&self, words: &[&str], wanted: impl Into<StepId>) {
         let (wanted, earlier): (StepId, _) = (wanted.into(), self.journal());
         let begins = |record: &Record| {
             matches!(&record.entry, Entry::Step { step, phase: Phase::Begin, .. } if *step == wanted) && !earlier.contains(record)
         };
-        // A read may meet a record that is half written.
+        // A read may see a half-written record.
         let has_begun = || journal::read(&self.dir().join("journal.jsonl")).is_ok_and(|now| now.records.iter().any(begins));
         let mut child = self.spawn(words, Stdio::inherit());
         while !has_begun() {
@@ -222,7 +222,7 @@ impl Rig {
         child.wait().expect("it ends");
     }
 
-    /// Starts a verb and kills it with no word of warning when a line on standard error says `moment`.
+    /// Starts a command and kills it with SIGKILL as soon as its standard error contains `moment`.
     #[track_caller]
     pub fn killed_at(&self, words: &[&str], moment: &str) {
         let (mut child, _stderr) = self.run_until(words, moment);
@@ -267,7 +267,7 @@ impl Rig {
         self.run(&["ssh", node, "--", line]).exits(0).out.trim().to_owned()
     }
 
-    /// The same on several nodes at once, in their order.
+    /// Like `on`, for several nodes in parallel. Returns the outputs in the order of `nodes`.
     #[track_caller]
     pub fn on_each(&self, nodes: &[&str], line: &str) -> Vec<String> {
         std::thread::scope(|scope| {
@@ -276,20 +276,20 @@ impl Rig {
         })
     }
 
-    /// The check lines of a verify that are not passes, as `id node verdict`.
+    /// Runs `verify`. Returns its exit code and the checks that did not pass, as `id node verdict`.
     #[track_caller]
     pub fn not_passing(&self) -> (i32, Vec<String>) {
         let ran = self.run(&["verify", "--format", "json"]);
         let report = ran.json();
         let text = |check: &Value, key: &str| check[key].as_str().unwrap_or("-").to_owned();
         let checks = report["checks"].as_array().expect("checks");
-        assert!(checks.len() > 10, "a verify of a cluster has many checks: {}", ran.out);
+        assert!(checks.len() > 10, "verify reported too few checks: {}", ran.out);
         let bad = checks.iter().filter(|check| check["verdict"] != "pass");
         (ran.code, bad.map(|c| format!("{} {} {}", text(c, "id"), text(c, "node"), text(c, "verdict"))).collect())
     }
 
-    /// One of three runs of `verify` is green: a host that gives five machines a fraction of two cores has moments in which one of a
-    /// hundred checks is not answered in time, while a real fault stays. Runs that are not green are printed.
+    /// Asserts that `verify` passes in one of three runs. When five VMs share less than two cores, one of the hundred checks
+    /// occasionally times out, whereas a real fault fails every run. Prints the runs that did not pass.
     #[track_caller]
     pub fn verifies(&self) {
         for run in 1..=3 {
@@ -319,7 +319,7 @@ impl Rig {
     }
 }
 
-/// The clock of each node is within a second of this computer's.
+/// Asserts that each node's clock is within a second of the host's.
 #[track_caller]
 pub fn clocks_are_right(rig: &Rig, nodes: &[&str]) {
     let now = || std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970").as_secs_f64();
@@ -330,7 +330,7 @@ pub fn clocks_are_right(rig: &Rig, nodes: &[&str]) {
     }
 }
 
-/// Removes the cluster when a test ends early; a test that passed has removed it itself.
+/// Removes the cluster when a test ends early; a test that passes removes the cluster itself.
 pub struct Remove<'a>(pub &'a Rig);
 
 impl Drop for Remove<'_> {
@@ -359,7 +359,7 @@ pub fn command(program: &str, words: &[&str]) -> Ran {
     command_with(program, words, &[])
 }
 
-/// With these variables besides; `ktcw-vm` is the one that was built.
+/// Like `command`, with additional environment variables. The name `ktcw-vm` refers to the binary under test.
 pub fn command_with(program: &str, words: &[&str], environment: &[(&str, String)]) -> Ran {
     let begin = Instant::now();
     let path = if program == "ktcw-vm" { env!("CARGO_BIN_EXE_ktcw-vm") } else { program };
@@ -381,7 +381,7 @@ pub fn virsh(words: &[&str]) -> Ran {
     command("virsh", &all)
 }
 
-/// All domains, networks and pools that libvirt knows, their disks, what is connected for them, and network namespaces, one a line.
+/// Lists libvirt's domains, networks and pools, its disk and dnsmasq files, and the host's network interfaces and namespaces.
 pub fn libvirt_names() -> Vec<String> {
     let mut names = Vec::new();
     let files = "find /var/lib/libvirt/images /var/lib/libvirt/dnsmasq -mindepth 1; ip -br link | cut -d' ' -f1; ip netns list | sed 's/ .*//; s/^/namespace /'; true";
@@ -396,12 +396,12 @@ pub fn libvirt_names() -> Vec<String> {
     names
 }
 
-/// Says what is being done; `--nocapture` shows it as it happens.
+/// Prints a progress message; `--nocapture` shows it immediately.
 pub fn step(text: &str) {
     eprintln!("   {text}");
 }
 
-/// Tries until it holds or the time is over.
+/// Polls until the condition holds and returns how long that took. Panics on timeout.
 #[track_caller]
 pub fn eventually(what: &str, within: Duration, mut holds: impl FnMut() -> bool) -> Duration {
     let begin = Instant::now();
@@ -409,7 +409,7 @@ pub fn eventually(what: &str, within: Duration, mut holds: impl FnMut() -> bool)
         if holds() {
             return begin.elapsed();
         }
-        assert!(begin.elapsed() < within, "not within {within:?}: {what}");
+        assert!(begin.elapsed() < within, "timed out after {within:?} waiting for: {what}");
         std::thread::sleep(Duration::from_millis(200));
     }
 }

@@ -1,5 +1,5 @@
-//! Runs a drill until it prints a given step, so that a test can interrupt or kill it there. Also searches for anything a fault may leave
-//! behind: on nodes, in libvirt, in etcd, in the API and in the cluster's directory.
+//! Runs a drill until it prints a given step, so that a test can interrupt or kill it there. Also searches for anything a fault
+//! may leave behind: on nodes, in libvirt, in etcd, in the API and in the cluster's directory.
 
 use crate::rig::{Rig, virsh};
 use std::io::{BufRead, BufReader, Lines};
@@ -103,11 +103,11 @@ pub fn residue(rig: &Rig) -> Vec<String> {
     let ours = keys.split_whitespace().filter(|key| !key.starts_with("/ktcw/verify/"));
     left.extend(ours.map(|key| format!("a key: {key}")));
     let maps = rig.run(&["kubectl", "get", "configmaps", "-n", "default", "-o", "name"]).exits(0).out;
-    left.extend(maps.lines().filter(|map| map.contains("ktcw-drill-probe")).map(|map| format!("what a probe wrote: {map}")));
+    left.extend(maps.lines().filter(|map| map.contains("ktcw-drill-probe")).map(|map| format!("a probe's ConfigMap: {map}")));
     for entry in std::fs::read_dir(rig.dir()).expect("the cluster's directory").flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         if name.starts_with("snapshot.") {
-            left.push(format!("a copy of the store: {name}"));
+            left.push(format!("an etcd snapshot: {name}"));
         }
     }
     left

@@ -1,6 +1,7 @@
-//! `make soak` breaks, saves, restores, freezes, cuts off, stops and starts one cluster for an hour, in a seeded random order. A writer
-//! runs whenever the API should stay up or recover by itself. After each action, etcd must have every acknowledged write, `verify` must
-//! pass, no trace of a fault may remain, and no resource may exceed its limit. Totals and sizes are saved in `target/bench/soak.json`.
+//! `make soak` breaks, saves, restores, pauses, powers off, stops and starts one cluster for an hour, in a seeded random order. A
+//! writer runs whenever the API should stay up or recover by itself. After each action, etcd must have every acknowledged write,
+//! `verify` must pass, no trace of a fault may remain, and no resource may exceed its limit. Totals and sizes are saved in
+//! `target/bench/soak.json`.
 
 use crate::drill_runs::drilled;
 use crate::excuses::{healthy, slow};
@@ -31,12 +32,12 @@ const DRILLS: [&str; 14] = [
     "clock-skew",
 ];
 const PREFIX: &str = "soak-";
-/// Writes to an undisturbed cluster.
+/// How long to write to the undisturbed cluster before an action.
 const QUIET: Duration = Duration::from_secs(2);
 /// The pause between writes. Each put starts the program, so without a pause the drills would measure a busy host.
-const REST: Duration = Duration::from_millis(200);
-/// Snapshots that are kept at a time, besides the golden one.
-const KEPT: usize = 3;
+const WRITE_PAUSE: Duration = Duration::from_millis(200);
+/// The maximum number of snapshots, not counting the golden one.
+const MAX_SNAPSHOTS: usize = 3;
 
 #[derive(Debug, Clone, Copy)]
 enum Act {
@@ -82,10 +83,10 @@ struct Model {
 }
 
 impl Model {
-    /// Writes while `work` runs and returns the acknowledged writes, which must be present from now on. Unacknowledged writes may or may
-    /// not be present and are not checked; their numbers are not reused.
+    /// Writes while `work` runs and returns the acknowledged writes, which must be present from now on. Unacknowledged writes may
+    /// or may not be present and are not checked; their numbers are not reused.
     fn write(&mut self, rig: &Rig, work: impl FnOnce()) -> Acknowledged {
-        let ((), acknowledged) = written_every(rig, PREFIX, self.next, REST, work);
+        let ((), acknowledged) = written_every(rig, PREFIX, self.next, WRITE_PAUSE, work);
         let last = acknowledged.values().filter_map(|value| value.parse::<usize>().ok()).max();
         // Each attempt takes at least one pause, so half an hour of attempts after the last success uses fewer numbers than this.
         self.next = last.unwrap_or(self.next) + 10_000;
@@ -117,8 +118,8 @@ fn an_hour_of_everything_loses_and_leaks_nothing() {
     while begun.elapsed() < time {
         // There is nothing to restore before the first save, and a skipped action must not be counted.
         let possible: Vec<Act> = ACTS.into_iter().filter(|act| !matches!(act, Act::Restore) || !model.saved.is_empty()).collect();
-        let act = *possible.choose(&mut draw).expect("some");
-        let what = once(&rig, act, &mut model, &mut draw);
+        let act = *possible.choose(&mut draw).expect("not empty");
+        let what = perform(&rig, act, &mut model, &mut draw);
         *done.entry(what.clone()).or_default() += 1;
         healthy(&rig);
         let gone = lost(&model.now, &there(&rig, PREFIX));
@@ -130,30 +131,30 @@ fn an_hour_of_everything_loses_and_leaks_nothing() {
         });
         // Keep the results so far, in case this action or the next fails.
         keep("soak.json", &serde_json::to_string_pretty(&report).expect("JSON"));
-        assert_eq!(gone, Vec::<String>::new(), "acknowledged, and lost after {what}");
+        assert_eq!(gone, Vec::<String>::new(), "acknowledged writes were lost after {what}");
         assert_eq!(residue(&rig), Vec::<String>::new(), "left by {what}");
         assert_eq!(last.beyond(&first, acts, &bounds(&rig)), Vec::<String>::new(), "after {what}");
-        step(&format!("{:5.0} s  {what}: well, {} writes are there", begun.elapsed().as_secs_f64(), model.now.len()));
+        step(&format!("{:5.0} s  {what}: healthy, {} writes are present", begun.elapsed().as_secs_f64(), model.now.len()));
     }
     rig.run(&["down", "--yes"]).exits(0);
     assert_eq!(libvirt_names(), before, "leaked");
     assert!(!rig.dir().exists());
-    step(&format!("{done:?}, {} writes acknowledged, {} lost; at first {}", model.acknowledged, model.lost, first.json()));
+    step(&format!("{done:?}, {} writes acknowledged, {} lost; initial sizes {}", model.acknowledged, model.lost, first.json()));
 }
 
 /// Performs and checks one action; returns its name for the totals.
-fn once(rig: &Rig, act: Act, model: &mut Model, draw: &mut StdRng) -> String {
+fn perform(rig: &Rig, act: Act, model: &mut Model, draw: &mut StdRng) -> String {
     model.write(rig, || std::thread::sleep(QUIET));
     match act {
         Act::Drill => {
-            let name = DRILLS.choose(draw).expect("some");
+            let name = DRILLS.choose(draw).expect("not empty");
             // Timings are checked only when nothing else runs; invariants are always checked.
             model.write(rig, || step(&drilled(rig, name, &["full_membership=180 s"])));
             format!("drill {name}")
         }
         Act::Save => {
-            if model.saved.len() >= KEPT {
-                let oldest = model.saved.keys().next().expect("some").clone();
+            if model.saved.len() >= MAX_SNAPSHOTS {
+                let oldest = model.saved.keys().next().expect("not empty").clone();
                 rig.run(&["snapshot", "delete", &oldest]).exits(0);
                 model.saved.remove(&oldest);
             }
@@ -168,16 +169,16 @@ fn once(rig: &Rig, act: Act, model: &mut Model, draw: &mut StdRng) -> String {
         }
         Act::Restore => {
             let names: Vec<&String> = model.saved.keys().collect();
-            let name = (*names.choose(draw).expect("drawn only where one was saved")).clone();
+            let name = (*names.choose(draw).expect("a restore is chosen only after a save")).clone();
             // No writer here: reverting the VMs correctly rolls back the writes acknowledged before it.
             rig.run(&["snapshot", "restore", &name]).exits(0);
             let (now, Saved { before, meanwhile }) = (there(rig, PREFIX), &model.saved[&name]);
-            let within =
-                up_to_a_moment(meanwhile, &now).unwrap_or_else(|strange| panic!("{name} is of two moments: {strange:?}"));
+            let within = up_to_a_moment(meanwhile, &now)
+                .unwrap_or_else(|unexpected| panic!("{name} has later writes but lacks an earlier one: {unexpected:?}"));
             let mut then = before.clone();
             then.extend(within);
             let later: Vec<&String> = model.now.keys().filter(|key| !then.contains_key(*key) && now.contains_key(*key)).collect();
-            assert_eq!(later, Vec::<&String>::new(), "acknowledged after {name} was saved, and there after its restore");
+            assert_eq!(later, Vec::<&String>::new(), "writes made after {name} was saved survived its restore");
             model.now = then;
             "snapshot restore".to_owned()
         }
@@ -220,26 +221,26 @@ struct Sizes {
 
 /// Limits on the sizes or on their growth.
 struct Bounds {
-    /// A guest touches its memory gradually and may use all of it. QEMU adds its own overhead, for which 256 MiB per VM is plenty, and
-    /// under emulation up to 1 GiB of translated code.
+    /// A guest touches its memory gradually and may use all of it. QEMU adds its own overhead, for which 256 MiB per VM is
+    /// plenty, and under emulation up to 1 GiB of translated code.
     machines_mib: u64,
-    /// libvirtd's heap settles once each of its twenty workers has an arena of a few MiB. An hour-long leak would add either buffers, which
-    /// take megabytes, or thousands of definitions of a few KiB each.
+    /// libvirtd's heap settles once each of its twenty workers has an arena of a few MiB. An hour-long leak would add either
+    /// buffers, which take megabytes, or thousands of definitions of a few KiB each.
     daemon_mib: u64,
-    /// Each VM keeps the same number of open files. A leak would add one per action, and an hour has more actions than this limit. The
-    /// margin allows for files that are being closed while we count.
+    /// Each VM keeps the same number of open files. A leak would add one per action, and an hour has more actions than this
+    /// limit. The margin allows for files that are being closed while we count.
     files: u64,
-    /// Each action adds a few journal lines of 300 bytes, at most two per step of a `start`. A copy of the store leaked every time, or a
-    /// log that is never truncated, would be larger. Drill reports are not counted: they are kept on purpose and record every write, which
-    /// takes 1 MiB per half minute.
-    state_kib_an_act: u64,
+    /// Each action adds a few journal lines of 300 bytes, at most two per step of a `start`. A copy of the store leaked every
+    /// time, or a log that is never truncated, would be larger. Drill reports are not counted: they are kept on purpose and
+    /// record every write, which takes 1 MiB per half minute.
+    state_kib_per_act: u64,
 }
 
 fn bounds(rig: &Rig) -> Bounds {
     let nodes = rig.plan()["nodes"].as_array().expect("nodes").clone();
     let memory: u64 = nodes.iter().map(|node| node["domain"]["memory_mib"].as_u64().expect("MiB")).sum();
     let own = if mode() == "tcg" { 256 + 1024 } else { 256 };
-    Bounds { machines_mib: memory + own * nodes.len() as u64, daemon_mib: 128, files: 24, state_kib_an_act: 128 }
+    Bounds { machines_mib: memory + own * nodes.len() as u64, daemon_mib: 128, files: 24, state_kib_per_act: 128 }
 }
 
 impl Sizes {
@@ -249,7 +250,7 @@ impl Sizes {
         let files = machines.iter().chain(&daemon).map(|one| one.files).sum();
         let message = command("du", &["-sk", "--exclude=reports", &rig.dir().display().to_string()]).exits(0).out;
         let state_kib = message.split_whitespace().next().and_then(|kib| kib.parse().ok()).expect("KiB");
-        assert!(!machines.is_empty() && !daemon.is_empty(), "nothing is measured");
+        assert!(!machines.is_empty() && !daemon.is_empty(), "found no QEMU or no libvirtd process");
         Sizes { machines_mib: mib(&machines), daemon_mib: mib(&daemon), files, state_kib }
     }
 
@@ -260,7 +261,7 @@ impl Sizes {
 
     /// Describes each size that exceeds its limit after the given number of actions.
     fn beyond(&self, first: &Sizes, acts: u32, most: &Bounds) -> Vec<String> {
-        let state_kib = first.state_kib + most.state_kib_an_act * u64::from(acts);
+        let state_kib = first.state_kib + most.state_kib_per_act * u64::from(acts);
         let all = [
             ("QEMU's memory, MiB", self.machines_mib, most.machines_mib),
             ("the daemon's memory, MiB", self.daemon_mib, first.daemon_mib + most.daemon_mib),
@@ -295,8 +296,8 @@ fn processes(name: &str) -> Vec<Process> {
 }
 
 #[test]
-fn what_grows_with_every_act_is_told_from_what_does_not() {
-    let most = Bounds { machines_mib: 5000, daemon_mib: 128, files: 24, state_kib_an_act: 128 };
+fn only_sizes_above_their_limits_are_reported() {
+    let most = Bounds { machines_mib: 5000, daemon_mib: 128, files: 24, state_kib_per_act: 128 };
     let of = |machines_mib, daemon_mib, files, state_kib| Sizes { machines_mib, daemon_mib, files, state_kib };
     let first = of(2000, 40, 200, 500);
     assert_eq!(of(4900, 90, 210, 500 + 100 * 100).beyond(&first, 100, &most), Vec::<String>::new());

@@ -1,4 +1,4 @@
-//! The path of every user without KVM: emulation, the image's own kernel, staged starts.
+//! What every user without KVM gets: emulation, the image's own kernel and staged starts.
 
 use crate::cluster;
 use crate::excuses::healthy;
@@ -22,26 +22,26 @@ fn a_small_cluster_comes_up_under_emulation_with_the_images_own_kernel() {
     assert_eq!(rig.on("controller-0", "swapon --show=name --noheadings"), "/dev/zram0");
     let verify = rig.run(&["verify", "--format", "json"]).exits(0);
     step(&format!("verify under TCG took {:.1} s", verify.took.as_secs_f64()));
-    step("a drill whose target is not there is refused");
+    step("a drill whose target does not exist is refused");
     rig.refuses(&["drill", "run", "leader-kill"], Reason::TooFewControllers).exits(2);
     rig.refuses(&["drill", "run", "kubelet-stop"], Reason::TooFewWorkers).exits(2);
-    // With KVM, clusters of three members show all of this and more.
+    // With KVM, the tests on three-member clusters cover all of this and more.
     if mode() == "tcg" && !suite_is("full") {
-        nothing_to_do_frozen_and_rewound(&rig);
+        second_up_pause_and_restore_work(&rig);
     }
     rig.run(&["down", "--yes"]).exits(0);
 }
 
-/// What can be had in minutes of the life of a lab whose machines are emulated.
-fn nothing_to_do_frozen_and_rewound(rig: &Rig) {
+/// The lifecycle operations that take only minutes on emulated VMs.
+fn second_up_pause_and_restore_work(rig: &Rig) {
     step("a second up has nothing to do");
     rig.up_changes_nothing(&["--etcd", "1", "--workers", "0"]);
-    step("frozen and woken");
+    step("pause and resume");
     assert_eq!(rig.run_json(&["pause"]).exits(0).json()["paused"], json!(["controller-0"]));
     rig.run_json(&["verify"]).exits(3).mentions("machine.running").mentions("ktcw-vm resume");
     rig.run(&["resume"]).exits(0);
     healthy(rig);
-    step("what is written after a save is gone after its restore");
+    step("a restore discards what was written after the save");
     put(rig, "lab", "before");
     let saved = rig.run(&["snapshot", "save", "one"]).exits(0);
     put(rig, "lab", "after");

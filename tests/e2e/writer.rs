@@ -1,6 +1,6 @@
-//! A client that writes to etcd or the API, as fast as the program can start, while a test acts on the cluster. `lab`, `grow` and `soak`
-//! use it; every acknowledged write must be present afterwards. It writes through `ktcw-vm etcdctl` and `ktcw-vm kubectl`, as a user would,
-//! and counts only commands that exit with 0.
+//! A client that writes to etcd or the API, as fast as the program can start, while a test acts on the cluster. `lab`, `grow` and
+//! `soak` use it; every acknowledged write must be present afterwards. It writes through `ktcw-vm etcdctl` and `ktcw-vm kubectl`,
+//! as a user would, and counts only commands that exit with 0.
 
 use crate::rig::{Rig, step};
 use serde_json::json;
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 pub type Acknowledged = BTreeMap<String, String>;
 
 /// The pause between API writes. Without it, the load on the host would slow the API down.
-const REST: Duration = Duration::from_millis(200);
+const WRITE_PAUSE: Duration = Duration::from_millis(200);
 
 /// Writes keys made of `prefix` and a counter that starts at `first`, until `work` is done. Returns the result of `work` and the
 /// acknowledged writes. A panic in `work` propagates once the writer has stopped.
@@ -27,8 +27,8 @@ pub fn written_every<T>(rig: &Rig, prefix: &str, first: usize, rest: Duration, w
     (done, written.acknowledged)
 }
 
-/// Writes to the API instead, through its virtual IP, until `work` is done. Each value gets its own key in a dedicated ConfigMap, so that a
-/// later write cannot hide a lost one.
+/// Writes to the API instead, through its virtual IP, until `work` is done. Each value gets its own key in a dedicated ConfigMap,
+/// so that a later write cannot hide a lost one.
 pub fn api_written_while<T>(rig: &Rig, config_map: &str, work: impl FnOnce() -> T) -> (T, Written) {
     rig.run(&["kubectl", "create", "configmap", config_map]).exits(0);
     let put = |key: &str, value: &str| {
@@ -36,13 +36,13 @@ pub fn api_written_while<T>(rig: &Rig, config_map: &str, work: impl FnOnce() -> 
         let words = ["kubectl", "patch", "configmap", config_map, "--type=merge", "--patch", &patch, "--request-timeout=5s"];
         rig.run(&words).code == 0
     };
-    writing(put, ("n", 0), REST, work)
+    writing(put, ("n", 0), WRITE_PAUSE, work)
 }
 
 /// What a writer wrote.
 pub struct Written {
     pub acknowledged: Acknowledged,
-    /// The longest time in which nothing was acknowledged.
+    /// The longest period without an acknowledged write.
     pub silence: Duration,
 }
 
@@ -117,16 +117,18 @@ pub fn lost(acknowledged: &Acknowledged, there: &Acknowledged) -> Vec<String> {
     acknowledged.iter().filter(|(key, value)| there.get(*key) != Some(value)).map(|(key, _)| key.clone()).collect()
 }
 
-/// Which of the writes acknowledged during a save are in the snapshot, given the data found after restoring it. Writes are sequential, so
-/// it must hold all of them up to some point. Returns `Err` if a write is present although an earlier one is missing.
+/// Which of the writes acknowledged during a save are in the snapshot, given the data found after restoring it. Writes are
+/// sequential, so it must hold all of them up to some point. Returns `Err` if a write is present although an earlier one is
+/// missing.
 pub fn up_to_a_moment(acknowledged: &Acknowledged, there: &Acknowledged) -> Result<Acknowledged, Vec<String>> {
     let mut in_order: Vec<(&String, &String)> = acknowledged.iter().collect();
     in_order.sort_by_key(|(_, number)| number.parse::<usize>().ok());
     let moment = in_order.iter().position(|(key, _)| !there.contains_key(*key)).unwrap_or(in_order.len());
     let (before, after) = in_order.split_at(moment);
-    let strange: Vec<String> = after.iter().filter(|(key, _)| there.contains_key(*key)).map(|(key, _)| (*key).clone()).collect();
+    let unexpected: Vec<String> =
+        after.iter().filter(|(key, _)| there.contains_key(*key)).map(|(key, _)| (*key).clone()).collect();
     let before = before.iter().map(|(key, number)| ((*key).clone(), (*number).clone())).collect();
-    if strange.is_empty() { Ok(before) } else { Err(strange) }
+    if unexpected.is_empty() { Ok(before) } else { Err(unexpected) }
 }
 
 /// Asserts that the writer wrote something and that all of it is present.
@@ -138,9 +140,9 @@ pub fn all_kept(rig: &Rig, prefix: &str, acknowledged: &Acknowledged) {
 /// The same, for data that has already been read.
 #[track_caller]
 pub fn all_there(acknowledged: &Acknowledged, there: &Acknowledged) {
-    assert!(acknowledged.len() > 5, "the writer wrote");
-    assert_eq!(lost(acknowledged, there), Vec::<String>::new(), "acknowledged and lost");
-    step(&format!("{} writes were acknowledged meanwhile, none is lost", acknowledged.len()));
+    assert!(acknowledged.len() > 5, "too few writes were acknowledged");
+    assert_eq!(lost(acknowledged, there), Vec::<String>::new(), "acknowledged writes were lost");
+    step(&format!("{} writes were acknowledged meanwhile, and none was lost", acknowledged.len()));
 }
 
 fn of(pairs: &[(&str, &str)]) -> Acknowledged {
@@ -148,7 +150,7 @@ fn of(pairs: &[(&str, &str)]) -> Acknowledged {
 }
 
 #[test]
-fn a_snapshot_holds_what_was_written_up_to_its_moment() {
+fn a_snapshot_contains_a_prefix_of_the_writes() {
     // In the order of their numbers, not of their names.
     let all = of(&[("a9", "9"), ("a10", "10"), ("a11", "11")]);
     assert_eq!(up_to_a_moment(&all, &of(&[("a9", "9"), ("a10", "10")])), Ok(of(&[("a9", "9"), ("a10", "10")])));
@@ -166,7 +168,7 @@ fn silence_is_counted_before_the_first_write_and_after_the_last_too() {
 }
 
 #[test]
-fn what_is_missing_or_different_is_lost() {
+fn missing_or_changed_writes_count_as_lost() {
     let acknowledged = of(&[("a", "1"), ("b", "2"), ("c", "3")]);
     assert_eq!(lost(&acknowledged, &acknowledged), Vec::<String>::new());
     assert_eq!(lost(&acknowledged, &of(&[("a", "1"), ("b", "1"), ("d", "4")])), ["b", "c"]);

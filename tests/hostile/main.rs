@@ -1,9 +1,9 @@
-//! Feeds malformed and hostile input to every parser in `targets`: real samples that are truncated at every byte, bit-flipped, spliced and
-//! repeated, as well as plain garbage. `make fuzz` runs the same functions.
+//! Feeds malformed and hostile input to every parser in `targets`: real samples that are truncated at every byte, bit-flipped,
+//! spliced and repeated, as well as plain garbage. `make fuzz` runs the same functions.
 //!
 //! `KTCW_CORPUS=write cargo test --test hostile the_corpus` writes the samples into `fuzz/corpus`.
 
-#![expect(clippy::expect_used, clippy::panic, reason = "a test fails where it finds a fault")]
+#![expect(clippy::expect_used, clippy::panic, reason = "tests panic on failure")]
 
 mod targets;
 
@@ -18,27 +18,27 @@ fn corpus(target: &str) -> PathBuf {
 }
 
 /// The samples in a parser's corpus.
-fn kept(target: &str) -> BTreeMap<String, Vec<u8>> {
+fn read_corpus(target: &str) -> BTreeMap<String, Vec<u8>> {
     let entries = std::fs::read_dir(corpus(target)).unwrap_or_else(|error| panic!("{target} has no corpus: {error}"));
     let all = entries.map(|entry| entry.expect("an entry").path());
     all.map(|path| (path.file_name().expect("a name").to_string_lossy().into_owned(), std::fs::read(&path).expect("read")))
         .collect()
 }
 
-/// One way to break a text.
-fn broken(whole: &[u8], how: u8, at: usize, other: usize, byte: u8) -> Vec<u8> {
-    let mut bytes = whole.to_vec();
-    let (at, other) = (at % (whole.len() + 1), other % (whole.len() + 1));
+/// Corrupts a sample. `mutation` selects the kind of corruption.
+fn corrupt(sample: &[u8], mutation: u8, at: usize, other: usize, byte: u8) -> Vec<u8> {
+    let mut bytes = sample.to_vec();
+    let (at, other) = (at % (sample.len() + 1), other % (sample.len() + 1));
     let (from, to) = (at.min(other), at.max(other));
-    match how % 7 {
+    match mutation % 7 {
         0 => bytes.truncate(at),
         1 if at < bytes.len() => bytes[at] ^= 1 << (byte % 8),
         2 if at < bytes.len() => bytes[at] = byte,
         3 => bytes.insert(at, byte),
         4 => drop(bytes.drain(from..to)),
         5 => {
-            let twice = whole[from..to].to_vec();
-            bytes.splice(at..at, twice);
+            let duplicate = sample[from..to].to_vec();
+            bytes.splice(at..at, duplicate);
         }
         _ => {
             let long = vec![byte; 1 + other];
@@ -51,7 +51,7 @@ fn broken(whole: &[u8], how: u8, at: usize, other: usize, byte: u8) -> Vec<u8> {
 /// Reports the input if the parser panics on it.
 struct OnPanic(String);
 
-#[expect(clippy::print_stdout, reason = "a test shows what it found")]
+#[expect(clippy::print_stdout, reason = "prints the input that caused the panic")]
 impl Drop for OnPanic {
     fn drop(&mut self) {
         if std::thread::panicking() {
@@ -63,22 +63,22 @@ impl Drop for OnPanic {
 #[test]
 fn no_parser_panics_on_intact_truncated_or_corrupted_samples() {
     for (name, parser) in targets::ALL {
-        let samples = kept(name);
+        let samples = read_corpus(name);
         assert!(!samples.is_empty(), "{name}");
         let mut fed = 0;
-        for (file, whole) in &samples {
-            let stride = whole.len() / 300 + 1;
-            for length in (0..=whole.len()).filter(|at| at % stride == 0 || *at == whole.len()) {
-                let _told = OnPanic(format!("{name} {file} cut at {length}"));
-                parser(&whole[..length]);
+        for (file, sample) in &samples {
+            let stride = sample.len() / 300 + 1;
+            for length in (0..=sample.len()).filter(|at| at % stride == 0 || *at == sample.len()) {
+                let _guard = OnPanic(format!("{name} {file} cut at {length}"));
+                parser(&sample[..length]);
                 fed += 1;
             }
         }
         let all: Vec<Vec<u8>> = samples.into_values().collect();
-        let breaks = (proptest::sample::select(all), any::<u8>(), any::<usize>(), any::<usize>(), any::<u8>());
+        let corruptions = (proptest::sample::select(all), any::<u8>(), any::<usize>(), any::<usize>(), any::<u8>());
         let mut runner = TestRunner::new(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() });
-        let run = runner.run(&breaks, |(whole, how, at, other, byte)| {
-            parser(&broken(&whole, how, at, other, byte));
+        let run = runner.run(&corruptions, |(sample, mutation, at, other, byte)| {
+            parser(&corrupt(&sample, mutation, at, other, byte));
             Ok(())
         });
         run.unwrap_or_else(|error| panic!("{name}: {error}"));
@@ -99,15 +99,15 @@ fn the_corpus_and_the_fuzz_targets_match_the_parsers() {
     }
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz");
     let manifest = std::fs::read_to_string(dir.join("Cargo.toml")).expect("read");
-    let named: Vec<&str> = targets::ALL.iter().map(|(name, _)| *name).collect();
-    for name in &named {
+    let names: Vec<&str> = targets::ALL.iter().map(|(name, _)| *name).collect();
+    for name in &names {
         assert!(manifest.contains(&format!("name = \"{name}\"")), "fuzz/Cargo.toml lacks {name}");
         let text = std::fs::read_to_string(dir.join(format!("fuzz_targets/{name}.rs"))).expect("a target");
         assert!(text.contains(&format!("\"{name}\"")), "fuzz_targets/{name}.rs");
-        let bytes: usize = kept(name).values().map(Vec::len).sum();
+        let bytes: usize = read_corpus(name).values().map(Vec::len).sum();
         assert!(bytes > 0 && bytes < 300 << 10, "{name}: {bytes} bytes");
     }
-    assert_eq!(manifest.matches("[[bin]]").count(), named.len());
+    assert_eq!(manifest.matches("[[bin]]").count(), names.len());
 }
 
 /// `make fuzz` builds with --locked, so the fuzz targets' lock file must have the program's dependencies at the same versions.
@@ -118,24 +118,25 @@ fn the_fuzz_lock_file_matches_the_main_lock_file() {
         let lock: toml::Table = toml::from_str(&text).expect("TOML");
         let mut all: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for package in lock["package"].as_array().expect("packages") {
-            let word = |key: &str| package[key].as_str().expect("text").to_owned();
-            all.entry(word("name")).or_default().push(word("version"));
+            let field = |key: &str| package[key].as_str().expect("text").to_owned();
+            all.entry(field("name")).or_default().push(field("version"));
         }
         all
     };
     let (program, fuzz) = (packages("Cargo.lock"), packages("fuzz/Cargo.lock"));
-    assert!(fuzz.contains_key("ktcw-ops"), "it is the program that is fuzzed");
+    assert!(fuzz.contains_key("ktcw-ops"), "the fuzz targets must depend on the program's crates");
     for (name, versions) in &fuzz {
-        // libFuzzer is in the lock file of the fuzz targets alone.
+        // Some packages, such as libFuzzer, are only in the fuzz targets' lock file.
         let Some(known) = program.get(name) else { continue };
         assert!(
             versions.iter().all(|version| known.contains(version)),
-            "{name}: another version is fuzzed (cp Cargo.lock fuzz/ && cd fuzz && cargo metadata >/dev/null)"
+            "{name}: the fuzz targets use a different version (cp Cargo.lock fuzz/ && cd fuzz && cargo metadata >/dev/null)"
         );
     }
 }
 
-/// The JSON files of a cluster's directory, without checksums, which would keep corrupted input from reaching the parser.
+/// Adds the JSON files of a cluster's directory to the corpus, without their checksums, which would keep corrupted input from
+/// reaching the parser.
 fn put_state(put: &dyn Fn(&str, &str, &[u8]), spec: &ktcw_model::spec::ClusterSpec, plan: &ktcw_model::plan::Plan) {
     use ktcw_clients::libvirt::{Host, fake::FakeHost};
     use ktcw_health::ObservedMember;
@@ -143,14 +144,14 @@ fn put_state(put: &dyn Fn(&str, &str, &[u8]), spec: &ktcw_model::spec::ClusterSp
     use ktcw_ops::lab::{LabRecords, Open, Phase, catalogue};
     use ktcw_ops::snapshot::{Compatibility, Name, Record};
     let now = jiff::Timestamp::UNIX_EPOCH;
-    let place = tempfile::tempdir().expect("a directory");
-    let (dir, lock) = ktcw_state::ClusterDir::create(&place.path().join("clusters"), spec, "corpus", now).expect("made");
+    let temp_dir = tempfile::tempdir().expect("a directory");
+    let (dir, lock) = ktcw_state::ClusterDir::create(&temp_dir.path().join("clusters"), spec, "corpus", now).expect("created");
     dir.save_plan(&lock, plan).expect("saved");
     let member =
         ObservedMember { id: "a1".into(), leader: "a1".into(), term: 3, revision: 50, hashed: 50, hash: 7, compacted: 10 };
-    let fits = Compatibility::of(plan, &FakeHost::new().facts().expect("facts"));
+    let compatibility = Compatibility::of(plan, &FakeHost::new().facts().expect("facts"));
     let members = BTreeMap::from([(NodeName::controller(0), member)]);
-    let begun = Record::begun(Name::parse("one").expect("a name"), fits, members, now);
+    let begun = Record::begun(Name::parse("one").expect("a name"), compatibility, members, now);
     let record = Record { parent: Some(Name::parse("root").expect("a name")), note: Some("before".into()), ..begun };
     dir.save_snapshot(&lock, "one", &record).expect("saved");
     let lab = catalogue::labs(None).expect("built in").into_iter().next().expect("one");
@@ -164,12 +165,12 @@ fn put_state(put: &dyn Fn(&str, &str, &[u8]), spec: &ktcw_model::spec::ClusterSp
         ("book", "open", "labs.json"),
     ] {
         let text = std::fs::read_to_string(dir.path().join(file)).expect(file);
-        let (body, _) = text.split_once(",\n  \"sum\": \"").expect("sealed");
+        let (body, _) = text.split_once(",\n  \"sum\": \"").expect("a checksum");
         put(target, name, format!("{body}\n}}\n").as_bytes());
     }
 }
 
-/// Includes names, so that the extensions are parsed too.
+/// A CSR with subject alternative names, so that the extensions are parsed too.
 fn certificate_request() -> Vec<u8> {
     let params = rcgen::CertificateParams::new(["worker-0".to_owned(), "192.0.2.1".to_owned()]).expect("names");
     let key = rcgen::KeyPair::generate().expect("a key");
@@ -218,9 +219,9 @@ fn write_corpus() {
         Lifetimes::default(),
     );
     let keyring = certs.expect("keys").0;
-    let ca = keyring.ca_pem(ktcw_model::plan::Ca::Kubernetes).expect("there");
+    let ca = keyring.ca_pem(ktcw_model::plan::Ca::Kubernetes).expect("it exists");
     put("certificate", "ca", ca.as_bytes());
-    let leaf = keyring.identity(&plan.certs[0].id).expect("there");
+    let leaf = keyring.identity(&plan.certs[0].id).expect("it exists");
     put("certificate", "leaf-and-ca", format!("{}\n%\n{ca}", leaf.cert).as_bytes());
     put("certificate_request", "kubelet", &certificate_request());
     for name in ["domain_kvm", "network_nat", "pool", "volume_overlay"] {

@@ -1,6 +1,6 @@
-//! Wraps every parser of external or stored text in a function over arbitrary bytes. A parser must not panic, and any input it accepts must
-//! be meaningful. `tests/hostile` feeds them corrupted samples, and `fuzz/` feeds them whatever libFuzzer finds. This module has no samples
-//! and no state.
+//! Wraps every parser of external or stored text in a function over arbitrary bytes. A parser must not panic, and any input it
+//! accepts must be meaningful. `tests/hostile` feeds them corrupted samples, and `fuzz/` feeds them whatever libFuzzer finds.
+//! This module has no samples and no state.
 
 use ktcw_clients::libvirt::{Owner, xml};
 use ktcw_clients::ssh::client::{SshGuests, Target};
@@ -27,7 +27,7 @@ pub const ALL: &[(&str, Parser)] = &[
     ("drill", drill),
     ("lab", lab),
     ("spec", spec),
-    ("plan", kept_plan),
+    ("plan", stored_plan),
     ("snapshot", snapshot),
     ("book", book),
     ("report", report),
@@ -41,7 +41,7 @@ pub const ALL: &[(&str, Parser)] = &[
     ("ssh_key", ssh_key),
 ];
 
-fn small() -> &'static Plan {
+fn small_plan() -> &'static Plan {
     static PLAN: LazyLock<Plan> = LazyLock::new(|| samples::plan("ktcw", 1, 1, Accel::Tcg));
     &PLAN
 }
@@ -57,7 +57,7 @@ fn config(bytes: &[u8]) {
         return;
     }
     let Ok(spec) = validate(&raw) else { return };
-    assert_eq!(validate(&RawSpec::from(&spec)).as_ref(), Ok(&spec), "a spec in words is the same spec");
+    assert_eq!(validate(&RawSpec::from(&spec)).as_ref(), Ok(&spec), "a spec must survive a round trip through RawSpec");
     // Large clusters are slow and take the same code path.
     if spec.etcd > 1 || spec.workers > 1 {
         return;
@@ -67,27 +67,27 @@ fn config(bytes: &[u8]) {
     let layout = xml::Layout { pool_dir: "/pool".into(), image_dir: "/images".into(), direct_io: true };
     for node in &plan.nodes {
         let xml_text = xml::domain_xml(&node.domain, &plan.storage, &layout, &node.name, &mark).expect("renders");
-        let back = xml::domain(&xml_text).expect("reads its own");
-        assert_eq!((back.name, back.uuid), (node.domain.name.clone(), node.domain.uuid));
-        assert_eq!(back.node.as_ref(), Some(&node.name));
+        let parsed = xml::domain(&xml_text).expect("our own output parses");
+        assert_eq!((parsed.name, parsed.uuid), (node.domain.name.clone(), node.domain.uuid));
+        assert_eq!(parsed.node.as_ref(), Some(&node.name));
         user_data::preview(node, &plan.network, &plan.pod_routes()).expect("YAML");
     }
 }
 
-/// `journal.jsonl`, both as is and with its seals recomputed; otherwise no corrupted line would get past the seal check.
+/// `journal.jsonl`, both as is and with its checksums recomputed; otherwise no corrupted line would get past the checksum.
 fn journal(bytes: &[u8]) {
-    const SEAL: &[u8] = b",\"sum\":\"";
-    let again = |line: &[u8]| match line.windows(SEAL.len()).position(|window| window == SEAL) {
+    const CHECKSUM_KEY: &[u8] = b",\"sum\":\"";
+    let recompute_checksum = |line: &[u8]| match line.windows(CHECKSUM_KEY.len()).position(|window| window == CHECKSUM_KEY) {
         Some(at) => journal::with_checksum(&[&line[..at], b"}"].concat()),
         None => line.to_vec(),
     };
-    let sealed: Vec<u8> = bytes.split_inclusive(|byte| *byte == b'\n').flat_map(again).collect();
-    journal_as_it_is(bytes);
-    journal_as_it_is(&sealed);
+    let recomputed: Vec<u8> = bytes.split_inclusive(|byte| *byte == b'\n').flat_map(recompute_checksum).collect();
+    check_journal(bytes);
+    check_journal(&recomputed);
 }
 
-/// Every record that is read had a valid seal; a damaged line is reported by number.
-fn journal_as_it_is(bytes: &[u8]) {
+/// Every record that is read had a valid checksum; a damaged line is reported by number.
+fn check_journal(bytes: &[u8]) {
     if let Ok((history, damage)) = journal::parse(bytes) {
         let lines = bytes.iter().filter(|byte| **byte == b'\n').count();
         assert!(history.records.len() + damage.len() >= lines.min(1) && history.records.len() <= lines);
@@ -112,20 +112,20 @@ fn spec(bytes: &[u8]) {
 }
 
 /// `plan.json`: its contents either survive encoding as XML and YAML or are rejected with a reason.
-fn kept_plan(bytes: &[u8]) {
-    let kept = match ktcw_state::parse_plan(&String::from_utf8_lossy(bytes)) {
+fn stored_plan(bytes: &[u8]) {
+    let stored = match ktcw_state::parse_plan(&String::from_utf8_lossy(bytes)) {
         Err(error) => return assert!(error.to_string().contains("plan.json"), "{error}"),
-        Ok(kept) => kept,
+        Ok(stored) => stored,
     };
-    let mark = Owner { cluster: kept.cluster.clone(), instance: uuid::Uuid::nil(), state_dir: "/state".into() };
+    let mark = Owner { cluster: stored.cluster.clone(), instance: uuid::Uuid::nil(), state_dir: "/state".into() };
     let layout = xml::Layout { pool_dir: "/pool".into(), image_dir: "/images".into(), direct_io: true };
-    for node in &kept.nodes {
-        if let Ok(text) = xml::domain_xml(&node.domain, &kept.storage, &layout, &node.name, &mark)
-            && let Ok(back) = xml::domain(&text)
+    for node in &stored.nodes {
+        if let Ok(text) = xml::domain_xml(&node.domain, &stored.storage, &layout, &node.name, &mark)
+            && let Ok(parsed) = xml::domain(&text)
         {
-            assert_eq!((&back.name, back.uuid), (&node.domain.name, node.domain.uuid), "{text}");
+            assert_eq!((&parsed.name, parsed.uuid), (&node.domain.name, node.domain.uuid), "{text}");
         }
-        let _ = user_data::preview(node, &kept.network, &kept.pod_routes());
+        let _ = user_data::preview(node, &stored.network, &stored.pod_routes());
     }
 }
 
@@ -137,7 +137,7 @@ fn snapshot(bytes: &[u8]) {
         Ok(record) => {
             assert_eq!(Name::parse(record.name.as_str()).as_ref(), Ok(&record.name));
             let all = [record.clone(), record];
-            assert_eq!(ktcw_ops::snapshot::tree(&all).len(), 2, "each is shown once");
+            assert_eq!(ktcw_ops::snapshot::tree(&all).len(), 2, "the tree must list each record once");
         }
     }
 }
@@ -165,9 +165,9 @@ fn lab(bytes: &[u8]) {
         Err(message) => assert!(!message.is_empty()),
         Ok(lab) => {
             let hit = [NodeName::controller(0)];
-            let scene = ktcw_ops::lab::words::Placeholders { plan: small(), hit: &hit };
+            let placeholders = ktcw_ops::lab::words::Placeholders { plan: small_plan(), hit: &hit };
             assert!(lab.solution.iter().any(|step| !step.run.is_empty()) && !lab.hints.is_empty());
-            lab.solution.iter().for_each(|step| drop(scene.commands(step)));
+            lab.solution.iter().for_each(|step| drop(placeholders.commands(step)));
         }
     }
 }
@@ -189,22 +189,23 @@ fn libvirt_xml(bytes: &[u8]) {
 /// A user's kubeconfig: merged entries can be removed again, and an error never reveals the contents.
 fn kubeconfig(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
-    let plan = &small().kubeconfigs[0];
+    let plan = &small_plan().kubeconfigs[0];
     let key = Secret::new("KEY");
     let credentials = kubeconfig::Credentials { ca: "CA", cert: "CERT", key: &key };
     let name = ClusterName::parse(&plan.cluster).expect("a name");
     if let Ok(merged) = kubeconfig::merge(&text, plan, credentials, true) {
-        let without = kubeconfig::remove(merged.expose(), &name, "CA").expect("reads its own").expect("ours is in it");
-        assert_eq!(kubeconfig::remove(without.expose(), &name, "CA"), Ok(None), "once is enough");
+        let without =
+            kubeconfig::remove(merged.expose(), &name, "CA").expect("our own output parses").expect("our entries are present");
+        assert_eq!(kubeconfig::remove(without.expose(), &name, "CA"), Ok(None), "a second removal must find nothing");
     }
 }
 
 fn certificate(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let (one, other) = text.split_once("\n%\n").unwrap_or((&text, &text));
-    // Nothing was valid in 1938.
+    // No certificate is valid in 1938.
     let now = jiff::Timestamp::from_second(-1_000_000_000).expect("a time");
-    assert!(!check::check_leaf(one, other, &small().certs[0], now).is_empty());
+    assert!(!check::check_leaf(one, other, &small_plan().certs[0], now).is_empty());
     assert!(!check::check_ca(one, Ca::Kubernetes, now).is_empty());
     let _ = (check::carries_key(one, b"key"), check::row("id", Ca::Etcd, None, one, now));
 }
@@ -223,7 +224,7 @@ fn probe(bytes: &[u8]) {
     let token = "t";
     let mut parts = bytes.split(|byte| *byte == 0);
     let mut part = || parts.next().unwrap_or_default();
-    let plan = small();
+    let plan = small_plan();
     // Every query gets the same reply.
     let replies = |bytes: &[u8]| -> BatchReply {
         let names =
@@ -251,14 +252,14 @@ fn probe(bytes: &[u8]) {
         restored: None,
     };
     let checks = judge(plan, &observed, Trust { judge: &|_, _, _| Vec::new(), ca: &|_| None });
-    assert!(checks.iter().any(|check| check.verdict != Verdict::Pass), "without a clock nothing is all right");
+    assert!(checks.iter().any(|check| check.verdict != Verdict::Pass), "some check must not pass when the clocks are unknown");
     for check in &checks {
         assert!(!check.summary.is_empty() && !check.summary.chars().any(char::is_control), "{check:?}");
         assert!(check.verdict == Verdict::Pass || check.hint.is_some(), "{check:?}");
     }
 }
 
-/// A node's clock reading: either a number that is safe to display and to adjust the clock by, or no time at all.
+/// A node's clock reading: it yields either an offset that is safe to display and to adjust the clock by, or an error.
 fn clock(bytes: &[u8]) {
     let (now, text) = (jiff::Timestamp::UNIX_EPOCH, String::from_utf8_lossy(bytes));
     match clock::compare(now, &text, now) {

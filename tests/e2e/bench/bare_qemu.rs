@@ -16,14 +16,14 @@ pub fn floor(rig: &Rig, round: usize) -> f64 {
     for (at, node) in nodes.iter().enumerate() {
         let domain = node["domain"]["name"].as_str().expect("a name");
         let xml = virsh(&["dumpxml", domain]).exits(0).out;
-        let named = |key: &str| node[key].as_str().expect("there").to_owned();
+        let named = |key: &str| node[key].as_str().expect("a field of the node").to_owned();
         machines.push(Bare::of(&xml, &named("name"), &named("ip"), place.path(), &format!("kb{round}{at}")));
     }
     for node in nodes {
         virsh(&["destroy", node["domain"]["name"].as_str().expect("a name")]).exits(0);
     }
     let begin = Instant::now();
-    // Each is watched by a thread of its own, so that none waits for its turn to be seen.
+    // Each VM has its own polling thread, so that polling one does not delay the measurement of another.
     std::thread::scope(|scope| {
         let watch = |machine| {
             let mut running = Running::of(machine, rig);
@@ -34,12 +34,12 @@ pub fn floor(rig: &Rig, round: usize) -> f64 {
             })
         };
         let watched: Vec<_> = machines.iter().map(watch).collect();
-        let done: Vec<_> = watched.into_iter().map(|thread| thread.join().expect("it was seen")).collect();
+        let done: Vec<_> = watched.into_iter().map(|thread| thread.join().expect("the VM answered")).collect();
         done.iter().map(|(seconds, _)| *seconds).fold(0.0, f64::max)
     })
 }
 
-/// One machine as libvirt defined it, on disks of its own.
+/// A VM with the configuration that libvirt has for it, but with its own disks.
 struct Bare {
     args: Vec<String>,
     node: String,
@@ -79,7 +79,7 @@ impl Bare {
         }
         let interface = find("interface").expect("an interface");
         let of = |tag: &str, key: &str| {
-            interface.children().find(|n| n.has_tag_name(tag)).and_then(|n| n.attribute(key)).expect("there")
+            interface.children().find(|n| n.has_tag_name(tag)).and_then(|n| n.attribute(key)).expect("an attribute")
         };
         let (mac, bridge) = (of("mac", "address"), of("source", "bridge"));
         command("ip", &["tuntap", "add", "dev", tap, "mode", "tap"]).exits(0);
@@ -92,7 +92,8 @@ impl Bare {
     }
 }
 
-/// What a disk was before its machine first started: an overlay on the same base, an empty disk, the same seed.
+/// Recreates a disk as it was before the first boot: an overlay on the same base image, or an empty disk. The seed is reused.
+/// Returns the path and whether the disk is read-only.
 fn fresh(file: &str, format: &str, place: &Path) -> (PathBuf, bool) {
     if format == "raw" {
         return (PathBuf::from(file), true);
@@ -121,7 +122,7 @@ impl<'a> Running<'a> {
         Running { bare, rig, child }
     }
 
-    /// The same as `up` waits for: the banner, then a command that ran. Their keys are those of the cluster's machines.
+    /// Checks what `up` waits for: the SSH banner, then a successful command. The bare VMs have the same keys as the cluster's.
     fn answers(&mut self) -> bool {
         assert!(self.child.try_wait().expect("a child").is_none(), "QEMU ended: {:?}", self.bare.args);
         banner(self.bare.address).unwrap_or(false) && self.rig.run(&["ssh", &self.bare.node, "--", "true"]).code == 0
@@ -136,7 +137,7 @@ impl Drop for Running<'_> {
     }
 }
 
-/// sshd has said who it is.
+/// Whether sshd sends its banner.
 fn banner(address: SocketAddr) -> std::io::Result<bool> {
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_millis(100))?;
     stream.set_read_timeout(Some(Duration::from_millis(500)))?;

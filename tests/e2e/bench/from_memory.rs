@@ -1,13 +1,14 @@
 //! What starting from memory saves: the time of `up` and of forks, and the host's memory.
 
 use super::bare_qemu::floor;
-use super::{PATIENCE, ROUNDS, judged, measured_up, measured_up_of, median, qemu_memory_gib};
+use super::{ROUNDS, UP_TIMEOUT, judged, measured_up, measured_up_of, median, qemu_memory_gib};
 use crate::rig::{Remove, Rig, clocks_are_right, command, program, step};
 use crate::running_drill::CONTROLLERS;
 use serde_json::json;
 use std::time::Duration;
 
-/// `KTCW_BENCH_ROUNDS`: how often to measure. The first `up` on a host also captures the memory images; the median leaves that out.
+/// `KTCW_BENCH_ROUNDS`: how often to measure. The first `up` on a host also captures the memory images; the median leaves that
+/// out.
 #[test]
 fn a_cold_up_and_a_fork() {
     let rounds = std::env::var("KTCW_BENCH_ROUNDS").map_or(ROUNDS, |rounds| rounds.parse().expect("a number"));
@@ -15,9 +16,9 @@ fn a_cold_up_and_a_fork() {
     let clusters = ["bench", "copy"].map(Rig::native);
     let (_guards, [rig, copy]) = (clusters.each_ref().map(Remove), &clusters);
     let measure = |round| {
-        let old = measured_up_of(&old_program, rig, PATIENCE);
+        let old = measured_up_of(&old_program, rig, UP_TIMEOUT);
         command(&old_program, &["down", "--yes", "-c", rig.cluster]).exits(0);
-        let new = measured_up(rig, PATIENCE);
+        let new = measured_up(rig, UP_TIMEOUT);
         rig.run(&["snapshot", "save", "one"]).exits(0);
         let fork = rig.run(&["fork", "one", "--as", copy.cluster]).exits(0);
         copy.run(&["down", "--yes"]).exits(0);
@@ -59,7 +60,7 @@ fn ten_clusters() {
     let first_gib = qemu_memory_gib("bench-", &["Pss:"], 3);
     let forking = rig.run(&["fork", "golden", "--count", "9", "--prefix", "clone-", "--paused"]).exits(0);
     running.run(&["resume"]).exits(0);
-    // The figure is defined at this time.
+    // The measurement is defined at five minutes.
     std::thread::sleep(Duration::from_secs(300));
     let all_gib = qemu_memory_gib("bench-", &["Pss:"], 3) + qemu_memory_gib("clone-", &["Pss:"], 27);
     let running_gib = qemu_memory_gib("clone-1-", &["Private_Clean:", "Private_Dirty:"], 3);

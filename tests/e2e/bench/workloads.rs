@@ -1,4 +1,4 @@
-//! What real work costs: the add-ons, loading an image, and installing a large operator.
+//! The cost of real workloads: the add-ons, loading an image, and installing a large operator.
 
 use super::{SIZE, judged, median, resident_gib};
 use crate::cluster::save_image_of;
@@ -7,12 +7,12 @@ use serde_json::{Map, json};
 use std::time::Duration;
 
 #[test]
-fn figures_of_real_work() {
+fn workloads_meet_their_targets() {
     let rig = Rig::native("bench");
     let _guard = Remove(&rig);
-    let (bare_s, bare_gib) = up_and_rest(&rig, &["--addons", "none", "--controller-mem", "1280"]);
+    let (bare_s, bare_gib) = up_and_idle(&rig, &["--addons", "none", "--controller-mem", "1280"]);
     rig.run(&["down", "--yes"]).exits(0);
-    let (default_s, default_gib) = up_and_rest(&rig, &[]);
+    let (default_s, default_gib) = up_and_idle(&rig, &[]);
     let loads: Vec<(f64, f64)> = (0..3).map(|_| load_image(&rig)).collect();
     let (operator_s, unanswered) = install_operator(&rig);
     let ratios: Vec<f64> = loads.iter().map(|(load, plain)| load / plain).collect();
@@ -29,7 +29,7 @@ fn figures_of_real_work() {
 }
 
 /// Seconds that `up` takes, and GiB of host memory that the cluster uses a minute later.
-fn up_and_rest(rig: &Rig, options: &[&str]) -> (f64, f64) {
+fn up_and_idle(rig: &Rig, options: &[&str]) -> (f64, f64) {
     let took = rig.up(&[&SIZE, options].concat()).exits(0).took;
     std::thread::sleep(Duration::from_secs(60));
     (took.as_secs_f64(), resident_gib())
@@ -50,8 +50,8 @@ fn load_image(rig: &Rig) -> (f64, f64) {
     (load.took.as_secs_f64(), plain.took.as_secs_f64())
 }
 
-/// Applies 200 CustomResourceDefinitions with 300 fields each. Returns the seconds for that, and how often an API server did not
-/// report ready within 10 s, meanwhile and in the following half minute.
+/// Applies 200 CustomResourceDefinitions with 300 fields each. Returns how many seconds that took, and how often an API server
+/// did not report ready within 10 s, during the apply and for 30 s after it.
 fn install_operator(rig: &Rig) -> (f64, u32) {
     let field = |n| (format!("field{n}"), json!({ "type": "string", "description": format!("Setting {n} of this resource.") }));
     let spec = json!({ "type": "object", "properties": (0..300).map(field).collect::<Map<_, _>>() });

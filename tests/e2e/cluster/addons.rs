@@ -1,4 +1,4 @@
-//! The add-ons do their work: storage, load balancer, network policies and metrics.
+//! The add-ons work: storage, load balancer, network policies and metrics.
 
 use super::{Cluster, ready};
 use crate::rig::{Ran, command, eventually, step, virsh};
@@ -30,7 +30,7 @@ fn a_service_keeps_its_address_when_the_worker_that_has_it_loses_power() {
     eventually("the service answers", Duration::from_secs(30), || answer(&url).is_some());
     cluster.refuses(&["open", "missing"], Reason::NotFound).exits(2).mentions("missing");
 
-    // The address has the MAC address of the worker that announces it.
+    // The address resolves to the MAC address of the worker that announces it.
     let address = url.trim_start_matches("http://").split(':').next().expect("an address").to_owned();
     let neighbour = command("ip", &["neigh", "show", &address]).exits(0).out;
     let plan = cluster.plan();
@@ -60,11 +60,11 @@ fn network_policies_are_enforced_and_pods_are_measured() {
         "spec": { "podSelector": { "matchLabels": { "app": "witness" } }, "policyTypes": ["Ingress"] },
     });
     apply(&cluster, &closed).exits(0);
-    eventually("no pod answers another", Duration::from_secs(30), || !asks());
+    eventually("the policy blocks traffic between the pods", Duration::from_secs(30), || !asks());
     cluster.run(&["kubectl", "-n", "ktcw-system", "delete", "networkpolicy", "closed"]).exits(0);
     eventually("pods answer again", Duration::from_secs(30), asks);
     let top = || cluster.run(&["kubectl", "top", "pods", "-n", "ktcw-system"]);
-    eventually("pods are measured", Duration::from_secs(90), || top().out.contains("witness"));
+    eventually("kubectl top has metrics for the pods", Duration::from_secs(90), || top().out.contains("witness"));
     let status = cluster.status();
     for addon in ["load-balancer", "metrics", "network-policies", "storage"] {
         assert_eq!(status["addons"][addon], true, "{addon}: {status}");

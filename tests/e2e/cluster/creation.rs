@@ -1,4 +1,4 @@
-//! What `up` makes, and that a second `up` changes nothing.
+//! What `up` creates, and that a second `up` changes nothing.
 
 use super::{Cluster, NODES, SIZE, ready};
 use crate::identities::{all_differ, lease_holders, of_machines};
@@ -8,7 +8,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 
-/// Services of all roles.
+/// The systemd units of all node roles.
 const UNITS: &str = "etcd kube-apiserver kube-controller-manager kube-scheduler keepalived ktcw-apiserver-ready containerd kubelet \
     kube-proxy ssh";
 
@@ -30,7 +30,8 @@ fn vms_start_from_memory_and_share_no_identity() {
     all_differ(cluster.on_each(&NODES, "cat /sys/class/net/eth0/address"));
     all_differ(lease_holders(&cluster));
     clocks_are_right(&cluster, &NODES);
-    // The first message of systemd, before `up` could set the clock. A late clock would show the time of the capture.
+    // systemd logs its first message before `up` can set the clock. If the clock were set too late, that message would have the
+    // time at which the memory image was captured.
     let first_message = "journalctl --quiet --output short-unix --boot 0 | head -n 1 | cut -d . -f 1";
     let created = std::fs::metadata(cluster.dir().join("ssh/id_ed25519")).expect("a key");
     for time in cluster.on_each(&NODES, first_message) {
@@ -51,13 +52,13 @@ fn a_second_up_changes_nothing() {
     step("another size or network is refused");
     cluster.refuses(&["up", "--etcd", "1", "--workers", "2"], Reason::CannotChange).exits(2).mentions("node remove controller-1");
     cluster.run(&["up", "--isolated", "--subnet", "10.99.9.0/24"]).exits(2).mentions("--isolated").mentions("--subnet");
-    step("another libvirt does not have the cluster, and is not asked to remove it");
+    step("down refuses a libvirt connection other than the cluster's");
     cluster.refuses(&["down", "--yes", "--connect", "test:///default"], Reason::OtherLibvirt).exits(2);
     assert_eq!(identity(&cluster), first);
     cluster.unchanged();
 }
 
-/// The packages of a node and the modules of etcd against `image list --sbom`.
+/// `image list --sbom` lists exactly the packages installed on a node, and includes etcd's Go modules.
 #[test]
 fn the_bill_of_materials_lists_what_is_installed() {
     let cluster = ready();
@@ -67,7 +68,7 @@ fn the_bill_of_materials_lists_what_is_installed() {
     let installed: BTreeMap<String, String> =
         installed.lines().filter_map(|line| line.split_once(' ')).map(|(name, version)| (name.into(), version.into())).collect();
     assert!(installed.len() > 50, "{installed:?}");
-    assert_eq!(listed, installed, "the bill of materials, and dpkg on a node");
+    assert_eq!(listed, installed, "the bill of materials differs from dpkg on a node");
     assert!(bill["go_modules"]["etcd"]["go.etcd.io/raft/v3"].as_str().is_some_and(|version| version.starts_with('v')), "{bill}");
     cluster.unchanged();
 }

@@ -1,5 +1,5 @@
-//! Drills on machines: refusals, Ctrl-C, an election, and a drill that is killed.
-//! Every other drill and fault runs on real etcd processes in `tests/drills_native`, and on machines in `full`.
+//! Drills on VMs: refusals, Ctrl-C, an election, and a drill that is killed. Every other drill and fault runs on real etcd
+//! processes in `tests/drills_native`, and on VMs in `full`.
 
 use super::ready;
 use crate::drill_runs::tried;
@@ -11,8 +11,8 @@ use ktcw_drill::run::options::HOLDING;
 use ktcw_ops::Reason;
 use std::time::Duration;
 
-/// What `up` takes where machines run at native speed.
-const NATIVELY: Duration = Duration::from_secs(45);
+/// How long `up` takes when VMs run at native speed.
+const NATIVE_UP_TIME: Duration = Duration::from_secs(45);
 
 #[test]
 fn refused_drills_inject_nothing() {
@@ -43,9 +43,9 @@ fn a_running_drill_excludes_others_and_ctrl_c_repairs() {
 #[test]
 fn another_leader_is_elected_and_no_write_is_lost() {
     let cluster = ready();
-    // The catalogue's time limits hold on computers that start a process in less than seconds. That the fault was real, and that nothing
-    // is lost, is required on all.
-    let slow = slow(cluster.creation().took, NATIVELY);
+    // The catalogue's time limits assume that a process starts quickly, so slow hosts get looser ones. On every host the fault
+    // must take effect and no write may be lost.
+    let slow = slow(cluster.creation().took, NATIVE_UP_TIME);
     let limits: &[&str] = if slow { &["full_membership=90 s", "write_gap=20 s", "new_leader=20 s"] } else { &[] };
     let row = tried(&cluster, "leader-kill", limits);
     step(&row);
@@ -58,7 +58,7 @@ fn another_leader_is_elected_and_no_write_is_lost() {
     cluster.run(&["drill", "report", name]).exits(0).mentions("leader-kill");
     let page = cluster.run(&["drill", "report", name, "--html"]).exits(0).out;
     let html = std::fs::read_to_string(page.trim()).expect("the page");
-    assert!(html.contains("<svg") && !html.contains("http://"), "one page that loads nothing");
+    assert!(html.contains("<svg") && !html.contains("http://"), "the page must be self-contained");
     cluster.run(&["drill", "report", "nothing"]).exits(2).mentions(name);
     let schema = cluster.run(&["drill", "report", "--schema"]).exits(0).json();
     let validator = jsonschema::validator_for(&schema).expect("a schema");

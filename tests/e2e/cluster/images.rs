@@ -1,4 +1,4 @@
-//! The user's own container images: on every worker, also after a snapshot was restored.
+//! The user's own container images are on every worker, even after a snapshot restore.
 
 use super::{Cluster, ready};
 use crate::rig::{command, image_programs};

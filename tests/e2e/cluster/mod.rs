@@ -1,8 +1,9 @@
 //! The cases that share one cluster of three controllers and two workers.
 //!
-//! Each case is a test of its own and begins with `let cluster = ready();`, which returns the cluster as its golden snapshot has it.
-//! The first case creates the cluster. A case that changed nothing, or has put everything back, ends with `cluster.unchanged()`, and
-//! the next one continues on the running machines; after any other case, and after a failure, they are first restored from memory.
+//! Each case is a separate test and begins with `let cluster = ready();`, which returns the cluster in the state of its golden
+//! snapshot. The first case creates the cluster. A case that changed nothing, or has undone its changes, ends with
+//! `cluster.unchanged()`, and the next case continues on the running VMs. After any other case, and after a failure, the VMs are
+//! first restored from the golden snapshot.
 //!
 //! `setup/e2e.sh` runs one test at a time.
 
@@ -42,7 +43,7 @@ use std::time::{Duration, Instant};
 pub const NODES: [&str; 5] = ["controller-0", "controller-1", "controller-2", "worker-0", "worker-1"];
 pub const SIZE: [&str; 4] = ["--etcd", "3", "--workers", "2"];
 
-/// After so many attempts to create the cluster the remaining cases fail at once.
+/// After this many failed attempts to create the cluster, the remaining cases fail immediately.
 const ATTEMPTS: usize = 2;
 
 static SHARED: Mutex<Shared> = Mutex::new(Shared { state: State::Absent, attempts: 0, creation: None });
@@ -50,7 +51,7 @@ static SHARED: Mutex<Shared> = Mutex::new(Shared { state: State::Absent, attempt
 #[derive(Clone, Copy, PartialEq)]
 enum State {
     Absent,
-    /// As its golden snapshot has it.
+    /// In the state of its golden snapshot.
     Golden,
     Changed,
 }
@@ -61,16 +62,16 @@ struct Shared {
     creation: Option<Creation>,
 }
 
-/// What cases want to know of the `up` that created the cluster.
+/// Facts about the `up` that created the cluster.
 #[derive(Clone)]
 pub struct Creation {
-    /// Without the golden snapshot.
+    /// Its duration, not counting the time to save the golden snapshot.
     pub took: Duration,
-    /// The arguments of all processes that ran on this computer meanwhile.
+    /// The command lines of all processes that ran on the host during it.
     pub arguments: BTreeSet<String>,
     /// The names of its steps, as `--timings` lists them.
     pub steps: Vec<String>,
-    /// What libvirt and the host had before.
+    /// The result of `libvirt_names` before it ran.
     pub names_before: Vec<String>,
 }
 
@@ -88,7 +89,7 @@ impl Deref for Cluster {
     }
 }
 
-/// The cluster as its golden snapshot has it.
+/// Returns the cluster in the state of its golden snapshot, creating or restoring it if necessary.
 #[track_caller]
 pub fn ready() -> Cluster {
     let shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -99,12 +100,12 @@ pub fn ready() -> Cluster {
     if cluster.shared.state == State::Absent {
         cluster.create();
     }
-    // Until the case says otherwise.
+    // Assume that the case changes the cluster, unless it calls `unchanged`.
     cluster.shared.state = State::Changed;
     cluster
 }
 
-/// Removes the cluster, for a case that needs the computer for itself.
+/// Removes the cluster, for a case that needs the host to itself.
 pub fn remove() {
     let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
     Rig::native("ha3").run(&["down", "--yes"]).exits(0);
@@ -127,19 +128,19 @@ impl Cluster {
         LoadedImages(self)
     }
 
-    /// The cluster is as the case found it: the next one need not restore it.
+    /// Declares that the case left the cluster as it found it, so the next case need not restore it.
     pub fn unchanged(mut self) {
         self.shared.state = State::Golden;
     }
 
-    /// The case has put everything back: `verify` is green, and the next case goes on from here.
+    /// Declares that the case has undone its changes. Waits until `verify` passes; the next case continues from here.
     #[track_caller]
     pub fn put_back(self) {
         healthy(&self);
         self.unchanged();
     }
 
-    /// The cluster has been removed.
+    /// Declares that the case has removed the cluster.
     pub fn removed(mut self) {
         self.shared.state = State::Absent;
     }
@@ -148,13 +149,13 @@ impl Cluster {
         self.shared.creation.clone().expect("the cluster was created")
     }
 
-    /// Powers the machines off and restores their memory. Open labs, faults and other snapshots end with it.
+    /// Powers the machines off and restores their memory. This discards open labs, faults and other snapshots.
     fn restore(&mut self) {
         let begin = Instant::now();
         let down = || self.rig.run(&["down", "--yes", "--keep-golden"]);
         let mut down_ran = down();
         if down_ran.code != 0 {
-            // It is refused while a fault is active, as after a drill that failed.
+            // `down --keep-golden` is refused while a fault is active, for example after a failed drill.
             self.rig.run(&["drill", "repair"]);
             down_ran = down();
         }
@@ -173,7 +174,7 @@ impl Cluster {
         self.shared.attempts += 1;
         self.rig.run(&["down", "--yes"]).exits(0);
         let names_before = libvirt_names();
-        step("the shared cluster is created: up --etcd 3 --workers 2");
+        step("creating the shared cluster: up --etcd 3 --workers 2");
         let (up, arguments) =
             arguments_while(|| self.rig.up_with_golden(&[&SIZE[..], &["--format", "json", "--timings"]].concat()));
         let up = up.exits(0);

@@ -1,38 +1,38 @@
-//! What every port of every node answers without a certificate, with one of another authority, or in plain text: asked from this
-//! computer and from other nodes. The ports are those on which the nodes listen, which must be the planned ones.
+//! Checks how each node's ports answer requests without a certificate, with a certificate from another CA, or in plain text.
+//! Requests come from the host and from other nodes. Nodes must listen on exactly the planned ports.
 
 use super::ready;
 use crate::rig::{Rig, command, step};
 use std::collections::BTreeSet;
 
-/// Who asks.
+/// Where a request comes from.
 #[derive(Clone, Copy, PartialEq)]
 enum From<'a> {
     Here,
     Node(&'a str),
 }
 
-/// What must come back.
+/// The expected response.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Answer {
-    /// Somebody listens, and ends the conversation when no certificate that it takes is shown.
+    /// The port is open, but the server aborts the TLS handshake without a valid client certificate.
     NoHandshake,
-    /// HTTP says who may not.
+    /// The request is rejected with one of these HTTP status codes (`000`: no response).
     Status(&'static [&'static str]),
-    /// Nobody listens.
+    /// The port is closed.
     Closed,
 }
 use Answer::{Closed, NoHandshake, Status};
 
-/// curl: could not connect, or not in time.
-const NOBODY: [&str; 2] = ["7", "28"];
+/// curl's exit codes for a failed connection and a timeout.
+const NO_CONNECTION: [&str; 2] = ["7", "28"];
 
-/// What may be listened on beyond a node itself.
-const OF_CONTROLLERS: [u16; 4] = [22, 2379, 2380, 6443];
-/// 7946: MetalLB's speakers, which encrypt their messages with a common key.
-const OF_WORKERS: [u16; 3] = [22, 7946, 10250];
-/// What elsewhere is served in plain text, or to everybody.
-const ELSEWHERE: [u16; 7] = [2381, 8080, 10248, 10249, 10255, 10256, 10257];
+/// The ports that a controller may expose to the network.
+const CONTROLLER_PORTS: [u16; 4] = [22, 2379, 2380, 6443];
+/// The same for a worker. MetalLB's speakers use 7946 and encrypt their messages with a shared key.
+const WORKER_PORTS: [u16; 3] = [22, 7946, 10250];
+/// Ports that other Kubernetes setups often serve in plain text or without authentication. They must be closed here.
+const CLOSED_PORTS: [u16; 7] = [2381, 8080, 10248, 10249, 10255, 10256, 10257];
 
 #[test]
 fn nodes_listen_on_the_planned_ports_and_demand_a_certificate() {
@@ -40,13 +40,13 @@ fn nodes_listen_on_the_planned_ports_and_demand_a_certificate() {
     let rig: &Rig = &cluster;
     let nodes = nodes(rig);
     for (name, _) in &nodes {
-        let planned: &[u16] = if controller(name) { &OF_CONTROLLERS } else { &OF_WORKERS };
-        assert_eq!(listening(rig, name), planned.iter().copied().collect(), "{name} listens on");
+        let planned: &[u16] = if controller(name) { &CONTROLLER_PORTS } else { &WORKER_PORTS };
+        assert_eq!(listening(rig, name), planned.iter().copied().collect(), "the open ports of {name}");
     }
     for from in [From::Here, From::Node("worker-0"), From::Node("controller-0")] {
         let mut wanted = Vec::new();
         for (name, ip) in nodes.iter().filter(|(name, _)| from != From::Node(name)) {
-            wanted.extend(ELSEWHERE.map(|port| (format!("http://{ip}:{port}/metrics"), Closed)));
+            wanted.extend(CLOSED_PORTS.map(|port| (format!("http://{ip}:{port}/metrics"), Closed)));
             if controller(name) {
                 for port in [2379, 2380] {
                     wanted.push((format!("https://{ip}:{port}/version"), NoHandshake));
@@ -65,11 +65,11 @@ fn nodes_listen_on_the_planned_ports_and_demand_a_certificate() {
         let answers = ask(rig, from, &urls, "");
         for ((url, answer), (status, exit)) in wanted.iter().zip(&answers) {
             let about = format!("{url}: HTTP {status}, curl's exit {exit}, wanted {answer:?}");
-            let heard = !NOBODY.contains(&exit.as_str());
+            let connected = !NO_CONNECTION.contains(&exit.as_str());
             match answer {
-                Closed => assert!(!heard, "{about}"),
-                NoHandshake => assert!(heard && status == "000" && exit != "0", "{about}"),
-                Status(accepted) => assert!(heard && accepted.contains(&status.as_str()), "{about}"),
+                Closed => assert!(!connected, "{about}"),
+                NoHandshake => assert!(connected && status == "000" && exit != "0", "{about}"),
+                Status(accepted) => assert!(connected && accepted.contains(&status.as_str()), "{about}"),
             }
         }
         step(&format!("{} requests refused", answers.len()));
@@ -77,7 +77,7 @@ fn nodes_listen_on_the_planned_ports_and_demand_a_certificate() {
     cluster.unchanged();
 }
 
-/// etcd refuses a certificate of Kubernetes' authority, and accepts its own on the same port. For kubelets it is the reverse.
+/// etcd refuses a certificate from the Kubernetes CA, and accepts one from its own CA on the same port. Kubelets do the reverse.
 #[test]
 fn certificates_of_another_authority_are_refused() {
     let cluster = ready();
@@ -93,15 +93,15 @@ fn certificates_of_another_authority_are_refused() {
     let (etcd, kubelet) = (format!("https://{ip}:2379/version"), format!("https://{}:10250/healthz", nodes[4].1));
     let status = |url: &str, id: &str| ask(rig, From::Here, &[url], &identity(id)).remove(0);
     let (other, exit) = status(&etcd, "admin");
-    assert!(other == "000" && exit != "0" && !NOBODY.contains(&exit.as_str()), "etcd to Kubernetes' admin: {other} {exit}");
-    assert_eq!(status(&etcd, "etcd-admin"), ("200".to_owned(), "0".to_owned()), "etcd to its own");
+    assert!(other == "000" && exit != "0" && !NO_CONNECTION.contains(&exit.as_str()), "etcd must refuse admin: {other} {exit}");
+    assert_eq!(status(&etcd, "etcd-admin"), ("200".to_owned(), "0".to_owned()), "etcd must accept etcd-admin");
     let (other, _) = status(&kubelet, "etcd-admin");
-    assert_ne!(other, "200", "a kubelet to etcd's admin");
-    assert_eq!(status(&kubelet, "admin").0, "200", "a kubelet to Kubernetes' admin");
+    assert_ne!(other, "200", "a kubelet must refuse etcd-admin");
+    assert_eq!(status(&kubelet, "admin").0, "200", "a kubelet must accept admin");
     cluster.unchanged();
 }
 
-/// sshd names what it accepts: keys, and nothing else.
+/// sshd offers only public key authentication.
 #[test]
 fn ssh_accepts_no_passwords() {
     let cluster = ready();
@@ -128,14 +128,14 @@ fn nodes(rig: &Rig) -> Vec<(String, String)> {
     nodes.iter().map(|node| (text(node, "name"), text(node, "ip"))).collect()
 }
 
-/// TCP ports on which a node listens for others than itself. Pods listen in their own namespaces.
+/// The TCP ports on which a node listens, except on loopback. Pods listen in their own network namespaces.
 fn listening(rig: &Rig, node: &str) -> BTreeSet<u16> {
     let output = rig.on(node, "ss -Hltn | awk '{ print $4 }'");
     let sockets = output.lines().filter(|socket| !socket.starts_with("127.") && !socket.starts_with("[::1]"));
     sockets.map(|socket| socket.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port")).collect()
 }
 
-/// HTTP's status (`000`: none) and curl's exit for each, in order.
+/// Requests each URL in order, and returns its HTTP status (`000`: none) and curl's exit code.
 fn ask(rig: &Rig, from: From<'_>, urls: &[&str], identity: &str) -> Vec<(String, String)> {
     let one = |url: &&str| {
         format!("curl -sk --http1.1 --max-time 10 {identity} -o /dev/null -w '%{{http_code}}' '{url}'; echo \" $?\"")

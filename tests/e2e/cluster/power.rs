@@ -1,4 +1,4 @@
-//! Machines that are paused.
+//! Pausing and resuming VMs.
 
 use super::{NODES, ready};
 use crate::rig::{clocks_are_right, eventually, step};
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 #[test]
-fn paused_machines_go_on_with_the_right_time() {
+fn resumed_vms_have_the_right_time() {
     let cluster = ready();
     let pause = || {
         let result = cluster.run_json(&["pause"]).exits(0).json();
@@ -27,7 +27,7 @@ fn paused_machines_go_on_with_the_right_time() {
     let longest = begin.elapsed().as_millis() as i64 + 1000;
     let result = resumed.json();
     step(&format!("resumed and verified in {:.1} s; clocks: {}", resumed.took.as_secs_f64(), result["clocks"]));
-    // Whether a clock stands still while its machine does depends on the hypervisor; all of them must be checked.
+    // Whether a paused VM's clock stops depends on the hypervisor. `resume` must check every clock either way.
     for clock in result["clocks"].as_array().expect("clocks") {
         let by = clock["by_ms"].as_i64().expect("milliseconds");
         assert!(by.abs() < 1000 || (15_000..longest).contains(&by), "{clock}");

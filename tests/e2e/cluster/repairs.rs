@@ -1,4 +1,4 @@
-//! What breaks without a drill: `verify` names it, the API stays reachable, and `up` repairs it.
+//! Failures outside of drills: `verify` reports them, the API stays reachable, and `up` repairs them.
 
 use super::{NODES, SIZE, ready};
 use crate::rig::{Rig, artefacts, command, eventually, mode, step, virsh};
@@ -13,7 +13,8 @@ fn longest_outage() -> Duration {
 #[test]
 fn verify_names_stopped_units_and_up_starts_them() {
     let cluster = ready();
-    // If the second stayed down, no one would notice until the virtual address stays on a controller whose API server is down.
+    // If ktcw-apiserver-ready stayed down, nobody would notice until the virtual IP failed to leave a controller whose API server
+    // is down.
     cluster.on("controller-1", "systemctl stop kube-scheduler ktcw-apiserver-ready");
     let (code, bad) = cluster.not_passing();
     assert_eq!(code, 3);
@@ -61,8 +62,8 @@ fn the_virtual_address_leaves_a_stopped_api_server() {
     let cluster = ready();
     let holder = holder(&cluster);
     let begin = Instant::now();
-    // A server that is stopped ends in its own time, and keepalived checks it twice before it moves the address: by the plan's
-    // timers alone that may take half as long again as after a power failure.
+    // A stopped API server takes a while to shut down, and keepalived checks it twice before it moves the address. The plan's
+    // timers alone allow 1.5 times as long as after a power failure.
     let outage = std::thread::scope(|scope| {
         let stop = scope.spawn(|| cluster.on(&holder, "systemctl stop kube-apiserver"));
         answers_again(&cluster, begin, longest_outage() * 3 / 2, || stop.is_finished())
@@ -90,7 +91,7 @@ pub fn any_controller_may_lose_power(cluster: &Rig) {
     std::fs::write(artefacts().join("power-off.json"), json).expect("kept");
 }
 
-/// Switches a machine off, and back on by `up`; returns how long the API was away.
+/// Powers a VM off and starts it again with `up`. Returns how long the API was unavailable.
 fn power_failure(cluster: &Rig, node: &str) -> Duration {
     let holder = holder(cluster);
     let begin = Instant::now();
@@ -105,9 +106,9 @@ fn power_failure(cluster: &Rig, node: &str) -> Duration {
     outage
 }
 
-/// Asks for the API through the virtual address, as a client would, until it answers three times in a row on new connections: a
-/// single answer may come from a server that is just ending. Goes on until whatever causes the outage is `done`, and counts the time
-/// since `begin`.
+/// Polls the API through the virtual IP, as a client would, until it answers three times in a row on new connections. A single
+/// answer may come from a server that is shutting down. Keeps polling until the action that causes the outage is `done`. Returns
+/// the time from `begin` until the API was back.
 fn answers_again(cluster: &Rig, begin: Instant, longest: Duration, done: impl Fn() -> bool) -> Duration {
     // systemd's time limit for stopping a unit.
     const STOPPING: Duration = Duration::from_secs(20);
@@ -140,5 +141,5 @@ fn holder(cluster: &Rig) -> String {
         holder = status["vip_holder"].as_str().filter(|holder| !holder.is_empty()).map(str::to_owned);
         holder.is_some()
     });
-    holder.expect("eventually")
+    holder.expect("a holder was found")
 }

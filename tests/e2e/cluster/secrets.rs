@@ -1,5 +1,6 @@
-//! Keys, tokens and the key that encrypts Secrets are only where they are needed: not in other files, process arguments, definitions,
-//! consoles, logs and reports, here and on the nodes. Each search must also find something that was put there for it.
+//! Keys, tokens and the encryption key for Secrets are only where they are needed. They are not in other files, process
+//! arguments, libvirt definitions, consoles, logs or reports, on the host or on the nodes. Each search must also find a known
+//! value, to prove that it works.
 
 use super::{NODES, ready};
 use crate::rig::{Rig, artefacts, command, step};
@@ -11,15 +12,16 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Text that no log may contain either: what frames a key, and a signed token.
-const SHAPED: &str = "PRIVATE KEY-----|client-key-data: [A-Za-z0-9+/]{24}|eyJ[A-Za-z0-9_-]{16,}\\.eyJ[A-Za-z0-9_-]{16,}\\.";
+/// Patterns that no log may match either: a private key's PEM marker, a key in a kubeconfig, and a signed token.
+const SECRET_PATTERN: &str =
+    "PRIVATE KEY-----|client-key-data: [A-Za-z0-9+/]{24}|eyJ[A-Za-z0-9_-]{16,}\\.eyJ[A-Za-z0-9_-]{16,}\\.";
 
 /// A word that appears nowhere else.
 fn planted() -> String {
     format!("ktcw-audit-{}", uuid::Uuid::new_v4().simple())
 }
 
-/// No key of an authority is on a node, every key has mode 0600, and none is in the plan, the journal or a process's arguments.
+/// No CA key is on a node, every key has mode 0600, and no key is in the plan, the journal or a process's arguments.
 #[test]
 fn keys_are_only_where_they_are_needed() {
     let cluster = ready();
@@ -27,16 +29,16 @@ fn keys_are_only_where_they_are_needed() {
     let (authorities, others) = (words(&rig.dir().join("pki/ca")), words(&rig.dir()));
     assert!(authorities.len() > 100 && others.len() > authorities.len(), "{} and {}", authorities.len(), others.len());
     for node in NODES {
-        // Keys as PEM, inside kubeconfigs, and the key of Secrets at rest.
+        // Finds PEM keys, keys in kubeconfigs, and the encryption key for Secrets.
         let secret = "grep -rlsE 'PRIVATE KEY|client-key-data|aescbc|secretbox|aesgcm' /etc/etcd /etc/kubernetes /etc/ssh";
         let modes = rig.on(node, &format!("{secret} | xargs -r stat -c '%a %U %n'"));
-        assert!(modes.lines().count() >= 2, "{node} has keys: {modes}");
+        assert!(modes.lines().count() >= 2, "too few key files on {node}: {modes}");
         let loose: Vec<&str> = modes.lines().filter(|line| !line.starts_with("600 root ")).collect();
         assert!(loose.is_empty(), "{node}: {loose:?}");
         let kept = rig.on(node, "cat /etc/etcd/pki/* /etc/kubernetes/pki/* /etc/kubernetes/*.kubeconfig /var/lib/cloud/instance/user-data.txt /run/cloud-init/*.json 2>/dev/null; true");
-        assert!(others.iter().any(|word| kept.contains(word)), "{node} has keys of its own, and they are found");
+        assert!(others.iter().any(|word| kept.contains(word)), "the search must find the keys of {node}");
         assert!(!authorities.iter().any(|word| kept.contains(word)), "{node} has a CA's key");
-        let theirs = words_of_others(&rig.dir(), node);
+        let theirs = words_of_other_nodes(&rig.dir(), node);
         assert!(theirs.len() > 100, "{node}: {} words", theirs.len());
         assert!(!theirs.iter().any(|word| kept.contains(word)), "{node} has another node's key");
         no_key_in_arguments(node, &rig.on(node, ARGUMENTS), "/usr/lib/systemd/systemd", &others);
@@ -50,7 +52,7 @@ fn keys_are_only_where_they_are_needed() {
     cluster.unchanged();
 }
 
-/// Does the work, and returns the arguments of all processes that ran on this computer meanwhile: it looks five times a second.
+/// Runs `work`, and returns its result and the command lines of the host's processes, sampled five times a second meanwhile.
 pub fn arguments_while<T>(work: impl FnOnce() -> T) -> (T, BTreeSet<String>) {
     let over = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -89,38 +91,38 @@ fn up_passes_no_key_as_an_argument() {
 const ARGUMENTS: &str = "cat /proc/[0-9]*/cmdline | tr '\\0' ' '";
 
 fn no_key_in_arguments(whose: &str, arguments: &str, seen: &str, words: &BTreeSet<String>) {
-    assert!(arguments.contains(seen), "{whose}: the processes are seen");
+    assert!(arguments.contains(seen), "{whose}: the process list must include {seen}");
     assert!(!words.iter().any(|word| arguments.contains(word)), "{whose}: a key is among the arguments of a process");
 }
 
-/// No key or token is in journals, reports, consoles, definitions and logs, here or on a node, and only their owner can read the files
-/// here. By then earlier cases have used most commands, and this computer has the logs of all of them.
+/// No key or token is in journals, reports, consoles, libvirt definitions or logs, on the host or on a node, and only the owner
+/// can read the host's secret files. Earlier cases have run most commands by now, so the host has logs from all of those.
 #[test]
 fn logs_and_reports_contain_no_secret() {
     let cluster = ready();
     let rig: &Rig = &cluster;
     let (words, planted) = (words(&rig.dir()), planted());
-    step(&format!("{} words of {} secrets are looked for", words.len(), secrets(&rig.dir()).len()));
+    step(&format!("searching for {} strings from {} secrets", words.len(), secrets(&rig.dir()).len()));
     let wanted = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(wanted.path(), words.iter().chain([&planted]).map(|word| format!("{word}\n")).collect::<String>())
         .expect("written");
-    in_the_state_directory(rig, wanted.path());
-    in_logs_here(wanted.path(), &planted);
-    in_a_support_bundle(rig, wanted.path());
+    check_state_directory(rig, wanted.path());
+    check_host_logs(wanted.path(), &planted);
+    check_support_bundle(rig, wanted.path());
     for node in NODES {
-        in_logs_of(rig, node, &words, &planted);
+        check_node_logs(rig, node, &words, &planted);
     }
     cluster.unchanged();
 }
 
-/// Every file that holds a secret is found, is where secrets belong, and only its owner may read it.
-fn in_the_state_directory(rig: &Rig, wanted: &Path) {
+/// The search finds every known secret file and no other file, and only the owner can read those files.
+fn check_state_directory(rig: &Rig, wanted: &Path) {
     let dir = rig.dir();
     let holding = |how: &str| -> BTreeSet<PathBuf> {
         command("bash", &["-c", &format!("LC_ALL=C grep -rla {how} {}", dir.display())]).out.lines().map(PathBuf::from).collect()
     };
     let found: BTreeSet<PathBuf> =
-        &holding(&format!("-F -f {}", wanted.display())) | &holding(&format!("-E -e {}", quote(SHAPED)));
+        &holding(&format!("-F -f {}", wanted.display())) | &holding(&format!("-E -e {}", quote(SECRET_PATTERN)));
     let kept: BTreeSet<PathBuf> = secrets(&dir).into_iter().map(|(path, _)| path).collect();
     assert!(kept.len() > 23 && kept.is_subset(&found), "not found: {:?}", kept.difference(&found));
     let elsewhere: Vec<&PathBuf> = found.difference(&kept).collect();
@@ -141,11 +143,11 @@ fn in_the_state_directory(rig: &Rig, wanted: &Path) {
     assert!(read > 60, "{read} files");
 }
 
-/// What a user would hand to a stranger.
-fn in_a_support_bundle(rig: &Rig, wanted: &Path) {
+/// Users give support bundles to strangers, so a bundle must contain no secret.
+fn check_support_bundle(rig: &Rig, wanted: &Path) {
     let place = tempfile::tempdir().expect("a directory");
     let (packed, open) = (place.path().join("bundle.tar.gz"), place.path().join("open"));
-    // As a drill that was killed leaves it: all that the cluster keeps, and its pages are no text.
+    // Imitates the partial etcd snapshot that a killed drill leaves behind: a binary file with all of the cluster's data.
     let left = rig.dir().join("snapshot.db.partial");
     std::fs::write(&left, b"ktcw-audit-\x00left by a drill").expect("written");
     rig.run(&["support", "bundle", &packed.to_string_lossy()]).exits(0);
@@ -153,66 +155,67 @@ fn in_a_support_bundle(rig: &Rig, wanted: &Path) {
     std::fs::create_dir(&open).expect("a directory");
     command("tar", &["-xzf", &packed.to_string_lossy(), "-C", &open.to_string_lossy()]).exits(0);
     let grep = |how: &str| command("bash", &["-c", &format!("LC_ALL=C grep -rla {how} {}", open.display())]);
-    assert!(grep("-e ha3").exits(0).out.lines().count() > 3, "plan, journal and definitions are in it");
-    for how in [format!("-F -f {}", wanted.display()), format!("-E -e {}", quote(SHAPED)), "-e ktcw-audit-".to_owned()] {
+    assert!(grep("-e ha3").exits(0).out.lines().count() > 3, "the bundle must contain plan, journal and definitions");
+    for how in [format!("-F -f {}", wanted.display()), format!("-E -e {}", quote(SECRET_PATTERN)), "-e ktcw-audit-".to_owned()] {
         let found = grep(&how);
         assert_eq!((found.code, found.out.as_str()), (1, ""), "{how}: a secret is in the bundle");
     }
 }
 
-/// Logs of libvirt and QEMU, consoles, definitions, what systemd and this suite have kept; no disks: keys are on those.
-fn in_logs_here(wanted: &Path, planted: &str) {
+/// Searches the logs of libvirt and QEMU, console logs, libvirt definitions and this suite's artefacts. Skips the VMs' disks,
+/// which do contain keys.
+fn check_host_logs(wanted: &Path, planted: &str) {
     let places = format!(
         "/var/log/libvirt /etc/libvirt /run/libvirt /var/lib/libvirt/qemu /var/lib/libvirt/images {}",
         artefacts().display()
     );
-    let looked = format!(
+    let list_files = format!(
         "find {places} -type f \\( -size -64M -name '*.log' -o -name '*.xml' -o -name '*.status' -o -name '*.txt' -o -name '*.json' \\) 2>/dev/null"
     );
-    let files = command("bash", &["-c", &looked]).out;
+    let files = command("bash", &["-c", &list_files]).out;
     assert!(
         files.lines().filter(|file| file.contains("ha3-controller-0")).count() >= 2,
-        "console and definition are among\n{files}"
+        "the console log and the definition must be among\n{files}"
     );
-    // What the search must find, in a text with another secret's shape.
+    // A control file that both searches must find: it has the planted word and a line that looks like a key.
     let control = artefacts().join("audit-control.txt");
     std::fs::write(&control, format!("x {planted} y\nclient-key-data: {}\n", "QUJD".repeat(6))).expect("written");
-    for how in [format!("-F -f {}", wanted.display()), format!("-E -e {}", quote(SHAPED))] {
-        let found = command("bash", &["-c", &format!("export LC_ALL=C; {looked} | xargs -r grep -sla {how}")]);
-        // 123: a group of files had none; nothing else went wrong.
+    for how in [format!("-F -f {}", wanted.display()), format!("-E -e {}", quote(SECRET_PATTERN))] {
+        let found = command("bash", &["-c", &format!("export LC_ALL=C; {list_files} | xargs -r grep -sla {how}")]);
+        // xargs exits with 123 if grep found no match in one batch of files, which is not an error.
         assert!(found.code == 0 || found.code == 123, "{}: {}", found.code, found.err);
-        assert_eq!(found.out.trim(), control.display().to_string(), "a key or a token is in");
+        assert_eq!(found.out.trim(), control.display().to_string(), "only the control file may match");
     }
     std::fs::remove_file(control).expect("removed");
 }
 
-/// The journal and the logs of a node. The words are sent in command lines, which no log keeps, as many at a time as fit.
-fn in_logs_of(rig: &Rig, node: &str, words: &BTreeSet<String>, planted: &str) {
+/// Searches a node's journal and logs. The search strings are sent in batches on the command line, which is not logged.
+fn check_node_logs(rig: &Rig, node: &str, words: &BTreeSet<String>, planted: &str) {
     let logs = "{ journalctl -b -o cat; cat /var/log/*.log /run/cloud-init/*.log; } 2>/dev/null";
     rig.on(node, &format!("logger -t ktcw-audit {planted}; journalctl --sync"));
-    // Whole lines of keys and their encodings; the longest shapes hold those of the others.
+    // Search only for strings of up to 44 characters, the length of a 32-byte key in base64.
     let short: Vec<&str> = words.iter().map(String::as_str).filter(|word| word.len() <= 44).collect();
     assert!(short.len() > 200, "{}", short.len());
     for some in short.chunks(1000) {
         let pattern = quote(&some.join("\n"));
         let output = rig.on(
             node,
-            &format!("echo $({logs} | wc -l) $({logs} | grep -acF -e {planted}) $({logs} | grep -acF -e {pattern}) $({logs} | grep -acE -e {})", quote(SHAPED)),
+            &format!("echo $({logs} | wc -l) $({logs} | grep -acF -e {planted}) $({logs} | grep -acF -e {pattern}) $({logs} | grep -acE -e {})", quote(SECRET_PATTERN)),
         );
         let numbers: Vec<u64> = output.split_whitespace().map(|number| number.parse().expect("a number")).collect();
         let [lines, control, keys, shaped] = numbers.as_slice() else { panic!("{node}: {output}") };
-        assert!(*lines > 300 && *control >= 1, "{node}: {output}: the search finds what was put there");
+        assert!(*lines > 300 && *control >= 1, "{node}: {output}: the search must find the planted word");
         assert_eq!((keys, shaped), (&0, &0), "{node}: {output}: lines, control, lines with a key, lines shaped like one");
     }
 }
 
-/// All that the secrets below a directory may be met as.
+/// All strings that would reveal one of the secrets under a directory.
 fn words(dir: &Path) -> BTreeSet<String> {
     secrets(dir).iter().flat_map(|(_, secret)| shapes::words(secret)).collect()
 }
 
-/// The same of what is another node's by its file's name.
-fn words_of_others(dir: &Path, node: &str) -> BTreeSet<String> {
+/// The same, but only for files that are named after a node other than `node`.
+fn words_of_other_nodes(dir: &Path, node: &str) -> BTreeSet<String> {
     let others = |path: &Path| {
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         NODES.iter().any(|other| *other != node && name.contains(other))
@@ -220,7 +223,7 @@ fn words_of_others(dir: &Path, node: &str) -> BTreeSet<String> {
     secrets(dir).iter().filter(|(path, _)| others(path)).flat_map(|(_, secret)| shapes::words(secret)).collect()
 }
 
-/// Keys, kubeconfigs and the configuration with the key of Secrets at rest.
+/// The secret files under a directory: keys, kubeconfigs and the encryption configuration for Secrets.
 fn secrets(dir: &Path) -> Vec<(PathBuf, Secret)> {
     let (mut found, mut todo) = (Vec::new(), vec![dir.to_owned()]);
     while let Some(dir) = todo.pop() {
@@ -244,5 +247,5 @@ fn entries(dir: &Path) -> Vec<PathBuf> {
 }
 
 fn mode(path: &Path) -> u32 {
-    std::fs::metadata(path).expect("there").permissions().mode() & 0o777
+    std::fs::metadata(path).expect("its metadata").permissions().mode() & 0o777
 }

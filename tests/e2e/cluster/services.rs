@@ -5,8 +5,8 @@ use crate::rig::eventually;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// API servers call webhooks and aggregated APIs by their Services, and their machines run no kube-proxy. The witness serves no TLS:
-/// the error that rejects the ConfigMap shows that one of its pods was asked.
+/// API servers call webhooks and aggregated APIs through their Services, although controllers run no kube-proxy. The witness pods
+/// do not serve TLS, so the error that rejects the ConfigMap proves that the request reached one of them.
 #[test]
 fn an_api_server_reaches_a_webhook_by_its_service() {
     let cluster = ready();
@@ -46,7 +46,8 @@ fn an_api_server_reaches_a_webhook_by_its_service() {
     cluster.unchanged();
 }
 
-/// kube-proxy finds the rules of the process before it and must recognise their elements. The second restart finds those of a restart.
+/// A restarted kube-proxy finds the nftables rules of the previous process and must recognise their elements. The second restart
+/// covers rules that a restarted kube-proxy wrote.
 #[test]
 fn services_survive_restarts_of_kube_proxy() {
     let cluster = ready();

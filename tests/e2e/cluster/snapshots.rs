@@ -1,4 +1,4 @@
-//! Snapshots of all machines: what is written after a save is gone after its restore.
+//! Snapshots of all VMs: a restore discards what was written after the save.
 
 use super::{Cluster, NODES, SIZE, ready};
 use crate::excuses::healthy;
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 const CONTROLLERS: [&str; 3] = [NODES[0], NODES[1], NODES[2]];
 
-/// The cluster as the first `up` left it, and how much faster that is than a new one.
+/// `up` restores the cluster as the first `up` left it. Also prints how much faster that is than creating a new one.
 #[test]
 fn up_restores_the_golden_snapshot_after_down() {
     let cluster = ready();
@@ -22,7 +22,7 @@ fn up_restores_the_golden_snapshot_after_down() {
     assert!(!virsh(&["list", "--name"]).exits(0).out.contains("ha3-"), "no machine runs");
     assert!(!virsh(&["net-list", "--all", "--name"]).exits(0).out.contains("ktcw-ha3"), "no network is left");
     cluster.run(&["status"]).exits(0).mentions("ktcw-vm up -c ha3");
-    step("another size does not fit, or would need a new cluster");
+    step("up refuses another size that does not fit the host, and asks before it replaces the cluster");
     let giant = ["up", "--etcd", "7", "--workers", "0", "--controller-mem", "65536", "--yes"];
     cluster.refuses(&giant, Reason::HostUnfit).exits(69);
     cluster.refuses(&["up", "--etcd", "1", "--workers", "0"], Reason::NeedsTerminal).exits(2).mentions("--yes");
@@ -39,7 +39,7 @@ fn up_restores_the_golden_snapshot_after_down() {
 }
 
 #[test]
-fn a_restore_takes_back_what_was_written_after_the_save() {
+fn a_restore_discards_later_writes() {
     let cluster = ready();
     healthy(&cluster);
     put(&cluster, "lab", "before");
@@ -53,7 +53,7 @@ fn a_restore_takes_back_what_was_written_after_the_save() {
         record["snapshot"]["stood_ms"],
         record["snapshot"]["bytes"].as_u64().expect("bytes") >> 20
     ));
-    assert!(record["snapshot"]["skew_at_most_us"].as_u64().expect("a skew") > 0, "it was measured");
+    assert!(record["snapshot"]["skew_at_most_us"].as_u64().expect("a skew") > 0, "the skew must be measured");
     assert_eq!(record["snapshot"]["members"].as_object().map(serde_json::Map::len), Some(3), "{record}");
     put(&cluster, "lab", "after");
     let restored = cluster.run(&["snapshot", "restore", "one"]).exits(0).mentions("random.reseeded");
@@ -61,7 +61,7 @@ fn a_restore_takes_back_what_was_written_after_the_save() {
     assert_eq!(get(&cluster, "lab"), "before");
     clocks_are_right(&cluster, &NODES);
 
-    step("a second restore draws other random numbers");
+    step("a second restore generates different random numbers");
     let first = drawn_since_restore(&cluster, &CONTROLLERS);
     cluster.run(&["snapshot", "restore", "one", "--no-verify"]).exits(0);
     have_nothing_in_common(&first, &drawn_since_restore(&cluster, &CONTROLLERS));

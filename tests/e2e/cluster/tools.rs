@@ -1,4 +1,4 @@
-//! The commands that look at a running cluster or lead into it, and the tours of the program and the README.
+//! The commands that inspect or connect to a running cluster, the program's guided tour, and the tour in the README.
 
 use super::{NODES, ready};
 use crate::rig::{artefacts, command, command_with, eventually, step};
@@ -62,8 +62,8 @@ fn logs_are_merged_by_time_and_can_be_followed() {
     let mut lines = BufReader::new(follow.stdout.take().expect("piped")).lines();
     lines.next().expect("the newest line").expect("text");
     cluster.on("controller-0", "logger ktcw-is-followed");
-    assert!(lines.take(500).any(|line| line.expect("text").contains("ktcw-is-followed")), "a line that was written later");
-    follow.kill().expect("logs is ended");
+    assert!(lines.take(500).any(|line| line.expect("text").contains("ktcw-is-followed")), "logs -f missed a new line");
+    follow.kill().expect("kill logs");
     follow.wait().expect("it ends");
     cluster.unchanged();
 }
@@ -99,7 +99,7 @@ fn ssh_returns_the_exit_code_and_plan_shows_the_files_of_nodes() {
 }
 
 #[test]
-fn the_proxy_leads_to_the_api() {
+fn the_proxy_forwards_to_the_api() {
     let cluster = ready();
     let mut proxy = Command::new(env!("CARGO_BIN_EXE_ktcw-vm"))
         .args(["proxy", "-c", cluster.cluster])
@@ -111,7 +111,7 @@ fn the_proxy_leads_to_the_api() {
     BufReader::new(proxy.stdout.take().expect("piped")).read_line(&mut ready_line).expect("a line");
     let ca = cluster.dir().join("ca.pem").display().to_string();
     let answer = command("curl", &["--silent", "--show-error", "--cacert", &ca, "https://127.0.0.1:6443/"]);
-    proxy.kill().expect("the proxy is ended");
+    proxy.kill().expect("kill the proxy");
     proxy.wait().expect("it ends");
     let answer = answer.exits(0).json();
     assert_eq!((&answer["code"], &answer["reason"]), (&403.into(), &"Forbidden".into()), "{ready_line}");
@@ -144,7 +144,7 @@ fn the_console_opens_a_root_shell() {
         input.write_all(b"\r").and_then(|()| input.flush()).expect("written");
         shows("root@worker-0")
     });
-    // The console repeats the command; the result is not part of it.
+    // The console echoes the command, so look for a result that the command's text does not contain.
     input.write_all(b"echo $((6 * 7))-ktcw\r").and_then(|()| input.flush()).expect("written");
     eventually("a result", Duration::from_secs(30), || shows("42-ktcw"));
     input.write_all(&[0x1d]).and_then(|()| input.flush()).expect("written");
@@ -189,7 +189,7 @@ fn the_tour_of_the_readme_works() {
     {
         assert!(ran.out.contains(part), "{part} is not in\n{}", ran.out);
     }
-    // In the table of `endpoint status` one member is the leader: IS LEADER is the first column with a truth value.
+    // In the table of `endpoint status` one member is the leader: IS LEADER is the first boolean column.
     let leads = |line: &&str| line.split_whitespace().find(|word| ["true", "false"].contains(word)) == Some("true");
     assert_eq!(ran.out.lines().filter(|line| line.contains(":2379")).filter(leads).count(), 1, "{}", ran.out);
     std::fs::write(artefacts().join("tour.txt"), &ran.out).expect("kept");

@@ -1,4 +1,4 @@
-//! What users do on their first day, as on any node: time zones, host ports, log collectors, host directories, a clean shutdown.
+//! Basic features that users expect of any node: time zones, host ports, log collectors, host directories, a graceful shutdown.
 
 use super::ready;
 use crate::rig::{Rig, command, eventually};
@@ -16,7 +16,8 @@ fn a_cron_job_may_name_a_time_zone() {
     cluster.unchanged();
 }
 
-/// A host port, a host directory that is checked, and the links that log collectors read, also after a restart of the kubelet.
+/// Tests a `hostPort`, a `hostPath` volume with a type check, and the symlinks that log collectors read, which must survive a
+/// restart of the kubelet.
 #[test]
 fn pods_have_host_ports_and_directories_and_log_collectors_find_them() {
     let cluster = ready();
@@ -38,11 +39,12 @@ fn pods_have_host_ports_and_directories_and_log_collectors_find_them() {
     cluster.put_back();
 }
 
-/// No server exists: the mount program does, and begins with the version in which every server can read files.
+/// There is no NFS server, so this checks only that `mount.nfs` is installed and starts with NFS 4.1. Some servers return wrong
+/// data with NFS 4.2.
 #[test]
 fn workers_can_mount_nfs() {
     let cluster = ready();
-    // Last it tries NFS 3, for which it starts services that listen.
+    // `mount.nfs` finally falls back to NFS 3, which starts services that listen on ports. Stop them again.
     let mount = cluster.on(
         "worker-0",
         "mount.nfs -v -o retry=0 127.0.0.1:/volume /mnt 2>&1; systemctl stop rpc-statd rpcbind.socket rpcbind 2>&1",
@@ -105,7 +107,7 @@ fn until_ready(rig: &Rig, pod: &str) {
     rig.run(&["kubectl", "wait", "--for=condition=Ready", &format!("pod/{pod}"), &timeout]).exits(0);
 }
 
-/// Applies a manifest, with the image that the cluster's own pods have.
+/// Applies a manifest after replacing `IMAGE` with the image of the witness pods.
 fn apply(rig: &Rig, manifest: &str) {
     let image = "jsonpath={.spec.template.spec.containers[0].image}";
     let image = rig.run(&["kubectl", "-n", "ktcw-system", "get", "ds", "witness", "-o", image]).exits(0).out;

@@ -1,9 +1,9 @@
-//! All drills of the catalogue, a crash in every kind of fault, and faults that end although the program was killed.
-//! The tables are kept in `target/bench`.
+//! Runs every drill in the catalogue, kills the program during every kind of fault, and checks that faults end even after the
+//! program was killed. The tables are saved in `target/bench`.
 
 use crate::drill_runs::{REPEATS, drilled, in_figures};
 use crate::emulated::MEMBERS;
-use crate::excuses::{crashed_in, crashes_during, excuse, healthy, of_the_host, only_late, reasons};
+use crate::excuses::{caused_by_the_host, crashed_in, crashes_during, excuse, healthy, only_late, reasons};
 use crate::killed_drills::{ALL, killed_and_repaired, kinds_without_a_row};
 use crate::rig::{Remove, Rig, eventually, keep, libvirt_names, mode, step, virsh};
 use crate::running_drill::{CONTROLLERS, RunningDrill, on, residue};
@@ -11,33 +11,33 @@ use ktcw_drill::run::options::HOLDING;
 use serde_json::json;
 use std::time::Duration;
 
-/// Each leaves something that a timer in the guest takes away: a stopped and a paused unit, rules, a queue, a frozen disk, a
-/// clock, a certificate.
-const TIMED: [&str; 7] =
+/// Drills whose fault a timer in the guest undoes: a stopped unit, a paused unit, nftables rules, a netem qdisc, a frozen disk, a
+/// skewed clock and an expired certificate.
+const UNDONE_BY_TIMERS: [&str; 7] =
     ["leader-stop", "leader-pause", "isolate-leader", "slow-link", "stalled-disk", "clock-skew", "cert-expiry"];
-/// What `down` meets besides a suspended machine and one without power, which only this computer can undo: a frozen disk, rules.
-const IN_FORCE: [&str; 2] = ["stalled-disk", "isolate-leader"];
+/// Faults inside the guests that `down` must cope with: a frozen disk and nftables rules. `undone_by_the_host` has the others.
+const GUEST_FAULTS: [&str; 2] = ["stalled-disk", "isolate-leader"];
 /// leader-power-off for clusters in which no other API server can take over.
 const MEMBER_POWER_OFF: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/member-power-off.toml");
 
-/// Where machines are emulated, under one API server: three would take all of the processors.
+/// The flags for three etcd members. Under emulation they have one API server, because three would use all the CPUs.
 fn three_members() -> &'static [&'static str] {
     if mode() == "tcg" { &MEMBERS } else { &["--etcd", "3", "--workers", "0"] }
 }
 
-/// A suspended machine, and one without power: drills that fit `three_members`.
-fn undone_from_outside() -> [&'static str; 2] {
+/// Drills that suspend or power off a VM, which only the host can undo. They work on a `three_members` cluster.
+fn undone_by_the_host() -> [&'static str; 2] {
     ["leader-freeze", if mode() == "tcg" { MEMBER_POWER_OFF } else { "leader-power-off" }]
 }
 
-/// What `up` of 3 + 2 takes where machines run at native speed.
-const NATIVELY: Duration = Duration::from_secs(45);
+/// How long `up` takes for three controllers and two workers at native speed.
+const NATIVE_UP_TIME: Duration = Duration::from_secs(45);
 
 #[test]
 fn every_drill_of_the_catalogue_passes() {
     let rig = Rig::native("catalogue");
     let _guard = Remove(&rig);
-    let slow_host = rig.up(&["--etcd", "3", "--workers", "2"]).exits(0).took > NATIVELY * 3 / 2;
+    let slow_host = rig.up(&["--etcd", "3", "--workers", "2"]).exits(0).took > NATIVE_UP_TIME * 3 / 2;
     healthy(&rig);
     let (ran, crashes) = crashes_during(&rig, || rig.run(&["drill", "run", "all", "--seed", "11", "--format", "json"]));
     keep("drill-run-all.json", &ran.out);
@@ -58,7 +58,7 @@ fn every_drill_of_the_catalogue_passes() {
         if run["result"] == "pass" {
             continue;
         }
-        // A crash excuses the run that it befell, and no other.
+        // A crash excuses only the run in which it happened.
         match excuse(run, crashed_in(run, &runs[i + 1..], &crashes)) {
             Some(_) => again.push(name),
             None if slow_host && only_late(run) => again.push(name),
@@ -68,37 +68,37 @@ fn every_drill_of_the_catalogue_passes() {
     keep("drill-run-all.txt", &table);
     assert_eq!(failed, Vec::<&str>::new(), "{table}\n{}", ran.err);
     let catalogue = ktcw_drill::model::catalogue::built_in().expect("the catalogue");
-    assert_eq!(runs.len(), catalogue.len(), "all of them ran: {table}");
-    again.iter().for_each(|name| step(&format!("once more, {}", drilled(&rig, name, &[]))));
+    assert_eq!(runs.len(), catalogue.len(), "every drill must run: {table}");
+    again.iter().for_each(|name| step(&format!("retried: {}", drilled(&rig, name, &[]))));
     assert_eq!(rig.repair(), Vec::<String>::new());
     assert_eq!(residue(&rig), Vec::<String>::new());
     rig.verifies();
 }
 
 #[test]
-fn killed_in_the_middle_of_any_fault_nothing_is_left() {
-    assert_eq!(kinds_without_a_row().into_iter().collect::<Vec<_>>(), Vec::<String>::new(), "every kind of fault is killed");
+fn a_drill_killed_during_any_fault_is_fully_repaired() {
+    assert_eq!(kinds_without_a_row().into_iter().collect::<Vec<_>>(), Vec::<String>::new(), "fault kinds without a row");
     let rig = Rig::native("crashes");
     let _guard = Remove(&rig);
     rig.up(&["--etcd", "3", "--workers", "2"]).exits(0);
     let first = std::env::var("KTCW_E2E_ROW").map_or(1, |row| row.parse::<usize>().expect("KTCW_E2E_ROW is a row's number"));
-    step(&format!("rows {first} to {} (KTCW_E2E_ROW begins at another)", ALL.len()));
+    step(&format!("rows {first} to {} (KTCW_E2E_ROW sets the first row)", ALL.len()));
     ALL.iter().skip(first - 1).for_each(|row| killed_and_repaired(&rig, *row));
     rig.verifies();
 }
 
 /// The program is killed and no command repairs the fault: timers in the guests do.
 #[test]
-fn nobody_repairs_and_the_guests_do() {
+fn guest_timers_repair_a_killed_drill() {
     let rig = Rig::native("timers");
     let _guard = Remove(&rig);
     rig.up(three_members()).exits(0);
-    for name in TIMED {
+    for name in UNDONE_BY_TIMERS {
         healthy(&rig);
         RunningDrill::at(&rig, name, HOLDING, 1).end("KILL");
-        // The timers themselves, and what they keep, are there until they have gone off.
+        // The timers and their files count as leftovers until the timers have fired.
         let left = || CONTROLLERS.iter().flat_map(|node| on(&rig, node)).collect::<Vec<String>>();
-        assert!(!left().is_empty(), "{name} is in force");
+        assert!(!left().is_empty(), "the fault of {name} must be active");
         let took = eventually("the guests have repaired themselves", Duration::from_secs(240), || left().is_empty());
         step(&format!("{name}: repaired by timers after {:.0} s", took.as_secs_f64()));
         rig.run(&["drill", "repair"]).exits(0).mentions(name);
@@ -106,26 +106,26 @@ fn nobody_repairs_and_the_guests_do() {
     healthy(&rig);
 }
 
-/// The same where no guest can: the watch that the run has set over itself outlives it, and repairs.
+/// The same for faults that no guest can undo: the drill's watchdog outlives the killed program and repairs them.
 #[test]
-fn nobody_repairs_and_the_watch_does() {
+fn the_watchdog_repairs_a_killed_drill() {
     let rig = Rig::native("watched");
     let _guard = Remove(&rig);
     rig.up(three_members()).exits(0);
-    // A machine that was without power boots before its fault counts as repaired, and an emulated one takes minutes for that.
+    // A VM that was powered off must boot before its fault counts as repaired, which takes minutes under emulation.
     let timeout = Duration::from_secs(if mode() == "tcg" { 900 } else { 120 });
-    for name in undone_from_outside() {
+    for name in undone_by_the_host() {
         healthy(&rig);
         RunningDrill::at(&rig, name, HOLDING, 1).end("KILL");
         let running = || virsh(&["list", "--state-running", "--name"]).exits(0).out.split_whitespace().count();
-        assert_eq!(running(), 2, "{name} is in force");
+        assert_eq!(running(), 2, "the fault of {name} must be active");
         let took = eventually("all machines run again", Duration::from_secs(240), || running() == 3);
-        step(&format!("{name}: repaired by the watch after {:.0} s", took.as_secs_f64()));
+        step(&format!("{name}: repaired by the watchdog after {:.0} s", took.as_secs_f64()));
         healthy(&rig);
-        // It looks after clocks and keys when the machines run again, and the cluster is its own until then.
-        // The first repair that is let in must find nothing: it would mend what the watch has missed.
+        // Once the VMs run again, the watchdog cleans up clocks and keys, and it holds the cluster's lock until it is done. The
+        // first `drill repair` that gets the lock must find nothing: anything it repairs is something the watchdog missed.
         let mut repair = rig.run_json(&["drill", "repair"]);
-        eventually("the watch has ended", timeout, || {
+        eventually("the watchdog has exited", timeout, || {
             if repair.code == 75 {
                 repair = rig.run_json(&["drill", "repair"]);
             }
@@ -137,9 +137,9 @@ fn nobody_repairs_and_the_watch_does() {
 }
 
 #[test]
-fn down_takes_whatever_a_killed_drill_has_left() {
+fn down_removes_a_cluster_with_an_active_fault() {
     let before = libvirt_names();
-    for name in undone_from_outside().into_iter().chain(IN_FORCE) {
+    for name in undone_by_the_host().into_iter().chain(GUEST_FAULTS) {
         let rig = Rig::native("downed");
         let _guard = Remove(&rig);
         rig.up(three_members()).exits(0);
@@ -166,8 +166,8 @@ fn leader_kill_passes_five_times_and_its_reports_are_valid() {
     step(&format!("write gap, µs: {}", series["series"][0]["write_gap"]));
     for run in runs.iter().filter(|run| run["result"] != "pass") {
         let reasons = reasons(run);
-        assert!(run["result"] == "invalid" && of_the_host(&reasons), "{run}");
-        step(&format!("{reasons:?}: once more"));
+        assert!(run["result"] == "invalid" && caused_by_the_host(&reasons), "{run}");
+        step(&format!("{reasons:?}: retrying"));
         step(&drilled(&rig, "leader-kill", &[]));
     }
     assert_eq!(ran.code, if series["series"][0]["passed"] == 5 { 0 } else { 4 });
@@ -176,13 +176,13 @@ fn leader_kill_passes_five_times_and_its_reports_are_valid() {
     rig.run(&["drill", "report", &name]).exits(0).mentions("leader-kill");
     let page = rig.run(&["drill", "report", &name, "--html"]).exits(0).out;
     let html = std::fs::read_to_string(page.trim()).expect("the page");
-    assert!(html.contains("<svg") && !html.contains("http://"), "one page that needs nothing else");
+    assert!(html.contains("<svg") && !html.contains("http://"), "the page must be self-contained");
     keep("leader-kill-vm.html", &html);
     let other = series["runs"][0]["run"].as_str().expect("a name").to_owned();
     rig.run(&["drill", "report", "--compare", &other, &name]).exits(0).mentions("leader-kill");
     rig.run(&["drill", "report", "nothing"]).exits(2).mentions(&name);
 
-    step("its JSON is what the schema says");
+    step("the JSON report matches the schema");
     let schema = rig.run(&["drill", "report", "--schema"]).exits(0).json();
     let report = rig.run(&["drill", "report", &name, "--format", "json"]).exits(0).json();
     assert_eq!(report["judgement"]["result"], "pass");
@@ -192,12 +192,12 @@ fn leader_kill_passes_five_times_and_its_reports_are_valid() {
 
     step("a time limit that no run can meet fails the drill");
     let gated = || rig.run(&["drill", "run", "leader-kill", "--gate", "write_gap=1 ms"]);
-    let ran = (0..=REPEATS).map(|_| gated()).find(|ran| ran.code != 4).expect("a run that proves something");
+    let ran = (0..=REPEATS).map(|_| gated()).find(|ran| ran.code != 4).expect("a conclusive run");
     ran.exits(3);
     a_drill_from_a_file(&rig);
 }
 
-/// As a user begins: a drill of the catalogue as it is printed, under another name.
+/// Starts a custom drill the way a user would: prints one from the catalogue as TOML, which renames it, and runs that file.
 fn a_drill_from_a_file(rig: &Rig) {
     step("a drill from a file");
     let own = rig.run(&["drill", "list", "move-leader", "--toml"]).exits(0).out;

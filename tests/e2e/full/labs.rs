@@ -1,4 +1,4 @@
-//! Every lab is started, solved and taken back, and a start and a reset that are killed are finished by the next.
+//! Starts, solves and resets every lab, and checks that the next command completes a killed `lab start` or `lab reset`.
 
 use crate::excuses::healthy;
 use crate::lab_runs::solved;
@@ -15,7 +15,7 @@ fn every_lab_is_solved_by_its_solution() {
     rig.up(&["--etcd", "3", "--workers", "1"]).exits(0);
     let listed = rig.run(&["lab", "list", "--format", "json"]).exits(0).json();
     let names: Vec<&str> = listed.as_array().expect("labs").iter().map(|lab| lab["name"].as_str().expect("a name")).collect();
-    // One of them, or some, for who works on a lab.
+    // A comma-separated list of labs to run, for someone who is working on a lab.
     let wanted = std::env::var("KTCW_E2E_LABS").unwrap_or_default();
     let chosen: Vec<&&str> =
         names.iter().filter(|name| wanted.is_empty() || wanted.split(',').any(|one| one == **name)).collect();
@@ -30,25 +30,25 @@ fn every_lab_is_solved_by_its_solution() {
 }
 
 #[test]
-fn a_start_and_a_reset_that_are_killed_are_finished_by_the_next() {
+fn a_killed_lab_start_or_reset_can_be_repeated() {
     let rig = Rig::native("labs-killed");
     let _guard = Remove(&rig);
     rig.up(&["--etcd", "1", "--workers", "0"]).exits(0);
     let lab = "scheduler-kubeconfig";
-    eventually("the cluster is well", Duration::from_secs(120), || rig.not_passing().0 == 0);
+    eventually("the cluster is healthy", Duration::from_secs(120), || rig.not_passing().0 == 0);
 
-    step("killed while it saves: nothing is broken, and a reset says so");
+    step("lab start is killed while saving: nothing is broken yet, so lab reset restores nothing");
     rig.killed_in(&["lab", "start", lab], ClusterStep::CaptureSnapshot);
     rig.refuses(&["lab", "check"], Reason::Unfinished).exits(1);
     assert_eq!(rig.run_json(&["lab", "reset"]).exits(0).json()["restored"], false);
-    eventually("all goes on", Duration::from_secs(120), || rig.not_passing().0 == 0);
+    eventually("the cluster is healthy again", Duration::from_secs(120), || rig.not_passing().0 == 0);
 
-    step("killed while it saves, and begun again");
+    step("lab start is killed while saving, then repeated");
     rig.killed_in(&["lab", "start", lab], ClusterStep::CaptureSnapshot);
-    eventually("it begins", Duration::from_secs(180), || rig.run(&["lab", "start", lab]).code == 0);
+    eventually("the lab starts", Duration::from_secs(180), || rig.run(&["lab", "start", lab]).code == 0);
     rig.run(&["lab", "reset"]).exits(0);
 
-    step("killed while it breaks things, then on its way back to a new beginning, and begun again");
+    step("lab start is killed while breaking the cluster, then while reverting to start over, then repeated");
     rig.killed_in(&["lab", "start", lab], NamedStep::Lab.of(lab));
     rig.refuses(&["lab", "start", "nospace"], Reason::LabOpen).exits(1);
     rig.killed_in(&["lab", "start", lab], ClusterStep::RevertMachines);
@@ -56,7 +56,7 @@ fn a_start_and_a_reset_that_are_killed_are_finished_by_the_next() {
     rig.run(&["lab", "start", lab]).exits(0);
     rig.run(&["lab", "check"]).exits(3);
 
-    step("killed while it goes back, and finished");
+    step("lab reset is killed while reverting, then repeated");
     rig.killed_in(&["lab", "reset"], ClusterStep::RevertMachines);
     rig.refuses(&["lab", "check"], Reason::Unfinished).exits(1);
     assert_eq!(rig.run_json(&["lab", "reset"]).exits(0).json()["restored"], true);

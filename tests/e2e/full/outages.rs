@@ -46,7 +46,7 @@ fn stop_keeps_a_quorum_and_a_snapshot_is_restored_from_off() {
     rig.up(&SIZE).exits(0);
     healthy(&rig);
     rig.run(&["snapshot", "save", "one"]).exits(0);
-    step("a cluster that is not healthy is not saved; that takes two minutes, in which it could become healthy");
+    step("snapshot save refuses an unhealthy cluster, after waiting two minutes for it to recover");
     rig.on("controller-2", "systemctl stop kube-scheduler");
     rig.refuses(&["snapshot", "save", "two"], Reason::Unhealthy)
         .exits(3)

@@ -42,7 +42,7 @@ fn an_idle_deployment_scales_up_on_memory(rig: &Rig) {
 
 fn pulls_go_through_the_proxy(rig: &Rig) {
     let proxy = TcpListener::bind((rig.plan()["network"]["gateway"].as_str().expect("an address"), 0)).expect("a port");
-    proxy.set_nonblocking(true).expect("set");
+    proxy.set_nonblocking(true).expect("a socket option");
     let config = tempfile::NamedTempFile::new().expect("a file");
     let url = format!("http://jane:p%40ss@{}", proxy.local_addr().expect("an address"));
     std::fs::write(&config, format!("pull-proxy.url = '{url}'")).expect("written");
@@ -52,7 +52,7 @@ fn pulls_go_through_the_proxy(rig: &Rig) {
     let mut request: Vec<String> = Vec::new();
     eventually("containerd connects to the proxy", TIMEOUT, || {
         if let Ok((stream, _)) = proxy.accept() {
-            stream.set_read_timeout(Some(Duration::from_secs(5))).expect("set");
+            stream.set_read_timeout(Some(Duration::from_secs(5))).expect("a socket option");
             request = BufReader::new(stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
         }
         !request.is_empty()

@@ -8,12 +8,12 @@ use ktcw_model::step::ClusterStep;
 use ktcw_ops::Reason;
 use std::time::Duration;
 
-/// All machines lose power while a client writes, and this computer's network and pools are off too, as after its reboot.
+/// All VMs lose power while a client writes. libvirt's network and pools are stopped too, as after a reboot of the host.
 #[test]
 fn a_power_failure_of_all_machines_loses_no_acknowledged_write() {
     let cluster = ready();
     let ((), acknowledged) = written_while(&cluster, "acked-", 0, || {
-        // Each write starts the program: on a busy computer ten of them take a while.
+        // Each write starts the program, so on a busy host ten writes take a while.
         eventually("ten writes", Duration::from_secs(120), || there(&cluster, "acked-").len() >= 10);
         for node in NODES {
             virsh(&["destroy", &format!("ha3-{node}")]).exits(0);
@@ -30,7 +30,7 @@ fn a_power_failure_of_all_machines_loses_no_acknowledged_write() {
     cluster.put_back();
 }
 
-/// etcd's own snapshots can be restored also when members have lost their data.
+/// etcd's own snapshots can be restored even when members have lost their data.
 #[test]
 fn a_snapshot_of_etcd_is_restored_into_members_without_data() {
     let cluster = ready();
@@ -44,8 +44,8 @@ fn a_snapshot_of_etcd_is_restored_into_members_without_data() {
     put(&cluster, "store", "written after");
     cluster.on("controller-1", "systemctl stop etcd && rm -rf /var/lib/etcd/data");
     let file = cluster.dir().join("etcd-snapshots/store.db");
-    let whole = std::fs::read(&file).expect("the store");
-    assert_eq!(std::os::unix::fs::MetadataExt::mode(&file.metadata().expect("there")) & 0o777, 0o600);
+    let whole = std::fs::read(&file).expect("the etcd snapshot");
+    assert_eq!(std::os::unix::fs::MetadataExt::mode(&file.metadata().expect("its metadata")) & 0o777, 0o600);
     let mut broken = whole.clone();
     broken[700] ^= 1;
     std::fs::write(&file, broken).expect("written");
@@ -62,7 +62,8 @@ fn a_snapshot_of_etcd_is_restored_into_members_without_data() {
     cluster.put_back();
 }
 
-/// The program is killed while machines are saved: they are paused then, and the next save removes what is incomplete.
+/// Killing the program while it saves the VMs leaves them paused. The incomplete snapshot is not listed, and is gone after
+/// `resume`.
 #[test]
 fn a_killed_save_leaves_the_machines_paused_and_no_snapshot() {
     let cluster = ready();
@@ -70,7 +71,7 @@ fn a_killed_save_leaves_the_machines_paused_and_no_snapshot() {
     let list = || cluster.snapshots().iter().map(|one| one["snapshot"]["name"].to_string()).collect::<Vec<_>>();
     let before = list();
     cluster.killed_in(&["snapshot", "save", "half"], ClusterStep::CaptureSnapshot);
-    // libvirt finishes what it has begun.
+    // libvirt completes the jobs that it has already started.
     eventually("no machine is busy", Duration::from_secs(60), || {
         NODES.iter().all(|node| virsh(&["domjobinfo", &format!("ha3-{node}")]).out.contains("None"))
     });

@@ -57,12 +57,12 @@ fn settings_reach_every_node_of_a_running_cluster() {
         cluster.on_each(&controllers, audited).iter().any(|count| count != "0")
     });
 
-    // From the mirror, with its CA and login.
+    // The image is pulled from the mirror, using its CA and login.
     cluster.run(&["kubectl", "run", "hello", "--image", "hello:2"]).exits(0);
     cluster.run(&["kubectl", "wait", "--for=condition=Ready", "pod/hello", "--timeout=60s"]).exits(0);
 
     assert!(up(&cluster, place, "").exits(0).changed_nothing());
-    // Larger workers, one after the other. The pod has no controller, so it must stay.
+    // `up` resizes the workers one at a time. The pod has no controller to recreate it, so it must not be evicted.
     let node = cluster.run(&["kubectl", "get", "pod", "hello", "-o", "jsonpath={.spec.nodeName}"]).exits(0).out;
     cluster.run(&["up", "--no-golden", "--worker-mem", "1280"]).exits(0);
     for memory in cluster.on_each(&["worker-0", "worker-1"], "free -m | awk '/^Mem/ { print $2 }'") {
@@ -75,7 +75,7 @@ fn settings_reach_every_node_of_a_running_cluster() {
     cluster.removed();
 }
 
-/// A registry with TLS and a login, on the address at which the machines reach this computer.
+/// A registry with TLS and a login, listening on the address at which the VMs reach the host.
 struct Registry {
     process: Child,
     address: String,
