@@ -64,6 +64,9 @@ impl Printer<'_> {
                 render::print_line(&format!("      save snapshot {}", upgrade.snapshot().map_err(OpError::failed)?));
             }
             (1..).zip(steps).for_each(|(number, step)| render::print_line(&format!("  {number:>2}. {step}")));
+            if prepared.interrupts_api() {
+                render::print_line("\nThis cluster is not highly available, so its API does not answer during some steps.");
+            }
             render::print_line(if obstacles.is_empty() && !prepared.is_midway { "\nNo obstacles found.\n" } else { "" });
         }
         Ok(())
@@ -130,6 +133,7 @@ pub fn versions(global: &Global) -> Result<u8, OpError> {
     }
     render::print_line(&format!(
         "{table}\n\nEach tested Kubernetes version works with each tested etcd version.\n\
+         An upgrade can go to the next minor version, but cannot skip one.\n\
          You can also choose another patch release. A version is built when it is first used."
     ));
     Ok(exit::OK)

@@ -78,7 +78,7 @@ fn a_cluster_is_upgraded_under_load_and_goes_back() {
     let mut result = attempt();
     if consoles.crashes() > crashes && !result.as_ref().is_some_and(|(_, failed_at)| failed_at.is_empty()) {
         step("the test kernel crashed during the upgrade: going back for a second attempt");
-        rig.run(&["upgrade", "--back"]).exits(0);
+        rig.run(&["upgrade", "--back", "--yes"]).exits(0);
         result = attempt();
     }
     let (answered, failed_at) = result.expect("the test kernel does not crash in both attempts");
@@ -87,7 +87,8 @@ fn a_cluster_is_upgraded_under_load_and_goes_back() {
     rig.refuses(&["upgrade", "--etcd-version", "3.6"], Reason::VersionSkew).exits(2).mentions("3.7").mentions("upgrade --back");
 
     rig.run(&["kubectl", "create", "configmap", "later"]).exits(0);
-    let back = rig.run(&["upgrade", "--back"]).exits(0);
+    rig.refuses(&["upgrade", "--back"], Reason::NeedsTerminal).exits(2);
+    let back = rig.run(&["upgrade", "--back", "--yes"]).exits(0);
     step(&format!("{answered} requests were answered; --back took {:.1} s", back.took.as_secs_f64()));
     runs(&rig, "1.36", "3.6");
     rig.run(&["kubectl", "get", "configmap", "later"]).exits(1).mentions("NotFound");

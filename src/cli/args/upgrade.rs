@@ -22,7 +22,7 @@ pub struct UpgradeArgs {
     /// Restore the snapshot from before the last upgrade; discards everything written since
     #[arg(long, conflicts_with_all = ["kubernetes", "etcd_version"])]
     pub back: bool,
-    /// With --back: downgrade node by node instead, and keep all data
+    /// With --back: downgrade node by node instead, and keep etcd's data
     #[arg(long, requires = "back", conflicts_with_all = ["kubernetes", "etcd_version"])]
     pub keep_data: bool,
     /// Stop after N steps, to examine a cluster with mixed versions

@@ -28,7 +28,7 @@ fn upgrades_there_and_back() {
     let old_up_s = rig.up(&[SIZE, OLD].concat()).exits(0).took.as_secs_f64();
     let round = |number| {
         let there = upgrade_unless_crashed(&rig, &[]);
-        let back = rig.run(&["upgrade", "--back"]).exits(0);
+        let back = rig.run(&["upgrade", "--back", "--yes"]).exits(0);
         let seconds =
             there.map(|there| [there.seconds, back.took.as_secs_f64(), write_gap(&there.figures), api_gap(&there.figures)]);
         step(&format!("round {number}: upgrade, back, write gap and API gap in seconds: {seconds:.2?}"));

@@ -6,7 +6,7 @@ use crate::shop;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-/// The pages in an order that lets each use what the earlier ones left, and the commands that prepare each page.
+/// The pages, each with a command that prepares for it. They run in this order, so each can use what earlier pages left.
 const GUIDE: [(&str, &str); 9] = [
     ("drills.md", "true"),
     ("troubleshooting.md", "true"),
@@ -25,7 +25,7 @@ const STANDALONE: [(&str, &str); 3] = [("formats.md", "true"), ("forks.md", "tru
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/");
 
 /// Where the test differs from the text.
-const REPLACEMENTS: [(&str, &str); 14] = [
+const REPLACEMENTS: [(&str, &str); 15] = [
     // `full::drills` runs all drills and the long series.
     ("drill run all", "drill run bridge"),
     ("--repeat 30", "--repeat 1"),
@@ -37,6 +37,7 @@ const REPLACEMENTS: [(&str, &str); 14] = [
     ("--server https://lab.example:6443", "--server https://127.0.0.1:6443 --tls-server-name lab.example"),
     // There is no terminal.
     ("ktcw-vm down", "ktcw-vm down --yes"),
+    ("--back", "--back --yes"),
     ("node remove", "node remove --yes"),
     ("lab.backup", "lab.backup --passphrase-file passphrase"),
     // New clusters need the test's accelerator and kernel.
@@ -47,7 +48,7 @@ const REPLACEMENTS: [(&str, &str); 14] = [
     ("bin/ktcw-vm", "ktcw-vm"),
 ];
 
-/// The reader's image `hello:1`, as a file and from a stand-in for docker.
+/// Creates the reader's files: the image `hello:1` as an archive, a fake `docker` that prints it, and a passphrase.
 const READER_FILES: &str = r#"skopeo copy --quiet "docker-archive:$ARCHIVE" docker-archive:hello.tar:hello:1
 printf '#!/bin/sh\n[ "$*" = "image save hello:1" ] && cat hello.tar\n' >docker && chmod +x docker
 echo sesame >passphrase"#;
@@ -75,7 +76,10 @@ impl Drop for Background {
 #[test]
 fn every_page_with_commands_is_tested() {
     for page in command("grep", &["-rl", "--include=*.md", r"^\$ ", DOCS]).exits(0).out.lines() {
-        assert!(GUIDE.iter().chain(&STANDALONE).any(|(name, _)| page == format!("{DOCS}{name}")), "{page} is in no list");
+        assert!(
+            GUIDE.iter().chain(&STANDALONE).any(|(name, _)| page == format!("{DOCS}{name}")),
+            "{page} is in neither GUIDE nor STANDALONE"
+        );
     }
 }
 
@@ -122,7 +126,7 @@ fn run_pages(size: &[&str], pages: &[(&str, &str)]) {
             }
             let ran = shell(&line);
             step(&format!("{name}: {line}: exit {} after {:.0} s", ran.code, ran.took.as_secs_f64()));
-            // A drill works if it reaches a verdict. Whether a busy host meets its limits is the subject of `full::drills`.
+            // A drill works if it reaches a verdict. `full::drills` tests whether drills meet their limits.
             if ran.code != 0 && !(line.contains("drill run") && [3, 4].contains(&ran.code)) {
                 step(&format!("{}{}", ran.out, ran.err));
                 failed.push(line);

@@ -56,11 +56,27 @@ fn a_large_cluster_is_upgraded_although_the_command_dies_in_each_phase() {
     healthy(&rig);
     rig.killed_at(&["upgrade"], "restarting etcd");
     rig.refuses(&["node", "add"], Reason::Unfinished).exits(1).mentions("ktcw-vm upgrade");
+    let snapshot = rig.snapshots()[0]["snapshot"]["name"].take();
+    rig.refuses(&["snapshot", "delete", snapshot.as_str().expect("a name")], Reason::Unfinished).exits(1);
     assert!(rig.interrupted_at(&["upgrade"], "restarting kube-apiserver").contains("ktcw-vm upgrade --back"));
     rig.killed_at(&["upgrade"], "restarting kubelet");
     virsh(&["destroy", "large-worker-0"]).exits(0);
     upgrade(&rig, &[]);
     runs(&rig, "1.37", "3.7");
+}
+
+/// No other test runs the new Kubernetes with the old etcd, which `ktcw-vm versions` promises.
+#[test]
+fn a_single_node_upgrades_kubernetes_before_etcd() {
+    let rig = Rig::native("single");
+    let _guard = Remove(&rig);
+    rig.up(&[&["--etcd", "1", "--workers", "1", "--addons", "none"][..], &OLD].concat()).exits(0);
+    upgrade(&rig, &["--kubernetes", "1.37"]);
+    runs(&rig, "1.37", "3.6");
+    upgrade(&rig, &[]);
+    runs(&rig, "1.37", "3.7");
+    rig.run(&["upgrade", "--back", "--yes"]).exits(0);
+    runs(&rig, "1.37", "3.6");
 }
 
 #[test]

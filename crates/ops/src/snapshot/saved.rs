@@ -5,10 +5,12 @@ use crate::env::Env;
 use crate::error::OpError;
 use crate::lab::open as lab;
 use crate::preconditions::{self, Command};
+use crate::reason::Reason;
 use crate::session::Session;
 use crate::snapshot::lookup::{context, named};
 use crate::snapshot::record::{Name, Record, invalidation_warning};
 use crate::snapshot::{etcd, golden_record};
+use crate::upgrade::record::Upgrade;
 use ktcw_state::ClusterDir;
 
 /// The snapshot of that name, if it has only etcd's data.
@@ -35,6 +37,11 @@ pub async fn delete(env: &Env, name: &Name) -> Result<String, OpError> {
     }
     let wrong = |session: &Session| {
         preconditions::check(Command::DeleteSnapshot, &session.dir)?;
+        if Upgrade::unfinished(&session.dir.history()?).is_some_and(|upgrade| upgrade.snapshot().as_ref() == Ok(name)) {
+            return Err(OpError::failed(format!("the unfinished upgrade needs snapshot {name} to go back"))
+                .reason(Reason::Unfinished)
+                .hint(preconditions::unfinished_upgrade_hint(env.cluster.as_str())));
+        }
         match exists(&session.dir)? {
             true if lab::needs(&session.dir, name)? => preconditions::check(Command::RestoreSnapshot, &session.dir),
             true => Ok(()),

@@ -108,7 +108,8 @@ impl NodeUpgrader<'_> {
         let was_cordoned = self.upgrade.cordoned.contains(node);
 
         let ready_before = wait("listed: pods", deadline, ready_pods).await?;
-        if self.upgrade.drains(&self.plan, node) {
+        // The plan changes after the drain. So either that is done, or a rollback finds the node unchanged.
+        if self.plan.releases_of(node).kubernetes != step.to && self.upgrade.drains(&self.plan, node) {
             context.env.status("      draining");
             cordon(true).await?;
             let drain = || async {

@@ -162,16 +162,44 @@ impl Inspection<'_> {
         let (api, plan) = (self.cluster.session.api()?, &self.cluster.session.plan);
         let list = api.get_json(plan.network.vip, "/apis/policy/v1/poddisruptionbudgets", plan.timers.probe_deadline()).await?;
         let budgets = list["items"].as_array().into_iter().flatten();
-        let blocking =
-            budgets.filter(|budget| budget["status"]["disruptionsAllowed"] == 0 && budget["status"]["currentHealthy"] != 0);
         let obstacle = |budget: &serde_json::Value| {
             let [namespace, name] =
                 ["namespace", "name"].map(|field| one_line(budget["metadata"][field].as_str().unwrap_or_default()));
             OpError::failed(format!(
                 "the PodDisruptionBudget {namespace}/{name} allows no eviction, so a worker cannot be drained"
             ))
-            .hint("add a replica, or relax the budget")
+            .hint("add a replica, repair the pods that are not ready, or relax the budget")
         };
-        Ok(blocking.map(obstacle).collect())
+        Ok(budgets.filter(|budget| blocks_drain(budget)).map(obstacle).collect())
+    }
+}
+
+/// Whether a PodDisruptionBudget forbids an eviction. By default, an unmet budget also protects pods that are not ready.
+fn blocks_drain(budget: &serde_json::Value) -> bool {
+    let count = |field: &str| budget["status"][field].as_u64().unwrap_or_default();
+    let protects_unready = budget["spec"]["unhealthyPodEvictionPolicy"] != "AlwaysAllow" && count("desiredHealthy") > 0;
+    count("disruptionsAllowed") == 0 && (count("currentHealthy") > 0 || (count("expectedPods") > 0 && protects_unready))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_budget_blocks_a_drain_if_it_protects_a_pod() {
+        for (policy, [pods, ready, desired, allowed], blocks) in [
+            (None, [2, 2, 1, 1], false),
+            (None, [1, 1, 1, 0], true),
+            (None, [0, 0, 1, 0], false),
+            (None, [2, 0, 1, 0], true),
+            (Some("AlwaysAllow"), [2, 0, 1, 0], false),
+            (Some("AlwaysAllow"), [2, 1, 1, 0], true),
+        ] {
+            let budget = serde_json::json!({
+                "spec": { "unhealthyPodEvictionPolicy": policy },
+                "status": { "expectedPods": pods, "currentHealthy": ready, "desiredHealthy": desired, "disruptionsAllowed": allowed },
+            });
+            assert_eq!(blocks_drain(&budget), blocks, "{budget}");
+        }
     }
 }

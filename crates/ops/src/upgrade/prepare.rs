@@ -8,17 +8,19 @@ use crate::error::{Kind, OpError};
 use crate::preconditions::{self, Command};
 use crate::reason::Reason;
 use crate::session::Session;
+use crate::snapshot::lookup::shown_time;
 use crate::snapshot::rewind::{Restored, may_restore, restore_record};
 use crate::upgrade::etcd;
 use crate::upgrade::obstacles::Inspection;
 use crate::upgrade::record::Upgrade;
-use crate::upgrade::steps::{Leaders, Step, Wanted, steps};
+use crate::upgrade::steps::{Leaders, Phase, Step, Wanted, steps};
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
 use ktcw_state::journal::History;
 use std::collections::BTreeSet;
 
 const UNCHANGED: &str = "No changes were made.";
+const USE_SAME_PROGRAM: &str = "use the version of ktcw-vm that began the upgrade";
 
 #[derive(Debug, Clone, Copy)]
 pub enum Goal {
@@ -41,6 +43,17 @@ pub struct Prepared {
 impl Prepared {
     pub fn takes_snapshot(&self) -> bool {
         !self.is_midway && !self.upgrade.rollback
+    }
+
+    /// Whether a step stops the only API server, or a member that etcd needs for its quorum.
+    pub fn interrupts_api(&self) -> bool {
+        let plan = &self.cluster.session.plan;
+        self.steps.iter().any(|step| match step.phase {
+            // Two members have no quorum without each other.
+            Phase::Etcd => plan.controllers().count() < 3,
+            Phase::ControlPlane => plan.control_planes().count() == 1,
+            Phase::Worker => false,
+        })
     }
 
     /// Fails with the list of obstacles, if there are any.
@@ -112,15 +125,25 @@ async fn inspect(
     Ok((Leaders { etcd: etcd::leader(&context.etcd_cluster).await, vip: context.kube.vip_holder().await }, obstacles))
 }
 
-/// `upgrade --back`: restores the snapshot that the last upgrade took.
+/// `upgrade --back`: restores the snapshot that the last upgrade took. Asks first if that upgrade is finished, because it may be old.
 pub async fn restore_snapshot(env: &Env) -> Result<Restored, OpError> {
     let cluster =
         LockedCluster::new(env, "upgrade --back", |session| preconditions::check(Command::RestoreSnapshot, &session.dir))?;
     let Session { plan, dir, .. } = &cluster.session;
-    let name = upgrade_to_undo(plan, &dir.history()?)?.snapshot().map_err(OpError::failed)?;
+    let history = dir.history()?;
+    let name = upgrade_to_undo(plan, &history)?.snapshot().map_err(OpError::failed)?;
+    check_same_program(plan, USE_SAME_PROGRAM)?;
     let keep_data =
         format!("to return to the old versions without the snapshot: ktcw-vm upgrade --back --keep-data -c {}", plan.cluster);
     let record = may_restore(&cluster, &name).await.map_err(|error| error.hint(keep_data))?;
+    let is_midway = Upgrade::unfinished(&history).is_some() || crate::snapshot::open_restore(&history).is_some();
+    if !is_midway && !env.frontend.assumes_yes() {
+        let (versions, taken) = (record.restored_plan(plan).releases(), shown_time(record.taken));
+        if !env.frontend.confirm(&format!("return to {versions} and discard everything written since {taken}?"))? {
+            return Err(OpError::failed("the upgrade was not undone")
+                .hint(format!("ktcw-vm upgrade --back --keep-data -c {} keeps the data", plan.cluster)));
+        }
+    }
     restore_record(&cluster, record, true).await
 }
 
@@ -153,10 +176,11 @@ fn upgrade_to_undo(plan: &Plan, history: &History) -> Result<Upgrade, OpError> {
 
 /// An upgrade replaces only the versions, so everything else must match the plan.
 fn check_settled(plan: &Plan, history: &History) -> Result<(), OpError> {
-    if ktcw_model::plan::plan(&plan.spec, &plan.resolved) != *plan {
-        return Err(OpError::failed("another version of ktcw-vm created this cluster")
-            .hint("move its data to a new cluster with `snapshot export` and `snapshot import`, then upgrade that one"));
-    }
+    let hint = match Upgrade::unfinished(history) {
+        Some(_) => USE_SAME_PROGRAM,
+        None => "move its data to a new cluster with `snapshot export` and `snapshot import`, then upgrade that one",
+    };
+    check_same_program(plan, hint)?;
     let changes_nodes = plan.spec.membership.is_changing() || !apply::nodes_being_resized(history).is_empty();
     if changes_nodes || apply::settings_pending(history) || apply::certificates_pending(history) {
         return Err(
@@ -164,6 +188,14 @@ fn check_settled(plan: &Plan, history: &History) -> Result<(), OpError> {
         );
     }
     Ok(())
+}
+
+/// A change of versions plans the cluster again. Another version of ktcw-vm would also change other parts of the plan.
+fn check_same_program(plan: &Plan, hint: &str) -> Result<(), OpError> {
+    if ktcw_model::plan::plan(&plan.spec, &plan.resolved) == *plan {
+        return Ok(());
+    }
+    Err(OpError::failed("another version of ktcw-vm created this cluster").left(UNCHANGED).hint(hint))
 }
 
 async fn cordoned_workers(session: &Session) -> Result<BTreeSet<NodeName>, OpError> {

@@ -39,7 +39,13 @@ impl Wanted {
         }
         self.requests().into_iter().try_fold(current, |target, (product, request)| {
             let now = current.get(product);
-            check_skew(now.minor, request.minor).map_err(|skew| explain(skew, product, now, request, cluster))?;
+            if let Err(skew) = check_skew(now.minor, request.minor) {
+                if matches!(skew, Skew::Skips(next) if release::pinned(product).iter().all(|pin| pin.minor != next)) {
+                    // Advice to go through an unknown version would not help. This error lists the known ones.
+                    release::choose(product, request)?;
+                }
+                return Err(explain(skew, product, now, request, cluster));
+            }
             let chosen = release::choose(product, request)?;
             // `1.37` must not take a cluster with a later patch release back to the pinned one.
             Ok(target.with(product, if request.patch.is_some() { chosen } else { chosen.max(now) }))
@@ -155,7 +161,6 @@ pub(super) fn steps(plan: &Plan, upgrade: &Upgrade, leaders: &Leaders, is_interr
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::error::Kind;
     use ktcw_model::plan::samples;
 
     fn start() -> (Plan, Upgrade) {
@@ -209,7 +214,10 @@ mod tests {
         assert_eq!(target(patched, "1.37").unwrap(), patched);
         assert_eq!(Wanted::default().target(old, "lab").unwrap().etcd.minor, old.etcd.minor.next());
         for (current, refused) in [(old, "1.38"), (patched, "1.36")] {
-            assert_eq!(target(current, refused).unwrap_err().kind, Kind::Usage);
+            assert_eq!(target(current, refused).unwrap_err().reason, Some(Reason::VersionSkew));
         }
+        let newest = release::defaults();
+        let unknown = target(newest, &newest.kubernetes.minor.next().next().to_string()).unwrap_err();
+        assert_ne!(unknown.reason, Some(Reason::VersionSkew));
     }
 }
