@@ -44,6 +44,9 @@ pub async fn fork(global: &Global, args: &ForkArgs) -> Result<u8, OpError> {
             ),
         });
         if failed.is_some() {
+            if let Some(next) = names.get(done + 1) {
+                render::status(&format!("{next} and later forks were not created; the same command creates them"));
+            }
             return Ok(exit::CHECK_FAILED);
         }
     }

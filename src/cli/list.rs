@@ -33,7 +33,10 @@ fn table(rows: Vec<Row>) -> comfy_table::Table {
             // The cluster has no VMs yet, or its directory cannot be read.
             (None, None) => "-".to_owned(),
         };
-        let of_fork = row.namespace.map(|namespace| format!("fork, in namespace {namespace}"));
+        let of_fork = match row.incomplete {
+            true => Some("incomplete fork; do not use it".to_owned()),
+            false => row.namespace.map(|namespace| format!("fork, in namespace {namespace}")),
+        };
         let note = row.problem.or(of_fork).or(row.api).unwrap_or_else(|| "not created yet".to_owned());
         table.add_row([row.name, format!("{} + {}", row.etcd, row.workers), state, note, row.created.unwrap_or_default()]);
     }

@@ -18,6 +18,7 @@ use std::time::Instant;
 pub async fn run(global: &Global, up: &Up) -> Result<u8, OpError> {
     let RequestedSpec { spec, existing, files } = spec_of(global, &up.spec)?;
     let env = global.env_of(spec.name.clone())?;
+    ktcw_ops::fork::namespace::check_entered(&global.env()?, &env)?;
     let (verify, golden, kernel_given) = (!up.no_verify, !up.no_golden, up.spec.host.kernel.is_some());
     let (command, preflight_only) = (Command::Up, up.preflight);
     let request = UpRequest { spec: &spec, command, verify, golden, kernel_given, preflight_only, files: &files };

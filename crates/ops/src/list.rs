@@ -4,6 +4,7 @@
 use crate::env::Env;
 use crate::error::OpError;
 use crate::power::state::{ClusterPower, Power};
+use crate::preconditions::is_interrupted_fork;
 use ktcw_clients::libvirt::{DomainState, HostError, ObservedHost};
 use ktcw_model::plan::Plan;
 use ktcw_state::{ClusterDir, Listed};
@@ -19,6 +20,9 @@ pub struct Row {
     /// Set for a fork: the network namespace in which `api` is its address, and not the original's.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
+    /// A fork that is being created, or whose creation was interrupted.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub incomplete: bool,
     /// Running machines, when libvirt answers.
     pub running: Option<usize>,
     /// All machines in one word, when libvirt answers.
@@ -67,6 +71,7 @@ fn row(listed: Listed, ask: &mut dyn FnMut(&ClusterDir) -> Answer) -> Row {
         etcd: dir.spec().etcd,
         workers: dir.spec().workers,
         namespace: plan.as_ref().filter(|plan| plan.network.namespace).map(|plan| plan.network.name.clone()),
+        incomplete: dir.history().is_ok_and(|history| is_interrupted_fork(&history)),
         api: plan.map(|plan| format!("https://{}:6443", plan.network.vip)),
         running: power.as_ref().map(running),
         machines: power.map(|power| power.summary()),

@@ -6,6 +6,7 @@ use crate::network;
 use crate::node_memory::{self, Memory};
 use crate::power;
 use crate::power::state::{ClusterPower, Power};
+use crate::preconditions::is_interrupted_fork;
 use crate::session::Session;
 use crate::snapshot::golden_record;
 use crate::upgrade::record::Upgrade;
@@ -157,7 +158,11 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
         }
     }));
     let (mut nodes, leases, readiness, addons) = tokio::join!(nodes, leases, readiness, addons);
+    let history = session.dir.history()?;
     let (mut holders, mut warnings) = (Vec::new(), Vec::new());
+    if is_interrupted_fork(&history) {
+        warnings.push("this fork is incomplete; repeating the fork command deletes and recreates it".to_owned());
+    }
     for ((node, (status, holds_vip)), ready) in plan.nodes.iter().zip(&mut nodes).zip(readiness) {
         status.machine = power.get(&node.name);
         status.kubernetes_ready = ready;
@@ -170,7 +175,6 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
         }
     }
     let vip_holder = holder_of(&holders);
-    let history = session.dir.history()?;
     Ok(Status {
         cluster: plan.cluster.to_string(),
         api: format!("https://{}:6443", plan.network.vip),

@@ -2,6 +2,7 @@
 
 use crate::excuses::healthy;
 use crate::identities::{all_differ, lease_holders, of_machines};
+use crate::random::{drawn_since_restore, have_nothing_in_common, start_drawing};
 use crate::rig::{Remove, Rig, command, eventually, libvirt_names, mode, program, step, virsh};
 use crate::running_drill::CONTROLLERS;
 use crate::writer::{get, put};
@@ -31,8 +32,8 @@ fn a_fork_runs_beside_the_first_cluster() {
     // Six emulated machines share what two cores can do.
     let timeout = Duration::from_secs(if mode() == "tcg" { 600 } else { 120 });
     let both = std::thread::scope(|scope| {
-        let well = |rig| scope.spawn(move || eventually("verify is green", timeout, || Rig::not_passing(rig).0 == 0));
-        [well(rig), well(&fork)].map(|thread| thread.join().expect("it becomes well"))
+        let healthy = |rig| scope.spawn(move || eventually("verify is green", timeout, || Rig::not_passing(rig).0 == 0));
+        [healthy(rig), healthy(&fork)].map(|thread| thread.join().expect("it becomes healthy"))
     });
     step(&format!("both verify green, after {:.1} and {:.1} s", both[0].as_secs_f64(), both[1].as_secs_f64()));
     let xml = virsh(&["net-dumpxml", "ktcw-lab2"]).exits(0).out;
@@ -40,7 +41,7 @@ fn a_fork_runs_beside_the_first_cluster() {
     rig.refuses(&["snapshot", "fork", "one", "--as", "lab2"], Reason::AlreadyExists).exits(2).mentions("lab2");
     rig.refuses(&["snapshot", "fork", "two", "--as", "lab3"], Reason::NotFound).exits(2).mentions("two");
     fork.refuses(&["kubeconfig", "--merge"], Reason::IsFork).exits(1);
-    examined_each_for_itself(rig, &fork);
+    doctor_examines_the_right_cluster(rig, &fork);
     fork.run(&["stop"]).exits(0);
     fork.run(&["start"]).exits(0);
     assert_eq!(get(&fork, "lab"), "of the fork");
@@ -50,18 +51,32 @@ fn a_fork_runs_beside_the_first_cluster() {
 }
 
 /// The original has the same addresses, so `doctor` could examine the wrong cluster.
-fn examined_each_for_itself(rig: &Rig, fork: &Rig) {
+fn doctor_examines_the_right_cluster(rig: &Rig, fork: &Rig) {
     fork.on("controller-1", "systemctl stop etcd");
-    let sick = |rig: &Rig| {
+    let diagnose = |rig: &Rig| {
         let ran = rig.run(&["doctor", "--running", "--format", "json"]);
         let lines = ran.json();
         let of_etcd = |line: &&Value| line["node"] == "controller-1" && line["state"] == "fail";
         (ran.code, lines.as_array().expect("lines").iter().filter(of_etcd).count())
     };
-    let (code, failed) = sick(fork);
+    let (code, failed) = diagnose(fork);
     assert!(code == 3 && failed > 0, "a member of the fork is down: {code}, {failed} lines");
-    assert_eq!(sick(rig).1, 0, "none of the first one's is");
+    assert_eq!(diagnose(rig).1, 0, "no member of the original is down");
     fork.on("controller-1", "systemctl start etcd");
+}
+
+#[test]
+fn two_forks_draw_different_random_numbers() {
+    let clusters = ["dice", "dice-1", "dice-2"].map(Rig::native);
+    let (_guards, [original, forks @ ..]) = (clusters.each_ref().map(Remove), &clusters);
+    original.up(&["--etcd", "1", "--workers", "0"]).exits(0);
+    start_drawing(original, &["controller-0"]);
+    original.run(&["snapshot", "save", "one"]).exits(0);
+    let [first, second] = forks.each_ref().map(|fork| {
+        original.run(&["fork", "one", "--as", fork.cluster]).exits(0);
+        drawn_since_restore(fork, &["controller-0"])
+    });
+    have_nothing_in_common(&first, &second);
 }
 
 #[test]
@@ -92,12 +107,19 @@ fn many_forks_are_independent_and_leave_nothing() {
     step("a killed series is continued");
     let series = ["fork", "golden", "--count", "2", "--prefix", "student-"];
     class.killed_at(&series, "student-2: resuming");
+    let rows = program(&["list", "--format", "json"]).exits(0).json();
+    let incomplete: Vec<_> = rows.as_array().expect("rows").iter().filter(|row| row["incomplete"] == true).collect();
+    assert!(matches!(incomplete[..], [row] if row["name"] == "student-2"), "{rows}");
     second.refuses(&["start"], Reason::Unfinished).exits(1).mentions("ktcw-vm down -c student-2");
     // Each new fork prints a line, so `json` would fail if the first one were created again.
     assert_eq!(class.run_json(&series).exits(0).mentions("student-1").json()["cluster"], "student-2");
     class.run(&["fork", "golden", "--as", "booted", "--boot"]).exits(0);
     all_differ(clusters.iter().flat_map(|rig| of_machines(rig, &["controller-0"])).collect());
     all_differ([lease_holders(class), lease_holders(booted)].concat());
+
+    let config = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&config, "cluster = 'student-1'").expect("written");
+    program(&["up", "--format", "json", "--config", &config.path().to_string_lossy()]).fails_with(Reason::IsFork).exits(2);
 
     step("the forks outlive the original");
     put(first, "owner", "first");

@@ -39,7 +39,11 @@ pub async fn host(origin: &LockedCluster, record: &Record, plan: &Plan) -> Resul
         missing.push("the program qemu-img (package qemu-utils)".to_owned());
     }
     if !missing.is_empty() {
-        return Err(OpError::host(format!("a fork needs\n  {}", missing.join("\n  "))).left(UNCHANGED));
+        let error = OpError::host(format!("a fork needs\n  {}", missing.join("\n  "))).left(UNCHANGED);
+        return Err(match nix::unistd::geteuid().is_root() {
+            true => error,
+            false => error.hint("root cannot use your clusters, so create the original as root too"),
+        });
     }
     if let Some(taken) = netns::existing_namespace(&plan.network) {
         return Err(OpError::host(format!("network namespace {taken} already exists"))
@@ -47,7 +51,7 @@ pub async fn host(origin: &LockedCluster, record: &Record, plan: &Plan) -> Resul
     }
     let host = origin.host.clone();
     let (facts, seen) = blocking(move || Ok((host.facts()?, host.observe()?))).await?;
-    let mut refusals = preflight::judge_start(plan, &facts, &seen, None, &Measured::of(record), None);
+    let mut refusals = preflight::judge_start(plan, &facts, &seen, None, &Measured::default(), None);
     // `await_capacity` checks the memory, because KSM may still free some.
     refusals.retain(|refusal| refusal.about != Subject::Memory);
     preflight::refuse(&refusals)?;

@@ -148,7 +148,7 @@ async fn start(mut fork: LockedCluster, options: Options, from_memory: bool) -> 
     let (env, plan) = (fork.session.env.clone(), fork.session.plan.clone());
     env.status(&format!("{}: {} the VMs", plan.cluster, if from_memory { "resuming" } else { "booting" }));
     fork.machines.ensure_running().await?;
-    let since = Since::resumed(Timestamp::now());
+    let since = if from_memory { Since::restored(Timestamp::now()) } else { Since::resumed(Timestamp::now()) };
     let (guests, nodes): (_, Vec<NodeName>) = (fork.session.guests()?, plan.nodes.iter().map(|node| node.name.clone()).collect());
     for (node, shift) in sync_clocks_after_boot(&plan, &*guests, Timestamp::now, &nodes).await {
         shift.map_err(|why| OpError::failed(format!("{node}: could not correct the clock: {why}")))?;

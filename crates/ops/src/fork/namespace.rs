@@ -2,6 +2,7 @@
 
 use crate::env::Env;
 use crate::error::OpError;
+use crate::reason::Reason;
 use ktcw_clients::libvirt::Owner;
 pub use ktcw_clients::netns::return_to_original_namespace as leave;
 use ktcw_clients::netns::{self, Namespace, NamespaceNames, NetnsError};
@@ -28,10 +29,7 @@ pub async fn run_inside<T: Send + 'static>(
 /// cannot be opened: the command itself reports that.
 pub fn enter(env: &Env) -> Result<(), OpError> {
     let name = &env.cluster;
-    let Ok(dir) = ClusterDir::open(&env.state_dir, name) else { return Ok(()) };
-    let plan = dir.load_plan().ok().flatten();
-    let own = plan.as_ref().and_then(|plan| Namespace::of(&plan.network, name, dir.instance()));
-    let Some(own) = own else { return Ok(()) };
+    let Some(own) = of(env) else { return Ok(()) };
     own.enter().map_err(|error| {
         let missing = netns::missing_requirements();
         let refused = OpError::host(format!("network namespace {} of fork {name}: {error}", own.name()));
@@ -41,6 +39,24 @@ pub fn enter(env: &Env) -> Result<(), OpError> {
             None => refused.hint(format!("this needs {}", missing.join("; "))),
         }
     })
+}
+
+fn of(env: &Env) -> Option<Namespace> {
+    let dir = ClusterDir::open(&env.state_dir, &env.cluster).ok()?;
+    Namespace::of(&dir.load_plan().ok()??.network, &env.cluster, dir.instance())
+}
+
+/// Refuses to work on `wanted` after `enter(entered)`, if that would reach the VMs of another cluster.
+pub fn check_entered(entered: &Env, wanted: &Env) -> Result<(), OpError> {
+    let fork = [wanted, entered].into_iter().find(|env| of(env).is_some());
+    match fork.filter(|_| entered.cluster != wanted.cluster) {
+        None => Ok(()),
+        Some(fork) => {
+            Err(OpError::usage(format!("cluster {} is a fork, so the name in the config file is not enough", fork.cluster))
+                .reason(Reason::IsFork)
+                .hint(format!("add -c {}", wanted.cluster)))
+        }
+    }
 }
 
 /// Deletes the network namespace of a fork; without a plan, looks for it by name. Keeps a namespace that is not ours.
