@@ -2,6 +2,7 @@
 
 use super::args::{Down, Format, Global};
 use super::{exit, render};
+use ktcw_model::plural::counted;
 use ktcw_model::spec::ClusterName;
 use ktcw_ops::OpError;
 use ktcw_ops::apply::Removed;
@@ -75,10 +76,10 @@ pub fn print_removed(global: &Global, name: &ClusterName, removed: &Removed) {
         return;
     }
     render::print_line(&format!(
-        "cluster {name} deleted: {} VMs, {} volumes, {} network",
-        removed.domains.len(),
-        removed.volumes,
-        removed.networks.len()
+        "cluster {name} deleted: {}, {}, {}",
+        counted(removed.domains.len(), "VM"),
+        counted(removed.volumes, "volume"),
+        counted(removed.networks.len(), "network")
     ));
     for kept in &removed.kept {
         render::print_line(&format!(

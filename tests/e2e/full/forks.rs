@@ -80,6 +80,25 @@ fn two_forks_draw_different_random_numbers() {
 }
 
 #[test]
+fn up_installs_certificates_that_were_renewed_after_the_snapshot() {
+    let clusters = ["renewed", "behind"].map(Rig::native);
+    let (_guards, [original, fork]) = (clusters.each_ref().map(Remove), &clusters);
+    let served =
+        |rig: &Rig| rig.on("controller-0", "openssl s_client -connect 127.0.0.1:6443 </dev/null | openssl x509 -noout -serial");
+    original.up_with_golden(&["--etcd", "1", "--workers", "0"]).exits(0);
+    let old = served(original);
+    original.run(&["certs", "renew"]).exits(0);
+    let new = served(original);
+    assert_ne!(new, old);
+    for (words, rig) in [(&["fork", "golden", "--as", "behind"][..], fork), (&["snapshot", "restore", "golden"], original)] {
+        original.run(words).exits(0).mentions(&format!("ktcw-vm up -c {}", rig.cluster));
+        assert_eq!(served(rig), old);
+        rig.up(&[]).exits(0);
+        assert_eq!(served(rig), new);
+    }
+}
+
+#[test]
 fn many_forks_are_independent_and_leave_nothing() {
     let clusters = ["class", "student-1", "student-2", "booted"].map(Rig::native);
     let (_guards, [class, first, second, booted]) = (clusters.each_ref().map(Remove), &clusters);

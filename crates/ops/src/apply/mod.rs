@@ -25,7 +25,7 @@ pub use remove::{Kept, Removed, remove};
 pub use rollout_effects::ensure_registered;
 pub use run::{
     Applied, ApplyError, Failure, certificates_pending, journal_new_nodes, mark_finished_steps, mark_nodes_added,
-    nodes_being_added, nodes_being_resized, run, settings_pending,
+    nodes_being_added, nodes_being_resized, reopen_later_renewal, run, settings_pending,
 };
 pub use seeds::{seed_documents, update_seeds};
 pub use step::{only, steps};

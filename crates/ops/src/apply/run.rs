@@ -186,6 +186,24 @@ pub fn certificates_pending(history: &History) -> bool {
     is_pending(history, ClusterStep::RenewCertificates)
 }
 
+/// For VMs that continue from a snapshot `taken` at some time in `history`. If they lack certificates that were renewed later, reopens
+/// the renewal in `journal`, so that the next `up` installs them. Returns a message for the user in that case.
+pub fn reopen_later_renewal(
+    history: &History,
+    taken: jiff::Timestamp,
+    journal: &Journal,
+    cluster: &str,
+) -> Result<Option<String>, JournalError> {
+    let is_renewal = |entry: &Entry| matches!(entry, Entry::Step { step, .. } if *step == ClusterStep::RenewCertificates);
+    if !certificates_pending(history) && !history.records.iter().any(|record| record.at > taken && is_renewal(&record.entry)) {
+        return Ok(None);
+    }
+    journal.begin(ClusterStep::RenewCertificates, None)?;
+    Ok(Some(format!(
+        "the VMs have the certificates from before the last renewal; to install the new ones: ktcw-vm up -c {cluster}"
+    )))
+}
+
 /// Whether some nodes may still have files of earlier settings.
 pub fn settings_pending(history: &History) -> bool {
     is_pending(history, ClusterStep::ChangeSettings)

@@ -1,6 +1,6 @@
 //! Copies the state directory and the VMs of a cluster. The journal marks the copy as incomplete until `create` has finished it.
 
-use crate::apply::update_seeds;
+use crate::apply::{reopen_later_renewal, update_seeds};
 use crate::context::LockedCluster;
 use crate::env::Env;
 use crate::error::OpError;
@@ -45,6 +45,10 @@ pub fn directory(env: &Env, origin: &LockedCluster, plan: &Plan, snapshot: &Reco
     dir.save_plan(&lock, plan)?;
     dir.copy_keys_from(&lock, &origin.session.dir)?;
     dir.copy_images_from(&lock, &origin.session.dir)?;
+    if let Some(message) = reopen_later_renewal(&origin.session.dir.history()?, snapshot.taken, &journal, plan.cluster.as_str())?
+    {
+        env.status(&message);
+    }
     let (session, host) = (Session::open(env)?, origin.host.clone());
     let machines = Machines { plan: session.plan.clone(), host: host.clone(), mark: session.mark() };
     Ok(LockedCluster { session, lock, host, machines, stop: origin.stop.clone() })

@@ -13,7 +13,7 @@ use ktcw_model::event::Verdict;
 use ktcw_model::plan::identity;
 use ktcw_model::spec::ClusterName;
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::unistd::{AccessFlags, Pid, access};
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
@@ -62,14 +62,15 @@ pub async fn run(env: &Env, request: RunRequest) -> Result<ExitStatus, OpError> 
 /// Finds a misspelt name before the fork is created. The fork has the same programs on its `PATH` as the original.
 fn check_program(origin: &Session, program: &Path) -> Result<(), OpError> {
     let path = tools::environment(origin)?.into_iter().find_map(|(name, value)| (name == "PATH").then_some(value));
+    let is_executable = |file: &Path| file.is_file() && access(file, AccessFlags::X_OK).is_ok();
     let exists = match program.components().count() {
-        1 => std::env::split_paths(&path.unwrap_or_default()).any(|dir| dir.join(program).is_file()),
-        _ => program.is_file(),
+        1 => std::env::split_paths(&path.unwrap_or_default()).any(|dir| is_executable(&dir.join(program))),
+        _ => is_executable(program),
     };
     if exists {
         return Ok(());
     }
-    Err(OpError::usage(format!("program not found: {}", program.display()))
+    Err(OpError::usage(format!("program not found, or not executable: {}", program.display()))
         .reason(Reason::NotFound)
         .hint("a script in this directory needs ./ before its name"))
 }

@@ -47,7 +47,12 @@ pub async fn restore(env: &Env, name: &Name, verify: bool) -> Result<Restored, O
     };
     let opened = LockedCluster::new(env, &format!("snapshot restore {name}"), precheck)?;
     let record = may_restore(&opened, name).await?;
-    restore_record(&opened, record, verify).await
+    let restored = restore_record(&opened, record, verify).await?;
+    let (journal, history) = opened.journal("snapshot")?;
+    if let Some(message) = apply::reopen_later_renewal(&history, restored.record.taken, &journal, env.cluster.as_str())? {
+        env.status(&message);
+    }
+    Ok(restored)
 }
 
 /// The record, or the reason why it cannot be restored. Changes nothing.

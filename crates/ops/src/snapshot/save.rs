@@ -18,6 +18,7 @@ use ktcw_clients::libvirt::{Host, HostFacts, blocking};
 use ktcw_health::Since;
 use ktcw_model::event::Events;
 use ktcw_model::plan::Plan;
+use ktcw_model::plural::counted;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -122,10 +123,10 @@ impl Saved {
     pub fn line(&self) -> String {
         let Saved { plan, record, took, .. } = self;
         format!(
-            "snapshot {} of cluster {} saved: {} VMs suspended for {:.1} s, at most {:.1} ms apart; {} MiB on disk; {:.1} s in total",
+            "snapshot {} of cluster {} saved: {} suspended for {:.1} s, at most {:.1} ms apart; {} MiB on disk; {:.1} s in total",
             record.name,
             plan.cluster,
-            plan.nodes.len(),
+            counted(plan.nodes.len(), "VM"),
             seconds(record.stood_ms),
             micros(Duration::from_micros(record.skew_at_most_us)),
             record.bytes >> 20,
