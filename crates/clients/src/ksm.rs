@@ -22,9 +22,9 @@ impl Ksm {
         self.number("run") == Some(1)
     }
 
-    /// Memory that merged pages save.
+    /// Memory that merged pages save; 0 if KSM is off, because its counters then still include processes that have exited.
     pub fn saved_mib(&self) -> u64 {
-        self.number("pages_sharing").unwrap_or(0) * 4 / 1024
+        self.number("pages_sharing").filter(|_| self.is_on()).unwrap_or(0) * 4 / 1024
     }
 
     /// Requires root. Returns `false`, and keeps the host's settings, if KSM was already on.
@@ -57,6 +57,18 @@ impl Ksm {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_counters_are_ignored_while_ksm_is_off() -> io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let ksm = Ksm { sysfs: dir.path().to_owned(), marker: dir.path().join("marker") };
+        fs::write(dir.path().join("pages_sharing"), "512\n")?;
+        for (run, saved_mib) in [("1", 2), ("0", 0)] {
+            fs::write(dir.path().join("run"), run)?;
+            assert_eq!(ksm.saved_mib(), saved_mib);
+        }
+        Ok(())
+    }
 
     #[test]
     fn only_our_own_changes_are_undone() -> io::Result<()> {
