@@ -64,7 +64,9 @@ fn text(status: &Status) -> String {
     out.push_str(&format!("{}\n", node_table(status)));
     out.push_str(&match status.upgrading_to {
         None => format!("versions: {}\n", status.versions),
-        Some(target) => format!("versions: changing to {target}\n  {}\n", unfinished_upgrade_hint(&status.cluster)),
+        Some(target) => {
+            format!("versions: the change to {target} is not finished\n  {}\n", unfinished_upgrade_hint(&status.cluster))
+        }
     });
     for (lease, holder) in &status.leases {
         out.push_str(&format!("{lease}: {}\n", holder_name(holder.as_deref(), "no answer")));

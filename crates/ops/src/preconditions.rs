@@ -370,7 +370,7 @@ impl Condition {
 
 pub fn unfinished_upgrade_hint(cluster: &str) -> String {
     format!(
-        "ktcw-vm upgrade -c {cluster} continues; ktcw-vm upgrade --back -c {cluster} restores the snapshot and loses later writes \
+        "ktcw-vm upgrade -c {cluster} finishes it; ktcw-vm upgrade --back -c {cluster} undoes it and loses later writes \
          (--keep-data keeps them)"
     )
 }

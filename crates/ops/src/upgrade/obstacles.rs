@@ -69,11 +69,11 @@ impl Inspection<'_> {
         let Session { plan, keyring, .. } = &self.cluster.session;
         let report = verify::run_checks(plan, keyring, self.guests, &Events::discard()).await;
         let describe = |check: &ktcw_health::Check| match &check.node {
-            Some(node) => format!("{node}: {}", check.summary),
-            None => check.summary.clone(),
+            Some(node) => format!("{} on {node}", check.id),
+            None => check.id.clone(),
         };
         let problems: Vec<String> = report.problems().map(describe).collect();
-        let error = OpError::failed(format!("the cluster is not healthy: {}", examples(&problems)));
+        let error = OpError::failed(format!("these health checks do not pass: {}", examples(&problems)));
         Ok(if problems.is_empty() { Vec::new() } else { vec![error.hint(format!("ktcw-vm verify -c {}", plan.cluster))] })
     }
 

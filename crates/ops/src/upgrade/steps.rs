@@ -40,8 +40,9 @@ impl Wanted {
         self.requests().into_iter().try_fold(current, |target, (product, request)| {
             let now = current.get(product);
             if let Err(skew) = check_skew(now.minor, request.minor) {
-                if matches!(skew, Skew::Skips(next) if release::pinned(product).iter().all(|pin| pin.minor != next)) {
-                    // Advice to go through an unknown version would not help. This error lists the known ones.
+                let is_known = |minor| release::pinned(product).iter().any(|pin| pin.minor == minor);
+                if !matches!(skew, Skew::Skips(next) if is_known(next) && next.0 == request.minor.0) {
+                    // For an unknown version, the list of the known ones helps more than the rule.
                     release::choose(product, request)?;
                 }
                 return Err(explain(skew, product, now, request, cluster));
@@ -54,7 +55,8 @@ impl Wanted {
 }
 
 fn explain(skew: Skew, product: Product, now: Version, request: VersionRequest, cluster: &str) -> OpError {
-    let back = format!("to undo the last upgrade: ktcw-vm upgrade --back -c {cluster} (with --keep-data to keep later writes)");
+    let back =
+        format!("only an upgrade can be undone: ktcw-vm upgrade --back -c {cluster} (with --keep-data to keep later writes)");
     let (reason, hint) = match (skew, product) {
         (Skew::Skips(next), _) => (
             "old and new servers run together during an upgrade, and they may differ by only one minor version".to_owned(),
@@ -217,7 +219,8 @@ mod tests {
             assert_eq!(target(current, refused).unwrap_err().reason, Some(Reason::VersionSkew));
         }
         let newest = release::defaults();
-        let unknown = target(newest, &newest.kubernetes.minor.next().next().to_string()).unwrap_err();
-        assert_ne!(unknown.reason, Some(Reason::VersionSkew));
+        for (current, unknown) in [(newest, &*newest.kubernetes.minor.next().next().to_string()), (old, "3.7"), (old, "1.12")] {
+            assert_ne!(target(current, unknown).unwrap_err().reason, Some(Reason::VersionSkew), "{unknown}");
+        }
     }
 }
