@@ -35,7 +35,7 @@ mod tests {
     use ktcw_model::spec::NodeName;
 
     #[test]
-    fn text_has_the_time_and_json_the_full_timestamp() {
+    fn text_shows_the_time_of_day_and_json_shows_the_full_timestamp() {
         let (node, unit, text) = (NodeName::controller(1), "etcd".to_owned(), "ready".to_owned());
         let line = Line { at: 1_700_000_000_123_456, node, unit, text };
         assert_eq!(format_line(&line, Format::Text), "22:13:20.123 controller-1  etcd                     ready");

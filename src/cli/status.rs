@@ -98,7 +98,7 @@ mod tests {
     use ktcw_ops::power::state::ClusterPower;
     use ktcw_ops::status::{DomainState, NodeStatus};
 
-    /// The text without what depends on the terminal's width and on the pinned versions.
+    /// The status text, made independent of the terminal width and the pinned versions.
     fn transcript(status: &Status) -> String {
         let mut table = node_table(status);
         let fitted = table.to_string();

@@ -511,7 +511,7 @@ async fn failures_are_shown_with_evidence_and_a_hint() {
     assert!(schema.contains("elapsed_ms") && schema.contains("unknown"), "{schema}");
 }
 
-/// It may be in a slow crash loop, or drills may have killed it.
+/// The unit may be in a slow crash loop, or drills may have killed it.
 #[tokio::test(start_paused = true)]
 async fn a_unit_with_many_restarts_passes_with_a_hint() {
     let mut cluster = Cluster::healthy();

@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn names_get_a_registry_and_a_tag() {
+    fn image_names_get_a_default_registry_and_tag() {
         let cases = [
             ("hello", "docker.io/library/hello:latest"),
             ("hello:1", "docker.io/library/hello:1"),

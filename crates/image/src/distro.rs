@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn debian_has_all_packages_and_every_distribution_those_for_running_vms() {
+    fn all_packages_are_known_for_debian_and_vm_packages_for_every_family() {
         for (program, _) in PACKAGES {
             assert!(Family::Debian.package(program).is_some(), "{program}");
             assert_eq!(Family::Other.package(program), None);

@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn only_releases_are_selected_by_name() {
+    fn gotoolchain_is_the_version_for_releases_and_local_for_other_builds() {
         assert_eq!(gotoolchain("go1.26.8"), "go1.26.8");
         assert_eq!(gotoolchain("devel go1.28-5f3a Mon"), "local");
         assert_eq!(gotoolchain("go1.26.8 X:nodwarf5"), "local");

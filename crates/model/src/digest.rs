@@ -28,7 +28,7 @@ pub fn hex(bytes: &[u8]) -> String {
 mod tests {
     use super::*;
 
-    /// Test vectors of FIPS 180-2. The second is longer than the buffer when read in parts.
+    /// Test vectors of FIPS 180-2. The second one is also hashed in two reads.
     #[test]
     fn digests_match_the_standard_test_vectors() {
         let digest = |bytes: &[u8]| sha256(bytes).expect("readable");

@@ -173,7 +173,7 @@ mod tests {
     use ktcw_model::plan::{Accel, samples};
     use ktcw_state::StoreError;
 
-    /// A regression: the second of two `node add` runs took the first one's unfinished node for its own.
+    /// Regression test: the second of two `node add` runs mistook the first one's unfinished node for its own.
     #[test]
     fn two_node_adds_in_a_row_add_two_nodes() {
         let parent = tempfile::tempdir().expect("a directory");
@@ -193,7 +193,7 @@ mod tests {
         assert!(matches!(add(), Err(StoreError::Busy { .. })), "the first run holds the lock");
         drop(lock);
 
-        // Interrupted here, the same command finishes the addition.
+        // After an interruption at this point, rerunning the command finishes adding the node.
         let (again, lock) = add().expect("free");
         assert_eq!(workers(&spec_with_more_nodes(&again, &lock, Role::Worker, 1).expect("room")), 2);
         assert_eq!(workers(&spec_with_more_nodes(&again, &lock, Role::Worker, 2).expect("room")), 3);

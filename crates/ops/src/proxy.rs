@@ -126,7 +126,7 @@ mod tests {
         let message = |ca: &str, us, typed_by| first_request(at, Path::new(ca), us, typed_by);
         let ca = "/home/me/.local/state/ktcw-vm/lab/ca.pem";
         let own = format!("  curl --cacert {ca} https://127.0.0.1:6443/");
-        // Without sudo, as root who became root, and where sudo made one user another who was the same.
+        // No copy is needed without sudo, or if sudo did not change the user.
         for (us, typed_by) in [(1000, None), (0, None), (0, Some(0)), (1000, Some(1000))] {
             assert_eq!(message(ca, us, typed_by), own, "{us} {typed_by:?}");
         }

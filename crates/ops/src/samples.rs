@@ -19,7 +19,7 @@ pub struct Silent {
 }
 
 impl Silent {
-    /// `yes`: every question is answered beforehand.
+    /// `yes`: behave as if `--yes` was given.
     pub fn answering(yes: bool) -> Silent {
         Silent { yes, stop: tokio::sync::watch::Sender::new(false) }
     }
@@ -56,7 +56,7 @@ pub fn env_with(state_dir: &Path, cluster: &ClusterName, systems: Arc<dyn System
     }
 }
 
-/// A planned cluster as its directory: plan and all keys, nothing in libvirt.
+/// Creates a cluster directory with the plan and all keys. Creates nothing in libvirt.
 pub fn cluster_dir(parent: &Path, plan: &Plan) -> ClusterDir {
     let now = jiff::Timestamp::now();
     let (dir, lock) = ClusterDir::create(parent, &plan.spec, "up", now).expect("made");

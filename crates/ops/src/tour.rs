@@ -153,11 +153,11 @@ mod tests {
         WORDS.iter().map(|word| (*word, format!("/{word}"))).collect()
     }
 
-    /// Those that `cli tour` knows.
+    /// The placeholders that `cli tour` fills in.
     const WORDS: [&str; 7] = ["ca", "cert", "key", "vip", "member", "worker", "members_ip"];
 
     #[test]
-    fn every_step_is_whole_and_its_command_is_shell() {
+    fn every_step_is_complete_and_its_command_parses_in_bash() {
         let steps = steps().expect("parses");
         assert!(steps.len() >= 14, "{}", steps.len());
         for step in &steps {
@@ -178,18 +178,18 @@ mod tests {
         }
     }
 
-    /// Each column that one is told to look at is one that the command asks for.
+    /// The command requests every column that the text tells the user to look at.
     #[test]
-    fn what_is_to_be_looked_at_in_the_leases_is_shown() {
+    fn the_lease_step_shows_the_columns_that_it_mentions() {
         let step = steps().expect("parses").into_iter().find(|step| step.run.contains("get lease")).expect("the leases");
         for (column, field) in [("HOLDER", ".spec.holderIdentity"), ("RENEWED", ".spec.renewTime")] {
             assert!(step.look.contains(column) && step.run.contains(&format!("{column}:{field}")), "{column}");
         }
     }
 
-    /// Its last line is there only when every member has the object at the revision that the API tells.
+    /// The step prints its expected output only if every member has the object at the revision that the API server reports.
     #[test]
-    fn a_write_is_on_every_disk_or_the_step_fails() {
+    fn the_write_step_fails_unless_every_member_has_the_revision() {
         let step = steps().expect("parses").into_iter().find(|step| step.title == "from kubectl to every disk").expect("there");
         let line = step.command(&BTreeMap::from([("members_ip", "10.0.0.1 10.0.0.2".to_owned())]));
         let says = |revision: &str| format!("echo '\"ModRevision\" : {revision}'");
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn it_goes_on_where_it_was_left() {
+    fn the_tour_continues_where_it_stopped() {
         let at = |next| Some(TourProgress { next });
         assert_eq!(begin(None, None, 14), Ok(Some(1)));
         assert_eq!(begin(None, at(5), 14), Ok(Some(5)));
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_cluster_lacks_is_said() {
+    fn missing_requirements_are_explained() {
         let step = steps().expect("parses").into_iter().find(|step| step.needs.members == 3).expect("the election");
         insta::assert_snapshot!(step.missing(1, 0).expect("too small"));
         assert_eq!(step.missing(3, 0), None);

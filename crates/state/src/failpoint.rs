@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_target_is_a_number_or_a_name_within_a_class() {
+    fn a_failpoint_is_selected_by_class_and_by_number_or_name() {
         assert_eq!(parse("17"), Some(Target::Number(Class::Journal, 17)));
         assert_eq!(parse("file:3"), Some(Target::Number(Class::File, 3)));
         assert_eq!(

@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn links_directories_pipes_and_binary_files_are_refused_by_name() {
+    fn links_directories_pipes_and_binary_files_are_refused_with_specific_errors() {
         let dir = temp_dir();
         let at = |name: &str| dir.path().join(name);
         write_atomic(&at("real"), b"x", SECRET).expect("written");

@@ -256,7 +256,7 @@ mod tests {
         let entry = |pid, since| serde_json::to_vec(&Holder { pid, command: "killed".to_owned(), since }).expect("JSON");
         let (long_ago, own) = (Timestamp::from_second(1_000_000_000).expect("a time"), std::process::id());
         let gone = dead.id();
-        // A zombie at first, because the test has not waited for it yet.
+        // The child is a zombie at first, because the test has not waited for it yet.
         std::thread::sleep(Duration::from_millis(200));
         let held = take(dir.path(), "next", now()).expect("free");
         for (content, trusted) in

@@ -56,13 +56,13 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_is_the_member_that_names_itself() {
+    fn a_member_is_the_leader_if_it_reports_its_own_id_as_leader() {
         assert_eq!(parse_status(&status(7)).map(|status| status.is_leader()), Ok(true));
         assert_eq!(parse_status(&status(8)).map(|status| status.is_leader()), Ok(false));
     }
 
     #[test]
-    fn an_error_message_is_no_status() {
+    fn output_without_a_status_is_rejected() {
         assert!(parse_status("[]").is_err() && parse_status("Error: context deadline exceeded").is_err());
     }
 

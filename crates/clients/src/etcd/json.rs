@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_object_is_no_answer() {
+    fn an_empty_object_is_not_a_valid_response() {
         assert!(serde_json::from_str::<StatusAnswer>("{}").is_err() && serde_json::from_str::<MembersAnswer>("{}").is_err());
     }
 }

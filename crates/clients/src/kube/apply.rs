@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn every_object_of_the_add_ons_has_a_path() {
+    fn every_add_on_object_has_an_api_resource_path() {
         let plan = ktcw_model::plan::samples::plan("lab", 1, 1, ktcw_model::plan::Accel::Tcg);
         for addon in &plan.addons {
             for object in documents(&addon.manifest).unwrap_or_else(|error| panic!("{}: {error}", addon.name)) {

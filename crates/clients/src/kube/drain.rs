@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_with_other_names_are_ignored() {
+    fn nodes_without_a_ktcw_vm_node_name_are_ignored() {
         let node = |name: &str| json!({ "metadata": { "name": name } });
         let list = json!({ "items": [node("worker-0"), node("gpu-box"), node("worker-12")] });
         assert_eq!(known_nodes(&list), Ok(vec![NodeName::worker(0), NodeName::worker(12)]));
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn static_daemonset_and_finished_pods_stay() {
+    fn static_daemonset_and_finished_pods_are_not_evicted() {
         let mut mirror = pod("static", None, "Running");
         mirror["metadata"]["annotations"] = json!({ "kubernetes.io/config.mirror": "x" });
         let list = json!({ "items": [

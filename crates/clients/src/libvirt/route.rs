@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_route_through_the_bridge_is_no_detour() {
+    fn a_route_through_the_bridge_is_not_reported() {
         assert_eq!(detour_for(true, &[own()]), None);
         assert_eq!(detour_for(true, &[]), None, "ip is not installed");
     }

@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_determines_the_order_and_used_networks_are_skipped() {
+    fn the_cluster_name_determines_the_subnet_order_and_used_subnets_are_skipped() {
         let lab = cluster("lab");
         let first = choose_subnet(None, &[], &[], &lab, &[]).expect("free");
         assert_eq!(first, choose_subnet(None, &[], &[], &lab, &[]).expect("free"), "deterministic");

@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn room_is_free_space_plus_current_data() {
+    fn restore_space_is_free_space_plus_current_data() {
         let run = |df: &str, du: &str| {
             let dir = tempfile::tempdir().expect("dir");
             for (name, text) in [("df", df), ("du", du), ("mountpoint", "true")] {

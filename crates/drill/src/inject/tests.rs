@@ -146,7 +146,7 @@ async fn a_machine_paused_after_a_disk_error_is_not_called_suspended() {
     insta::assert_snapshot!(found[0].to_string());
 }
 
-/// After a power-on the clock has only whole seconds. The same repair must set it.
+/// After a power-on, the clock is only accurate to a second. The repair that starts the machine must also set its clock.
 #[tokio::test]
 async fn a_powered_off_machine_is_started_and_its_clock_set() {
     let ahead_ms = Arc::new(Mutex::new(400));
@@ -311,7 +311,7 @@ async fn machines_are_started_before_the_repair_script_needs_ssh() {
     insta::assert_snapshot!(done.last().expect("the fault itself"));
     assert!(log.pending().expect("a list").is_empty());
     assert_eq!(machines.leftovers().await.expect("a look"), []);
-    // A suspended machine that has gone off since cannot be resumed, and must not be.
+    // If a suspended machine has since been powered off, the repair must succeed although it cannot resume the machine.
     host.set_state(&machines.plan.node(&hit).expect("planned").domain.name, DomainState::ShutOff).expect("off");
     log.record(&pending("s", vec![Act::Resume { node: hit.clone() }, Act::SetClock { node: hit }])).expect("recorded");
     repair(&etcd_cluster(&machines.plan), &machines, &log).await.expect("repaired");

@@ -70,7 +70,7 @@ fn restarts_outside_the_fault_are_a_failure() {
     assert_eq!(waived.result, DrillOutcome::Pass, "{:?}", waived.reasons);
 }
 
-/// Such pods crash or are being deleted for other reasons.
+/// A pod that was already unhealthy crashes or is deleted for reasons unrelated to the fault.
 #[test]
 fn pods_that_were_unhealthy_before_the_fault_are_listed_but_not_checked() {
     let ailing = |name: &str| ObservedPod { ailing: true, ..pod(name, "worker-0", 5) };

@@ -218,7 +218,7 @@ mod tests {
         assert_eq!(verdict(&acked), Some(Verdict::Fail));
     }
 
-    /// It cannot know whether its data is current.
+    /// An isolated member cannot know whether its data is current.
     #[test]
     fn an_isolated_member_must_not_answer_linearizable_reads() {
         let cut = Fault::Cut { shape: Shape::Isolate, ports: Ports::Peer };

@@ -39,7 +39,7 @@ fn a_good_run_passes_with_the_expected_figures() {
     let figures = &judgement.figures;
     // From the last acknowledgement at 1.955 s to the first at 3.205 s.
     assert_eq!(figures.longest_write_gap.length(), Duration::from_millis(1250) - Duration::from_micros(30));
-    // It started before the fault.
+    // The gap counts although it started before the fault.
     assert_eq!(figures.gaps, 1);
     assert_eq!(figures.time_to_new_leader_us, Some(1_200_500));
     assert_eq!(figures.time_to_full_membership_us, Some(305_010));
@@ -337,7 +337,7 @@ fn terms_are_separate_for_each_cluster() {
             status.leader = if restored || sample.at <= inject { Id(1) } else { Id(0) };
         }
     });
-    // It responds from 5.3 s on.
+    // Member 0 responds from 5.3 s on.
     assert_eq!(again.figures.time_to_new_leader_us, Some(3_300_500));
 }
 
@@ -522,7 +522,7 @@ fn a_cluster_that_does_not_recover_between_two_steps_has_failed() {
 
 /// Repairing a full database compacts it, which ends watches that are behind.
 #[test]
-fn a_watch_ended_by_a_compaction_is_checked_up_to_there() {
+fn a_watch_ended_by_a_compaction_is_checked_up_to_its_last_change() {
     let compacted = |change: &dyn Fn(&mut Record)| {
         judged(|r| {
             r.script.tidy = vec![crate::model::script_actions::Act::FreeSpace];

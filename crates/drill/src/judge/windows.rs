@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_is_another_or_the_same_in_a_later_term() {
+    fn a_new_leader_is_a_different_member_or_a_reelected_one() {
         let old = |term| Some(Leader { member: 0, cluster: Id(9), term });
         let samples = [sample(0, 100, 1, 2), sample(0, 700, 1, 2), sample(1, 1500, 2, 3)];
         assert_eq!(new_leader(&samples, old(2), ms(200)), Some((ms(1500), 1)));

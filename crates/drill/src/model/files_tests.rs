@@ -23,9 +23,9 @@ fn unknown_options_of_a_fault_are_refused() {
         assert_eq!(text.matches(&line).count(), 1, "{text}");
         let error = parse(&text.replace(&line, &format!("{line}unknown_option = 3\n"))).expect_err(&kind);
         assert!(error.contains("unknown field `unknown_option`"), "{kind}: {error}");
-        // serde says this about faults without options, although they have a type.
+        // For a fault without options, serde would report "there are no fields", although the fault has a `type` field.
         assert!(!error.contains("there are no fields"), "{kind}: {error}");
-        // Also in JSON, as in reports.
+        // Unknown options are also rejected in JSON, which reports use.
         let mut fault = serde_json::to_value(&drill.fault).expect("JSON");
         fault["unknown_option"] = 3.into();
         assert!(serde_json::from_value::<crate::model::drill::Fault>(fault).is_err(), "{kind}");

@@ -358,7 +358,7 @@ mod tests {
         insta::assert_snapshot!(format!("{elsewhere}\n{nowhere}"));
     }
 
-    /// Even if a user's drill does not set `min_members`.
+    /// The minimum applies even if a user's drill does not set `min_members`.
     #[test]
     fn a_fault_needs_its_minimum_number_of_members() {
         for (name, needs) in [("isolate-leader", 2), ("move-leader", 2), ("leader-flap", 3), ("replace-member", 3)] {

@@ -115,7 +115,7 @@ fn the_api_table_is_shown_if_the_api_was_probed() {
     };
     let vip = ApiEndpoint::Vip.to_string();
     assert_eq!(row(&vip), ["1.55 s", "2.05 s", "–"], "{text}");
-    // It has not recovered, so the time is a lower bound.
+    // controller-1 has not recovered, so the time is a lower bound.
     assert_eq!(row("controller-1"), ["> 5.05 s", "–", "–"], "{text}");
     assert!(html(&report).expect("renders").contains(&format!("<td>{vip}</td><td class=\"number\">1.55 s</td>")));
 }

@@ -47,7 +47,7 @@ mod tests {
     use crate::model::clock::sleep;
 
     #[tokio::test(start_paused = true)]
-    async fn slow_work_triggers_a_call_per_interval() {
+    async fn the_callback_runs_once_per_interval_while_waiting() {
         let second = Duration::from_secs(1);
         for (takes, calls) in [(0, 0), (9, 0), (11, 1), (35, 3)] {
             let mut times = 0;

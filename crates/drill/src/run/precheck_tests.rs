@@ -78,7 +78,7 @@ async fn a_cluster_with_an_alarm_is_refused() {
     assert!(matches!(error, RunError::NoTarget(NoTarget::Members { needs: 3, has: 1, .. })), "{error}");
 }
 
-/// These are not leftovers of a drill, so a repair would not help.
+/// These problems are not leftovers of a drill, so a repair would not help.
 #[tokio::test]
 async fn an_unhealthy_etcd_cluster_is_refused() {
     let mut messages = Vec::new();

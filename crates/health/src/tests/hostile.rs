@@ -50,7 +50,7 @@ fn valid_answer(cluster: &Cluster, source: &str) -> Vec<u8> {
     }
 }
 
-/// Only for probes: HTTP has its own length check.
+/// Only probe output is truncated here, because HTTP has its own length check.
 #[test]
 fn truncated_probe_output_never_passes() {
     let cluster = Cluster::healthy();
@@ -225,7 +225,7 @@ impl OverSsh {
     }
 }
 
-/// Killed at the end of the test.
+/// A server process that is killed when the test ends.
 struct ServerProcess(std::process::Child);
 
 impl Drop for ServerProcess {

@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn the_archive_follows_the_clusters_initrd_with_padding() {
+    fn the_archive_is_appended_to_the_clusters_initrd_after_padding() {
         let dir = tempfile::tempdir().expect("dir");
         let initrd = dir.path().join("cluster-initrd");
         std::fs::write(&initrd, b"12345").expect("write");

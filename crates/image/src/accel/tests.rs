@@ -97,7 +97,7 @@ fn a_cached_failure_says_how_to_test_again() {
     assert_eq!(runs(dir.path()), 3);
 }
 
-/// Otherwise adding the user to the group would have no effect.
+/// If the failure were cached, adding the user to the `kvm` group would have no effect.
 #[test]
 fn missing_permission_for_kvm_is_reported_and_not_cached() {
     let dir = tempfile::tempdir().expect("dir");

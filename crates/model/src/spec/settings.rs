@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_that_is_not_repeated_keeps_its_settings() {
+    fn a_table_omitted_from_a_later_config_keeps_its_settings() {
         let first = validate(&parse_config("[apiserver.args]\nv = 2\n[kubelet.args]\nv = 3").0).expect("valid");
         let again = |text: &str| validate_existing(&parse_config(text).0.or((&first).into()), Some(&first)).expect("valid");
         assert_eq!(again("").settings, first.settings);

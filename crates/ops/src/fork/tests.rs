@@ -68,7 +68,7 @@ fn a_prefix_must_give_valid_names() {
     assert!(numbered("Student ", 1).is_err() && numbered(&"s".repeat(99), 1).is_err());
 }
 
-/// Copying needs no other system than libvirt.
+/// Copying only needs libvirt.
 struct OnlyLibvirt(Arc<FakeHost>);
 
 impl Systems for OnlyLibvirt {

@@ -1,4 +1,4 @@
-//! Every lab is whole, every script is shell, and what is wrong with a file is said all at once.
+//! Every lab is valid, its scripts parse, and all errors of a file are reported together.
 
 use super::super::words::Placeholders;
 use super::*;
@@ -12,7 +12,7 @@ fn built_in() -> Vec<Lab> {
 }
 
 #[test]
-fn all_labs_of_the_directory_are_built_in_and_promised_ones_are_there() {
+fn every_lab_file_is_built_in_and_has_enough_hints_steps_and_checks() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../labs");
     let mut files: Vec<String> = std::fs::read_dir(directory)
         .expect("labs/")
@@ -44,9 +44,9 @@ fn every_lab_satisfies_the_schema() {
     assert!(!validator.is_valid(&broken));
 }
 
-/// As they are sent, with what they are told in front. shellcheck where it is, bash in any case.
+/// Checks the scripts as they are sent, including their preamble: always with `bash -n`, and with shellcheck if it is installed.
 #[test]
-fn every_script_is_shell() {
+fn every_script_is_valid_bash() {
     let plan = samples::plan("ktcw", 3, 1, Accel::Tcg);
     let placeholders = Placeholders { plan: &plan, hit: &[NodeName::controller(1)] };
     let node = plan.node(&NodeName::controller(1));
@@ -60,7 +60,7 @@ fn every_script_is_shell() {
             if !checker {
                 continue;
             }
-            // Nobody follows where words lead: names of machines are words by design.
+            // Only warnings and errors count: lists of machine names are split into words on purpose.
             let mut check = Command::new("shellcheck")
                 .args(["--shell=bash", "--severity=warning", "-"])
                 .stdin(Stdio::piped())
@@ -74,7 +74,7 @@ fn every_script_is_shell() {
     }
 }
 
-/// Scripts run here, with a file where the machine has its own: what only looks mended is not.
+/// Whether a lab's check passes locally, after `change` has replaced the machine's files or commands with stubs.
 fn passes(lab: &str, what: &str, change: impl Fn(&str) -> String) -> bool {
     let lab = named(lab);
     let check = lab.checks.iter().find(|check| check.what.contains(what)).expect("a check");
@@ -93,7 +93,7 @@ fn script_succeeds(body: &str) -> bool {
 }
 
 #[test]
-fn settings_that_are_gone_with_the_next_boot_do_not_count() {
+fn the_next_boot_check_rejects_an_invalid_kube_proxy_mode() {
     let place = tempfile::tempdir().expect("a directory");
     let file = place.path().join("kube-proxy.yaml");
     let judged = |mode: &str| {
@@ -104,7 +104,7 @@ fn settings_that_are_gone_with_the_next_boot_do_not_count() {
 }
 
 #[test]
-fn a_lease_counts_that_is_renewed_while_one_looks() {
+fn the_lease_check_passes_only_if_the_lease_is_renewed_during_the_check() {
     let kubectl = |text: &str| format!("n=0\nkubectl() {{ {text}; }}\nsleep() {{ n=$((n + 1)); }}\n");
     let judged = |text: &str| passes("scheduler-kubeconfig", "lease", |run| format!("{}{run}", kubectl(text)));
     assert!(!judged("date -u +%Y-%m-%dT00:00:00Z"), "renewed a moment ago, and never again");
@@ -112,18 +112,18 @@ fn a_lease_counts_that_is_renewed_while_one_looks() {
 }
 
 #[test]
-fn rules_that_cannot_be_read_are_not_none() {
+fn the_firewall_check_fails_if_the_rules_cannot_be_read() {
     let judged = |nft: &str| passes("partitioned-leader", "no rule", |run| format!("nft() {{ {nft}; }}\n{run}"));
     assert!(judged("echo 'table ip kube-proxy'") && judged("true"));
     assert!(!judged("echo 'tcp dport 2380 drop'") && !judged("return 1"));
 }
 
-/// Who founds a new cluster has objects of the same names, may put any key, and after a while has later revisions.
+/// A recreated cluster has objects of the same names, can be given any key, and eventually reaches higher revisions.
 #[test]
-fn a_cluster_that_was_founded_anew_is_not_the_one_that_was_lost() {
+fn a_recreated_etcd_cluster_does_not_solve_restore_from_backup() {
     let place = tempfile::tempdir().expect("a directory");
     let at = place.path().display().to_string();
-    // What was put is in a file; an object is bytes, with a letter behind its UID that could be one of it.
+    // The etcdctl stub stores the value of `put` in a file. Objects are binary, and a hex digit follows the UID.
     let with = |uid: &str, run: &str| {
         let (put, get) = (format!("put,*) printf %s \"$3\" >{at}/put ;;"), format!("*) cat {at}/put ;;"));
         let object = format!("*kube-system) printf 'k8s\\0*$%s2\\0' {uid} ;;");
@@ -151,7 +151,7 @@ fn wrong(change: impl FnOnce(&mut Lab)) -> String {
 }
 
 #[test]
-fn all_that_is_wrong_is_said_at_once() {
+fn all_problems_of_a_lab_are_reported_together() {
     let message = wrong(|lab| {
         lab.name = "My Lab".to_owned();
         lab.minutes = 0;
@@ -166,9 +166,9 @@ fn all_that_is_wrong_is_said_at_once() {
     assert_eq!(wrong(|_| ()), "");
 }
 
-/// What would be known in the middle of a lab's start, or by whoever types its solution.
+/// Otherwise these errors would only appear while the lab starts, or when a user types its solution.
 #[test]
-fn certificates_and_words_that_there_are_not_are_refused() {
+fn unknown_certificates_and_placeholders_are_refused() {
     let expired = |lab: &mut Lab, row: &str| {
         lab.faults.truncate(1);
         lab.faults[0] = Step { run: None, drill: None, expire: Some(row.to_owned()), on: RunOn::Here, ..lab.faults[0].clone() };
@@ -182,16 +182,16 @@ fn certificates_and_words_that_there_are_not_are_refused() {
 }
 
 #[test]
-fn a_drills_fault_hits_whom_a_drill_may_hit() {
+fn a_drill_fault_needs_a_valid_target() {
     let partition = built_in().into_iter().find(|lab| lab.name == "partitioned-leader").expect("there");
     let of_worker = problems(&Lab { hit: Target::Worker, ..partition }).join("\n");
     let ambiguous = wrong(|lab| lab.faults[1].drill = Some(Fault::Freeze {}));
     insta::assert_snapshot!([of_worker, ambiguous].join("\n\n"));
 }
 
-/// On the smallest cluster that a lab takes its start finds somebody to hit, and on a smaller one it would not.
+/// Targets can be chosen on the smallest cluster that a lab accepts, but not on a smaller one.
 #[test]
-fn what_a_lab_needs_is_enough_for_whom_it_hits() {
+fn the_smallest_accepted_cluster_has_the_labs_targets() {
     use ktcw_clients::etcd::Id;
     use ktcw_drill::model::target::{ClusterView, MemberView, WorkerView, choose};
     let view = |members: u8, workers: u8| ClusterView {
@@ -215,7 +215,7 @@ fn what_a_lab_needs_is_enough_for_whom_it_hits() {
     let mut messages = Vec::new();
     for hit in of_members.into_iter().chain(of_others) {
         let (members, workers) = min_cluster_size(hit);
-        // No fault: some fit only whom their own lab hits.
+        // A script instead of a drill fault, because some faults only work with certain targets.
         let of = |members, workers| Lab {
             hit,
             needs: Needs { members, workers },
@@ -239,9 +239,9 @@ fn what_a_lab_needs_is_enough_for_whom_it_hits() {
     insta::assert_snapshot!(messages.join("\n"));
 }
 
-/// Its check could never pass: it would be asked nowhere.
+/// A check that runs on no machine could never pass.
 #[test]
-fn what_is_asked_of_nobody_is_no_check() {
+fn a_check_that_runs_on_no_node_is_refused() {
     let on = |on, hit, members, workers| {
         wrong(|lab| {
             (lab.hit, lab.needs) = (hit, Needs { members, workers });
@@ -267,9 +267,9 @@ fn what_is_asked_of_nobody_is_no_check() {
     insta::assert_snapshot!(format!("{}\n\n{fault}", checks.join("\n\n")));
 }
 
-/// Only control planes run an API server, and a cluster may have fewer of those than members.
+/// Only control plane nodes run an API server, and a cluster may have fewer of them than etcd members.
 #[test]
-fn who_is_asked_for_its_api_server_has_one() {
+fn scripts_that_use_the_local_api_server_target_a_node_that_has_one() {
     for lab in built_in() {
         let scripts = lab.checks.iter().map(|check| (check.on, &check.run));
         let faults = lab.faults.iter().filter_map(|step| Some((step.on, step.run.as_ref()?)));
@@ -280,9 +280,9 @@ fn who_is_asked_for_its_api_server_has_one() {
     }
 }
 
-/// A lab may be left over night, and its machines be switched off.
+/// A lab may stay open overnight while its machines are powered off.
 #[test]
-fn a_member_that_was_told_to_join_does_so_after_the_next_boot_too() {
+fn a_member_configured_to_join_still_joins_after_a_reboot() {
     let place = tempfile::tempdir().expect("a directory");
     let (at, file) = (place.path().display().to_string(), place.path().join("etcd.container"));
     std::fs::write(&file, "Exec=etcd \\\n  --initial-cluster-state=new \\\n").expect("written");
@@ -293,9 +293,9 @@ fn a_member_that_was_told_to_join_does_so_after_the_next_boot_too() {
     assert_eq!(kept, "Exec=etcd \\\n  --initial-cluster-state=existing \\\n");
 }
 
-/// A lab's file says as little in vain as a drill's.
+/// Like a drill file, a lab file must not contain options that have no effect.
 #[test]
-fn a_drills_fault_has_its_own_options_and_no_others() {
+fn a_drill_fault_refuses_unknown_options() {
     let (_, text) = BUILT_IN.iter().find(|(file, _)| *file == "partitioned-leader.toml").expect("there");
     let cut = "drill = { type = \"cut\", shape = \"isolate\" }";
     assert!(text.contains(cut) && parse(text).is_ok());
@@ -306,13 +306,13 @@ fn a_drills_fault_has_its_own_options_and_no_others() {
         "{ type = \"fill-quota\", room_mib = 4096 }",
     ];
     insta::assert_snapshot!(faults.map(message).join("\n"));
-    // A lab has no load: what a restore asks of one is no matter of it.
+    // A lab generates no load, so the restore fault's requirement on `load.keys` does not apply.
     let restore = text.replace(cut, "drill = { type = \"restore\" }").replace("hit = \"leader\"", "hit = \"all-members\"");
     assert!(!parse(&restore).err().unwrap_or_default().contains("load.keys"));
 }
 
 #[test]
-fn a_directory_of_ones_own_is_read_beside_the_built_in_labs() {
+fn user_labs_are_added_to_the_built_in_ones() {
     let dir = tempfile::tempdir().expect("a directory");
     let write = |file: &str, text: &str| std::fs::write(dir.path().join(file), text).expect("written");
     let empty = labs(Some(dir.path())).expect_err("empty").to_string();
@@ -330,7 +330,7 @@ fn a_directory_of_ones_own_is_read_beside_the_built_in_labs() {
 }
 
 #[test]
-fn needs_are_said_in_words() {
+fn unmet_requirements_are_explained() {
     let needs = Needs { members: 3, workers: 1 };
     insta::assert_snapshot!([needs.missing(1, 1), needs.missing(3, 0)].map(|missing| missing.expect("too small")).join("\n"));
     assert_eq!(needs.missing(5, 2), None);

@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn each_machine_gives_its_share_and_all_must_pass() {
+    fn each_machine_earns_a_share_of_the_points_and_all_must_pass() {
         use Verdict::{Fail, Pass, Unknown};
         let of = |first: &[Verdict], second: &[Verdict]| {
             let score = score(&lab(), vec![outcomes(first), outcomes(second)]);

@@ -1,4 +1,4 @@
-//! Every phase meets every verb.
+//! Every lab command in every phase of a lab.
 
 use super::super::catalogue::labs;
 use super::*;
@@ -19,7 +19,7 @@ fn name() -> String {
 }
 
 #[test]
-fn one_lab_at_a_time_and_a_start_that_was_cut_off_is_begun_again() {
+fn only_one_lab_can_be_open_and_an_interrupted_start_can_be_repeated() {
     assert_eq!(LabRecords::default().may_start("nospace"), Ok(StartFrom::Fresh));
     assert_eq!(sample_records(Phase::Saving).may_start(&name()), Ok(StartFrom::Saving));
     assert_eq!(sample_records(Phase::Breaking).may_start(&name()), Ok(StartFrom::Breaking));
@@ -34,7 +34,7 @@ fn one_lab_at_a_time_and_a_start_that_was_cut_off_is_begun_again() {
 }
 
 #[test]
-fn a_reset_does_what_the_phase_wants_and_never_goes_back_to_what_is_not_there() {
+fn a_reset_depends_on_the_phase_and_never_restores_a_missing_snapshot() {
     let nothing = |may_be_paused| Ok(ResetAction::Nothing { may_be_paused });
     for (phase, whole, keep, wanted) in [
         (Phase::Saving, false, false, nothing(true)),
@@ -56,7 +56,7 @@ fn a_reset_does_what_the_phase_wants_and_never_goes_back_to_what_is_not_there() 
         assert_eq!(sample_records(phase).may_reset(whole, keep, false), wanted, "{phase:?} {whole} {keep}");
     }
     assert_eq!(LabRecords::default().may_reset(true, false, false), Err(Refused::None));
-    // Machines of two moments are never kept so, unless there is nothing left that they could go back to.
+    // Machines in states from different points in time are always restored, unless the snapshot is missing.
     for phase in [Phase::Breaking, Phase::Open, Phase::Rewinding] {
         for keep in [false, true] {
             assert_eq!(sample_records(phase).may_reset(true, keep, true), Ok(ResetAction::Restore), "{phase:?} {keep}");
@@ -65,9 +65,9 @@ fn a_reset_does_what_the_phase_wants_and_never_goes_back_to_what_is_not_there() 
     }
 }
 
-/// After a rewind with which not all is well the snapshot is there, and so is each way out.
+/// If the cluster is unhealthy after a rewind, the snapshot remains, so a reset can restore it again or keep the current state.
 #[test]
-fn a_rewind_after_which_not_all_is_well_is_done_again_or_given_up() {
+fn an_unhealthy_rewind_can_be_repeated_or_abandoned() {
     for (healthy, next) in [(true, Ok(ResetAction::Nothing { may_be_paused: false })), (false, Ok(ResetAction::Restore))] {
         let mut lab_records = sample_records(Phase::Rewinding);
         lab_records.open.as_mut().expect("open").rewound(healthy);
@@ -77,16 +77,16 @@ fn a_rewind_after_which_not_all_is_well_is_done_again_or_given_up() {
 }
 
 #[test]
-fn only_what_is_open_is_checked_and_hinted_at() {
+fn checks_and_hints_need_an_open_lab() {
     assert!(sample_records(Phase::Open).running().is_ok());
     assert_eq!(sample_records(Phase::Breaking).running(), Err(Refused::StartInterrupted(name())));
     assert_eq!(sample_records(Phase::Closing).running(), Err(Refused::Closing(name())));
     assert_eq!(LabRecords::default().running(), Err(Refused::None));
 }
 
-/// What other verbs are told is what leads out, and only the open lab's snapshot is the way back.
+/// The refusal that other commands get depends on the phase. Only the open lab's own snapshot counts as its reset snapshot.
 #[test]
-fn what_is_in_the_way_is_named_by_its_phase() {
+fn a_blocking_lab_is_reported_according_to_its_phase() {
     assert_eq!(LabRecords::default().blocking_lab(), None);
     assert_eq!(sample_records(Phase::Open).blocking_lab(), Some(Refused::Open(name())));
     for phase in [Phase::Saving, Phase::Breaking] {
@@ -109,7 +109,7 @@ fn hints_come_in_order_and_are_remembered() {
     for (i, wanted) in hints.iter().enumerate() {
         let shown = lab_records.running_mut().expect("open").next_hint().map(|(n, hint)| (n, hint.to_owned()));
         assert_eq!(shown, Some((i + 1, wanted.clone())));
-        // As the next process finds it.
+        // Reload the records, as the next process would.
         lab_records = serde_json::from_str(&serde_json::to_string(&lab_records).expect("prints")).expect("reads");
     }
     assert_eq!(lab_records.running_mut().expect("open").next_hint(), None);
@@ -117,7 +117,7 @@ fn hints_come_in_order_and_are_remembered() {
 }
 
 #[test]
-fn what_came_of_it_is_kept_when_it_closes() {
+fn closing_a_lab_keeps_its_result() {
     let score = |got, done| Score { got, of: 12, done, checks: vec![] };
     let mut lab_records = sample_records(Phase::Open);
     let open = lab_records.running_mut().expect("open");
@@ -132,9 +132,9 @@ fn what_came_of_it_is_kept_when_it_closes() {
     assert_eq!(lab_records.done.len(), 1);
 }
 
-/// Who begins and rewinds at once has done nothing worth telling.
+/// A lab that is started and reset right away has no result worth recording.
 #[test]
-fn a_lab_that_nobody_looked_at_leaves_no_trace() {
+fn a_lab_that_was_never_checked_leaves_no_record() {
     let mut lab_records = sample_records(Phase::Saving);
     lab_records.close(at());
     assert_eq!(lab_records, LabRecords::default());

@@ -51,7 +51,7 @@ pub fn parse(node: &NodeName, text: &str) -> Option<Line> {
     Some(Line { at: entry.at.parse().ok()?, node: node.clone(), unit: one_line(unit), text: visible(&text) })
 }
 
-/// Message for a failed journalctl. `said`: its standard error.
+/// Message for a failed journalctl.
 pub fn failed(node: &NodeName, exit: Exit, message: &str) -> String {
     if message.is_empty() { format!("{node}: journalctl failed ({exit:?})") } else { format!("{node}: journalctl: {message}") }
 }

@@ -292,7 +292,7 @@ mod tests {
     async fn lines_that_are_too_long_are_omitted_with_one_message() {
         let long = |n: usize| "x".repeat(n << 20) + "\n";
         let text = [long(1), entries([1]), long(3), entries([2]), "garbage\n".to_owned(), entries([3])].concat();
-        // The last line of a journal needs no end.
+        // The last line of a journal needs no trailing newline.
         let (came, message) = followed(vec![vec![(ms(0), text.trim_end().to_owned())]]).await;
         assert_eq!(times(&came), [1, 2, 3]);
         insta::assert_snapshot!(message.join("\n"));
@@ -341,7 +341,7 @@ mod tests {
         insta::assert_snapshot!(message[1..].join("\n"));
         let unreachable = message[1].clone();
 
-        // With one that was followed to its end the others are told, and no more.
+        // If one journal was read to its end, failures of the others are only reported.
         let nodes = vec![(entries([7]), text(""), Ok(Exit::Code(0))), (text(""), text(""), refused())];
         let (end, came, message) = ended(nodes).await;
         assert_eq!((end, came, message), (End::Finished, vec![7], vec![unreachable]));

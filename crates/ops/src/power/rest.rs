@@ -48,7 +48,7 @@ mod tests {
             journal.begin(&step, node).and_then(|()| journal.done(&step, node)).expect("written");
         };
         assert_eq!(stopped(), Vec::<String>::new());
-        // An interrupted stop counts.
+        // A node whose stop was interrupted counts as stopped.
         journal.begin(NodeStep::Stop.of(&one), Some(&one)).expect("written");
         done(NodeStep::Stop.of(&worker), Some(&worker));
         assert_eq!(stopped(), ["controller-1", "worker-0"]);

@@ -152,7 +152,7 @@ async fn the_run_after_an_interrupted_stop_waits_for_pods() {
         let mut looks = looks.lock().expect("free");
         *looks += 1;
         match *looks {
-            // Busy for a while.
+            // The node does not answer for a while.
             10..=12 => Reply::Hang,
             ..60 => Reply::ok("default/db\n"),
             _ => {
@@ -173,7 +173,7 @@ async fn the_run_after_an_interrupted_stop_waits_for_pods() {
     let (second, history) = journal();
     finish_stops(&lab.machines, &guests, (&second, &history), None, &on_progress).await.expect("waited for");
     assert_eq!(lab.pending(), 0);
-    // Each once, however often the node was asked.
+    // Remove duplicates, so that the number of polls does not matter.
     let mut messages = messages.lock().expect("free").clone();
     messages.sort();
     messages.dedup();

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 const PLENTY: Option<u64> = Some(1 << 20);
 
-/// For a cluster whose memory was never measured.
+/// Runs the checks for a cluster whose memory use was never measured.
 fn judge(
     plan: &Plan,
     facts: &HostFacts,
@@ -154,7 +154,7 @@ fn starting_one_node_needs_only_its_own_memory() {
 #[test]
 fn too_little_disk_space_is_refused_with_the_sizes() {
     let (host, plan) = (FakeHost::new(), sample(3, 2));
-    // Per root overlay 1024 MiB, per etcd disk its full size, per seed 1, and a reserve of 1024.
+    // Each root overlay needs 1024 MiB, each etcd disk its full size, and each seed 1 MiB. The reserve is 1024 MiB.
     let machines = 5 * 1024 + 3 * 2048 + 5;
     let judged = |free| judge(&plan, &facts(&host, 8192), &host.observe().expect("observed"), None, 700, free);
     let refusals = judged(Some(700 + machines + 1024 - 1));
@@ -234,7 +234,7 @@ fn a_cluster_of_the_same_name_in_another_state_directory_is_refused() {
     host.ensure_domain(&plan.nodes[0].domain, &plan.storage, &plan.nodes[0].name, &theirs).expect("made");
     let seen = host.observe().expect("observed");
     let judged = |mark: Option<&Owner>| judge(&plan, &facts(&host, 8192), &seen, mark, 0, PLENTY);
-    // A new cluster has no mark yet; a recreated one has a new mark.
+    // A new cluster has no ownership mark yet; a recreated one has a new mark.
     let refusals = judged(None);
     assert_eq!(about(&refusals), [Subject::Name; 3]);
     assert_eq!(judged(Some(&mark(2, "/home/bob/clusters/ktcw"))), refusals);

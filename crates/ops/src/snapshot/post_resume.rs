@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_any_compared_member_the_result_is_not_well() {
+    fn without_a_compared_member_the_result_is_unhealthy() {
         let of = |compared| PostResumeState { clocks: Vec::new(), compared, journal_error: None };
         let one = |verdict| Compared { node: NodeName::controller(0), verdict, message: String::new() };
         assert!(of(vec![one(Verdict::Pass)]).is_healthy());

@@ -125,7 +125,7 @@ impl Lab {
         power.0.iter().map(|(_, state)| word(*state)).collect()
     }
 
-    /// One run of the program: the lock, the journal, the work.
+    /// Simulates one run of the program: takes the lock, opens the journal and calls `work`.
     fn run<T>(&self, work: impl AsyncFnOnce(&SnapshotContext<'_>) -> Result<T, SnapshotError>) -> Result<T, SnapshotError> {
         let lock: Lock = self.dir.lock("snapshot").expect("free");
         let (journal, _) = self.dir.journal(&lock, Uuid::from_u128(2), "snapshot").expect("opens");
@@ -252,7 +252,7 @@ fn ensure_running_starts_machines_that_are_off_or_paused() {
 #[test]
 fn a_failed_save_leaves_all_machines_running_and_no_partial_snapshot() {
     for strike in [FailurePoint::Before, FailurePoint::After] {
-        // Two machines are suspended and two saved.
+        // Four calls can fail: two suspends and two saves.
         for k in 1..=4 {
             let lab = Lab::new();
             lab.host.fail_at(k, strike);
@@ -276,7 +276,7 @@ fn a_failed_save_leaves_all_machines_running_and_no_partial_snapshot() {
 #[test]
 fn a_failed_restore_stays_unfinished_until_one_succeeds() {
     for strike in [FailurePoint::Before, FailurePoint::After] {
-        // Pools, network, two suspends, two reverts, two resumes.
+        // The calls that can fail: pools, network, two suspends, two reverts and two resumes.
         for k in 1..=8 {
             let lab = Lab::new();
             lab.save("one", None).expect("saved");

@@ -257,7 +257,7 @@ mod tests {
     use ktcw_clients::ssh::keys;
     use proptest::prelude::*;
 
-    /// A PEM whose middle is 200 bytes that nobody else has.
+    /// Returns a PEM private key with 200 pseudo-random bytes as its body, and those bytes.
     fn pem() -> (String, Vec<u8>) {
         let der: Vec<u8> = (0..200u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
         let body = STANDARD.encode(&der);
@@ -325,7 +325,7 @@ mod tests {
 
     /// Nodes may log anything.
     #[test]
-    fn the_time_is_linear_for_keys_without_an_end() {
+    fn unterminated_keys_are_redacted_in_linear_time() {
         let redactor = Redactor::new(&[]);
         let begin = std::time::Instant::now();
         for frame in

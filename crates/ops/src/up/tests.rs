@@ -16,7 +16,7 @@ fn eventually(what: &str, done: impl Fn() -> bool) {
     }
 }
 
-/// Eight processes at the same moment, in several rounds.
+/// In each of several rounds, eight processes try to create the same cluster at once.
 #[test]
 fn one_of_several_processes_creates_a_cluster_and_the_others_name_it_in_their_error() {
     // On disk, not in memory: flushing the parent directory takes as long as in real use.

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn only_objects_that_the_new_release_cannot_decode_are_in_the_way() {
+    fn only_objects_that_the_new_release_cannot_decode_block_the_upgrade() {
         let [old, new] = releases();
         let removed = Removed::between(&old, &new);
         let alpha = b"k8s\0\x0a\x11\x0a\x0ax/v1alpha1\x12\x03Job";
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_and_arguments_name_removed_versions() {
+    fn removed_api_versions_are_found_in_request_metrics_and_flags() {
         let [old, new] = releases();
         let removed = Removed::between(&old, &new);
         let line = |version| {

@@ -179,7 +179,7 @@ fn mismatches_are_reported_and_no_file_is_changed() {
     assert_eq!(files_in(dir.path()), before, "the missing certificate was not created either");
     insta::assert_snapshot!(error.hint().expect("a hint"));
 
-    // One certificate in another's file.
+    // A certificate file contains the wrong certificate.
     ensure(dir.path(), &plan).expect("completed");
     let (a, b) = (path("etcd-client@controller-0"), path("etcd-server@controller-0"));
     let (text_a, text_b) = (fs::read(&a).expect("read"), fs::read(&b).expect("read"));
@@ -412,7 +412,7 @@ fn the_next_run_completes_an_interrupted_one() {
     let at = |name: &str| names.iter().position(|found| *found == format!("file:{name}")).unwrap_or_else(|| panic!("{name}"));
     assert!(at("admin-key.pem/renamed") < at("admin.pem/written"), "the key is written first");
     let plan = small();
-    // Two points for each file: keys and certificates of three CAs and two leaves, and three other files.
+    // Two failpoints for each file: keys and certificates of three CAs and two leaves, and three other files.
     assert_eq!(names.len(), 2 * (2 * 5 + 3), "{names:?}");
     for number in 1..=names.len() {
         let dir = dir();

@@ -174,7 +174,7 @@ fn the_error_of_a_failed_step_is_shortened() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
-    /// It is reported as damage or, in the last newline, as an incomplete line.
+    /// A flipped bit is reported as damage, or as an incomplete line if it is in the final newline.
     #[test]
     fn every_flipped_bit_is_detected(at in 0usize..1 << 20, bit in 0u8..8) {
         let dir = dir();
@@ -230,7 +230,7 @@ fn a_record_of_a_newer_version_is_not_reported_as_damaged() {
 
 /// After a crash at any failpoint, the journal is readable and has a record of every effect.
 #[test]
-fn a_step_is_on_disk_before_its_effect() {
+fn a_step_is_recorded_on_disk_before_it_takes_effect() {
     let count = dir();
     let counted = count.path().join("count");
     let uninterrupted = dir();

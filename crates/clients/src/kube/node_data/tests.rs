@@ -20,7 +20,7 @@ fn hostname(operator: &str, values: &[&str]) -> Value {
     json!({ "matchExpressions": [{ "key": "kubernetes.io/hostname", "operator": operator, "values": values }] })
 }
 
-/// A volume as `kubectl get pv -o json` shows a bound one.
+/// A bound PersistentVolume, as `kubectl get pv -o json` prints it.
 fn volume(source: &str, terms: Option<Value>) -> Value {
     let mut volume = json!({
         "metadata": { "name": "v1" },
@@ -84,7 +84,7 @@ fn a_volume_is_lost_when_no_other_node_can_serve_it() {
         ("local", by_name("In", "worker-1"), true),
         ("local", by_name("In", "worker-0"), false),
         ("local", by_name("NotIn", "worker-0"), true),
-        // If unsure, it counts as the only copy.
+        // A volume with an unknown operator or field counts as the only copy.
         ("local", terms(json!({ "key": "zone", "operator": "Resembles", "values": ["b"] })), true),
         ("local", Some(json!([{ "matchFields": [{ "key": "metadata.uid", "operator": "In", "values": ["x"] }] }])), true),
         // A term without requirements matches no node.

@@ -218,7 +218,7 @@ async fn all_waiting_commands_time_out_if_the_ssh_server_does_not_respond() {
         let GuestError::Connect { reason, .. } = &error else { panic!("{error}") };
         reasons.insert(reason.clone());
     }
-    // They share one attempt. Separate ones would take 8 s.
+    // The commands share one connection attempt. Separate attempts would take 8 s.
     assert!(start.elapsed() < Duration::from_secs(6), "{:?}", start.elapsed());
     insta::assert_snapshot!(Vec::from_iter(reasons).join("\n"));
 }

@@ -151,7 +151,7 @@ async fn run(etcd_cluster: &EtcdCluster, process: &FakeProcess, log: &JournalLog
     log.clear("r").expect("cleared");
 }
 
-/// Whether the injector performs all acts, none of which is a request to etcd.
+/// Whether the injector performs every act of the script, that is, no act is a request to etcd.
 fn only_on_machines(script: &Script) -> bool {
     let mut acts = script.prepare.iter().chain(&script.inject).chain(&script.repair).chain(&script.tidy);
     acts.all(|act| {

@@ -5,7 +5,7 @@ use crate::model::injector::InjectError;
 
 /// The member with the least space counts. An unreachable member is an error.
 #[tokio::test(start_paused = true)]
-async fn the_room_for_a_restore_is_that_of_the_fullest_disk() {
+async fn restore_space_is_the_minimum_across_members() {
     let guests = || FakeGuests::new().on_node(&NodeName::controller(2), "df ", "room 700\n");
     let members: Vec<NodeName> = (0..3).map(NodeName::controller).collect();
     let (machines, _) = machines(guests().on("df ", "room 900\n"));

@@ -23,7 +23,7 @@ fn all_built_in_drills_are_valid() {
     }
 }
 
-/// Otherwise the repair would end the gap in time, and the check would pass whatever the cluster does.
+/// With a shorter fault, the repair would end the gap within the limit, and the check would pass whatever the cluster does.
 #[test]
 fn faults_of_the_api_last_longer_than_the_allowed_gap() {
     use crate::model::time_bounds::Timing;

@@ -262,7 +262,7 @@ const WORKER_0_UNITS: &[&str] = &[
 
 const WORKER_0_FILES: &[&str] = &["unknown files.seed worker-0", "unknown files.secret worker-0"];
 
-/// All checks that need the probe. Those of units do, because it reports the node's uptime.
+/// All checks that need the probe. This includes the unit checks, because the probe reports the node's uptime.
 const WORKER_0_ALL: &[&str] = &[
     "unknown boot.finished worker-0",
     "unknown unit.containerd worker-0",

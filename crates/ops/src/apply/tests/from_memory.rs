@@ -50,7 +50,7 @@ fn after_a_crash_during_a_capture_or_load_up_completes_and_down_deletes_the_clus
     let fresh = host_with_memory_images(&place.path().join("fresh"));
     let before = fresh.lab().host_seen();
     let mut points = fresh.copied(&place.path().join("counted")).points("up");
-    // The files are keys and plans, which `killed` covers.
+    // Skip file writes: they are keys and plans, which the tests in `killed` cover.
     points.retain(|point| !point.starts_with("file:"));
     assert!(points.len() > 60, "{}", points.len());
     for_each_point(&points, |point, at| {

@@ -72,7 +72,7 @@ async fn the_error_starts_with_the_vm_that_a_full_disk_has_paused() {
     insta::assert_snapshot!([lines[0], error.hint.as_deref().expect("a hint")].join("\n"));
 }
 
-/// The host has nothing to add, or does not answer.
+/// The state of the host does not explain the error, or libvirt does not answer.
 #[tokio::test(start_paused = true)]
 async fn the_error_is_unchanged_if_all_vms_run_or_libvirt_does_not_answer() {
     let plan = sample();
@@ -95,7 +95,7 @@ async fn the_error_is_unchanged_if_all_vms_run_or_libvirt_does_not_answer() {
 
 /// Routes of a VPN that was connected while `up` waited for machines.
 #[test]
-fn a_detour_is_named_before_the_step_that_failed_because_of_it() {
+fn a_route_conflict_is_reported_before_the_step_that_it_broke() {
     let failed = || OpError::failed("ssh controller-0: no answer").hint("ktcw-vm up -c lab");
     assert_eq!(prepend_route_conflict(None, failed()).text(), failed().text());
     let conflict = RouteConflict {

@@ -68,7 +68,7 @@ fn an_unreadable_golden_record_is_an_error_and_not_a_missing_one() {
     let stores = dir.path().join("etcd-snapshots");
     std::fs::create_dir_all(&stores).expect("made");
     std::fs::write(stores.join("one.json"), "{}").expect("written");
-    // Unreadable ones are deleted with the directory, too.
+    // Unreadable etcd snapshots are also deleted with the directory.
     insta::assert_snapshot!(etcd::count_suffix(&dir));
 }
 
@@ -197,7 +197,7 @@ impl Kept {
         kept
     }
 
-    /// One run of the program.
+    /// Simulates one run of the program: takes the lock, opens the journal and calls `work`.
     fn run<T, E>(&self, work: impl AsyncFnOnce(&SnapshotContext<'_>) -> Result<T, E>) -> Result<T, E> {
         let lock = self.dir.lock("down").expect("free");
         let (journal, _) = self.dir.journal(&lock, ktcw_state::random_id(), "down").expect("opens");

@@ -118,7 +118,7 @@ impl Lab {
         self.host.content(&self.machines.plan.storage.pool, self.etcd_disk()).expect("there")
     }
 
-    /// Deletes incomplete saves, writes the file, and last its record.
+    /// Deletes incomplete saves, writes the snapshot file, and then writes its record.
     fn save_etcd(&self, name: &str) {
         let lock = self.dir.lock("snapshot save").expect("free");
         self.dir.remove_incomplete_etcd_snapshots(&lock).expect("tidied");
@@ -131,7 +131,7 @@ impl Lab {
         self.dir.save_etcd_snapshot(&lock, name, &STORE.len()).expect("recorded");
     }
 
-    /// The restore is open in the journal while the member has no data.
+    /// The journal shows an unfinished restore while the member has no data.
     fn restore_etcd(&self, name: &str) -> Result<(), SnapshotError> {
         self.run(async |context| {
             context.journal.begin_with(
@@ -269,7 +269,7 @@ fn a_killed_etcd_restore_is_finished_by_the_next_or_by_a_restore_of_all_machines
             None => assert!([b"before".as_slice(), STORE].contains(&lab.data().as_slice()), "{about}"),
             Some(open) => {
                 assert_eq!(open, OpenRestore { snapshot: "store".to_owned(), etcd_only: true }, "{about}");
-                // The cleanup after saves must not close it.
+                // The cleanup of incomplete saves must not mark the restore as finished.
                 lab.remove_incomplete().unwrap_or_else(|error| panic!("{about}: {error}"));
                 assert_eq!(open_name(&lab.history()).as_deref(), Some("store"), "{about}");
             }

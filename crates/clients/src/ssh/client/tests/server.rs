@@ -156,7 +156,7 @@ impl server::Handler for Handler {
                     let _ = handle.exit_signal_request(id, Sig::KILL, false, String::new(), String::new()).await;
                     let _ = handle.close(id).await;
                 }
-                // "hang" is never answered, "cat" in `channel_eof`.
+                // "hang" is never answered. "cat" is answered in `channel_eof`.
                 _ => {}
             }
         });

@@ -192,7 +192,7 @@ fn interrupted_work_names_the_command_that_finishes_it() {
 }
 
 #[test]
-fn the_command_for_a_silent_node_is_one_that_is_allowed() {
+fn the_command_suggested_for_a_silent_node_depends_on_interrupted_work() {
     let plan = sample();
     let next = |steps: &[&str]| {
         let mut facts = Facts { history: begun(steps), ..healthy(&plan) };
