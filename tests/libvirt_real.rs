@@ -444,7 +444,7 @@ fn an_unresponsive_daemon_times_out_and_is_used_again_when_it_resumes() {
     let error = host.observe().expect_err("the daemon is stopped");
     let elapsed = begin.elapsed();
     send("-CONT");
-    println!("given up after {:.0} s: {error}", elapsed.as_secs_f64());
+    println!("timed out after {:.0} s: {error}", elapsed.as_secs_f64());
     assert!(elapsed < Duration::from_secs(90), "{elapsed:?}");
     assert!(error.hint().is_some(), "{error}");
     host.observe().expect("the daemon responds again");

@@ -13,8 +13,7 @@ fn longest_outage() -> Duration {
 #[test]
 fn verify_names_stopped_units_and_up_starts_them() {
     let cluster = ready();
-    // If ktcw-apiserver-ready stayed down, nobody would notice until the virtual IP failed to leave a controller whose API server
-    // is down.
+    // Without ktcw-apiserver-ready, the virtual IP would stay on a controller whose API server is down.
     cluster.on("controller-1", "systemctl stop kube-scheduler ktcw-apiserver-ready");
     let (code, bad) = cluster.not_passing();
     assert_eq!(code, 3);

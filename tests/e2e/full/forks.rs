@@ -32,8 +32,8 @@ fn a_fork_runs_beside_the_first_cluster() {
     // Six emulated machines share what two cores can do.
     let timeout = Duration::from_secs(if mode() == "tcg" { 600 } else { 120 });
     let both = std::thread::scope(|scope| {
-        let healthy = |rig| scope.spawn(move || eventually("verify is green", timeout, || Rig::not_passing(rig).0 == 0));
-        [healthy(rig), healthy(&fork)].map(|thread| thread.join().expect("it becomes healthy"))
+        let await_healthy = |rig| scope.spawn(move || eventually("verify is green", timeout, || Rig::not_passing(rig).0 == 0));
+        [await_healthy(rig), await_healthy(&fork)].map(|thread| thread.join().expect("it becomes healthy"))
     });
     step(&format!("both verify green, after {:.1} and {:.1} s", both[0].as_secs_f64(), both[1].as_secs_f64()));
     let xml = virsh(&["net-dumpxml", "ktcw-lab2"]).exits(0).out;

@@ -15,7 +15,7 @@ use crate::upgrade::obstacles::Inspection;
 use crate::upgrade::record::Upgrade;
 use crate::upgrade::steps::{Leaders, Phase, Step, Wanted, steps};
 use ktcw_model::plan::Plan;
-use ktcw_model::spec::NodeName;
+use ktcw_model::spec::{NodeName, failure_tolerance};
 use ktcw_state::journal::History;
 use std::collections::BTreeSet;
 
@@ -49,8 +49,7 @@ impl Prepared {
     pub fn interrupts_api(&self) -> bool {
         let plan = &self.cluster.session.plan;
         self.steps.iter().any(|step| match step.phase {
-            // Two members have no quorum without each other.
-            Phase::Etcd => plan.controllers().count() < 3,
+            Phase::Etcd => failure_tolerance(plan.controllers().count()) == 0,
             Phase::ControlPlane => plan.control_planes().count() == 1,
             Phase::Worker => false,
         })

@@ -163,6 +163,7 @@ pub(super) fn steps(plan: &Plan, upgrade: &Upgrade, leaders: &Leaders, is_interr
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error::Kind;
     use ktcw_model::plan::samples;
 
     fn start() -> (Plan, Upgrade) {
@@ -216,7 +217,8 @@ mod tests {
         assert_eq!(target(patched, "1.37").unwrap(), patched);
         assert_eq!(Wanted::default().target(old, "lab").unwrap().etcd.minor, old.etcd.minor.next());
         for (current, refused) in [(old, "1.38"), (patched, "1.36")] {
-            assert_eq!(target(current, refused).unwrap_err().reason, Some(Reason::VersionSkew));
+            let error = target(current, refused).unwrap_err();
+            assert_eq!((error.kind, error.reason), (Kind::Usage, Some(Reason::VersionSkew)));
         }
         let newest = release::defaults();
         for (current, unknown) in [(newest, &*newest.kubernetes.minor.next().next().to_string()), (old, "3.7"), (old, "1.12")] {
