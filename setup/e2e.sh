@@ -101,6 +101,7 @@ finish() {
   trap - EXIT INT TERM
   if [ -n "$tests" ] && kill "$tests" 2>/dev/null; then wait "$tests" || true; fi
   [ "$status" -eq 0 ] || keep_evidence
+  "$root/setup/test-hosts.sh" "$work/hosts" remove 8>&- || say "the simulated hosts in $work/hosts were not removed"
   private stop || say "the private libvirt of $namespace did not stop"
   rm -rf -- "${work:?}/lv" "${work:?}/state" "${work:?}/door" "${work:?}/vmlinux" "${work:?}"/{tests.log,libvirt_real.log,times}
   # After sudo, give the files back to the caller, so that `make clean` works.
@@ -110,6 +111,7 @@ finish() {
 
 # Cleans up after a run that was killed. This run holds the lock, so no other run uses these files.
 sweep() {
+  "$root/setup/test-hosts.sh" "$work/hosts" remove 8>&-
   if [ -e "$work/lv" ] && [ -s "$work/namespace" ]; then
     "$root/setup/libvirt-private.sh" "$(cat "$work/namespace")" "$work/lv" stop 8>&- || true
   fi
@@ -165,8 +167,8 @@ choose_mode
 say "$suite: mode $mode ($reason)"
 # Without KVM, a cluster of five nodes takes half an hour to start. Tests that the caller selects are not skipped.
 if [ "$mode" = tcg ] && [ "$suite" = e2e ] && [ $# -eq 0 ]; then
-  say "NOT TESTED: clusters of five nodes, drills, labs and upgrades, because KVM does not work; make e2e-full includes them and takes hours"
-  filter+=(--skip cluster:: --skip down:: --skip upgrade::)
+  say "NOT TESTED: clusters of five nodes, drills, labs, several hosts and upgrades, because KVM does not work; make e2e-full includes them and takes hours"
+  filter+=(--skip cluster:: --skip down:: --skip hosts:: --skip upgrade::)
 fi
 environment=(KTCW_E2E="$suite" KTCW_E2E_MODE="$mode" KTCW_E2E_ARTEFACTS="$artefacts" XDG_STATE_HOME="$work/state")
 if [ "$mode" = kvm-test-kernel ]; then environment+=(KTCW_E2E_KERNEL="$work/vmlinux"); fi

@@ -27,6 +27,7 @@ run   cmd:dnsmasq                           dnsmasq-base
 run   cmd:iptables                          iptables
 run   cmd:nft                               nftables
 run   cmd:ip                                iproute2
+run   cmd:ping                              iputils-ping
 run   cmd:mmdebstrap                        mmdebstrap
 run   cmd:gpg                               gpg
 run   file:/usr/share/keyrings/debian-archive-keyring.gpg,/usr/share/keyrings/debian-archive-keyring.pgp debian-archive-keyring
@@ -45,6 +46,9 @@ test  cmd:ssh-keygen                        openssh-client
 e2e   cmd:jq                                jq
 e2e   cmd:docker-registry                   docker-registry
 e2e   cmd:skopeo                            skopeo
+e2e   cmd:sshd                              openssh-server
+e2e   cmd:wg                                wireguard-tools
+e2e   cmd:wireguard-go,wireguard            wireguard-go
 browser cmd:chromium,chromium-browser,google-chrome chromium
 ci    cmd:sshd                              openssh-server
 TABLE

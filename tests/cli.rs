@@ -233,6 +233,7 @@ fn add_snapshots(dir: &ClusterDir) {
         image_key,
         kernel_sha256: text("3"),
         qemu_version,
+        qemu_of_hosts: Default::default(),
         nodes: BTreeSet::new(),
         versions: Default::default(),
     };
@@ -311,6 +312,7 @@ fn with_a_lab_that_is_open() {
     let lock = dir.lock("lab start").expect("the lock is free");
     let text = |text: &str| text.to_owned();
     let compatibility = Compatibility {
+        qemu_of_hosts: Default::default(),
         versions: Default::default(),
         plan_sha256: text("1"),
         image_key: text("2"),

@@ -47,6 +47,7 @@ fn lab(name: &str, accel: Accel) -> Lab {
         network: network(&cluster, [10, 77, third]),
         storage: storage(&cluster, VOLUMES),
         domain: DomainPlan {
+            host: None,
             name: format!("{name}-controller-0"),
             uuid: identity::uuid(&cluster, "controller-0"),
             memory_mib: 1024,

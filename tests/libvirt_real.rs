@@ -201,6 +201,7 @@ fn full_vm_lifecycle_on_a_real_libvirt() {
         ],
         mac: identity::mac(&cluster, &node),
         network: network.name.clone(),
+        host: None,
     };
 
     // Network: the bridge has its address, inside the namespace and nowhere else.

@@ -73,7 +73,7 @@ spec:
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
               podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
+                topologyKey: {{ failure_domain }}
                 labelSelector:
                   matchLabels: {k8s-app: kube-dns}
       containers:

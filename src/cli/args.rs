@@ -2,6 +2,7 @@
 
 mod cluster;
 mod fork;
+mod hosts;
 mod output;
 mod practice;
 mod tools;
@@ -10,6 +11,7 @@ mod values;
 
 pub use cluster::*;
 pub use fork::*;
+pub use hosts::*;
 pub use output::*;
 pub use practice::*;
 pub use tools::*;
@@ -108,6 +110,10 @@ pub enum Verb {
     Resume(Resume),
     /// Add or remove nodes
     Node(NodeArgs),
+    /// Manage the physical hosts that clusters can run on
+    Host(HostsArgs),
+    /// Take over a cluster on other hosts from another computer
+    Adopt(Adopt),
     /// Upgrade Kubernetes and etcd under load, or go back
     Upgrade(UpgradeArgs),
     /// List the available versions of Kubernetes and etcd

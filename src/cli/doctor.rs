@@ -3,6 +3,7 @@
 use super::args::{Format, Global, SpecArgs};
 use super::spec::spec_of;
 use super::{exit, render};
+use ktcw_ops::doctor::Finding;
 use ktcw_ops::doctor::running;
 use ktcw_ops::doctor::running::facts::Severity;
 use ktcw_ops::{OpError, doctor};
@@ -11,10 +12,15 @@ use ktcw_ops::{OpError, doctor};
 pub fn run(global: &Global, args: &SpecArgs) -> Result<u8, OpError> {
     let spec = spec_of(global, args)?.spec;
     let findings = doctor::examine(&global.env_of(spec.name.clone())?, &spec)?;
+    print_findings(global, &findings)
+}
+
+/// Returns exit code 69 if a requirement is missing.
+pub fn print_findings(global: &Global, findings: &[Finding]) -> Result<u8, OpError> {
     if global.format == Format::Json {
         render::print_line(&serde_json::to_string_pretty(&findings).map_err(OpError::failed)?);
     } else {
-        for finding in &findings {
+        for finding in findings {
             let sign = match (finding.ok, finding.optional) {
                 (true, _) => "ok     ",
                 (false, true) => "note   ",

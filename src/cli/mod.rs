@@ -13,6 +13,7 @@ mod drill;
 pub mod exit;
 mod fork;
 mod frontend;
+mod hosts;
 mod image;
 mod lab;
 mod list;
@@ -41,6 +42,7 @@ use args::{Cli, ImageCommand, SnapshotCommand, Verb};
 use clap::Parser;
 use ktcw_ops::OpError;
 use ktcw_ops::fork::namespace;
+use ktcw_ops::hosts::state_copy;
 use std::process::ExitCode;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
@@ -72,7 +74,21 @@ fn run(cli: &Cli) -> Result<u8, OpError> {
     let result = runtime.block_on(dispatch(cli));
     // Reads from a terminal cannot be cancelled, so do not wait for their threads.
     runtime.shutdown_background();
+    // Also after an error: the command may have changed something before it.
+    if let (true, Ok(env)) = (may_change_state(&cli.verb), cli.global.env()) {
+        state_copy::store_after_command(&env);
+    }
     result
+}
+
+/// Whether a command may change the cluster's directory. `up` and `host` find their clusters themselves, and `down` deletes the copies.
+fn may_change_state(verb: &Verb) -> bool {
+    match verb {
+        Verb::Upgrade(_) | Verb::Stop(_) | Verb::Start(_) | Verb::Pause(_) | Verb::Resume(_) | Verb::Node(_) => true,
+        Verb::Snapshot(_) | Verb::Drill(_) | Verb::Tour(_) | Verb::Lab(_) | Verb::Certs(_) => true,
+        Verb::Down(down) => down.keep_golden,
+        _ => false,
+    }
 }
 
 /// Whether a command accepts an invalid `--connect` URI, because it reports the problem itself or does not use libvirt.
@@ -85,6 +101,8 @@ fn works_without_libvirt(verb: &Verb) -> bool {
 fn connects_to_nodes(verb: &Verb) -> bool {
     match verb {
         Verb::Down(_) | Verb::Plan(_) | Verb::Completions { .. } | Verb::List(_) | Verb::Versions => false,
+        // These concern only clusters on other hosts, which are never forks.
+        Verb::Host(_) | Verb::Adopt(_) => false,
         // These enter the namespace of the new cluster themselves.
         Verb::Fork(_) | Verb::Run(_) => false,
         Verb::Snapshot(args) => !matches!(args.command, SnapshotCommand::Fork(_)),
@@ -138,6 +156,8 @@ async fn dispatch(cli: &Cli) -> Result<u8, OpError> {
         Verb::Pause(args) => power::pause(global, args).await,
         Verb::Resume(args) => power::resume(global, args).await,
         Verb::Node(args) => node::run(global, &args.command).await,
+        Verb::Host(args) => hosts::run(global, &args.command).await,
+        Verb::Adopt(args) => hosts::adopt(global, args).await,
         Verb::Snapshot(args) => snapshot::run(global, &args.command).await,
         Verb::Fork(args) => fork::fork(global, args).await,
         Verb::Run(args) => fork::run(global, args).await,

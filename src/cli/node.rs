@@ -6,7 +6,7 @@ use ktcw_model::spec::Role;
 use ktcw_ops::OpError;
 use ktcw_ops::node;
 use ktcw_ops::node::loss::RemoveRequest;
-use ktcw_ops::node::prepare_removal;
+use ktcw_ops::node::{AddRequest, prepare_removal};
 
 pub async fn run(global: &Global, command: &NodeCommand) -> Result<u8, OpError> {
     match command {
@@ -22,7 +22,8 @@ async fn add(global: &Global, args: &NodeAdd) -> Result<u8, OpError> {
         NodeRole::Etcd => Role::Controller,
     };
     let name = env.cluster.clone();
-    let work = |events| async move { node::add(&env, role, args.count, !args.no_verify, &events).await };
+    let nodes = AddRequest { role, count: args.count, verify: !args.no_verify, allow_unsafe: args.allow_unsafe_placement };
+    let work = |events| async move { node::add(&env, nodes, &events).await };
     shown(global, &name, args.timings, work).await
 }
 

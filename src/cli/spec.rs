@@ -3,6 +3,7 @@
 use crate::cli::args::{Global, SpecArgs};
 use crate::cli::config::Config;
 use ktcw_model::spec::{ClusterName, ClusterSpec, RawSpec};
+use ktcw_ops::hosts::place;
 use ktcw_ops::settings::{self, SettingsFiles};
 use ktcw_ops::up::{ClusterDir, existing};
 use ktcw_ops::{OpError, Reason, resolve, versions};
@@ -38,7 +39,10 @@ pub fn spec_of(global: &Global, args: &SpecArgs) -> Result<RequestedSpec, OpErro
     let mut messages: Vec<String> = config.iter().flat_map(|config| config.errors.clone()).collect();
     messages.extend(problems.iter().map(|problem| with_line(problem).unwrap_or_else(|| problem.to_string())));
     match wanted {
-        Ok((spec, files)) if messages.is_empty() => Ok(RequestedSpec { spec, existing: cluster, files }),
+        Ok((spec, files)) if messages.is_empty() => {
+            let spec = place::choose(&global.env_of(spec.name.clone())?, &raw, spec, cluster.as_ref())?;
+            Ok(RequestedSpec { spec, existing: cluster, files })
+        }
         _ => {
             let help = if args.config.is_some() { "ktcw-vm plan --config-schema" } else { "ktcw-vm up --help" };
             Err(OpError::usage(messages.join("\n       ")).reason(Reason::InvalidSettings).hint(help))

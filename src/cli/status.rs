@@ -18,7 +18,10 @@ pub async fn status(global: &Global, output: &Output) -> Result<u8, OpError> {
 }
 
 fn node_table(status: &Status) -> comfy_table::Table {
-    let mut table = render::table(["node", "role", "address", "VM", "etcd", "units"]);
+    let mut table = match status.nodes.iter().any(|node| node.host.is_some()) {
+        true => render::table(["node", "host", "role", "address", "VM", "etcd", "units"]),
+        false => render::table(["node", "role", "address", "VM", "etcd", "units"]),
+    };
     for node in &status.nodes {
         let machine = word(node.machine).to_owned();
         let etcd = match &node.etcd {
@@ -40,7 +43,9 @@ fn node_table(status: &Status) -> comfy_table::Table {
             None if node.role == WORKER && node.runs() => ", no answer from the API",
             _ => "",
         };
-        table.add_row([&node.name, &node.role, &node.address, &machine, &etcd, &format!("{units}{ready}")]);
+        let mut row = vec![node.name.clone(), node.role.clone(), node.address.clone(), machine, etcd, format!("{units}{ready}")];
+        row.splice(1..1, node.host.as_ref().map(ToString::to_string));
+        table.add_row(row);
     }
     table
 }
@@ -49,7 +54,7 @@ fn text(status: &Status) -> String {
     let holder = holder_name(status.vip_holder.as_deref(), "unknown, no node responded");
     let mut out = format!("cluster {}  {}  (VIP holder: {holder})\n", status.cluster, status.api);
     let next_command = if status.golden_only { Some("up") } else { status.machines.command_to_run() };
-    if let Some(verb) = next_command {
+    if let Some(verb) = next_command.filter(|_| status.unreachable_hosts.is_empty()) {
         out.push_str(&format!("VMs: {}; to run the cluster: ktcw-vm {verb} -c {}\n", status.machines, status.cluster));
     }
     for node in &status.interrupted_stops {
@@ -123,6 +128,7 @@ mod tests {
             versions: ktcw_image::release::defaults(),
             upgrading_to: None,
             interrupted_stops: vec![NodeName::worker(0)],
+            unreachable_hosts: Default::default(),
             warnings: Vec::new(),
         };
         let no_answer = transcript(&status);

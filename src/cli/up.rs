@@ -7,6 +7,7 @@ use crate::progress;
 use ktcw_model::event::{Events, Verdict};
 use ktcw_model::plural::counted;
 use ktcw_model::spec::ClusterName;
+use ktcw_ops::hosts::state_copy;
 use ktcw_ops::outcome::Golden;
 use ktcw_ops::outcome::Outcome;
 use ktcw_ops::preconditions::Command;
@@ -31,8 +32,19 @@ pub async fn run(global: &Global, up: &Up) -> Result<u8, OpError> {
     }
     // Lock now: the settings above were read from this cluster, and connecting to libvirt can take a while.
     let existing = existing.map(|dir| dir.lock(Command::Up.words()).map(|lock| (dir, lock))).transpose()?;
-    let work = |events| async move { create_or_update(&env, &request, existing, &events).await };
-    shown(global, &spec.name, up.timings, work).await
+    let (env, is_new) = (&env, existing.is_none());
+    let work = |events| async move { create_or_update(env, &request, existing, &events).await };
+    let result = shown(global, &spec.name, up.timings, work).await;
+    if spec.placement.is_some() {
+        state_copy::store_after_command(env);
+        if let Some(key) = state_copy::recovery_key(env).filter(|_| is_new) {
+            render::status(&format!(
+                "\nIf this computer fails, `ktcw-vm adopt` needs a copy of {}. Keep one elsewhere.",
+                key.display()
+            ));
+        }
+    }
+    result
 }
 
 pub async fn start(global: &Global, args: &Start) -> Result<u8, OpError> {

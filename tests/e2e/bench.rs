@@ -4,6 +4,7 @@
 
 mod bare_qemu;
 mod from_memory;
+mod hosts;
 mod upgrade;
 mod workloads;
 

@@ -10,19 +10,28 @@ pub const REPEATS: usize = 2;
 
 /// Runs a drill that must pass and returns its table row.
 pub fn drilled(rig: &Rig, name: &str, gates: &[&str]) -> String {
-    let report = repeated(rig, name, gates).pop().expect("it ran").exits(0).json();
+    let report = repeated(rig, name, &gate_flags(gates)).pop().expect("it ran").exits(0).json();
     row_of(rig, name, &report)
 }
 
 /// Runs a drill on a host that may be too slow to measure anything. In that case every run must report it, and at least one must
 /// show the fault, its repair, and that all invariants held.
 pub fn tried(rig: &Rig, name: &str, gates: &[&str]) -> String {
-    let mut runs = repeated(rig, name, gates);
+    let report = report_of_try(rig, name, &gate_flags(gates));
+    match reasons(&report["judgement"]).join("; ") {
+        reasons if reasons.is_empty() => row_of(rig, name, &report),
+        reasons => format!("{} (its timings are inconclusive on this host: {reasons})", row_of(rig, name, &report)),
+    }
+}
+
+/// Like `tried`, with any options of `drill run`. Returns the report of the last run.
+pub fn report_of_try(rig: &Rig, name: &str, flags: &[&str]) -> Value {
+    let mut runs = repeated(rig, name, flags);
     let missing: Vec<Vec<String>> = runs.iter().map(|ran| failed_required_checks(&report_of(ran)["judgement"])).collect();
     let ran = runs.pop().expect("it ran");
     // With a production kernel, slowness has a cause that should be investigated.
     if ran.code == 0 || mode() == "kvm" {
-        return row_of(rig, name, &ran.exits(0).json());
+        return ran.exits(0).json();
     }
     let report = ran.exits(4).json();
     let judgement = &report["judgement"];
@@ -30,7 +39,11 @@ pub fn tried(rig: &Rig, name: &str, gates: &[&str]) -> String {
     assert!(caused_by_the_host(&reasons), "{reasons:?}");
     assert_eq!(judgement["figures"]["checker"], "pass", "{judgement}");
     assert!(missing.iter().any(Vec::is_empty), "no run of {name} passed all required checks; missing in each run: {missing:#?}");
-    format!("{} (its timings are inconclusive on this host: {})", row_of(rig, name, &report), reasons.join("; "))
+    report
+}
+
+fn gate_flags<'a>(gates: &[&'a str]) -> Vec<&'a str> {
+    gates.iter().flat_map(|gate| ["--gate", gate]).collect()
 }
 
 fn row_of(rig: &Rig, name: &str, report: &Value) -> String {
@@ -41,10 +54,10 @@ fn row_of(rig: &Rig, name: &str, report: &Value) -> String {
 }
 
 /// Runs a drill and repeats it if the host made the run inconclusive. Returns all runs; the last one counts.
-fn repeated(rig: &Rig, name: &str, gates: &[&str]) -> Vec<Ran> {
+fn repeated(rig: &Rig, name: &str, flags: &[&str]) -> Vec<Ran> {
     let consoles = Consoles::of(rig);
     let mut crashes = consoles.crashes();
-    let mut runs = vec![drill(rig, name, gates)];
+    let mut runs = vec![drill(rig, name, flags)];
     for _ in 0..REPEATS {
         let (last, now) = (runs.last().expect("it ran"), consoles.crashes());
         if last.code == 0 {
@@ -53,7 +66,7 @@ fn repeated(rig: &Rig, name: &str, gates: &[&str]) -> Vec<Ran> {
         let Some(why) = excuse(&report_of(last)["judgement"], now > crashes) else { break };
         step(&format!("{name}: {why}; retrying"));
         crashes = now;
-        runs.push(drill(rig, name, gates));
+        runs.push(drill(rig, name, flags));
     }
     runs
 }
@@ -77,8 +90,7 @@ pub fn in_figures(name: &str, figures: &Value) -> String {
     )
 }
 
-fn drill(rig: &Rig, name: &str, gates: &[&str]) -> Ran {
+fn drill(rig: &Rig, name: &str, flags: &[&str]) -> Ran {
     healthy(rig);
-    let gates = gates.iter().flat_map(|gate| ["--gate", gate]);
-    rig.run(&["drill", "run", name, "--format", "json"].into_iter().chain(gates).collect::<Vec<_>>())
+    rig.run(&[&["drill", "run", name, "--format", "json"], flags].concat())
 }

@@ -3,6 +3,7 @@
 //!
 //! - `smoke`: one machine, in `make test`.
 //! - `cluster`: one test per case on a shared cluster, in `make e2e`; `down` removes it, `without_kvm` and `bad_input` need none.
+//! - `hosts`: a cluster on three simulated hosts, in `make e2e`.
 //! - `upgrade`: a cluster with older versions, in `make e2e`.
 //! - `full` and `cluster::full`: long runs and other clusters, only in `make e2e-full`, which runs everything else too.
 //! - `bench` and `emulated`: `make bench`; `soak`: `make soak`.
@@ -25,9 +26,11 @@ mod drill_runs;
 mod emulated;
 mod excuses;
 mod full;
+mod hosts;
 mod identities;
 mod killed_drills;
 mod lab_runs;
+mod lan;
 mod random;
 mod rig;
 mod running_drill;

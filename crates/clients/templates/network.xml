@@ -8,6 +8,9 @@
   <forward mode='nat'/>
 {%- endif %}
   <bridge name='{{ plan.bridge }}' stp='off' delay='0'/>
+{%- if let Some(overlay) = plan.overlay %}
+  <mtu size='{{ overlay.mtu }}'/>
+{%- endif %}
 {%- if plan.isolated && !plan.namespace %}
   <dns enable='no'/>
 {%- endif %}

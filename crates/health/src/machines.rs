@@ -82,6 +82,7 @@ pub fn explain_state(plan: &Plan, state: DomainState) -> Option<(&'static str, S
         DomainState::ShuttingDown => ("the VM is shutting down", again),
         DomainState::ShutOff => ("the VM is off", again),
         DomainState::Crashed => ("the VM has crashed", again),
+        DomainState::Unknown => ("neither the VM nor its host answers", "ktcw-vm host list".to_owned()),
     })
 }
 

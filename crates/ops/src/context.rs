@@ -9,8 +9,8 @@ use crate::preconditions::Command;
 use crate::session::Session;
 use ktcw_clients::libvirt::Host;
 use ktcw_model::spec::NodeName;
-use ktcw_state::Lock;
 use ktcw_state::journal::{History, Journal};
+use ktcw_state::{ClusterDir, Lock};
 use std::sync::Arc;
 
 pub struct LockedCluster {
@@ -25,8 +25,26 @@ impl LockedCluster {
     /// `verb`: the command, shown to other users who find the cluster locked. `wrong` refuses the operation. It is called before taking the
     /// lock, to fail early, and again under the lock.
     pub fn new(env: &Env, verb: &str, wrong: impl FnMut(&Session) -> Result<(), OpError>) -> Result<LockedCluster, OpError> {
+        LockedCluster::open(env, verb, wrong, Env::connect_to)
+    }
+
+    /// Like `new`, for operations that also work while some hosts are unreachable.
+    pub fn on_reachable_hosts(
+        env: &Env,
+        verb: &str,
+        wrong: impl FnMut(&Session) -> Result<(), OpError>,
+    ) -> Result<LockedCluster, OpError> {
+        LockedCluster::open(env, verb, wrong, Env::connect_to_reachable)
+    }
+
+    fn open(
+        env: &Env,
+        verb: &str,
+        wrong: impl FnMut(&Session) -> Result<(), OpError>,
+        connect: impl Fn(&Env, &ClusterDir) -> Result<Arc<dyn Host>, OpError>,
+    ) -> Result<LockedCluster, OpError> {
         let (session, lock) = Session::open(env)?.lock(verb, wrong)?;
-        let host = env.connect_to(&session.dir)?;
+        let host = connect(env, &session.dir)?;
         let machines = Machines { plan: session.plan.clone(), host: host.clone(), mark: session.mark() };
         Ok(LockedCluster { session, lock, host, machines, stop: env.frontend.interrupted() })
     }

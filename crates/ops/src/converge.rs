@@ -18,12 +18,12 @@ use crate::preconditions::{self, Command};
 use crate::session;
 use crate::snapshot::golden::{self, SaveOutcome};
 use crate::{lab, resolve, snapshot, verify};
-use ktcw_clients::libvirt::Host;
+use ktcw_clients::libvirt::{Host, blocking};
 use ktcw_clients::ssh::reseed::reseed;
 use ktcw_health::Since;
 use ktcw_model::event::{Event, Events, Stage, Verdict};
 use ktcw_model::plan::Plan;
-use ktcw_model::spec::NodeName;
+use ktcw_model::spec::{HostState, NodeName};
 use ktcw_model::step::ClusterStep;
 use ktcw_pki::Keyring;
 use ktcw_state::{ClusterDir, Lock};
@@ -56,10 +56,20 @@ pub async fn converge(env: &Env, request: ConvergeRequest, events: &Events) -> R
     let needs_cleanup = snapshot::unfinished(&history) || !dir.load_snapshots::<snapshot::Record>()?.is_empty();
     // The plan that the existing VMs were created from. `None` before the first `up`.
     let stored = dir.load_plan()?.map(Arc::new);
+    // Only `start` gets here while a host is unreachable. It cannot finish a change that concerns every node.
+    let mut outage = None;
+    if let Some(fleet) = host.fleet().cloned() {
+        outage = blocking(move || fleet.check_reachable()).await.err();
+        let is_changing =
+            dir.spec().membership.is_changing() || apply::settings_pending(&history) || apply::certificates_pending(&history);
+        if let Some(outage) = outage.take_if(|_| is_changing && only.is_none()) {
+            return Err(OpError::from(outage).left("An interrupted change needs all hosts. `start --node` starts single VMs."));
+        }
+    }
     if let Some(plan) = &stored {
         let machines = Machines { plan: plan.clone(), host: host.clone(), mark: session::mark(&dir) };
         let on_progress = |text: &str| events.send(Event::Note { text: text.to_owned() });
-        if needs_cleanup {
+        if needs_cleanup && outage.is_none() && !has_lost_host(&dir) {
             let context = snapshot::SnapshotContext {
                 machines: &machines,
                 dir: &dir,
@@ -116,6 +126,9 @@ pub async fn converge(env: &Env, request: ConvergeRequest, events: &Events) -> R
         });
     }
     let Some((plan, world)) = last else { return Err(OpError::failed("no plan to apply")) };
+    if let Some(outage) = outage.filter(|_| run.only.is_none()) {
+        return Err(OpError::from(outage).left("The VMs on the other hosts are running."));
+    }
     let world = match world {
         Some(world) => world,
         None => run.world(&dir, &lock, &plan)?.0,
@@ -140,7 +153,7 @@ pub async fn converge(env: &Env, request: ConvergeRequest, events: &Events) -> R
         apply::mark_nodes_added(&run.journal, &history)?;
         if history.is_unfinished(&ClusterStep::Clocks.into()) || history.is_unfinished(&ClusterStep::ResumeAfterSnapshot.into()) {
             // A restore may have been interrupted. The steps have corrected the clocks, but not reseeded the VMs.
-            for node in &plan.nodes {
+            for node in plan.nodes.iter().filter(|_| !has_lost_host(&dir)) {
                 let reseeded = reseed(&*world.guest, &node.name, plan.timers.probe_deadline()).await?;
                 reseeded.map_err(|why| OpError::failed(format!("{}: {why}", node.name)))?;
             }
@@ -193,4 +206,9 @@ pub async fn converge(env: &Env, request: ConvergeRequest, events: &Events) -> R
     }
     drop(lock);
     Ok(Outcome { plan, changed: applied.changed, report, golden: saved_golden, as_recorded: true, replaced: None })
+}
+
+/// Its nodes never answer again, so work on every node has to wait until they are replaced.
+fn has_lost_host(dir: &ClusterDir) -> bool {
+    dir.spec().placement.iter().flat_map(|placement| placement.hosts.values()).any(|host| host.state == HostState::Lost)
 }

@@ -33,13 +33,13 @@ pub struct Finding {
 }
 
 impl Finding {
-    fn ok(what: &'static str, message: impl Into<String>) -> Finding {
+    pub(crate) fn ok(what: &'static str, message: impl Into<String>) -> Finding {
         Finding { what, ok: true, optional: false, message: message.into(), solution: None }
     }
-    fn missing(what: &'static str, message: impl Into<String>, solution: impl Into<String>) -> Finding {
+    pub(crate) fn missing(what: &'static str, message: impl Into<String>, solution: impl Into<String>) -> Finding {
         Finding { what, ok: false, optional: false, message: message.into(), solution: Some(solution.into()) }
     }
-    fn note(what: &'static str, message: impl Into<String>, solution: impl Into<String>) -> Finding {
+    pub(crate) fn note(what: &'static str, message: impl Into<String>, solution: impl Into<String>) -> Finding {
         Finding { optional: true, ..Finding::missing(what, message, solution) }
     }
 }
@@ -50,13 +50,13 @@ pub fn examine(env: &Env, spec: &ClusterSpec) -> Result<Vec<Finding>, OpError> {
     let there = found.as_ref().ok().and_then(Option::as_ref);
     let mut findings = Vec::new();
     let family = distro::current();
-    match env.connect() {
+    match env.connect_for(spec) {
         Ok(host) => findings.extend(libvirt(env, spec, &*host, there, family)?),
         Err(error) => {
             let solution = error.hint.unwrap_or_default().replace("; `ktcw-vm doctor` checks the setup", "");
             findings.push(Finding::missing("libvirt", error.message, solution));
             // Perhaps libvirt is not installed.
-            if env.libvirt.as_deref().is_none_or(is_local) {
+            if spec.placement.is_none() && env.libvirt.as_deref().is_none_or(is_local) {
                 findings.extend(programs(family, distro::init_system(), ktcw_image::installed));
                 findings.extend(processor());
             }
@@ -96,8 +96,15 @@ fn libvirt(
             return Ok(vec![Finding::missing("qemu", error.to_string(), solution)]);
         }
     };
-    findings.push(Finding::ok("libvirt", format!("{} at {}", facts.libvirt_version, facts.uri)));
-    findings.push(Finding::ok("qemu", format!("{} ({})", facts.qemu_version, facts.emulator)));
+    let members = facts.members.values().map(|member| &member.libvirt);
+    for facts in members.chain(facts.members.is_empty().then_some(&facts)) {
+        findings.push(Finding::ok("libvirt", format!("{} at {}", facts.libvirt_version, facts.uri)));
+        findings.push(Finding::ok("qemu", format!("{} ({})", facts.qemu_version, facts.emulator)));
+    }
+    for (name, member) in &facts.members {
+        let problem = preflight::hosts::clock_problem(&member.system);
+        findings.extend(problem.map(|problem| Finding::note("clock", format!("{name}: {problem}"), preflight::hosts::SET_CLOCK)));
+    }
     if host.is_local() {
         findings.extend(programs(family, distro::init_system(), ktcw_image::installed));
         findings.extend(processor());

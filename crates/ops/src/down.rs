@@ -73,7 +73,7 @@ pub async fn down_by_prefix(env: &Env, prefix: &str) -> Result<Vec<(ClusterName,
 
 async fn remove_confirmed(env: &Env, dir: ClusterDir, lock: Lock) -> Result<apply::Removed, OpError> {
     let is_fork = dir.load_plan().ok().flatten().is_some_and(|plan| plan.resolved.fork_of.is_some());
-    let host = env.connect_to(&dir)?;
+    let host = env.connect_to_reachable(&dir)?;
     let removed = remove(env, dir, lock, host.clone(), tools::users_kubeconfig().ok().as_deref()).await?;
     if is_fork {
         sharing::end_if_unused(env, &*host);
@@ -130,9 +130,10 @@ pub async fn remove(
     let plan = dir.load_plan().ok().flatten();
     let journal = ignore_disk_full(env, begin_removal(&dir, &lock))?;
     let removed = apply::remove(host, &mark, &on_progress).await.map_err(|error| {
+        let first = error.outage().and(error.hint()).map_or_else(String::new, |hint| format!("{hint}; "));
         OpError::from(error)
             .left(format!("Cluster {name} is partly deleted."))
-            .hint(format!("to continue: ktcw-vm down -c {name}"))
+            .hint(format!("{first}to continue: ktcw-vm down -c {name}"))
     })?;
     namespace::remove(env, plan.as_ref(), &mark)?;
     if let Some(journal) = journal {

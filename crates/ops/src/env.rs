@@ -2,22 +2,25 @@
 
 use crate::certs::stored::item;
 use crate::error::OpError;
+use crate::hosts::registry::{self, Registry};
 use crate::reason::Reason;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
+use ktcw_clients::hosts::HostEntry;
 use ktcw_clients::kube::{Api, ApiServers};
 use ktcw_clients::libvirt::client::LibvirtHost;
-use ktcw_clients::libvirt::{Host, HostError};
+use ktcw_clients::libvirt::fleet::Member;
+use ktcw_clients::libvirt::{Fleet, Host, HostError};
 use ktcw_clients::ssh::Guest;
 use ktcw_clients::ssh::client::{SshGuests, Target};
 use ktcw_model::plan::{Ca, PkiItem, Plan};
 use ktcw_model::secret::Secret;
-use ktcw_model::spec::ClusterName;
+use ktcw_model::spec::{ClusterName, ClusterSpec, HostState, Placement};
 use ktcw_pki::Keyring;
 use ktcw_state::{ClusterDir, SshKeys};
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -100,8 +103,50 @@ impl Env {
         Ok(self.systems.libvirt(self.libvirt.as_deref())?)
     }
 
-    /// Connects to the libvirt that has the cluster's machines. Refuses another URI, because for example `down` would delete nothing there.
+    /// Another host. It connects when it is first needed.
+    pub fn member(&self, entry: &HostEntry) -> Result<Member, OpError> {
+        self.member_in(entry, &registry::ensure_ssh_dir(&self.state_dir)?)
+    }
+
+    /// Like `member`, with the files for `ssh` in another directory.
+    pub fn member_in(&self, entry: &HostEntry, ssh_dir: &Path) -> Result<Member, OpError> {
+        registry::write_ssh_files(entry, ssh_dir)?;
+        let (systems, uri) = (self.systems.clone(), entry.libvirt_uri(ssh_dir));
+        Ok(Member::new(entry.clone(), entry.shell(ssh_dir), Box::new(move || systems.libvirt(Some(&uri)))))
+    }
+
+    /// The hosts of a placement. They connect when they are first needed.
+    pub fn fleet(&self, placement: &Placement) -> Result<Fleet, OpError> {
+        let registry = Registry::load(&self.state_dir)?;
+        let (lost, others): (Vec<_>, Vec<_>) = placement.hosts.iter().partition(|(_, host)| host.state == HostState::Lost);
+        let members = others.into_iter().map(|(name, _)| self.member(registry.get(name)?)).collect::<Result<_, _>>()?;
+        Ok(Fleet::new(members, lost.into_iter().map(|(name, _)| name.clone()).collect()))
+    }
+
+    /// Connects to the hosts of a specification, or to libvirt if it has none. Fails if a host is unreachable.
+    pub fn connect_for(&self, spec: &ClusterSpec) -> Result<Arc<dyn Host>, OpError> {
+        let Some(placement) = &spec.placement else { return self.connect() };
+        let fleet = self.fleet(placement)?;
+        fleet
+            .check_reachable()
+            .map_err(|error| OpError::from(error).left("No changes were made. Its VMs may still be running."))?;
+        Ok(Arc::new(fleet))
+    }
+
+    /// Like `connect_to`, for commands that also work while some hosts are unreachable. The VMs of those have the state `Unknown`.
+    pub fn connect_to_reachable(&self, dir: &ClusterDir) -> Result<Arc<dyn Host>, OpError> {
+        match &dir.spec().placement {
+            Some(placement) => Ok(Arc::new(self.fleet(placement)?.reachable())),
+            None => self.connect_to(dir),
+        }
+    }
+
+    /// Connects to the libvirt that has the cluster's machines, or to all of its hosts. Refuses another URI, because for example `down`
+    /// would delete nothing there.
     pub fn connect_to(&self, dir: &ClusterDir) -> Result<Arc<dyn Host>, OpError> {
+        if dir.spec().placement.is_some() {
+            return self.connect_for(dir.spec());
+        }
         let recorded = dir.libvirt();
         let host = self.systems.libvirt(self.libvirt.as_deref().or(recorded))?;
         match recorded {

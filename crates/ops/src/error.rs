@@ -4,6 +4,7 @@
 use crate::power::error::PowerError;
 use crate::reason::Reason;
 use crate::snapshot::error::SnapshotError;
+use ktcw_clients::hosts::Cause;
 use ktcw_clients::kube::ApiError;
 use ktcw_clients::libvirt::HostError;
 use ktcw_clients::libvirt::client::is_local;
@@ -154,6 +155,10 @@ impl From<HostError> for OpError {
                 OpError::host(&error)
                     .reason(Reason::Unreachable)
                     .hint(format!("{solution}; to use another libvirt: --connect URI"))
+            }
+            HostError::HostUnreachable { cause, .. } => {
+                let reason = if *cause == Cause::HostKey { Reason::HostKeyChanged } else { Reason::Unreachable };
+                OpError::host(&error).reason(reason).with_hint(error.hint())
             }
             HostError::Address { .. } => OpError::usage(error.to_string()).with_hint(error.hint()),
             HostError::NotOurs { .. } => OpError::host(&error).hint("choose another cluster name with -c NAME"),

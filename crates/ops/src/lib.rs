@@ -17,6 +17,7 @@ pub mod drill;
 pub mod env;
 pub mod error;
 pub mod fork;
+pub mod hosts;
 pub mod image;
 pub mod lab;
 pub mod list;

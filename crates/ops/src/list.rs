@@ -45,6 +45,11 @@ pub fn list(env: &Env, address: Result<(), &OpError>) -> Result<Vec<Row>, OpErro
         if let Err(error) = address {
             return Err(error.message.clone());
         }
+        if let Some(placement) = &dir.spec().placement {
+            let observe = || Ok::<_, OpError>(env.connect_to_reachable(dir)?.observe()?);
+            let hosts = placement.hosts.keys().map(|host| host.as_str()).collect::<Vec<_>>().join(", ");
+            return asked.entry(Some(hosts)).or_insert_with(|| observe().map_err(|error| error.message)).clone();
+        }
         let uri = env.libvirt.as_deref().or(dir.libvirt()).map(str::to_owned);
         let observe = || -> Result<ObservedHost, HostError> { env.systems.libvirt(uri.as_deref())?.observe() };
         asked.entry(uri.clone()).or_insert_with(|| observe().map_err(|error| error.to_string())).clone()

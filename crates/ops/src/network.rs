@@ -2,7 +2,8 @@
 
 use crate::error::OpError;
 use crate::preflight::firewall::{Obstacle, Setting};
-use crate::preflight::{Refusal, Subject};
+use crate::preflight::{self, Refusal, Subject};
+use ktcw_clients::hosts::{links, overlay};
 use ktcw_clients::libvirt::client::is_local;
 use ktcw_clients::libvirt::firewall::{self, Backend};
 use ktcw_clients::libvirt::route::{RouteConflict, route_conflict};
@@ -15,6 +16,9 @@ use std::sync::Arc;
 /// Packets of the cluster that this host's packet filter would drop. Empty if that is unknown, because libvirt runs on another
 /// host or in another network namespace.
 pub fn obstacles(facts: &HostFacts, networks: &[ObservedNetwork], plan: &Plan) -> Vec<Obstacle> {
+    if !facts.members.is_empty() {
+        return obstacles_of_hosts(facts, networks, plan);
+    }
     // Only libvirt's QEMU driver creates bridges on this host.
     if !is_local(&facts.uri) || !facts.uri.starts_with("qemu") {
         return Vec::new();
@@ -28,9 +32,37 @@ pub fn obstacles(facts: &HostFacts, networks: &[ObservedNetwork], plan: &Plan) -
     };
     let obstacles = netns::in_original_namespace(|| {
         let here = active.all(|network| network.bridge.as_deref().is_none_or(interface_exists));
-        here.then(|| crate::preflight::firewall::judge(plan, &firewall::read(), setting))
+        here.then(|| preflight::firewall::judge(plan, &firewall::read(), setting))
     });
     obstacles.ok().flatten().unwrap_or_default()
+}
+
+/// The same for each host of a fleet, and for the packets that the hosts send to each other.
+fn obstacles_of_hosts(facts: &HostFacts, networks: &[ObservedNetwork], plan: &Plan) -> Vec<Obstacle> {
+    let mut sources: Vec<_> = facts.members.values().map(|member| member.endpoint.address).collect();
+    sources.extend(links::own_address(&sources).ok().flatten());
+    let mut all = Vec::new();
+    for (name, member) in &facts.members {
+        let setting = Setting {
+            backend: Backend::of(&member.libvirt.libvirt_version, Some(&member.system.network_conf)),
+            active: networks.iter().any(|network| network.active && network.name == plan.network.name),
+            uplink: member.system.routes.iter().find(|route| route.net.prefix_len() == 0).map(|route| route.interface.as_str()),
+        };
+        // Packets from the VMs of other hosts cross this host's bridge too.
+        let seen_from_host = Plan { network: plan.network.on_host(name), ..plan.clone() };
+        let mut found = preflight::firewall::judge(&seen_from_host, &member.system.rules, setting);
+        found.extend(preflight::firewall::between_hosts(member, &sources, overlay::port(&plan.network)));
+        found.iter_mut().for_each(|obstacle| obstacle.refusal.message.insert_str(0, &format!("{name}: ")));
+        all.extend(found);
+    }
+    all
+}
+
+/// Says so if the cluster runs on other hosts and this computer has lost its connection to the cluster's network, as after a reboot.
+pub fn disconnected(plan: &Plan) -> Option<String> {
+    (plan.network.overlay.is_some() && !interface_exists(&plan.network.bridge)).then(|| {
+        format!("this computer is not connected to the cluster's network; to connect it: ktcw-vm start -c {}", plan.cluster)
+    })
 }
 
 /// Routes that send this host's packets for the VMs elsewhere. `uri`: the cluster's libvirt; `None`: the default one.
@@ -58,6 +90,7 @@ pub async fn refusals(
     existing: bool,
     events: &Events,
 ) -> Result<Vec<Refusal>, OpError> {
+    preflight::hosts::notes(facts).into_iter().for_each(|text| events.send(Event::Note { text }));
     let (uri, facts, networks, plan) = (host.uri().to_owned(), facts.clone(), networks.to_vec(), plan.clone());
     let check = move || {
         let conflict = if existing { route(Some(&uri), &plan) } else { None };

@@ -6,6 +6,7 @@ use crate::converge::{ConvergeRequest, converge};
 use crate::drill::context::DrillContext;
 use crate::env::Env;
 use crate::error::OpError;
+use crate::hosts::place;
 use crate::node::loss::RemoveRequest;
 use crate::outcome::Outcome;
 use crate::preconditions::{self, Command};
@@ -26,11 +27,22 @@ use std::sync::Arc;
 
 pub mod loss;
 
-/// Adds `count` nodes to a running cluster.
-pub async fn add(env: &Env, role: Role, count: u8, verify: bool, events: &Events) -> Result<Outcome, OpError> {
+/// Which nodes to add, and how.
+#[derive(Debug, Clone, Copy)]
+pub struct AddRequest {
+    pub role: Role,
+    pub count: u8,
+    pub verify: bool,
+    /// On other hosts: accept that the loss of one costs etcd its quorum.
+    pub allow_unsafe: bool,
+}
+
+/// Adds nodes to a running cluster.
+pub async fn add(env: &Env, nodes: AddRequest, events: &Events) -> Result<Outcome, OpError> {
+    let AddRequest { role, count, verify, allow_unsafe } = nodes;
     let (dir, lock) = ClusterDir::open_locked(&env.state_dir, &env.cluster, Command::AddNode.words())?;
     preconditions::check(Command::AddNode, &dir)?;
-    let spec = spec_with_more_nodes(&dir, &lock, role, count)?;
+    let spec = place::place_new_nodes(env, &spec_with_more_nodes(&dir, &lock, role, count)?, allow_unsafe)?;
     let files = SettingsFiles::default();
     let request = request(&dir, &spec, &files, verify);
     create_or_update(env, &request, Some((dir, lock)), events).await
@@ -90,6 +102,17 @@ pub async fn prepare_removal(env: &Env, args: RemoveRequest) -> Result<Removal, 
             .hint(format!("to remove it without a question: ktcw-vm node remove {} -c {name}{force} --yes", args.node)));
     }
     Ok(Removal { request: args, session, host, lock, next })
+}
+
+/// Removes a node without a question, for a caller that has asked the user and holds the lock.
+pub async fn remove_confirmed(env: &Env, lock: Lock, request: RemoveRequest, events: &Events) -> Result<Outcome, OpError> {
+    let session = Session::open(env)?;
+    let (next, host) = (spec_without(&session, &request)?, env.connect_to(&session.dir)?);
+    DrillContext::repair_after_a_crash(env, &session.dir, &lock, host.clone(), "node remove").await?;
+    if request.node.role() == Role::Worker && !request.force {
+        loss::check(&session, &request).await?;
+    }
+    Box::pin(remove(env, Removal { request, session, host, lock, next }, events)).await
 }
 
 /// Whether an earlier run began to remove the node.

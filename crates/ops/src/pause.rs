@@ -70,7 +70,7 @@ pub struct Resumed {
 
 /// Resumes all paused VMs, or only that of `node`, and corrects their clocks.
 pub async fn resume(env: &Env, node: Option<&NodeName>, verify: bool) -> Result<Resumed, OpError> {
-    let opened = LockedCluster::new(env, "resume", |session| {
+    let opened = LockedCluster::on_reachable_hosts(env, "resume", |session| {
         known(session, node).and_then(|()| preconditions::check(Command::Resume, &session.dir))
     })?;
     let plan = opened.session.plan.clone();
@@ -82,6 +82,7 @@ pub async fn resume(env: &Env, node: Option<&NodeName>, verify: bool) -> Result<
     // After an interrupted run, VMs may be running with clocks that are late by the length of the pause.
     let clocks_pending = !power::pending_clock_sync(&history).is_empty();
     if nodes.is_empty() {
+        opened.machines.ensure_reachable(node).await?;
         let state = node.map_or_else(|| power.summary().to_string(), |node| word(power.get(node)).to_owned());
         let what = node.map_or_else(|| format!("the VMs of cluster {name} are"), |node| format!("{node} is"));
         match state.as_str() {
@@ -110,6 +111,8 @@ pub async fn resume(env: &Env, node: Option<&NodeName>, verify: bool) -> Result<
         journal.done(ClusterStep::Resume, node)?;
         power::mark_clocks_synced(&journal, &history)?;
     }
+    let left = "Its VMs may still be paused. The VMs on the other hosts are running.";
+    opened.machines.ensure_reachable(node).await.map_err(|error| OpError::from(error).left(left))?;
     let state = opened.machines.power().await?.summary();
     let moved = clocks.iter().any(|(_, shift)| shift.as_ref().is_ok_and(|shift| shift.by_ms != 0));
     let report = if !verify || state != ClusterPower::Running || (resumed.is_empty() && !clocks_pending && !moved) {

@@ -25,7 +25,7 @@ pub fn preview(env: &Env, spec: &ClusterSpec, existing: Option<&ClusterDir>) -> 
     let (resolved, mut notes) = match &old {
         Some(old) => (resolve::recorded(old), Vec::new()),
         None => {
-            host = env.connect().ok().and_then(|host| Some((host.facts().ok()?, host.networks().ok()?)));
+            host = env.connect_for(spec).ok().and_then(|host| Some((host.facts().ok()?, host.networks().ok()?)));
             resolve::estimate(spec, host.as_ref().map(|(facts, networks)| (facts, networks.as_slice())))?
         }
     };

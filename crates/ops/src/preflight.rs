@@ -1,6 +1,7 @@
 //! Checks whether this host can run a cluster: memory, disk space, names and subnets. Reports all problems at once.
 
 pub mod firewall;
+pub mod hosts;
 pub mod memory;
 
 use crate::error::OpError;
@@ -33,6 +34,8 @@ pub enum Subject {
     Image,
     Qemu,
     Kvm,
+    Programs,
+    Processor,
 }
 
 impl Subject {
@@ -49,6 +52,8 @@ impl Subject {
             Subject::Image => "image",
             Subject::Qemu => "qemu",
             Subject::Kvm => "kvm",
+            Subject::Programs => "programs",
+            Subject::Processor => "processor",
         }
     }
 }
@@ -75,6 +80,12 @@ pub fn judge(
     base_mib: u64,
     free_disk_mib: Option<u64>,
 ) -> Vec<Refusal> {
+    if !facts.members.is_empty() {
+        return hosts::on_each(plan, facts, seen, |plan, member, seen| {
+            let capacity = judge(plan, &member.libvirt, seen, mark, measured, base_mib, member.system.free_disk_mib);
+            [hosts::refusals(plan, member), capacity].concat()
+        });
+    }
     all_refusals(plan, facts, seen, mark, measured, None, disk(plan, seen, mark, base_mib, free_disk_mib))
 }
 
@@ -88,6 +99,11 @@ pub fn judge_start(
     measured: &Measured,
     only: Option<&NodePlan>,
 ) -> Vec<Refusal> {
+    if !facts.members.is_empty() {
+        return hosts::on_each(plan, facts, seen, |plan, member, seen| {
+            judge_start(plan, &member.libvirt, seen, mark, measured, only)
+        });
+    }
     all_refusals(plan, facts, seen, mark, measured, only, None)
 }
 
@@ -101,7 +117,7 @@ fn all_refusals(
     disk: Option<Refusal>,
 ) -> Vec<Refusal> {
     let mut refusals = Vec::new();
-    refusals.extend(remote_libvirt(facts));
+    refusals.extend(remote_libvirt(facts).filter(|_| plan.spec.placement.is_none()));
     refusals.extend(no_bridges(facts));
     refusals.extend(memory::refusal(plan, facts, seen, mark, measured, only));
     refusals.extend(disk);
@@ -115,7 +131,7 @@ fn remote_libvirt(facts: &HostFacts) -> Option<Refusal> {
     (!is_local(&facts.uri)).then(|| Refusal {
         about: Subject::Libvirt,
         message: format!("{} is on another host, whose VMs cannot be reached from here", facts.uri),
-        hint: "run ktcw-vm on that host, without --connect".to_owned(),
+        hint: "add the host with `ktcw-vm host add`, then use --hosts instead of --connect".to_owned(),
     })
 }
 
@@ -141,6 +157,11 @@ pub fn golden(
     base_mib: u64,
     free_disk_mib: Option<u64>,
 ) -> Option<String> {
+    if !seen.members.is_empty() {
+        // The free space of a host is known here once it has a pool.
+        let of_host = |(host, seen)| Some(format!("host {host}: {}", golden(&plan.on_host(host), seen, mark, base_mib, None)?));
+        return seen.members.iter().find_map(of_host);
+    }
     let Disks { need, free, .. } = disks(plan, seen, mark, base_mib, free_disk_mib)?;
     let SpaceEstimate { memory_mib, growth_mib } = at_most(plan);
     let all = need + memory_mib + growth_mib;

@@ -24,8 +24,10 @@ pub enum Reason {
     CannotChange,
     /// The host lacks memory or disk space for the cluster, or its names or addresses are in use.
     HostUnfit,
-    /// libvirt or a registry does not answer.
+    /// libvirt, a host or a registry does not answer.
     Unreachable,
+    /// A host's SSH key is not the expected one.
+    HostKeyChanged,
     /// The cluster is in another libvirt than the one that was named.
     OtherLibvirt,
     /// A version is not published, or cannot be downloaded.
@@ -36,7 +38,7 @@ pub enum Reason {
     Damaged,
     /// The snapshot or image is intact, but does not suit this cluster or command.
     Incompatible,
-    /// The passphrase does not decrypt the backup.
+    /// The passphrase does not decrypt the backup, or the recovery key the copy of the state.
     WrongPassphrase,
     /// The command does not work on a fork.
     IsFork,
@@ -56,4 +58,6 @@ pub enum Reason {
     TooFewControllers,
     /// The drill needs more workers.
     TooFewWorkers,
+    /// The drill needs a cluster on more hosts.
+    TooFewHosts,
 }

@@ -287,10 +287,16 @@ fn accel_note(choice: AccelChoice, verdict: &Verdict) -> Option<String> {
     }
 }
 
-/// The subnet for the VMs: the requested one, or one that does not overlap this host's routes, libvirt's networks or the spec's
-/// ranges.
-pub(crate) fn subnet(spec: &ClusterSpec, networks: &[ObservedNetwork]) -> Result<Ipv4Net, SubnetError> {
-    choose_subnet(spec.network.subnet, &host_routes(), networks, &spec.name, &reserved(spec))
+/// The subnet for the VMs: the requested one, or one that does not overlap the routes of any host, libvirt's networks or the
+/// spec's ranges.
+pub(crate) fn subnet(
+    spec: &ClusterSpec,
+    facts: Option<&HostFacts>,
+    networks: &[ObservedNetwork],
+) -> Result<Ipv4Net, SubnetError> {
+    let of_members = facts.into_iter().flat_map(|facts| facts.members.values()).flat_map(|member| member.system.routes.clone());
+    let routes: Vec<HostRoute> = host_routes().into_iter().chain(of_members).collect();
+    choose_subnet(spec.network.subnet, &routes, networks, &spec.name, &reserved(spec))
 }
 
 const ANOTHER_SUBNET: &str = "use another --subnet, or omit it to have a free one chosen";
@@ -326,7 +332,7 @@ pub fn draft(spec: &ClusterSpec, facts: &HostFacts, seen: &ObservedHost, image: 
         }),
     };
     refusals.extend(judge_accel(&accel, accel::check_qemu(&facts.qemu_version, &accel).err().map(|refusal| refusal.to_string())));
-    let subnet = subnet(spec, &seen.networks).unwrap_or_else(|error| {
+    let subnet = subnet(spec, Some(facts), &seen.networks).unwrap_or_else(|error| {
         refusals.push(Refusal { about: Subject::Subnet, message: error.to_string(), hint: ANOTHER_SUBNET.to_owned() });
         // A placeholder (RFC 5737, TEST-NET-1) that conflicts with nothing: the problem is already reported.
         Ipv4Net::new_assert(std::net::Ipv4Addr::new(192, 0, 2, 0), 24)
@@ -353,7 +359,7 @@ pub fn resolve_new(
 ) -> Result<Resolved, OpError> {
     let kernel = kernel_ref(spec)?;
     let files = files(spec, Some(image));
-    let subnet = subnet(spec, &seen.networks).map_err(subnet_error)?;
+    let subnet = subnet(spec, Some(facts), &seen.networks).map_err(subnet_error)?;
     for text in unreachable_networks(spec, &host_routes()) {
         events.send(Event::Note { text });
     }
@@ -373,7 +379,7 @@ pub fn estimate(spec: &ClusterSpec, host: Option<(&HostFacts, &[ObservedNetwork]
         }
     };
     let networks = host.map(|(_, networks)| networks).unwrap_or_default();
-    let subnet = subnet(spec, networks).map_err(subnet_error)?;
+    let subnet = subnet(spec, host.map(|(facts, _)| facts), networks).map_err(subnet_error)?;
     notes.extend(unreachable_networks(spec, &host_routes()));
     if host.is_none() {
         let unknown = match spec.network.subnet {

@@ -36,7 +36,7 @@ fn ended(exit: Result<Exit, GuestError>) -> Result<Exit, OpError> {
 pub async fn console(env: &Env, node: &NodeName) -> Result<Arc<dyn Console>, OpError> {
     let session = Session::open(env)?;
     let domain = session.node(node)?.domain.clone();
-    let (host, mark) = (env.connect_to(&session.dir)?, session.mark());
+    let (host, mark) = (env.connect_to_reachable(&session.dir)?, session.mark());
     Ok(tokio::task::spawn_blocking(move || host.open_console(&domain, &mark)).await.map_err(OpError::failed)??)
 }
 

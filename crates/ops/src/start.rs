@@ -7,6 +7,7 @@ use crate::drill::context::DrillContext;
 use crate::env::Env;
 use crate::error::OpError;
 use crate::outcome::Outcome;
+use crate::power::Machines;
 use crate::preconditions::{self, Command};
 use crate::preflight::memory::Measured;
 use crate::preflight::refuse;
@@ -23,9 +24,12 @@ pub async fn start(env: &Env, node: Option<&NodeName>, verify: bool, events: &Ev
     let check = |session: &Session| known(session, node).and_then(|()| preconditions::check(Command::Start, &session.dir));
     let (opened, lock) = Session::open(env)?.lock("start", check)?;
     let (dir, plan): (ClusterDir, _) = (opened.dir.clone(), opened.plan.clone());
-    let host = env.connect_to(&dir)?;
+    let host = env.connect_to_reachable(&dir)?;
     let (observer, mark) = (host.clone(), session::mark(&dir));
     let (facts, seen) = blocking(move || Ok((observer.facts()?, observer.observe()?))).await?;
+    if node.is_some() {
+        Machines { plan: plan.clone(), host: host.clone(), mark: mark.clone() }.ensure_reachable(node).await?;
+    }
     let only = node.map(|node| opened.node(node)).transpose()?;
     let measured = Measured::at_stop(&dir.history()?);
     let mut refusals = preflight::judge_start(&plan, &facts, &seen, Some(&mark), &measured, only);

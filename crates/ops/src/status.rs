@@ -15,17 +15,18 @@ use ktcw_clients::etcd::etcdctl::parse_status;
 use ktcw_clients::kube::ApiError;
 use ktcw_clients::kube::objects::{has_vip, lease_identity};
 pub use ktcw_clients::libvirt::DomainState;
-use ktcw_clients::libvirt::blocking;
 pub use ktcw_clients::libvirt::route::RouteConflict;
+use ktcw_clients::libvirt::{Outage, blocking};
 use ktcw_clients::ssh::{Cmd, Guest};
 use ktcw_model::plan::{ELECTIONS, NodePlan, addons, lease_holder};
 use ktcw_model::sanitize::one_line;
-use ktcw_model::spec::{NodeName, Role};
+use ktcw_model::spec::{HostName, NodeName, Role};
 use ktcw_model::version::Releases;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
+use tokio::sync::watch;
 
 #[derive(Debug, Serialize)]
 pub struct Status {
@@ -50,7 +51,10 @@ pub struct Status {
     pub detour: Option<RouteConflict>,
     /// Nodes whose `stop` was interrupted.
     pub interrupted_stops: Vec<NodeName>,
-    /// One line for each node that is low on memory.
+    /// Hosts that do not answer. The state of their VMs is unknown.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub unreachable_hosts: BTreeMap<HostName, Outage>,
+    /// One line for each unreachable host, and for each node that is low on memory.
     pub warnings: Vec<String>,
 }
 
@@ -59,6 +63,9 @@ pub struct NodeStatus {
     pub name: String,
     pub role: String,
     pub address: String,
+    /// `None`: this computer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host: Option<HostName>,
     pub machine: Option<DomainState>,
     pub ssh: bool,
     /// Unit → systemd's state.
@@ -80,6 +87,7 @@ impl NodeStatus {
                 (Role::Worker, _) => WORKER.to_owned(),
             },
             address: node.ip.to_string(),
+            host: node.domain.host.clone(),
             machine: None,
             ssh: false,
             units: BTreeMap::new(),
@@ -105,61 +113,54 @@ pub struct EtcdStatus {
 /// Timeout for each answer. On a busy host a healthy machine may need several seconds.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(12);
 
+/// How much longer to wait once a host has timed out, which takes 3 s. API servers may stall for half a minute after losing a host.
+const AFTER_AN_OUTAGE: Duration = Duration::from_millis(1200);
+
 pub const WORKER: &str = "worker";
 
 pub async fn status(env: &Env) -> Result<Status, OpError> {
     let session = Session::open(env)?;
     let plan = &session.plan;
-    let host = env.connect_to(&session.dir)?;
-    let uri = host.uri().to_owned();
-    let seen = blocking(move || host.observe()).await?;
-    let power = Power::of(plan, &seen);
-    let detour = network::route_of(Some(uri), plan.clone()).await;
-    let guests = session.guests()?;
-    let api = session.api()?;
+    let host = env.connect_to_reachable(&session.dir)?;
+    let detour = network::route_of(Some(host.uri().to_owned()), plan.clone()).await;
+    let (guests, api) = (session.guests()?, session.api()?);
     let timeout = QUERY_TIMEOUT * if plan.timers.staged { 3 } else { 1 };
 
-    // Do not wait for machines that are off or paused.
-    let any_running = power.0.iter().any(|(_, state)| *state == Some(DomainState::Running));
-    let nodes =
-        join_all(plan.nodes.iter().map(|node| {
-            let asked = power.is_running(&node.name);
-            let guests = &guests;
-            async move {
-                if asked { ask(node, plan.network.vip, &**guests, timeout).await } else { (NodeStatus::of(node), Some(false)) }
-            }
-        }));
-    let lease = |name: &'static str| {
-        let path = format!("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/{name}");
-        let api = &api;
-        async move {
-            if !any_running {
-                return (name.to_owned(), None);
-            }
-            (name.to_owned(), holder(api.get_json(plan.network.vip, &path, timeout).await))
-        }
+    // Do not wait for machines that are off or paused. Other hosts may take seconds to time out, so their VMs are asked meanwhile.
+    let (known, power) = watch::channel(None::<Power>);
+    let asker = &Asker { power, asks_early: host.fleet().is_some() };
+    let observed = async move {
+        let seen = blocking(move || host.observe()).await?;
+        known.send_replace(Some(Power::of(plan, &seen)));
+        Ok::<_, OpError>(seen)
     };
-    let readiness = join_all(plan.nodes.iter().map(|node| {
-        let api = &api;
-        async move {
-            match node.role {
-                Role::Worker if any_running => ready(api.node_ready(plan.network.vip, &node.name, timeout).await),
-                _ => None,
-            }
+    let (guests, api, vip) = (&*guests, &api, plan.network.vip);
+    let nodes = join_all(plan.nodes.iter().map(|node| async move {
+        let answer = asker.ask_if(|power| power.is_running(&node.name), ask(node, vip, guests, timeout)).await;
+        answer.unwrap_or_else(|| (NodeStatus::of(node), Some(false)))
+    }));
+    let leases = join_all(ELECTIONS.map(|name| async move {
+        let path = format!("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/{name}");
+        (name.to_owned(), asker.ask_if(Power::runs, api.get_json(vip, &path, timeout)).await.and_then(holder))
+    }));
+    let readiness = join_all(plan.nodes.iter().map(|node| async move {
+        match node.role {
+            Role::Worker => asker.ask_if(Power::runs, api.node_ready(vip, &node.name, timeout)).await.and_then(ready),
+            Role::Controller => None,
         }
     }));
-    let leases = join_all(ELECTIONS.map(lease));
     let optional = plan.addons.iter().filter(|addon| addons::optional().any(|optional| optional.name == addon.name));
-    let addons = join_all(optional.map(|addon| {
-        let api = &api;
-        async move {
-            let answer = api.addon_ready(plan.network.vip, addon, u32::from(plan.spec.workers), timeout);
-            (addon.name.clone(), if any_running { ready(answer.await) } else { None })
-        }
+    let addons = join_all(optional.map(|addon| async move {
+        let answer = api.addon_ready(vip, addon, u32::from(plan.spec.workers), timeout);
+        (addon.name.clone(), asker.ask_if(Power::runs, answer).await.and_then(ready))
     }));
-    let (mut nodes, leases, readiness, addons) = tokio::join!(nodes, leases, readiness, addons);
+    let (seen, mut nodes, leases, readiness, addons) = tokio::join!(observed, nodes, leases, readiness, addons);
+    let seen = seen?;
+    let power = Power::of(plan, &seen);
     let history = session.dir.history()?;
     let (mut holders, mut warnings) = (Vec::new(), Vec::new());
+    warnings.extend(seen.outages().map(|outage| format!("{outage}\n  → {}", outage.hint().unwrap_or_default())));
+    warnings.extend(network::disconnected(plan).filter(|_| power.runs()));
     if is_interrupted_fork(&history) {
         warnings.push("this fork is incomplete; repeating the fork command deletes and recreates it".to_owned());
     }
@@ -188,8 +189,34 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
         versions: plan.releases(),
         upgrading_to: Upgrade::unfinished(&history).map(|upgrade| upgrade.target()),
         interrupted_stops: power::interrupted_stops(&history),
+        unreachable_hosts: seen.unreachable,
         warnings,
     })
+}
+
+/// Decides how long to wait for an answer, by the state of the VMs.
+struct Asker {
+    /// `None` until libvirt has answered. Closed without a value if it fails.
+    power: watch::Receiver<Option<Power>>,
+    /// Ask before the state is known.
+    asks_early: bool,
+}
+
+impl Asker {
+    /// The answer to `question`, unless the state of the VMs shows that there will be none.
+    async fn ask_if<T>(&self, can_answer: impl Fn(&Power) -> bool, question: impl Future<Output = T>) -> Option<T> {
+        let mut receiver = self.power.clone();
+        let known = async { receiver.wait_for(Option::is_some).await.ok().and_then(|power| power.clone()) };
+        let mut question = std::pin::pin!(question);
+        let power = tokio::select! {
+            power = known => power.filter(can_answer)?,
+            answer = &mut question, if self.asks_early => return Some(answer),
+        };
+        match power.0.iter().any(|(_, state)| *state == Some(DomainState::Unknown)) {
+            true => tokio::time::timeout(AFTER_AN_OUTAGE, question).await.ok(),
+            false => Some(question.await),
+        }
+    }
 }
 
 /// Whether a node is Ready: false if the API does not know it, `None` without an answer.

@@ -16,10 +16,13 @@ use std::sync::Arc;
 
 /// Shuts down all VMs, or only that of `node`. `force`: even if the others lose quorum.
 pub async fn stop(env: &Env, node: Option<&NodeName>, force: bool) -> Result<Vec<Stopped>, OpError> {
-    let opened = LockedCluster::new(env, "stop", |session| {
+    let opened = LockedCluster::on_reachable_hosts(env, "stop", |session| {
         known(session, node).and_then(|()| preconditions::check(Command::Stop, &session.dir))
     })?;
     let plan = opened.session.plan.clone();
+    if node.is_some() {
+        opened.machines.ensure_reachable(node).await?;
+    }
     let guests: Arc<dyn Guest> = opened.session.guests()?;
     let power = opened.machines.power().await?;
     let off = |state: Option<DomainState>| matches!(state, None | Some(DomainState::ShutOff | DomainState::Crashed));
@@ -38,15 +41,15 @@ pub async fn stop(env: &Env, node: Option<&NodeName>, force: bool) -> Result<Vec
         None => ("Some VMs may still be running or shutting down.".to_owned(), String::new()),
         Some(node) => (format!("{node} shuts down as soon as its pods have ended."), format!(" --node {node}")),
     };
-    or_interrupted(&opened.stop, &left, stopping)
-        .await
-        .map_err(|error| {
-            let cluster = &plan.cluster;
-            error.hint(format!(
-                "to wait for the rest: ktcw-vm stop -c {cluster}{only}; to start again: ktcw-vm start -c {cluster}{only}"
-            ))
-        })?
-        .map_err(OpError::from)
+    let stopped = or_interrupted(&opened.stop, &left, stopping).await.map_err(|error| {
+        let cluster = &plan.cluster;
+        error.hint(format!(
+            "to wait for the rest: ktcw-vm stop -c {cluster}{only}; to start again: ktcw-vm start -c {cluster}{only}"
+        ))
+    })??;
+    let left = "Its VMs may still be running. The VMs on the other hosts are off.";
+    opened.machines.ensure_reachable(node).await.map_err(|error| OpError::from(error).left(left))?;
+    Ok(stopped)
 }
 
 /// Why a single VM will stop answering.

@@ -54,7 +54,7 @@ pub async fn bundle(env: &Env, file: Option<PathBuf>) -> Result<Bundle, OpError>
     entries.insert("versions.txt".to_owned(), versions());
     match Session::open(env) {
         Ok(session) => {
-            let host = env.connect_to(&session.dir);
+            let host = env.connect_to_reachable(&session.dir);
             let host = host.map_err(|error| error.message);
             entries.extend(of_host(&session.plan, &session.mark(), host).await);
             match session.guests() {

@@ -3,6 +3,7 @@
 
 use crate::certs::stored::item;
 use crate::error::OpError;
+use crate::network;
 use crate::power::Machines;
 use crate::power::state::ClusterPower;
 use crate::reason::Reason;
@@ -60,6 +61,10 @@ pub async fn etcdctl(session: &Session, args: &[String]) -> Result<Command, OpEr
 /// `kubectl version --client` needs no cluster.
 async fn note_if_stopped(session: &Session) {
     let env = &session.env;
+    // Asking other hosts would delay every call, by seconds if one is down.
+    if session.plan.spec.placement.is_some() {
+        return network::disconnected(&session.plan).iter().for_each(|message| env.status(message));
+    }
     let Ok(host) = env.connect_to(&session.dir) else { return };
     let machines = Machines { plan: session.plan.clone(), host, mark: session.mark() };
     let Ok(Ok(power)) = tokio::time::timeout(LIBVIRT, machines.power()).await else { return };

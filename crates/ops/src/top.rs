@@ -86,7 +86,7 @@ fn pace(every: Duration) -> tokio::time::Interval {
 impl Poller {
     pub fn new(env: &Env) -> Result<Poller, OpError> {
         let session = Session::open(env)?;
-        let host = env.connect_to(&session.dir)?;
+        let host = env.connect_to_reachable(&session.dir)?;
         let plan = session.plan.clone();
         let etcd_cluster: EtcdCluster = etcd_cluster(&plan, &session.keyring, 0.0, 1).ok_or_else(|| {
             OpError::failed("etcd's CA or the host's client certificate is not in the key store")

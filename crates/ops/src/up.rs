@@ -63,10 +63,12 @@ pub async fn create_or_update(
     let (existing, lock) = existing.unzip();
     let parent = &env.state_dir;
     let host = match &existing {
+        // The request may add hosts.
+        Some(_) if spec.placement.is_some() => env.connect_for(spec).map_err(|error| suggest_start(error, spec))?,
         Some(dir) => env.connect_to(dir)?,
         // The request assumes a new cluster; applying it to this one would change it by accident.
         None if ClusterDir::exists(parent, &spec.name) => return Err(created_meanwhile(parent, spec)),
-        None => env.connect()?,
+        None => env.connect_for(spec)?,
     };
     // Checks come before any change, even before the directory is created.
     let old = match &existing {
@@ -212,6 +214,12 @@ pub async fn create_or_update(
     apply_checked_plan(env, request, checked, events).await
 }
 
+/// `up` needs all hosts, but `start` does not.
+fn suggest_start(error: OpError, spec: &ClusterSpec) -> OpError {
+    let start = |hint| format!("{hint}; to start only the VMs on the other hosts: ktcw-vm start -c {}", spec.name);
+    OpError { hint: error.hint.map(start), ..error }
+}
+
 /// Builds the chosen versions, if they differ from those in the node image.
 fn build_releases(plan: &Plan, events: &Events) -> Result<(), OpError> {
     let Some(releases) = plan.spec.versions.cluster else { return Ok(()) };
@@ -267,7 +275,9 @@ pub async fn apply_checked_plan(
         Some(existing) => existing,
         None => create_dir(&env.state_dir, &plan.spec)?,
     };
-    dir.save_libvirt(&lock, host.uri())?;
+    if host.fleet().is_none() {
+        dir.save_libvirt(&lock, host.uri())?;
+    }
     Keyring::store_user_files(&dir.pki(), &request.files.contents)?;
     if was_planned {
         preconditions::check(command, &dir)?;

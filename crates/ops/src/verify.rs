@@ -37,6 +37,7 @@ pub async fn verify(env: &Env) -> Result<Report, OpError> {
     match collect_answers(env, &session).await? {
         Answers::Machines(mut report, power) => {
             if let Some(power) = power {
+                checks.extend(unreachable_host_checks(&session.plan, &power));
                 ktcw_health::machines::explain_unreachable(&mut report, &session.plan, &power.states());
             }
             checks.append(&mut report.checks);
@@ -54,6 +55,7 @@ pub async fn verify(env: &Env) -> Result<Report, OpError> {
         let uri = env.libvirt.as_deref().or(session.dir.libvirt()).map(str::to_owned);
         let conflict = network::route_of(uri, session.plan.clone()).await;
         checks.splice(0..0, conflict.map(route_conflict_check));
+        checks.splice(0..0, network::disconnected(&session.plan).map(|summary| host_check("host.connected", summary, None)));
     }
     Ok(Report { cluster: cluster.to_string(), checks, elapsed: begin.elapsed() })
 }
@@ -75,7 +77,9 @@ async fn collect_answers(env: &Env, session: &Session) -> Result<Answers, OpErro
         Either::Right((report, libvirt)) => (libvirt.await, Either::Right(report)),
     };
     Ok(match (power, rest) {
-        (Some(power), _) if !power.runs() => Answers::NoneRunning(power),
+        (Some(power), _) if !power.runs() && !power.0.iter().any(|(_, state)| *state == Some(DomainState::Unknown)) => {
+            Answers::NoneRunning(power)
+        }
         (power, Either::Left(machines)) => Answers::Machines(machines.await, power),
         (power, Either::Right(report)) => Answers::Machines(report, power),
     })
@@ -83,7 +87,7 @@ async fn collect_answers(env: &Env, session: &Session) -> Result<Answers, OpErro
 
 /// State of the machines; `None` if libvirt does not answer.
 async fn power(env: &Env, session: &Session) -> Option<Power> {
-    let host = env.connect_to(&session.dir).ok()?;
+    let host = env.connect_to_reachable(&session.dir).ok()?;
     let seen = blocking(move || host.observe()).await.ok()?;
     Some(Power::of(&session.plan, &seen))
 }
@@ -132,14 +136,26 @@ fn files_as_planned(node: NodeName, edited: &BTreeSet<String>, cluster: &Cluster
 
 /// A failed check for routes that bypass the cluster's bridge.
 fn route_conflict_check(conflict: RouteConflict) -> Check {
+    host_check("host.route", conflict.message, Some(conflict.hint))
+}
+
+/// A failed check for each host that has nodes and does not answer, even if its VMs do.
+fn unreachable_host_checks(plan: &Plan, power: &Power) -> Vec<Check> {
+    let unknown = plan.nodes.iter().filter(|node| power.get(&node.name) == Some(DomainState::Unknown));
+    let hosts: BTreeSet<_> = unknown.filter_map(|node| node.domain.host.as_ref()).collect();
+    let check = |host| host_check("host.reachable", format!("host {host} is unreachable"), Some("ktcw-vm host list".to_owned()));
+    hosts.into_iter().map(check).collect()
+}
+
+fn host_check(id: &str, summary: String, hint: Option<String>) -> Check {
     Check {
-        id: "host.route".to_owned(),
+        id: id.to_owned(),
         group: Group::Machines,
         node: None,
         verdict: Verdict::Fail,
-        summary: conflict.message,
+        summary,
         evidence: String::new(),
-        hint: Some(conflict.hint),
+        hint,
     }
 }
 

@@ -15,6 +15,7 @@ pub mod journal;
 mod labs;
 mod lock;
 mod parent_dir;
+mod portable;
 pub mod shared;
 mod snapshots;
 mod ssh;
@@ -24,6 +25,7 @@ pub use cluster::{ClusterDir, Listed, default_parent, list, parse_plan, parse_sp
 pub use failpoint::{Class, at as failpoint};
 pub use labs::parse_progress;
 pub use lock::{Holder, Lock, WATCH};
+pub use portable::PortableFiles;
 pub use snapshots::parse_snapshot;
 pub use ssh::{SshKey, SshKeys};
 pub use staging::finish_removals;
@@ -31,6 +33,11 @@ pub use staging::finish_removals;
 use files::FileError;
 use journal::JournalError;
 use std::path::PathBuf;
+
+/// Creates the directory of all clusters, or checks that no other user can change it.
+pub fn ensure_state_dir(path: &std::path::Path) -> Result<(), StoreError> {
+    Ok(parent_dir::ensure_parent(path)?)
+}
 
 /// A random id, for a new cluster or for one run in the journal. All other ids are derived from names.
 #[expect(clippy::disallowed_methods, reason = "the only place that generates random ids")]

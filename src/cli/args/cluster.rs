@@ -1,6 +1,7 @@
 //! Options that describe a cluster, and the commands that create, change or delete clusters and nodes.
 //! `SpecArgs` has the same settings as a config file; `spec` validates both.
 
+use super::hosts::PlacementArgs;
 use super::values::{count, setting};
 use clap::{Args, Subcommand, ValueEnum};
 use ktcw_model::spec::{AccelChoice, NodeName, RawSpec};
@@ -11,7 +12,8 @@ use std::path::{Path, PathBuf};
 Examples:
   ktcw-vm up
   ktcw-vm up -c small --etcd 1 --workers 1
-  ktcw-vm up --config cluster.toml")]
+  ktcw-vm up --config cluster.toml
+  ktcw-vm up --hosts nuc1,nuc2,nuc3")]
 pub struct Up {
     #[command(flatten)]
     pub spec: SpecArgs,
@@ -130,6 +132,8 @@ pub struct HostArgs {
     /// Extra kernel command-line arguments
     #[arg(long, value_name = "ARGS", allow_hyphen_values = true)]
     pub kernel_args: Option<String>,
+    #[command(flatten)]
+    pub placement: PlacementArgs,
 }
 
 impl HostArgs {
@@ -140,6 +144,10 @@ impl HostArgs {
             kernel: self.kernel.as_deref().map(absolute),
             initrd: self.initrd.as_deref().map(absolute),
             kernel_args: self.kernel_args.clone(),
+            hosts: self.placement.hosts.clone(),
+            place: self.placement.place,
+            encrypt: self.placement.encrypt.then_some(true),
+            allow_unsafe_placement: self.placement.allow_unsafe_placement.then_some(true),
             ..RawSpec::default()
         }
     }
@@ -249,6 +257,9 @@ pub struct NodeAdd {
     /// Role of the new nodes (etcd: a control plane node)
     #[arg(long, value_enum, default_value_t = NodeRole::Worker)]
     pub role: NodeRole,
+    /// On several hosts: accept that the loss of one host or zone costs etcd its quorum
+    #[arg(long)]
+    pub allow_unsafe_placement: bool,
     /// Show how long each stage and node took
     #[arg(long)]
     pub timings: bool,

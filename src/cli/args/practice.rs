@@ -140,9 +140,12 @@ pub struct DrillRun {
     /// Change an expected result; `drill list` shows the keys
     #[arg(long = "gate", value_name = "KEY=VALUE")]
     pub gates: Vec<String>,
-    /// Change the target: leader, follower, minority, majority, all-members, vip-holder, worker, …
+    /// Change the target: leader, follower, minority, majority, all-members, vip-holder, worker, host, host-of-vip, …
     #[arg(long, value_name = "RULE")]
     pub target: Option<String>,
+    /// Cut a host's power with the commands of `host add`, not only that of its VMs
+    #[arg(long)]
+    pub for_real: bool,
     /// Show all checks, not only failed ones
     #[arg(long)]
     pub checks: bool,

@@ -14,7 +14,7 @@ pub async fn run(global: &Global, args: &DrillRun) -> Result<u8, OpError> {
     let env = global.env()?;
     let drills = each_adjusted(drills(&args.drill)?, &args.gates, args.target.as_deref())?;
     let alone = drills.len() == 1 && args.repeat == 1;
-    let request = RunRequest { name: args.drill.clone(), drills, repeat: args.repeat, seed: args.seed };
+    let request = RunRequest { name: args.drill.clone(), drills, repeat: args.repeat, seed: args.seed, for_real: args.for_real };
     let mut printer = Printer { format: global.format, checks: args.checks, alone, cluster: env.cluster.to_string() };
     let drill::run::Series { runs, ended } = run::run(&env, &request, &mut printer).await?;
     // Print finished runs even if a later one failed or was interrupted.

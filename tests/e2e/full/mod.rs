@@ -6,6 +6,7 @@ mod docs;
 mod drills;
 mod forks;
 mod growth;
+mod hosts;
 mod labs;
 mod memory_images;
 mod outages;

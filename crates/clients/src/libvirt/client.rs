@@ -42,6 +42,15 @@ pub struct LibvirtHost {
 
 const DEFAULT_URI: &str = "qemu:///system";
 
+fn configured_pool_root() -> Option<PathBuf> {
+    std::env::var_os("KTCW_POOL_DIR").map(PathBuf::from).filter(|path| path.is_absolute())
+}
+
+/// The parent directory of new pools in a system libvirt.
+pub fn system_pool_root() -> PathBuf {
+    configured_pool_root().unwrap_or_else(|| pools::default_root(DEFAULT_URI))
+}
+
 impl LibvirtHost {
     /// Connects to `uri`, else to `LIBVIRT_DEFAULT_URI`, else to `qemu:///system`. libvirt's own default for unprivileged users
     /// would be their session, which cannot create networks.
@@ -49,12 +58,11 @@ impl LibvirtHost {
     /// # Errors
     /// `Address` for an invalid URI, `Unreachable` when the connection fails.
     pub fn connect(uri: Option<&str>) -> Result<LibvirtHost, HostError> {
-        let pool_root = std::env::var_os("KTCW_POOL_DIR").map(PathBuf::from).filter(|path| path.is_absolute());
         let from_env = std::env::var("LIBVIRT_DEFAULT_URI").ok().filter(|uri| !uri.is_empty());
         let uri = uri.or(from_env.as_deref()).unwrap_or(DEFAULT_URI);
         check_address(uri)?;
         let uri = Some(uri);
-        Ok(LibvirtHost { connection: Connection::open(uri)?, pool_root, abandoned: volumes::ABANDONED })
+        Ok(LibvirtHost { connection: Connection::open(uri)?, pool_root: configured_pool_root(), abandoned: volumes::ABANDONED })
     }
 
     /// Creates new pools in this directory on libvirt's machine, instead of `KTCW_POOL_DIR` or libvirt's default directory.
@@ -108,6 +116,7 @@ impl Host for LibvirtHost {
                 domains: domains::observe(conn)?,
                 networks: networks::observe(conn)?,
                 pools: pools::observe(conn)?,
+                ..ObservedHost::default()
             })
         })
     }
@@ -146,7 +155,7 @@ impl Host for LibvirtHost {
         file: &Path,
         progress: &mut Progress<'_>,
     ) -> Result<Done, HostError> {
-        let image = volumes::Image { name: volume, format, file, abandoned: self.abandoned };
+        let image = volumes::Image { name: volume, format, file, abandoned: self.abandoned, lock_file: self.is_local() };
         self.long_call("ensure image volume", |conn| volumes::ensure_image(conn, plan, &image, progress))
     }
 

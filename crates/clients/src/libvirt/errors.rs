@@ -1,6 +1,9 @@
 //! Errors of the libvirt client, and hints on how to fix them.
 //! Hints are chosen by libvirt's message text, so the fake host can produce the same errors without libvirt.
 
+use super::Outage;
+use crate::hosts::Cause;
+use ktcw_model::spec::HostName;
 use std::io;
 
 #[derive(Debug, thiserror::Error)]
@@ -27,9 +30,38 @@ pub enum HostError {
     /// An upload failed, and the incomplete volume could not be deleted.
     #[error("{cause}; the incomplete volume {volume} in pool {pool} could not be deleted: {cleanup_error}")]
     PartialUpload { cause: Box<HostError>, pool: String, volume: String, cleanup_error: String },
+    /// A host of a fleet does not answer. Its VMs may still be running.
+    #[error("host {host} is unreachable: {detail}")]
+    HostUnreachable { host: HostName, cause: Cause, detail: String },
+    #[error("host {host}: {error}")]
+    OnHost { host: HostName, error: Box<HostError> },
+    /// A shell script failed on a host or on this computer.
+    #[error("{place}: could not {action}: {reason}")]
+    Script { place: String, action: &'static str, reason: String },
+    #[error("no packets of the cluster's network get through between {between}")]
+    LinkBlocked { between: String, port: u16 },
+    #[error("packets of {mtu} bytes do not get through between {between}, although small ones do")]
+    PacketsTooLarge { between: String, mtu: u16 },
 }
 
 impl HostError {
+    /// Adds the name of the host on which the call failed. `Missing` stays as it is, because callers react to it.
+    pub fn on_host(self, host: &HostName) -> HostError {
+        match self {
+            HostError::Unreachable { reason, .. } => Cause::classify(host, &reason),
+            HostError::Missing { .. } | HostError::HostUnreachable { .. } | HostError::Script { .. } => self,
+            error => HostError::OnHost { host: host.clone(), error: Box::new(error) },
+        }
+    }
+
+    /// `Some` if a host of a fleet does not answer.
+    pub fn outage(&self) -> Option<Outage> {
+        match self {
+            HostError::HostUnreachable { cause, detail, .. } => Some(Outage { cause: *cause, detail: detail.clone() }),
+            _ => None,
+        }
+    }
+
     /// What the user can do about it, if known.
     pub fn hint(&self) -> Option<String> {
         match self {
@@ -49,7 +81,21 @@ impl HostError {
                 let delete = format!("delete the volume: virsh vol-delete --pool {pool} {volume}");
                 Some(cause.hint().map_or_else(|| delete.clone(), |hint| format!("{hint}; {delete}")))
             }
-            HostError::Missing { .. } | HostError::File { .. } => None,
+            HostError::HostUnreachable { host, cause, .. } => Some(cause.hint(host)),
+            HostError::OnHost { host, error } if error.to_string().contains("No space left") => {
+                Some(format!("free disk space on {host}; ktcw-vm host list shows how much is free"))
+            }
+            HostError::OnHost { error, .. } => error.hint(),
+            HostError::Script { reason, .. } if reason.contains("sudo") && !reason.contains("sudo ip") => {
+                Some("use root, or a user who may run sudo; on a host, sudo must not ask for a password".to_owned())
+            }
+            HostError::LinkBlocked { port, .. } => Some(format!(
+                "both must accept UDP port {port} from each other, without NAT in between; with ufw: sudo ufw allow {port}/udp"
+            )),
+            HostError::PacketsTooLarge { .. } => {
+                Some("the path has a smaller MTU than when the cluster was created; check the interfaces and switches".to_owned())
+            }
+            HostError::Missing { .. } | HostError::File { .. } | HostError::Script { .. } => None,
         }
     }
 }

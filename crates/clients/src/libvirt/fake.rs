@@ -2,7 +2,10 @@
 //! network before a VM can start. Failures can be injected with `fail_at`.
 //! Fake VMs do not answer SSH; use `ssh::fake` for that.
 
+mod fleet;
 mod host_impl;
+
+pub use fleet::{entry, fleet};
 
 use super::{Console, DomainState, Done, HostError, HostFacts, ObservedNetwork, Owner, check_owner};
 use ktcw_model::plan::{DomainPlan, NetworkPlan, StoragePlan};
@@ -150,6 +153,7 @@ impl FakeHost {
             memory_mib: 16 << 10,
             free_memory_mib: 12 << 10,
             cpus: 8,
+            members: BTreeMap::new(),
         };
         FakeHost { world: Mutex::default(), facts, observer: None }
     }

@@ -5,6 +5,7 @@ pub mod client;
 mod errors;
 pub mod fake;
 pub mod firewall;
+pub mod fleet;
 mod owner;
 mod program;
 mod qcow2;
@@ -16,13 +17,15 @@ mod watch;
 pub mod xml;
 
 pub use errors::{HostError, UPLOAD_TAKEN_OVER};
+pub use fleet::{Fleet, MemberFacts, Outage};
 pub use owner::{MARK_VOLUME, check_owner, describe_owner, is_cluster_volume};
 pub use subnet::{HostRoute, SubnetError, choose_subnet, host_routes, interface_exists};
 pub use watch::{CALL_TIMEOUT, blocking};
 
 use ktcw_model::plan::{DiskKind, DomainPlan, NetworkPlan, Plan, StoragePlan};
-use ktcw_model::spec::{ClusterName, NodeName};
+use ktcw_model::spec::{ClusterName, HostName, NodeName};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
@@ -50,6 +53,8 @@ pub enum DomainState {
     ShuttingDown,
     ShutOff,
     Crashed,
+    /// Its host is unreachable. It may still be running.
+    Unknown,
 }
 
 /// A domain as reported by libvirt.
@@ -106,6 +111,28 @@ pub struct ObservedHost {
     pub domains: Vec<ObservedDomain>,
     pub networks: Vec<ObservedNetwork>,
     pub pools: Vec<ObservedPool>,
+    /// Only for a fleet: what each reachable host has. The lists above combine them.
+    #[serde(skip)]
+    pub members: BTreeMap<HostName, ObservedHost>,
+    #[serde(skip)]
+    pub unreachable: BTreeMap<HostName, Outage>,
+}
+
+impl ObservedHost {
+    /// The state of a planned VM. `None`: it is not defined.
+    pub fn state_of(&self, domain: &DomainPlan) -> Option<DomainState> {
+        let seen = match &domain.host {
+            Some(host) if self.unreachable.contains_key(host) => return Some(DomainState::Unknown),
+            Some(host) => self.members.get(host).unwrap_or(self),
+            None => self,
+        };
+        seen.domains.iter().find(|found| found.name == domain.name).map(|found| found.state)
+    }
+
+    /// The errors of the hosts that did not answer.
+    pub fn outages(&self) -> impl Iterator<Item = HostError> {
+        self.unreachable.iter().map(|(host, outage)| outage.error(host))
+    }
 }
 
 /// Facts about the machine that runs libvirt.
@@ -124,6 +151,9 @@ pub struct HostFacts {
     /// Memory available to new VMs: free memory, buffers and page cache.
     pub free_memory_mib: u64,
     pub cpus: u32,
+    /// Only for a fleet: the facts of each reachable host. The fields above combine them.
+    #[serde(skip)]
+    pub members: BTreeMap<HostName, MemberFacts>,
 }
 
 /// Bytes that a snapshot takes in a disk.
@@ -149,6 +179,10 @@ pub trait Host: Send + Sync {
     /// Whether libvirt runs on this machine, so that its files, routes and emulator can be read directly.
     fn is_local(&self) -> bool {
         client::is_local(self.uri())
+    }
+    /// `Some` if this stands for several physical hosts.
+    fn fleet(&self) -> Option<&Fleet> {
+        None
     }
     /// Free MiB in the directory where pools are created; works before any pool exists. `None`: libvirt is remote.
     fn free_disk_mib(&self) -> Option<u64>;

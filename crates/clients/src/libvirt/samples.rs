@@ -23,6 +23,7 @@ pub fn storage() -> StoragePlan {
         base_volume: "base-0123.qcow2".into(),
         kernel_volume: "kernel-4567".into(),
         initrd_volume: Some("initrd-89ab".into()),
+        hosts: Default::default(),
     }
 }
 
@@ -45,6 +46,7 @@ pub fn controller(accel: Accel) -> DomainPlan {
         ],
         mac: identity::mac(&cluster, &node),
         network: "ktcw-lab".into(),
+        host: None,
     }
 }
 
@@ -62,5 +64,6 @@ pub fn network(isolated: bool) -> NetworkPlan {
         service_cidr: "10.32.0.0/16".parse().expect("net"),
         kubernetes_service: "10.32.0.1".parse().expect("ip"),
         dns_service: "10.32.0.10".parse().expect("ip"),
+        overlay: None,
     }
 }

@@ -109,7 +109,7 @@ pub fn interface_exists(name: &str) -> bool {
 }
 
 /// Parses `/proc/net/route`, where addresses and masks are little-endian hexadecimal numbers. Skips invalid lines.
-fn parse_routes(text: &str) -> Vec<HostRoute> {
+pub(crate) fn parse_routes(text: &str) -> Vec<HostRoute> {
     let address = |hex: &str| u32::from_str_radix(hex, 16).ok().map(|word| Ipv4Addr::from(word.to_le_bytes()));
     text.lines()
         .skip(1)

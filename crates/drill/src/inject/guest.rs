@@ -2,10 +2,13 @@
 
 use super::probe::CLOCK_OFF_S;
 use super::{Machines, shell};
-use crate::model::packets::ruleset;
+use crate::model::drill::Ports;
+use crate::model::packets::{networks_of, ruleset, ruleset_for_all_ports};
 use crate::model::script_actions::{Act, Rule};
 use ktcw_clients::ssh::clock;
+use ktcw_model::plan::NodePlan;
 use ktcw_model::spec::NodeName;
+use std::collections::BTreeSet;
 
 impl Machines {
     pub(super) async fn in_guest(&self, act: &Act) -> Result<(), String> {
@@ -17,6 +20,10 @@ impl Machines {
             Act::Cut { node, rules } => (node, shell::cut(&self.rules(rules)?)),
             Act::Uncut { node } => (node, shell::remove_partition()),
             Act::Slow { node, delay_ms, jitter_ms, loss_percent } => (node, shell::slow(*delay_ms, *jitter_ms, *loss_percent)),
+            Act::SlowLink { node, peers, delay_ms, jitter_ms, loss_percent } => {
+                let networks: Vec<String> = self.plans_of(peers.iter())?.into_iter().flat_map(networks_of).collect();
+                (node, shell::slow_link(&networks, *delay_ms, *jitter_ms, *loss_percent))
+            }
             Act::Unslow { node } => (node, shell::remove_netem()),
             Act::StallDisk { node } => (node, shell::stall_disk()),
             Act::UnstallDisk { node } => (node, shell::unstall_disk()),
@@ -29,7 +36,15 @@ impl Machines {
     }
 
     fn rules(&self, rules: &[Rule]) -> Result<String, String> {
+        if rules.iter().any(|rule| rule.ports == Ports::All) {
+            let peers: BTreeSet<&NodeName> = rules.iter().filter_map(|rule| rule.peer.as_ref()).collect();
+            return Ok(ruleset_for_all_ports(&self.plans_of(peers.into_iter())?));
+        }
         ruleset(rules, &|node| self.plan.node(node).map(|node| node.ip))
+    }
+
+    fn plans_of<'a>(&self, nodes: impl Iterator<Item = &'a NodeName>) -> Result<Vec<&NodePlan>, String> {
+        nodes.map(|node| self.node(node)).collect()
     }
 
     /// Offset of a guest's clock from the host's, with its uncertainty.

@@ -74,7 +74,6 @@ impl Machines {
     pub(super) async fn states(&self) -> Result<BTreeMap<NodeName, DomainState>, String> {
         let host = self.host.clone();
         let seen = blocking(move || host.observe()).await.map_err(|error| error.to_string())?;
-        let state = |name: &str| seen.domains.iter().find(|domain| domain.name == name).map(|domain| domain.state);
-        Ok(self.plan.nodes.iter().filter_map(|node| Some((node.name.clone(), state(&node.domain.name)?))).collect())
+        Ok(self.plan.nodes.iter().filter_map(|node| Some((node.name.clone(), seen.state_of(&node.domain)?))).collect())
     }
 }

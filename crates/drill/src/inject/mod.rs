@@ -3,6 +3,7 @@
 mod data;
 pub mod etcd_cluster;
 mod guest;
+mod host;
 pub mod kube;
 mod load_balancer;
 pub mod log;
@@ -11,6 +12,7 @@ mod probe;
 pub mod shell;
 
 use crate::model::drill::Process;
+use crate::model::hosts::HostView;
 use crate::model::injector::{InjectError, Injector, Leftover, ObservedProcess, Proof};
 use crate::model::script_actions::{Act, Claim};
 use futures::FutureExt;
@@ -40,6 +42,8 @@ pub struct Machines {
     pub switched_on: Mutex<BTreeSet<NodeName>>,
     /// Allows one libvirt call per machine at a time.
     pub domain_locks: Mutex<BTreeMap<NodeName, Arc<tokio::sync::Mutex<()>>>>,
+    /// Cut the power of hosts with the user's own commands.
+    pub for_real: bool,
 }
 
 impl Machines {
@@ -74,6 +78,8 @@ impl Machines {
     async fn act(&self, act: &Act) -> Result<(), String> {
         match act {
             Act::Suspend { .. } | Act::Resume { .. } | Act::PowerOff { .. } | Act::PowerOn { .. } => self.machine(act).await,
+            Act::PowerOffHost { host, nodes, for_real } => self.power_off_host(host, nodes, *for_real).await,
+            Act::PowerOnHost { host, .. } => self.power_on_host(host).await,
             Act::SkewClock { .. } | Act::SetClock { .. } => self.set_clock(act).await,
             Act::ExpireCert { node, seconds } => self.expire_cert(node, *seconds).await,
             Act::RenewCert { node } => self.renew_cert(node).await,
@@ -92,6 +98,10 @@ impl Injector for Machines {
     fn prove<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Proof, InjectError>> {
         let failed = |reason: String| InjectError::Look { what: claim.to_string(), reason };
         async move { self.check_claim(claim).await.map_err(failed) }.boxed()
+    }
+
+    fn hosts(&self) -> Vec<HostView> {
+        self.host_views()
     }
 
     fn arm<'a>(&'a self, undo: &'a [Act], after: Duration) -> BoxFuture<'a, Result<(), InjectError>> {

@@ -80,13 +80,14 @@ fn script(node: &NodePlan) -> String {
     }
     text.push_str(&format!(
         "if nft list table {TABLE} >/dev/null 2>&1; then echo rules; fi\n\
-         if tc qdisc show dev eth0 root | grep -q netem; then echo netem; fi\n\
+         if {is_slowed}; then echo netem; fi\n\
          if frozen; then echo frozen; fi\n\
          if [ -e {override_file} ]; then if {joining}; then echo joining; else echo quota; fi; fi\n\
          if [ -e /etc/etcd/pki/server.pem ]; then echo \"cert $(sha256sum </etc/etcd/pki/server.pem)\"; fi\n\
          if [ -e {skew} ]; then echo skew; elif [ -n \"$timesync_stopped\" ]; then echo timesync_stopped; fi\n\
          echo end\n",
         override_file = shell::OVERRIDE,
+        is_slowed = shell::IS_SLOWED,
         joining = shell::JOINING,
         skew = shell::UNSKEW_SCRIPT,
     ));
@@ -146,6 +147,7 @@ fn machine_leftover(node: &NodeName, state: Option<DomainState>) -> Option<Lefto
         Some(DomainState::Paused) => ("a suspended VM", Act::Resume { node: node.clone() }),
         // Not caused by a drill. Resuming fails as long as the host's disk is full.
         Some(DomainState::PausedIoError) => ("a VM paused by a host disk error", Act::Resume { node: node.clone() }),
+        Some(DomainState::Unknown) => ("an unreachable host", Act::PowerOn { node: node.clone() }),
         _ => ("a powered-off VM", Act::PowerOn { node: node.clone() }),
     };
     Some(Leftover { node: node.clone(), what: what.to_owned(), undo })
@@ -265,7 +267,7 @@ impl Machines {
                 Proof { held: packets > 0, evidence: format!("{packets} packets dropped") }
             }
             Claim::Slowed { node, delay_ms, jitter_ms, loss_percent } => {
-                let seen = text(node, "tc -s qdisc show dev eth0 root\n".to_owned()).await?;
+                let seen = text(node, "tc -s qdisc show dev eth0 | grep -A 2 '^qdisc netem'\n".to_owned()).await?;
                 let held = slowed(&seen, *delay_ms, *jitter_ms, *loss_percent);
                 Proof { held, evidence: one_line_or(&seen, "no queue discipline") }
             }
@@ -279,6 +281,7 @@ impl Machines {
             }
             Claim::Suspended { node } => self.state(node, DomainState::Paused).await?,
             Claim::PoweredOff { node } => self.state(node, DomainState::ShutOff).await?,
+            Claim::HostDown { host, .. } => self.prove_host_down(host).await?,
             Claim::ClockOff { node, seconds } => {
                 let seen = self.clock_of(node).await?;
                 let off = (seen.ahead_s - f64::from(*seconds)).abs();

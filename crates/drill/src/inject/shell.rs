@@ -36,6 +36,9 @@ pub const UNSKEW_SCRIPT: &str = "/run/ktcw-drill/skew";
 pub const TIME_STOPPED: &str = r#"time_stopped() { [ "$1" = inactive ] && [ "$2" != 0 ]; }
 "#;
 
+/// Whether `slow` or `slow_link` is in effect.
+pub const IS_SLOWED: &str = "tc qdisc show dev eth0 root | grep -qE 'netem|htb 6b74:'";
+
 /// Lists the processes of a unit as `pid state`, without podman's own helpers.
 pub const PROCESSES: &str = r#"processes() {
   find "/sys/fs/cgroup/system.slice/$1.service" -name cgroup.procs -exec cat {} + 2>/dev/null | while read -r pid; do
@@ -147,12 +150,29 @@ pub fn remove_partition() -> String {
 }
 
 pub fn slow(delay_ms: u32, jitter_ms: u32, loss_percent: u8) -> String {
+    format!("tc qdisc replace dev eth0 root {}\n", netem(delay_ms, jitter_ms, loss_percent))
+}
+
+/// Like `slow`, for packets to these networks. HTB only sorts the packets: it sends those that no filter matches at once.
+pub fn slow_link(networks: &[String], delay_ms: u32, jitter_ms: u32, loss_percent: u8) -> String {
+    let filter =
+        |network| format!("filter add dev eth0 parent 6b74: protocol ip prio 1 u32 match ip dst {network} flowid 6b74:1\n");
+    format!(
+        "{}tc -batch - <<'RULES'\nqdisc add dev eth0 root handle 6b74: htb\n\
+         class add dev eth0 parent 6b74: classid 6b74:1 htb rate 10gbit quantum 60000\nqdisc add dev eth0 parent 6b74:1 {}\n{}RULES\n",
+        remove_netem(),
+        netem(delay_ms, jitter_ms, loss_percent),
+        networks.iter().map(filter).collect::<String>()
+    )
+}
+
+fn netem(delay_ms: u32, jitter_ms: u32, loss_percent: u8) -> String {
     // The queue must hold all delayed packets. The default limit of 1000 is too low for a delay of seconds.
-    format!("tc qdisc replace dev eth0 root netem limit 20000 delay {delay_ms}ms {jitter_ms}ms loss {loss_percent}%\n")
+    format!("netem limit 20000 delay {delay_ms}ms {jitter_ms}ms loss {loss_percent}%")
 }
 
 pub fn remove_netem() -> String {
-    "if tc qdisc show dev eth0 root | grep -q netem; then tc qdisc del dev eth0 root; fi\n".to_owned()
+    format!("if {IS_SLOWED}; then tc qdisc del dev eth0 root; fi\n")
 }
 
 /// Freezing a frozen disk fails, so check on failure whether it is frozen. Not before, because a busy disk looks the same.

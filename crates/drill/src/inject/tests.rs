@@ -66,6 +66,7 @@ fn machines(guests: FakeGuests) -> (Machines, Arc<FakeHost>) {
         logs_from: Mutex::default(),
         switched_on: Mutex::default(),
         domain_locks: Mutex::default(),
+        for_real: false,
     };
     (machines, host)
 }

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 /// have a quorum, a member that is down is not in the result: V1 checks that it does not respond.
 pub fn without_quorum(script: &Script, members: &[NodeName]) -> BTreeSet<Member> {
     let at = |node: &NodeName| members.iter().position(|member| member == node);
-    let down: BTreeSet<Member> = script.claims.iter().filter_map(down_for_whole_fault).filter_map(at).collect();
+    let down: BTreeSet<Member> = script.claims.iter().flat_map(down_for_whole_fault).filter_map(at).collect();
     let dropped: BTreeSet<(Member, Member)> =
         script.inject.iter().flat_map(blocked_links).filter_map(|(from, to)| Some((at(from)?, at(to)?))).collect();
     let runs = |member: &Member| !down.contains(member);
@@ -31,19 +31,20 @@ pub fn without_quorum(script: &Script, members: &[NodeName]) -> BTreeSet<Member>
     running.into_iter().filter(|member| !leaders.iter().any(|leader| linked(*member, *leader))).collect()
 }
 
-/// The member that is stopped or paused for the whole fault, according to a claim.
-fn down_for_whole_fault(claim: &Claim) -> Option<&NodeName> {
+/// The nodes that are stopped or paused for the whole fault, according to a claim.
+fn down_for_whole_fault(claim: &Claim) -> Vec<&NodeName> {
     match claim {
-        Claim::Down { node, process: Process::Etcd } | Claim::Paused { node, process: Process::Etcd } => Some(node),
-        Claim::Suspended { node } | Claim::PoweredOff { node } => Some(node),
-        _ => None,
+        Claim::Down { node, process: Process::Etcd } | Claim::Paused { node, process: Process::Etcd } => vec![node],
+        Claim::Suspended { node } | Claim::PoweredOff { node } => vec![node],
+        Claim::HostDown { nodes, .. } => nodes.iter().collect(),
+        _ => vec![],
     }
 }
 
 /// Sender and receiver of the peer traffic that an act blocks.
 fn blocked_links(act: &Act) -> Vec<(&NodeName, &NodeName)> {
     let Act::Cut { node, rules } = act else { return vec![] };
-    let of_peers = rules.iter().filter(|rule| rule.ports == Ports::Peer);
+    let of_peers = rules.iter().filter(|rule| rule.ports != Ports::Client);
     of_peers
         .filter_map(|rule| {
             let peer = rule.peer.as_ref()?;

@@ -142,7 +142,7 @@ impl Fault {
     /// Minimum number of etcd members that this fault needs, in addition to the drill's own minimum.
     pub fn min_members(&self) -> u8 {
         match self {
-            Fault::MoveLeader {} | Fault::Cut { ports: Ports::Peer, .. } => 2,
+            Fault::MoveLeader {} | Fault::Cut { ports: Ports::Peer | Ports::All, .. } => 2,
             // With two members, losing one costs the quorum, so there is no election and no way to add the member again.
             Fault::Flap { .. } | Fault::ReplaceMember {} => 3,
             _ => 1,
@@ -207,6 +207,8 @@ pub enum Ports {
     Peer,
     /// Traffic from etcd clients (port 2379).
     Client,
+    /// All IP traffic, including that of pods. Only with hosts as the target.
+    All,
 }
 
 /// What the fault affects. The nodes are chosen when the drill starts.
@@ -238,6 +240,14 @@ pub enum Target {
     LoadBalancerHolder,
     /// All machines of the cluster.
     Everything,
+    /// All machines of a random physical host.
+    Host,
+    /// All machines of the etcd leader's host.
+    HostOfLeader,
+    /// All machines of the host with the API's virtual address.
+    HostOfVip,
+    /// The link between the etcd leader's host and a random other host with an etcd member.
+    TwoHosts,
 }
 
 impl Target {
@@ -257,7 +267,15 @@ impl Target {
             Target::BusiestWorker => "busiest-worker",
             Target::LoadBalancerHolder => "load-balancer-holder",
             Target::Everything => "everything",
+            Target::Host => "host",
+            Target::HostOfLeader => "host-of-leader",
+            Target::HostOfVip => "host-of-vip",
+            Target::TwoHosts => "two-hosts",
         }
+    }
+
+    pub fn is_host(self) -> bool {
+        matches!(self, Target::Host | Target::HostOfLeader | Target::HostOfVip | Target::TwoHosts)
     }
 
     pub fn is_worker(self) -> bool {

@@ -1,6 +1,7 @@
 //! The trait for injecting faults, implemented for virtual machines and, in tests, for processes in network namespaces.
 //! Implementations must observe whether a fault is active. They must not rely on remembering what they did.
 
+use crate::model::hosts::HostView;
 use crate::model::script_actions::{Act, Claim};
 use crate::model::time_bounds::Timing;
 use futures::FutureExt;
@@ -65,6 +66,10 @@ pub trait Injector: Send + Sync {
     fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), InjectError>>;
     /// Checks whether a claim is true now.
     fn prove<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Proof, InjectError>>;
+    /// The physical hosts that run nodes. Empty if this computer runs all of them.
+    fn hosts(&self) -> Vec<HostView> {
+        Vec::new()
+    }
     /// For tests only: skip the injection, but do everything else. Such a run must be invalid.
     fn skips_injection(&self) -> bool {
         false

@@ -7,6 +7,7 @@ pub mod drill;
 #[cfg(test)]
 mod files_tests;
 pub mod history;
+pub mod hosts;
 pub mod injector;
 pub mod kube;
 pub mod packets;

@@ -2,6 +2,7 @@
 
 use crate::model::drill::Ports;
 use crate::model::script_actions::{Direction, Rule};
+use ktcw_model::plan::NodePlan;
 use ktcw_model::spec::NodeName;
 use std::fmt::Write as _;
 use std::net::Ipv4Addr;
@@ -17,6 +18,7 @@ pub fn ruleset(rules: &[Rule], address: &dyn Fn(&NodeName) -> Option<Ipv4Addr>) 
         let port = match rule.ports {
             Ports::Peer => 2380,
             Ports::Client => 2379,
+            Ports::All => return Err("rules for all ports need the nodes' MAC addresses".to_owned()),
         };
         let (chain, field) = match rule.direction {
             Direction::In => (&mut chains[0], "saddr"),
@@ -40,6 +42,25 @@ pub fn ruleset(rules: &[Rule], address: &dyn Fn(&NodeName) -> Option<Ipv4Addr>) 
          \x20 chain in {{\n    type filter hook input priority -300; policy accept;\n    iif lo accept\n{input}  }}\n\
          \x20 chain out {{\n    type filter hook output priority -300; policy accept;\n    oif lo accept\n{output}  }}\n}}\n"
     ))
+}
+
+/// A ruleset that drops all IP packets from and to these nodes, including those that are forwarded for pods. Incoming packets are
+/// recognised by their MAC address, because they may also come from a virtual address.
+pub fn ruleset_for_all_ports(peers: &[&NodePlan]) -> String {
+    let macs: Vec<&str> = peers.iter().map(|peer| peer.mac.as_str()).collect();
+    let networks: Vec<String> = peers.iter().flat_map(|peer| networks_of(peer)).collect();
+    format!(
+        "table {TABLE}\ndelete table {TABLE}\ntable {TABLE} {{\n\
+         \x20 chain in {{\n    type filter hook prerouting priority -300; policy accept;\n    ether saddr {{ {} }} counter drop\n  }}\n\
+         \x20 chain out {{\n    type filter hook postrouting priority -300; policy accept;\n    ip daddr {{ {} }} counter drop\n  }}\n}}\n",
+        macs.join(", "),
+        networks.join(", ")
+    )
+}
+
+/// A node's address and the network of its pods.
+pub fn networks_of(node: &NodePlan) -> impl Iterator<Item = String> {
+    std::iter::once(format!("{}/32", node.ip)).chain(node.pod_subnet.map(|subnet| subnet.to_string()))
 }
 
 /// Number of dropped packets, from the output of `nft list table`.

@@ -215,7 +215,7 @@ fn cut(shape: Shape, ports: Ports, targets: &[NodeName], members: &[NodeName]) -
         let peers: Vec<Option<NodeName>> = match (shape, ports) {
             (Shape::Bridge, _) => targets.iter().filter(|t| *t != node).cloned().map(Some).collect(),
             (_, Ports::Client) => vec![None],
-            (_, Ports::Peer) => members.iter().filter(|m| *m != node).cloned().map(Some).collect(),
+            (_, Ports::Peer | Ports::All) => members.iter().filter(|m| *m != node).cloned().map(Some).collect(),
         };
         peers.iter().flat_map(|peer| directions.iter().map(|&direction| Rule { peer: peer.clone(), direction, ports })).collect()
     };

@@ -3,7 +3,7 @@
 
 use crate::model::drill::{Ports, Process};
 use crate::model::time_bounds::Timing;
-use ktcw_model::spec::NodeName;
+use ktcw_model::spec::{HostName, NodeName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -52,6 +52,16 @@ pub enum Act {
         jitter_ms: u32,
         loss_percent: u8,
     },
+    /// Like `Slow`, but only for packets to these nodes and their pods.
+    SlowLink {
+        #[schemars(with = "String")]
+        node: NodeName,
+        #[schemars(with = "Vec<String>")]
+        peers: Vec<NodeName>,
+        delay_ms: u32,
+        jitter_ms: u32,
+        loss_percent: u8,
+    },
     Unslow {
         #[schemars(with = "String")]
         node: NodeName,
@@ -79,6 +89,21 @@ pub enum Act {
     PowerOn {
         #[schemars(with = "String")]
         node: NodeName,
+    },
+    /// Switches off all VMs of a host at once. `for_real`: runs the user's command, and waits until the host is down.
+    PowerOffHost {
+        #[schemars(with = "String")]
+        host: HostName,
+        #[schemars(with = "Vec<String>")]
+        nodes: Vec<NodeName>,
+        for_real: bool,
+    },
+    /// Runs the user's command, and waits until the host answers.
+    PowerOnHost {
+        #[schemars(with = "String")]
+        host: HostName,
+        #[schemars(with = "Vec<String>")]
+        nodes: Vec<NodeName>,
     },
     SkewClock {
         #[schemars(with = "String")]
@@ -165,6 +190,7 @@ impl Act {
             | Act::Cut { node, .. }
             | Act::Uncut { node }
             | Act::Slow { node, .. }
+            | Act::SlowLink { node, .. }
             | Act::Unslow { node }
             | Act::StallDisk { node }
             | Act::UnstallDisk { node }
@@ -181,7 +207,9 @@ impl Act {
             | Act::StartJoining { node }
             | Act::RemoveMember { node }
             | Act::Rejoin { node } => vec![node],
-            Act::RestoreData { nodes, .. } => nodes.iter().collect(),
+            Act::RestoreData { nodes, .. } | Act::PowerOffHost { nodes, .. } | Act::PowerOnHost { nodes, .. } => {
+                nodes.iter().collect()
+            }
             Act::MoveLeader { from, to } => vec![from, to],
             Act::Fill | Act::FreeSpace | Act::SaveSnapshot { .. } | Act::Flap { .. } | Act::AwaitHealthy | Act::Rest { .. } => {
                 vec![]
@@ -214,6 +242,7 @@ impl Act {
             self,
             Act::Resume { .. }
                 | Act::PowerOn { .. }
+                | Act::PowerOnHost { .. }
                 | Act::Quota { .. }
                 | Act::RestoreData { .. }
                 | Act::MoveLeader { .. }
@@ -237,6 +266,12 @@ impl fmt::Display for Act {
             Act::Slow { node, delay_ms, loss_percent, .. } => {
                 write!(f, "delay packets from {node} by {delay_ms} ms and drop {loss_percent} %")
             }
+            Act::SlowLink { node, peers, delay_ms, loss_percent, .. } => {
+                write!(f, "delay packets from {node} to {} nodes by {delay_ms} ms and drop {loss_percent} %", peers.len())
+            }
+            Act::PowerOffHost { host, for_real: false, .. } => write!(f, "power off all VMs on {host}"),
+            Act::PowerOffHost { host, for_real: true, .. } => write!(f, "cut the power of {host}"),
+            Act::PowerOnHost { host, .. } => write!(f, "restore the power of {host}"),
             Act::Unslow { node } => write!(f, "remove the packet delay on {node}"),
             Act::StallDisk { node } => write!(f, "freeze etcd's disk on {node}"),
             Act::UnstallDisk { node } => write!(f, "unfreeze etcd's disk on {node}"),
@@ -328,6 +363,13 @@ pub enum Claim {
         #[schemars(with = "String")]
         node: NodeName,
     },
+    /// The host does not answer.
+    HostDown {
+        #[schemars(with = "String")]
+        host: HostName,
+        #[schemars(with = "Vec<String>")]
+        nodes: Vec<NodeName>,
+    },
     ClockOff {
         #[schemars(with = "String")]
         node: NodeName,
@@ -407,6 +449,7 @@ impl fmt::Display for Claim {
             Claim::DiskStalled { node } => write!(f, "writes to etcd's disk on {node} are blocked"),
             Claim::Suspended { node } => write!(f, "{node} is suspended"),
             Claim::PoweredOff { node } => write!(f, "{node} is switched off"),
+            Claim::HostDown { host, .. } => write!(f, "host {host} is down"),
             Claim::ClockOff { node, seconds } => write!(f, "the clock of {node} is off by {seconds:+} s"),
             Claim::CertExpired { node } => write!(f, "the etcd certificate of {node} has expired"),
             Claim::Running { node, process } => write!(f, "{process} on {node} is running"),

@@ -1,6 +1,7 @@
 //! Chooses the targets of a drill from the observed cluster. The same observation and random seed give the same targets.
 
 use crate::model::drill::{Drill, LOAD_BALANCER, Process, Target};
+use crate::model::hosts::{self, HostView, NoHost};
 use crate::model::restore_limits::{InsufficientSpace, restorable};
 use ktcw_clients::etcd::Id;
 use ktcw_model::spec::{NodeName, failure_tolerance};
@@ -25,6 +26,9 @@ pub struct ClusterView {
     pub lease_holders: BTreeMap<String, NodeName>,
     #[schemars(with = "Option<String>")]
     pub vip_holder: Option<NodeName>,
+    /// Empty if this computer runs all nodes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<HostView>,
 }
 
 impl ClusterView {
@@ -85,6 +89,8 @@ pub enum NoTarget {
     },
     #[error("{drill}: {why}")]
     NotRestorable { drill: String, why: InsufficientSpace },
+    #[error("{drill}: {why}")]
+    NoHost { drill: String, why: NoHost },
 }
 
 fn accepted(max_addable: u32) -> String {
@@ -116,6 +122,8 @@ pub fn choose(drill: &Drill, view: &ClusterView, seed: u64) -> Result<Chosen, No
     let mut followers: Vec<NodeName> = followers.filter(runs_there).collect();
     let holder =
         |lease: &str, wanted| view.lease_holders.get(lease).cloned().ok_or_else(|| missing(wanted, "nobody holds the lease"));
+    let unknown = "no controller holds it, or its holder is unknown";
+    let vip_holder = || view.vip_holder.clone().ok_or_else(|| missing("the holder of the virtual address", unknown));
     let random = format!("chosen with seed {seed}");
     let (nodes, why) = match drill.target {
         Target::Leader => (vec![leader()?], "the leader".to_owned()),
@@ -165,10 +173,17 @@ pub fn choose(drill: &Drill, view: &ClusterView, seed: u64) -> Result<Chosen, No
             let node = node.ok_or_else(|| missing("the add-on load-balancer", "it is not installed or does not answer"))?;
             (vec![node], "holds the address of the service".to_owned())
         }
-        Target::VipHolder => {
-            let seen = "no controller holds it, or its holder is unknown";
-            let node = view.vip_holder.clone().ok_or_else(|| missing("the holder of the virtual address", seen))?;
-            (vec![node], "holds the virtual address".to_owned())
+        Target::VipHolder => (vec![vip_holder()?], "holds the virtual address".to_owned()),
+        Target::Host | Target::HostOfLeader | Target::HostOfVip | Target::TwoHosts => {
+            let (anchor, why) = match drill.target {
+                Target::Host => (None, random),
+                Target::HostOfVip => (Some(vip_holder()?), "the host with the virtual address".to_owned()),
+                Target::TwoHosts => (Some(leader()?), format!("the leader's host and another, {random}")),
+                _ => (Some(leader()?), "the leader's host".to_owned()),
+            };
+            let chosen = hosts::choose(drill, &view.hosts, anchor.as_ref(), &mut rng);
+            let (nodes, names) = chosen.map_err(|why| NoTarget::NoHost { drill: drill.name.clone(), why })?;
+            (nodes, format!("on {names}, {why}"))
         }
         Target::Worker | Target::BusiestWorker => {
             let mut ready: Vec<&WorkerView> = view.workers.iter().filter(|w| w.ready).collect();

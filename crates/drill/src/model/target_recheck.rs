@@ -28,13 +28,15 @@ pub fn target_role(target: Target) -> TargetRole {
         Target::ControllerManagerHolder | Target::SchedulerHolder | Target::LoadBalancerHolder => {
             target.lease().map_or(TargetRole::Nothing, TargetRole::Lease)
         }
-        Target::VipHolder => TargetRole::VirtualAddress,
+        Target::HostOfLeader | Target::TwoHosts => TargetRole::Leadership,
+        Target::VipHolder | Target::HostOfVip => TargetRole::VirtualAddress,
         Target::Minority
         | Target::Majority
         | Target::AllMembers
         | Target::Worker
         | Target::BusiestWorker
-        | Target::Everything => TargetRole::Nothing,
+        | Target::Everything
+        | Target::Host => TargetRole::Nothing,
     }
 }
 
@@ -64,6 +66,8 @@ pub fn target_changed(target: Target, nodes: &[NodeName], view: &ClusterView) ->
     let displaced = |holder: Option<&NodeName>| nodes.first().filter(|chosen| Some(*chosen) != holder).cloned();
     match target_role(target) {
         TargetRole::Nothing => None,
+        // The first node decided which host was chosen.
+        TargetRole::Leadership if target.is_host() => leadership(Target::Leader, nodes.get(..1)?, &view.members),
         TargetRole::Leadership => leadership(target, nodes, &view.members),
         TargetRole::Lease(lease) => {
             let holder = view.lease_holders.get(lease);

@@ -3,7 +3,7 @@
 
 use crate::model::drill::{
     Drill, Fault, Keys, MAX_CERT_SECONDS, MAX_DELAY_MS, MAX_INTERVAL_MS, MAX_LOSS_PERCENT, MAX_NAME_LEN, MAX_ROOM_MIB,
-    MIN_INTERVAL_MS, Process, Shape, Target,
+    MIN_INTERVAL_MS, Ports, Process, Shape, Target,
 };
 use crate::model::script::script;
 use crate::model::script_actions::{CLOCK_TOLERANCE_SECONDS, Claim};
@@ -170,7 +170,18 @@ fn target_problems(drill: &Drill) -> Vec<String> {
         SchedulerHolder,
         VipHolder,
     ];
+    const ONE_HOST: [Target; 3] = [Host, HostOfLeader, HostOfVip];
     match &drill.fault {
+        Fault::Cut { shape: Shape::Isolate, ports: Ports::All } => only("this fault isolates one host", &ONE_HOST),
+        Fault::Cut { shape: Shape::Bridge, ports: Ports::All } => only("this fault cuts the link between two hosts", &[TwoHosts]),
+        Fault::Cut { ports: Ports::All, .. } => {
+            return vec!["fault.shape: only hosts can be cut off on all ports; accepted: isolate, bridge".to_owned()];
+        }
+        Fault::PowerOff {} if drill.target.is_host() => only("only one host can lose power", &ONE_HOST),
+        Fault::Slow { .. } if drill.target.is_host() => only("a link has two ends", &[TwoHosts]),
+        Fault::Freeze {} | Fault::SkewClock { .. } if drill.target.is_host() => {
+            only("this fault needs single nodes", &[&MEMBERS[..], &[Worker, BusiestWorker, Everything]].concat());
+        }
         Fault::Kill { process: Process::Kubelet }
         | Fault::Stop { process: Process::Kubelet }
         | Fault::Pause { process: Process::Kubelet } => {

@@ -3,6 +3,7 @@
 //! Changes nothing, so the caller may cancel it at any time.
 
 use crate::model::drill::{Drill, Fault};
+use crate::model::hosts;
 use crate::model::injector::Injector;
 use crate::model::kube::{Kube, KubeView};
 use crate::model::script::{Script, script};
@@ -37,7 +38,7 @@ pub async fn precheck(
     if let Some(left) = injector.leftovers().await?.first() {
         return Err(RunError::Leftovers(left.to_string()));
     }
-    let view = healthy_view(etcd_cluster, options).await?;
+    let view = ClusterView { hosts: injector.hosts(), ..healthy_view(etcd_cluster, options).await? };
     let chosen = choose(drill, &view, options.seed)?;
     ensure_fill_fits(&drill.name, &drill.fault, view.database_size(), etcd_cluster.quota_mib)?;
     if matches!(drill.fault, Fault::Restore {}) {
@@ -56,6 +57,9 @@ pub fn compile_script(
     etcd_cluster: &EtcdCluster,
     options: &Options,
 ) -> Script {
+    if drill.target.is_host() {
+        return hosts::script(&drill.fault, &chosen.nodes, &view.hosts);
+    }
     let snapshot = options.directory.join(SNAPSHOT).display().to_string();
     script(
         &drill.fault.for_database_size(view.database_size()),

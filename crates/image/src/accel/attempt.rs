@@ -1,6 +1,8 @@
 //! Boots the test VM once with a given CPU model, and reads its console until the outcome is clear. Always stops QEMU.
 
 use super::init::READY_LINE;
+use ktcw_clients::hosts::Shell;
+use ktcw_clients::ssh::quote;
 use ktcw_model::plan::CpuModel;
 use std::io::{BufRead, BufReader, Read};
 use std::os::unix::process::CommandExt;
@@ -31,6 +33,8 @@ pub struct Attempt<'a> {
     /// Additional kernel command line arguments.
     pub args: &'a str,
     pub deadline: Duration,
+    /// The host that has the emulator and the files. `None`: this computer.
+    pub remote: Option<&'a Shell>,
 }
 
 /// The QEMU process, killed on drop.
@@ -80,6 +84,13 @@ impl Attempt<'_> {
         command.args(["-device", "vmgenid,guid=auto"]);
         command.arg("-kernel").arg(self.kernel).arg("-initrd").arg(self.initrd);
         command.arg("-append").arg(format!("console=ttyS0 panic=-1 quiet {}", self.args).trim_end());
+        if let Some(shell) = self.remote {
+            let words =
+                std::iter::once(command.get_program()).chain(command.get_args()).map(|word| quote(&word.to_string_lossy()));
+            // QEMU outlives a killed `ssh`, so it needs a timeout of its own.
+            let timeout = self.deadline.as_secs() + 1;
+            command = shell.command(&format!("exec timeout --signal=KILL {timeout} {}", words.collect::<Vec<_>>().join(" ")));
+        }
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         kill_with_parent(&mut command);
         command
@@ -215,7 +226,7 @@ mod tests {
     #[test]
     fn a_missing_emulator_is_reported_and_a_hanging_one_is_killed() {
         let here = Path::new("/dev/null");
-        let attempt = |emulator, deadline| Attempt { emulator, kernel: here, initrd: here, args: "", deadline };
+        let attempt = |emulator, deadline| Attempt { emulator, kernel: here, initrd: here, args: "", deadline, remote: None };
         let gone = attempt(Path::new("/nonexistent/qemu"), Duration::from_secs(1)).run(CpuModel::Nehalem);
         assert!(matches!(gone, Outcome::NoKvm { .. }), "{gone:?}");
         // A program that accepts any argument and hangs without output. It must be killed after the deadline.

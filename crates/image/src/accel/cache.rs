@@ -1,7 +1,7 @@
 //! Caches verdicts: one file for each combination of host boot, QEMU and kernel. Unreadable files are ignored.
 
 use super::{Boot, Verdict};
-use ktcw_clients::libvirt::{HostError, HostFacts};
+use ktcw_clients::libvirt::{HostError, HostFacts, MemberFacts};
 use ktcw_model::digest::hex;
 use sha2::{Digest, Sha256};
 use std::io::Write;
@@ -18,6 +18,14 @@ impl Key {
     /// Without a boot id nothing is cached, because a reboot could not be detected.
     pub fn new(facts: &HostFacts, boot: &Boot) -> Result<Key, HostError> {
         let Ok(boot_id) = std::fs::read_to_string("/proc/sys/kernel/random/boot_id") else { return Ok(Key(None)) };
+        Key::with_boot_id(facts, &boot_id, boot)
+    }
+
+    pub fn of_member(member: &MemberFacts, boot: &Boot) -> Result<Key, HostError> {
+        Key::with_boot_id(&member.libvirt, &format!("{} {}", member.libvirt.uri, member.system.boot_id), boot)
+    }
+
+    fn with_boot_id(facts: &HostFacts, boot_id: &str, boot: &Boot) -> Result<Key, HostError> {
         let initrd = boot.initrd.map(identity).transpose()?.unwrap_or_default();
         let parts =
             [PROBE_VERSION, boot_id.trim(), &facts.qemu_version, &facts.emulator, &identity(boot.kernel)?, &initrd, boot.args];
@@ -46,6 +54,10 @@ impl Key {
         file.write_all(&json).map_err(failed)?;
         file.persist(&path).map_err(|error| failed(error.error))?;
         Ok(())
+    }
+
+    pub fn forget(&self, cache_dir: &Path) {
+        self.path(cache_dir).into_iter().for_each(|path| drop(std::fs::remove_file(path)));
     }
 
     fn path(&self, cache_dir: &Path) -> Option<PathBuf> {

@@ -5,6 +5,7 @@ mod attempt;
 mod cache;
 mod init;
 mod qemu;
+mod remote;
 
 pub use qemu::{Refusal, check_qemu};
 
@@ -55,6 +56,9 @@ pub fn probe(facts: &HostFacts, boot: &Boot, cache_dir: &Path, status: &dyn Fn(&
     if let Some(verdict) = verdict_without_boot(facts) {
         return Ok(verdict);
     }
+    if !facts.members.is_empty() {
+        return remote::probe_all(facts, boot, cache_dir, status);
+    }
     let key = cache::Key::new(facts, boot)?;
     if let Some(verdict) = key.load(cache_dir) {
         return Ok(verdict);
@@ -67,7 +71,13 @@ pub fn probe(facts: &HostFacts, boot: &Boot, cache_dir: &Path, status: &dyn Fn(&
         initrd: &initrd,
         args: boot.args,
         deadline: DEADLINE,
+        remote: None,
     };
+    try_models(&attempt, &key, cache_dir, status)
+}
+
+/// Boots the test VM with one CPU model after the other, and caches the verdict.
+fn try_models(attempt: &Attempt, key: &cache::Key, cache_dir: &Path, status: &dyn Fn(&str)) -> Result<Verdict, HostError> {
     let mut failures = Vec::new();
     let mut found = None;
     for cpu in MODELS {
@@ -108,11 +118,17 @@ fn summarize(failures: &[(&str, String)]) -> String {
 
 /// The verdict of an earlier [`probe`], if it is still valid. Boots nothing.
 pub fn cached_verdict(facts: &HostFacts, boot: &Boot, cache_dir: &Path) -> Option<Verdict> {
-    verdict_without_boot(facts).or_else(|| cache::Key::new(facts, boot).ok()?.load(cache_dir))
+    verdict_without_boot(facts).or_else(|| match facts.members.is_empty() {
+        true => cache::Key::new(facts, boot).ok()?.load(cache_dir),
+        false => remote::cached_verdict(facts, boot, cache_dir),
+    })
 }
 
 /// The verdict if no test VM is needed; `None` if one has to be booted.
 pub fn verdict_without_boot(facts: &HostFacts) -> Option<Verdict> {
+    if !facts.members.is_empty() {
+        return remote::verdict_without_boot(facts);
+    }
     let not = |why: &str| Some(Verdict::Unusable(why.to_owned()));
     if !facts.kvm_listed {
         not("libvirt reports no KVM support for x86_64 (/dev/kvm is missing, or virtualization is disabled in the firmware)")

@@ -13,6 +13,7 @@ fn facts(uri: &str, kvm_listed: bool, emulator: &Path) -> HostFacts {
         memory_mib: 1,
         free_memory_mib: 1,
         cpus: 1,
+        members: Default::default(),
     }
 }
 

@@ -139,7 +139,9 @@ pub(super) fn addons(spec: &ClusterSpec, addresses: &AddressPlan, versions: &Ver
 /// Replaces the variables of a manifest. `{{ image NAME }}` is the container image of an add-on's program.
 fn fill(manifest: &str, spec: &ClusterSpec, addresses: &AddressPlan, versions: &Versions) -> String {
     let (first, last) = addresses.load_balancer();
+    let failure_domain = if spec.placement.is_some() { "topology.kubernetes.io/zone" } else { "kubernetes.io/hostname" };
     let mut text = manifest
+        .replace("{{ failure_domain }}", failure_domain)
         .replace("{{ dns_service }}", &addresses.dns_service().to_string())
         .replace("{{ load_balancer_addresses }}", &format!("{first}-{last}"))
         .replace("{{ root_disk_gib }}", &spec.machines.root_disk_gib.to_string())

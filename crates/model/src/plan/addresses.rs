@@ -4,8 +4,8 @@ use crate::spec::{MAX_WORKERS, NetworkSpec, NodeName, Role};
 use ipnet::Ipv4Net;
 use std::net::Ipv4Addr;
 
-/// Machine addresses: `.1` gateway, `.10` VIP, `.11` to `.17` controllers, `.101` to `.150` workers, `.201` to `.250` services of type
-/// LoadBalancer.
+/// Machine addresses: `.1` this computer, `.2` to `.9` other hosts, `.10` VIP, `.11` to `.17` controllers, `.101` to `.150` workers,
+/// `.201` to `.250` services of type LoadBalancer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddressPlan {
     subnet: Ipv4Net,
@@ -26,6 +26,10 @@ impl AddressPlan {
     }
     pub fn gateway(&self) -> Ipv4Addr {
         self.host(1)
+    }
+    /// The address of the host with this slot, which is below `MAX_HOSTS`.
+    pub fn host_gateway(&self, slot: u8) -> Ipv4Addr {
+        self.host(slot.saturating_add(2))
     }
     pub fn vip(&self) -> Ipv4Addr {
         self.host(10)

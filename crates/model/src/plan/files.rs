@@ -2,7 +2,7 @@
 //! Secrets appear only by name.
 
 use super::{AddressPlan, Ca, CertPlan, Content, FilePlan, KubeconfigPlan, PkiItem, Timers};
-use crate::spec::{ClusterSpec, Component, MachineSpec, NodeName, Role};
+use crate::spec::{ClusterSpec, Component, HostName, MachineSpec, NodeName, PlacedHost, Role};
 use crate::version::Releases;
 use askama::Template;
 use ipnet::Ipv4Net;
@@ -22,6 +22,22 @@ pub(super) struct Facts<'a> {
 impl Facts<'_> {
     fn versions(&self, node: &NodeName) -> Releases {
         self.spec.versions.of(node, self.image)
+    }
+
+    fn host(&self, node: &NodeName) -> Option<(&HostName, &PlacedHost)> {
+        self.spec.placement.as_ref()?.host_of(node)
+    }
+
+    fn gateway(&self, node: &NodeName) -> Ipv4Addr {
+        self.host(node).map_or(self.addresses.gateway(), |(_, host)| self.addresses.host_gateway(host.slot))
+    }
+
+    /// The kubelet's argument with the topology labels, as a further line of its command.
+    fn topology(&self, node: &NodeName) -> String {
+        let line = |(name, host): (&HostName, &PlacedHost)| {
+            format!(" \\\n  --node-labels=topology.kubernetes.io/zone={},topology.ktcw-vm/host={name}", host.zone)
+        };
+        self.host(node).map(line).unwrap_or_default()
     }
 }
 
@@ -115,6 +131,7 @@ struct KubeProxyConfig {
 #[template(path = "cni-bridge.conflist", escape = "none")]
 struct CniBridge {
     pod_subnet: Ipv4Net,
+    mtu: Option<u16>,
 }
 
 #[derive(Template)]
@@ -157,7 +174,7 @@ pub(super) fn of_node(facts: &Facts, node: &NodeName, control_plane: bool) -> Ve
                 controllers: controllers().map(|name| (facts.addresses.node(&name), name)).collect(),
             },
         ),
-        plain("/etc/resolv.conf", format!("nameserver {}\n", facts.addresses.gateway())),
+        plain("/etc/resolv.conf", format!("nameserver {}\n", facts.gateway(node))),
         plain("/etc/pam.d/sshd", include_str!("../../../../cloud-init/pam-sshd")),
     ];
     match node.role() {
@@ -268,7 +285,9 @@ fn joined_later(spec: &ClusterSpec, node: &NodeName) -> bool {
 
 fn worker(facts: &Facts, node: &NodeName, ip: Ipv4Addr, files: &mut Vec<FilePlan>) {
     let pod_cidr = facts.spec.network.pod_cidr;
-    let kubelet = Kubelet { name: node, ip, args: args(facts.spec, Component::Kubelet), versions: facts.versions(node) };
+    let args = facts.topology(node) + &args(facts.spec, Component::Kubelet);
+    let kubelet = Kubelet { name: node, ip, args, versions: facts.versions(node) };
+    let mtu = facts.spec.placement.as_ref().map(|placement| placement.mtu);
     files.extend([
         text(&format!("{QUADLETS}/kubelet.container"), 0o644, kubelet),
         text("/etc/kubernetes/kubelet.yaml", 0o644, KubeletConfig { dns_service: facts.addresses.dns_service() }),
@@ -276,7 +295,7 @@ fn worker(facts: &Facts, node: &NodeName, ip: Ipv4Addr, files: &mut Vec<FilePlan
         text("/etc/kubernetes/kube-proxy.yaml", 0o644, KubeProxyConfig { pod_cidr }),
         plain("/etc/containerd/node.toml", include_str!("../../../../cloud-init/containerd.toml")),
         plain("/etc/systemd/system/containerd.service.d/ktcw.conf", include_str!("../../../../cloud-init/containerd.conf")),
-        text("/etc/cni/net.d/10-ktcw.conflist", 0o644, CniBridge { pod_subnet: facts.addresses.pods(node.index()) }),
+        text("/etc/cni/net.d/10-ktcw.conflist", 0o644, CniBridge { pod_subnet: facts.addresses.pods(node.index()), mtu }),
         text("/etc/ktcw/pod-egress.nft", 0o644, PodEgress { pod_cidr }),
         plain("/etc/systemd/system/ktcw-pod-egress.service", include_str!("../../../../cloud-init/pod-egress.service")),
     ]);

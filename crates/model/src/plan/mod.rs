@@ -6,6 +6,7 @@ mod addresses;
 pub mod certs;
 mod files;
 pub mod identity;
+pub mod overlay;
 pub mod samples;
 mod storage;
 mod units;
@@ -15,10 +16,11 @@ pub use addons::{AddonPlan, Workload};
 pub use addresses::AddressPlan;
 pub use certs::{Ca, CertPlan, KubeconfigPlan, Usage};
 pub use files::QUADLETS;
+pub use overlay::OverlayPlan;
 pub use storage::{IMAGE_POOL, POOL_PREFIX, StoragePlan, is_disk, is_image};
 pub use units::{ELECTIONS, lease_holder};
 
-use crate::spec::{ClusterName, ClusterSpec, Leaving, NodeName, Role};
+use crate::spec::{ClusterName, ClusterSpec, HostName, Leaving, NodeName, Role};
 use crate::version::{Releases, VersionSpec};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -195,6 +197,7 @@ pub struct NetworkPlan {
     /// Linux bridge name, at most 15 characters.
     pub bridge: String,
     pub subnet: ipnet::Ipv4Net,
+    /// This computer's address in the network. It is the gateway of the VMs that this computer runs.
     pub gateway: Ipv4Addr,
     /// Virtual IP address (VIP) of the API, managed by keepalived.
     pub vip: Ipv4Addr,
@@ -207,6 +210,9 @@ pub struct NetworkPlan {
     /// ClusterIP of the `kubernetes` service.
     pub kubernetes_service: Ipv4Addr,
     pub dns_service: Ipv4Addr,
+    /// Set if other hosts run the VMs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overlay: Option<OverlayPlan>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -243,6 +249,9 @@ pub struct DomainPlan {
     pub disks: Vec<DiskPlan>,
     pub mac: String,
     pub network: String,
+    /// `None`: this computer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<HostName>,
 }
 
 impl DomainPlan {
@@ -436,6 +445,7 @@ fn network(spec: &ClusterSpec, resolved: &Resolved, addresses: &AddressPlan) -> 
         service_cidr: spec.network.service_cidr,
         kubernetes_service: addresses.kubernetes_service(),
         dns_service: addresses.dns_service(),
+        overlay: spec.placement.as_ref().map(|placement| OverlayPlan::new(placement, addresses)),
     }
 }
 
@@ -470,10 +480,7 @@ fn node(facts: &files::Facts, resolved: &Resolved, cluster: &ClusterName, name: 
         domain: DomainPlan {
             name: format!("{cluster}-{name}"),
             uuid,
-            memory_mib: match role {
-                Role::Controller => spec.machines.controller_mem_mib,
-                Role::Worker => spec.machines.worker_mem_mib,
-            },
+            memory_mib: spec.machines.memory_mib(role),
             cpus: spec.machines.cpus,
             accel: resolved.accel.clone(),
             translations_mib: translations_mib(&resolved.accel, control_plane),
@@ -481,6 +488,7 @@ fn node(facts: &files::Facts, resolved: &Resolved, cluster: &ClusterName, name: 
             disks,
             mac: mac.clone(),
             network: format!("ktcw-{cluster}"),
+            host: spec.placement.as_ref().and_then(|placement| placement.nodes.get(&name)).cloned(),
         },
         files: files::of_node(facts, &name, control_plane),
         units: units::of_role(role, control_plane),

@@ -3,7 +3,7 @@
 #![expect(clippy::expect_used, reason = "used only by tests")]
 
 use super::{Accel, CpuModel, ImageRef, Plan, Resolved, Versions};
-use crate::spec::{RawSpec, validate};
+use crate::spec::{ClusterSpec, HostName, Placement, RawSpec, validate};
 
 pub fn image() -> ImageRef {
     let digest = |c: char| c.to_string().repeat(64);
@@ -46,4 +46,19 @@ pub fn plan(cluster: &str, etcd: u64, workers: u64, accel: Accel) -> Plan {
 /// KVM with the CPU model that the probe tries first.
 pub fn kvm() -> Accel {
     Accel::Kvm { cpu: CpuModel::HostPassthrough }
+}
+
+pub fn host(name: &str) -> HostName {
+    HostName::parse(name).expect("a name")
+}
+
+/// The specification of cluster `lab` on equally large hosts, each written as `name` or `name/zone`.
+pub fn spread(etcd: u64, workers: u64, hosts: &[&str]) -> ClusterSpec {
+    let mut placement = Placement::new(1450, false);
+    for (name, zone) in hosts.iter().map(|name| name.split_once('/').unwrap_or((name, name))) {
+        assert!(placement.add_host(&host(name), &host(zone)));
+    }
+    let unallocated = placement.hosts.keys().map(|name| (name.clone(), 16 << 10)).collect();
+    let spec = ClusterSpec { placement: Some(placement), ..plan("lab", etcd, workers, kvm()).spec };
+    spec.with_nodes_placed(&unallocated).expect("a host")
 }

@@ -1,8 +1,9 @@
 //! Names of libvirt storage pools and volumes. `down` deletes only volumes whose names match the patterns here.
 
 use super::{Resolved, identity};
-use crate::spec::{ClusterSpec, NodeName};
+use crate::spec::{ClusterSpec, HostName, NodeName};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use uuid::Uuid;
 
 /// Name prefix of a cluster's own pool; the cluster's name follows.
@@ -40,9 +41,20 @@ pub struct StoragePlan {
     pub base_volume: String,
     pub kernel_volume: String,
     pub initrd_volume: Option<String>,
+    /// The host that has each node's volumes. Empty: this computer has all of them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub hosts: BTreeMap<NodeName, HostName>,
 }
 
 impl StoragePlan {
+    /// The host of a node's disk (`worker-0-root.qcow2`) or console log (`lab-worker-0.console.log`).
+    pub fn host_of(&self, volume: &str) -> Option<&HostName> {
+        let cluster = self.pool.strip_prefix(POOL_PREFIX)?;
+        let is_own = |node: &NodeName| volume.starts_with(&format!("{node}-")) && is_disk(volume);
+        let is_log = |node: &NodeName| volume.starts_with(&format!("{cluster}-{node}."));
+        self.hosts.iter().find(|(node, _)| is_own(node) || is_log(node)).map(|(_, host)| host)
+    }
+
     /// Only the image pool, without volumes or a cluster's pool. Used to remove that pool together with the last cluster.
     pub fn shared() -> StoragePlan {
         StoragePlan {
@@ -53,6 +65,7 @@ impl StoragePlan {
             base_volume: String::new(),
             kernel_volume: String::new(),
             initrd_volume: None,
+            hosts: BTreeMap::new(),
         }
     }
 }
@@ -71,6 +84,7 @@ pub(super) fn of_cluster(spec: &ClusterSpec, resolved: &Resolved) -> StoragePlan
         base_volume: format!("base-{}.qcow2", short(&image.disk_sha256)),
         kernel_volume: format!("kernel-{}", short(kernel)),
         initrd_volume: initrd.map(|digest| format!("initrd-{}", short(digest))),
+        hosts: spec.placement.as_ref().map(|placement| placement.nodes.clone()).unwrap_or_default(),
         ..StoragePlan::shared()
     }
 }

@@ -244,6 +244,8 @@ struct Ethernet {
     set_name: &'static str,
     dhcp4: bool,
     dhcp6: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mtu: Option<u16>,
     addresses: [String; 1],
     routes: Vec<Route>,
     nameservers: Nameservers,
@@ -268,17 +270,19 @@ struct Nameservers {
 
 impl NetworkConfig {
     fn new(node: &NodePlan, network: &NetworkPlan, pods: &[(Ipv4Net, Ipv4Addr)]) -> Self {
+        let gateway = network.gateway_of(&node.domain);
         // Written as 0.0.0.0/0, because cloud-init's own renderers do not support netplan's `default`.
-        let default = Route { to: Ipv4Net::default(), via: network.gateway };
+        let default = Route { to: Ipv4Net::default(), via: gateway };
         let others = pods.iter().filter(|(_, via)| *via != node.ip).map(|&(to, via)| Route { to, via });
         let ethernet = Ethernet {
             matched: Match { macaddress: node.mac.clone() },
             set_name: "eth0",
             dhcp4: false,
             dhcp6: false,
+            mtu: network.overlay.as_ref().map(|overlay| overlay.mtu),
             addresses: [format!("{}/{}", node.ip, network.subnet.prefix_len())],
             routes: std::iter::once(default).chain(others).collect(),
-            nameservers: Nameservers { addresses: [network.gateway] },
+            nameservers: Nameservers { addresses: [gateway] },
         };
         Self { version: 2, ethernets: BTreeMap::from([("eth0", ethernet)]) }
     }

@@ -193,7 +193,7 @@ impl ClusterSpec {
             spec.membership.joined.push(node);
             spec.membership.joined.sort();
         }
-        spec
+        spec.with_placement_of(self)
     }
 
     /// The specifications to apply, in order, to get from this one to `target`. Never empty.
@@ -202,6 +202,10 @@ impl ClusterSpec {
     /// one has joined. If `target` removes a node that is still joining, that node does not have to join first, because it may be
     /// unable to.
     pub fn steps_to(&self, target: &ClusterSpec) -> Vec<ClusterSpec> {
+        self.membership_steps_to(target).into_iter().map(|step| step.with_placement_of(target)).collect()
+    }
+
+    fn membership_steps_to(&self, target: &ClusterSpec) -> Vec<ClusterSpec> {
         let mut steps = Vec::new();
         let mut current = self.clone();
         let leaving = |spec: &ClusterSpec| spec.membership.leaving.as_ref().map(|leaving| leaving.node.clone());
@@ -237,7 +241,7 @@ impl ClusterSpec {
         }
         if new.is_empty() {
             let membership = Membership { gaps: target.membership.gaps.clone(), ..current.membership.clone() };
-            let last = ClusterSpec { membership, ..target.clone() };
+            let last = ClusterSpec { membership, ..target.clone() }.with_placement_of(target);
             if steps.is_empty() || last != current {
                 steps.push(last);
             }

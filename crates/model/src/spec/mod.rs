@@ -3,6 +3,7 @@
 
 mod membership;
 mod names;
+mod placement;
 mod quorum;
 mod raw;
 mod schema;
@@ -10,7 +11,8 @@ pub mod settings;
 mod validate;
 
 pub use membership::{Leaving, Membership, RemovalError};
-pub use names::{ClusterName, NodeName, Role};
+pub use names::{ClusterName, HostName, NodeName, Role};
+pub use placement::{EvacuationError, HostState, MAX_HOSTS, Move, PlacedHost, Placement, Strategy, Unallocated, UnsafeZone};
 pub use quorum::{failure_tolerance, quorum};
 pub use raw::{ConfigError, RawSpec, line_of, parse_config};
 pub use schema::schema;
@@ -53,6 +55,9 @@ pub struct ClusterSpec {
     /// Nodes added or removed since the cluster was created.
     #[serde(default, rename = "lineage", skip_serializing_if = "Membership::is_empty")]
     pub membership: Membership,
+    /// The hosts that run the nodes. `None`: this computer's own libvirt runs all of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub placement: Option<Placement>,
 }
 
 /// Address ranges of the cluster. They never overlap.
@@ -79,6 +84,16 @@ pub struct MachineSpec {
     pub etcd_disk_gib: u16,
     /// Virtual size of the root disk. It is an overlay: only written blocks use space on the host.
     pub root_disk_gib: u16,
+}
+
+impl MachineSpec {
+    /// Memory of a machine with this role, in MiB.
+    pub fn memory_mib(&self, role: Role) -> u32 {
+        match role {
+            Role::Controller => self.controller_mem_mib,
+            Role::Worker => self.worker_mem_mib,
+        }
+    }
 }
 
 /// Requested virtualization type.

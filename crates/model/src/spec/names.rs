@@ -1,9 +1,25 @@
-//! Names of clusters and nodes. They contain only `[a-z0-9-]`, so they need no escaping in XML, YAML, systemd units,
+//! Names of clusters, hosts and nodes. They contain only `[a-z0-9-]`, so they need no escaping in XML, YAML, systemd units,
 //! file names or DNS.
 
 use crate::suggest::nearest;
 use serde::{Deserialize, Serialize};
 use std::fmt;
+
+/// Accepts `[a-z][a-z0-9-]{0,30}`, not ending in `-`.
+fn label(text: &str, what: &str, example: &str) -> Result<String, String> {
+    let mut chars = text.chars();
+    let first = chars.next().is_some_and(|c| c.is_ascii_lowercase());
+    let rest = chars.all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
+    if first && rest && text.len() <= 31 && !text.ends_with('-') {
+        return Ok(text.to_owned());
+    }
+    let shown: String = text.chars().take(40).collect();
+    let dots = if text.chars().count() > 40 { "…" } else { "" };
+    Err(format!(
+        "{shown:?}{dots} is not a {what}; accepted: a lower-case letter, then up to 30 of a-z, 0-9 and '-', not ending in '-' \
+         (for example \"{example}\")"
+    ))
+}
 
 /// A cluster's name: `[a-z][a-z0-9-]{0,30}`, not ending in `-`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -13,19 +29,7 @@ pub struct ClusterName(String);
 impl ClusterName {
     /// The error describes valid names.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let mut chars = text.chars();
-        let first = chars.next().is_some_and(|c| c.is_ascii_lowercase());
-        let rest = chars.all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
-        if first && rest && text.len() <= 31 && !text.ends_with('-') {
-            Ok(Self(text.to_owned()))
-        } else {
-            let shown: String = text.chars().take(40).collect();
-            let dots = if text.chars().count() > 40 { "…" } else { "" };
-            Err(format!(
-                "{shown:?}{dots} is not a cluster name; accepted: a lower-case letter, then up to 30 of a-z, 0-9 and '-', \
-                 not ending in '-' (for example \"lab-2\")"
-            ))
-        }
+        label(text, "cluster name", "lab-2").map(Self)
     }
 
     pub fn as_str(&self) -> &str {
@@ -49,6 +53,35 @@ impl From<ClusterName> for String {
 impl fmt::Display for ClusterName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
+    }
+}
+
+/// The name of a physical host or of a zone, with the same rules as a cluster's name. It need not be a DNS name.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String")]
+pub struct HostName(String);
+
+impl HostName {
+    /// The error describes valid names.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        label(text, "valid name", "nuc1").map(Self)
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl TryFrom<String> for HostName {
+    type Error = String;
+    fn try_from(text: String) -> Result<Self, String> {
+        Self::parse(&text)
+    }
+}
+
+impl fmt::Display for HostName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.0)
     }
 }
 

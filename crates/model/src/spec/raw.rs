@@ -2,7 +2,7 @@
 //! optional.
 
 use super::settings::{Component, RawComponent, RawPullProxy, RawRegistry};
-use super::{AccelChoice, ClusterSpec, accepted};
+use super::{AccelChoice, ClusterSpec, Strategy, accepted};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -51,6 +51,14 @@ pub struct RawSpec {
     pub initrd: Option<PathBuf>,
     /// Appended to the kernel command line.
     pub kernel_args: Option<String>,
+    /// Names of the hosts that run the VMs, as given to `ktcw-vm host add`. Default: this computer.
+    pub hosts: Option<Vec<String>>,
+    /// `spread` (default) or `whole`. Without `hosts`, all added hosts are candidates.
+    pub place: Option<Strategy>,
+    /// Encrypt the traffic between hosts with WireGuard. Default false.
+    pub encrypt: Option<bool>,
+    /// Accept that the loss of one host or zone costs etcd its quorum. Default false.
+    pub allow_unsafe_placement: Option<bool>,
     /// Optional add-ons: `storage`, `metrics`, `network-policies`, `load-balancer`, or `none`. Default: all.
     pub addons: Option<Vec<String>>,
     /// Additional DNS names and IPv4 addresses in the API server's certificate.
@@ -97,6 +105,10 @@ impl RawSpec {
             kernel: self.kernel.or(other.kernel),
             initrd: self.initrd.or(other.initrd),
             kernel_args: self.kernel_args.or(other.kernel_args),
+            hosts: self.hosts.or(other.hosts),
+            place: self.place.or(other.place),
+            encrypt: self.encrypt.or(other.encrypt),
+            allow_unsafe_placement: self.allow_unsafe_placement.or(other.allow_unsafe_placement),
             addons: self.addons.or(other.addons),
             api_name: self.api_name.or(other.api_name),
             apiserver: self.apiserver.or(other.apiserver),
@@ -141,6 +153,7 @@ impl From<&ClusterSpec> for RawSpec {
             accel,
             kernel,
             membership: _,
+            placement: _,
             settings: _,
             versions: _,
         } = spec;

@@ -150,6 +150,8 @@ pub fn validate_existing(raw: &RawSpec, existing: Option<&ClusterSpec>) -> Resul
         // The caller chooses those of a new cluster, because it knows which versions can be built.
         versions: existing.map(|existing| existing.versions.clone()).unwrap_or_default(),
         membership: Membership::default(),
+        // The caller places new nodes, because it can ask the hosts.
+        placement: existing.and_then(|existing| existing.placement.clone()),
     };
     let Some(existing) = existing else { return Ok(spec) };
     let problem = |field, message| vec![Problem { field, message }];

@@ -64,12 +64,17 @@ impl Inventory {
         self.nodes.get(name).cloned().unwrap_or_default()
     }
 
+    /// Whether the node's host is unreachable.
+    pub fn is_unknown(&self, name: &NodeName) -> bool {
+        self.nodes.get(name).is_some_and(|node| node.domain == Some(DomainState::Unknown))
+    }
+
     /// The part of the state that libvirt shows.
     pub fn of_host(plan: &Plan, seen: &ObservedHost) -> Inventory {
         let pool = |name: &str| seen.pools.iter().find(|pool| pool.name == name && pool.active);
         let names = |name: &str| pool(name).map(|p| p.volumes.iter().map(|v| v.name.clone()).collect()).unwrap_or_default();
         let volumes: BTreeSet<String> = names(&plan.storage.pool);
-        let domain = |name: &str| seen.domains.iter().find(|domain| domain.name == name).map(|domain| domain.state);
+        let is_lost = |node: &NodeName| plan.spec.placement.as_ref().is_some_and(|placement| placement.is_lost(node));
         Inventory {
             network_active: seen.networks.iter().any(|network| network.name == plan.network.name && network.active),
             pools_active: pool(&plan.storage.pool).is_some() && pool(&plan.storage.image_pool).is_some(),
@@ -77,10 +82,10 @@ impl Inventory {
             nodes: plan
                 .nodes
                 .iter()
-                .map(|node| (node.name.clone(), ObservedNode { domain: domain(&node.domain.name), ..ObservedNode::default() }))
+                .map(|node| (node.name.clone(), ObservedNode { domain: seen.state_of(&node.domain), ..ObservedNode::default() }))
                 .collect(),
             leaving: plan.leaving.as_ref().map(|node| ObservedLeavingNode {
-                domain: domain(&node.domain.name),
+                domain: seen.state_of(&node.domain).filter(|_| !is_lost(&node.name)),
                 volumes: node.domain.disks.iter().map(|disk| disk.volume.clone()).filter(|name| volumes.contains(name)).collect(),
                 registered: node.role == Role::Worker,
             }),

@@ -81,11 +81,12 @@ fn control_plane_ready(plan: &Plan) -> Vec<StepId> {
     after
 }
 
-/// Whether all etcd disks are missing, for example after an interrupted `down`. `false` if the pool is inactive, because its
-/// volumes are then unknown.
+/// Whether all etcd disks are missing, for example after an interrupted `down`. `false` if the pool is inactive or a host
+/// is unreachable, because the volumes are then unknown.
 pub fn etcd_data_lost(plan: &Plan, seen: &ObservedHost) -> bool {
     let etcd = |disk: &&DiskPlan| matches!(disk.kind, DiskKind::Etcd { .. });
     match seen.pools.iter().find(|pool| pool.name == plan.storage.pool) {
+        _ if !seen.unreachable.is_empty() => false,
         None => true,
         Some(pool) if !pool.active => false,
         Some(pool) => {
@@ -104,7 +105,8 @@ pub fn seed_steps(plan: &Plan) -> Vec<Step> {
         action: Action::Seed,
         after: Vec::new(),
     };
-    plan.nodes.iter().map(seed).collect()
+    let is_lost = |node: &NodePlan| plan.spec.placement.as_ref().is_some_and(|placement| placement.is_lost(&node.name));
+    plan.nodes.iter().filter(|node| !is_lost(node)).map(seed).collect()
 }
 
 /// The steps that must run before a membership change or a certificate update, if a node is down: all existing nodes must be up,
@@ -115,7 +117,8 @@ pub fn steps_before_change(plan: &Plan, seen: &Inventory, steps: &[Step]) -> Opt
         let membership = &plan.spec.membership;
         membership.joining.as_ref() == Some(name) || membership.leaving.as_ref().is_some_and(|leaving| leaving.node == *name)
     };
-    let down = plan.nodes.iter().any(|node| !is_changing(&node.name) && !seen.node(&node.name).ssh);
+    let down =
+        plan.nodes.iter().any(|node| !is_changing(&node.name) && !seen.node(&node.name).ssh && !seen.is_unknown(&node.name));
     if !down {
         return None;
     }

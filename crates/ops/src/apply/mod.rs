@@ -21,7 +21,7 @@ pub use action::{Action, Step};
 pub use file_rollout::{await_unit_script, edited_files, observe_files};
 pub use inventory::{Inventory, ObservedLeavingNode, ObservedNode, observe};
 pub use membership_steps::{etcd_data_lost, seed_steps, steps_before_change};
-pub use remove::{Kept, Removed, remove};
+pub use remove::{Kept, Removed, remove, remove_from_member};
 pub use rollout_effects::ensure_registered;
 pub use run::{
     Applied, ApplyError, Failure, certificates_pending, journal_new_nodes, mark_finished_steps, mark_nodes_added,

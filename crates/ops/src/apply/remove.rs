@@ -2,9 +2,11 @@
 //! Needs no plan, so it also works for incomplete clusters.
 
 use futures::future::join_all;
+use ktcw_clients::hosts::{Shell, overlay, stored_state};
+use ktcw_clients::libvirt::fleet::Member;
 use ktcw_clients::libvirt::{Host, HostError, ObservedHost, Owner, blocking, is_cluster_volume};
 use ktcw_model::plan::{IMAGE_POOL, POOL_PREFIX, StoragePlan, is_image};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// The deleted objects.
 #[derive(Debug, Default, Clone, PartialEq, Eq, serde::Serialize)]
@@ -31,8 +33,37 @@ impl Removed {
     }
 }
 
-/// Deletes everything that has this `mark`. Idempotent.
+/// Deletes everything that has this `mark`. Idempotent. If a host of a fleet is unreachable, cleans up the others before it fails.
 pub async fn remove(host: Arc<dyn Host>, mark: &Owner, mut on_progress: impl FnMut(&str)) -> Result<Removed, HostError> {
+    let Some(fleet) = host.fleet() else { return remove_from_libvirt(host, mark, on_progress).await };
+    let on_progress = Mutex::new(&mut on_progress);
+    let on_progress = |text: &str| on_progress.lock().unwrap_or_else(PoisonError::into_inner)(text);
+    let results = join_all(fleet.members().iter().map(|member| remove_from_member(member.clone(), mark, &on_progress))).await;
+    let mut all = Removed::default();
+    for removed in results {
+        let Removed { domains, networks, pools, volumes, kept } = removed?;
+        all.domains.extend(domains);
+        all.networks.extend(networks);
+        all.pools.extend(pools);
+        all.volumes += volumes;
+        all.kept.extend(kept);
+    }
+    let mark = mark.clone();
+    blocking(move || overlay::remove(&Shell::Local, &mark)).await?;
+    Ok(all)
+}
+
+/// Deletes everything that a cluster has on another host: also its connection to the cluster's network, and the copy of its state.
+pub async fn remove_from_member(member: Arc<Member>, mark: &Owner, on_progress: &impl Fn(&str)) -> Result<Removed, HostError> {
+    let (name, connecting, own) = (member.name().clone(), member.clone(), mark.clone());
+    let libvirt = blocking(move || connecting.libvirt()).await?;
+    let removed = remove_from_libvirt(libvirt, mark, |text| on_progress(&format!("{name}: {text}"))).await;
+    let removed = removed.map_err(|error| error.on_host(&name))?;
+    blocking(move || overlay::remove(&member.shell, &own).and_then(|()| stored_state::remove(&member.shell, &own))).await?;
+    Ok(removed)
+}
+
+async fn remove_from_libvirt(host: Arc<dyn Host>, mark: &Owner, mut on_progress: impl FnMut(&str)) -> Result<Removed, HostError> {
     let observer = host.clone();
     let seen: ObservedHost = blocking(move || observer.observe()).await?;
     let ours = |other: &Option<Owner>| other.as_ref().is_some_and(|m| m.instance == mark.instance && m.cluster == mark.cluster);

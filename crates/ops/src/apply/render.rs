@@ -55,10 +55,25 @@ fn write(plan: &Plan, steps: &[Step], out: &mut String) -> std::fmt::Result {
     )?;
     let solution = if network.isolated { "isolated" } else { "NAT" };
     writeln!(out, "\nnetwork {} (bridge {}, {solution})", network.name, network.bridge)?;
-    writeln!(out, "  VMs       {}, gateway {}", network.subnet, network.gateway)?;
+    match &network.overlay {
+        None => writeln!(out, "  VMs       {}, gateway {}", network.subnet, network.gateway)?,
+        Some(overlay) => {
+            let tunnel = if overlay.encrypt { "VXLAN over WireGuard" } else { "VXLAN, not encrypted" };
+            writeln!(out, "  VMs       {}, MTU {} ({tunnel})", network.subnet, overlay.mtu)?;
+        }
+    }
     writeln!(out, "  API       https://{}:6443 (virtual IP address, moved by keepalived)", network.vip)?;
     writeln!(out, "  pods      {}", network.pod_cidr)?;
     writeln!(out, "  services  {} (API {}, DNS {})", network.service_cidr, network.kubernetes_service, network.dns_service)?;
+
+    if let Some(placement) = &spec.placement {
+        writeln!(out, "\nhosts")?;
+        for (name, host) in &placement.hosts {
+            let nodes: Vec<String> = placement.nodes_on(name).map(ToString::to_string).collect();
+            let nodes = if nodes.is_empty() { "no nodes".to_owned() } else { nodes.join(", ") };
+            writeln!(out, "  {name:<13} zone {}, gateway {}: {nodes}", host.zone, network.on_host(name).gateway)?;
+        }
+    }
 
     writeln!(out, "\nVMs")?;
     for node in &plan.nodes {

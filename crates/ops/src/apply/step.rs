@@ -6,7 +6,7 @@ use crate::apply::membership_steps;
 use ktcw_clients::libvirt::DomainState;
 use ktcw_model::event::Stage;
 use ktcw_model::plan::{NodePlan, Plan};
-use ktcw_model::spec::{NodeName, Role};
+use ktcw_model::spec::{NodeName, Role, quorum};
 use ktcw_model::step::{ClusterStep, NodeStep, StepId};
 use std::collections::BTreeSet;
 
@@ -22,6 +22,7 @@ pub fn steps(plan: &Plan, seen: &Inventory) -> Vec<Step> {
     worker_steps(plan, seen, &mut list);
     let rolled = membership_steps::roll_steps(plan, seen, &mut list);
     membership_steps::leaving_steps(plan, seen, &rolled, &mut list);
+    skip_unreachable_hosts(plan, seen, &mut list);
     // Drop dependencies on steps that are not needed.
     let ids: BTreeSet<StepId> = list.iter().map(|step| step.id.clone()).collect();
     for step in &mut list {
@@ -30,14 +31,29 @@ pub fn steps(plan: &Plan, seen: &Inventory) -> Vec<Step> {
     list
 }
 
+/// A VM on an unreachable host may still be running, so it is neither created nor waited for. Without a quorum of etcd members on the
+/// other hosts, their VMs only boot.
+fn skip_unreachable_hosts(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) {
+    if !plan.nodes.iter().any(|node| seen.is_unknown(&node.name)) {
+        return;
+    }
+    let known_members = plan.controllers().filter(|node| !seen.is_unknown(&node.name)).count();
+    let has_api =
+        known_members >= quorum(plan.controllers().count()) && plan.control_planes().any(|node| !seen.is_unknown(&node.name));
+    list.retain(|step| match &step.node {
+        Some(node) if seen.is_unknown(node) => false,
+        _ if step.action == Action::AwaitWorkloads => false,
+        _ => has_api || matches!(step.stage, Stage::Network | Stage::Machines),
+    });
+}
+
 /// The steps that start a single node: its own and those of the host. Without etcd quorum they only boot the VM, because its
 /// services could not start.
 pub fn only(plan: &Plan, seen: &Inventory, steps: Vec<Step>, node: &NodeName) -> Vec<Step> {
     let running = |name: &NodeName| name == node || seen.node(name).domain == Some(DomainState::Running);
-    let members = plan.controllers().count();
-    let quorum = plan.controllers().filter(|member| running(&member.name)).count() > members / 2;
+    let has_quorum = plan.controllers().filter(|member| running(&member.name)).count() >= quorum(plan.controllers().count());
     let wanted = |step: &Step| match &step.node {
-        Some(of) => of == node && (quorum || matches!(step.stage, Stage::Network | Stage::Machines)),
+        Some(of) => of == node && (has_quorum || matches!(step.stage, Stage::Network | Stage::Machines)),
         None => step.stage == Stage::Network,
     };
     steps.into_iter().filter(wanted).collect()
@@ -328,6 +344,22 @@ mod tests {
             let plan = samples::plan("ktcw", etcd, workers, kvm());
             assert_eq!(steps(&plan, &applied(&plan)), []);
         }
+    }
+
+    #[test]
+    fn a_node_on_an_unreachable_host_gets_no_step() {
+        let plan = ktcw_model::plan::plan(&samples::spread(3, 3, &["a", "b", "c"]), &samples::resolved(kvm()));
+        let steps_without = |hosts: &[&str]| {
+            let is_unknown = |node: &&NodePlan| hosts.iter().any(|host| node.domain.host == Some(samples::host(host)));
+            let unknown = ObservedNode { domain: Some(DomainState::Unknown), ..ObservedNode::default() };
+            let nodes = plan.nodes.iter().filter(is_unknown).map(|node| (node.name.clone(), unknown.clone())).collect();
+            let seen = Inventory { nodes, ..Inventory::default() };
+            let list = steps(&plan, &seen);
+            assert!(list.iter().filter_map(|step| step.node.as_ref()).all(|node| !seen.is_unknown(node)), "{list:?}");
+            list.iter().map(|step| step.stage).max()
+        };
+        assert_eq!(steps_without(&["b"]), Some(Stage::Workers));
+        assert_eq!(steps_without(&["a", "b"]), Some(Stage::Machines), "etcd has no quorum");
     }
 
     #[test]

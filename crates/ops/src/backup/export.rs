@@ -13,6 +13,7 @@ use crate::snapshot::{Name, etcd};
 use futures::future::try_join_all;
 use ktcw_clients::ssh::client::SshGuests;
 use ktcw_model::secret::Secret;
+use ktcw_model::spec::ClusterSpec;
 use ktcw_state::Lock;
 use std::fs::File;
 use std::io;
@@ -84,6 +85,6 @@ async fn collect(context: &DrillContext, lock: &Lock, guests: &SshGuests) -> Res
     for path in image_files.chain(context.machines.keyring.irreplaceable_files()) {
         files.push(entry(&path, &path)?);
     }
-    let spec = plan.spec.settled().as_initial_cluster();
+    let spec = ClusterSpec { placement: None, ..plan.spec.settled().as_initial_cluster() };
     Ok((Manifest { spec, resolved: plan.resolved.clone(), etcd, images }, files))
 }

@@ -5,6 +5,7 @@ use super::archive::{self, Manifest};
 use super::volumes;
 use crate::env::Env;
 use crate::error::OpError;
+use crate::hosts::place;
 use crate::outcome::Outcome;
 use crate::preconditions::Command;
 use crate::reason::Reason;
@@ -26,7 +27,7 @@ use ktcw_state::{ClusterDir, Lock};
 use serde_json::json;
 use std::path::Path;
 
-/// Creates the cluster of `env` from a backup. `options`: the settings that depend on this host (subnet, accelerator and kernel).
+/// Creates the cluster of `env` from a backup. `options`: the settings that depend on this host (subnet, accelerator, kernel and hosts).
 pub async fn import(env: &Env, file: &Path, passphrase: &Secret, options: RawSpec, events: &Events) -> Result<Outcome, OpError> {
     let name = &env.cluster;
     let unchanged = |error: OpError| error.left("No changes were made.");
@@ -42,7 +43,8 @@ pub async fn import(env: &Env, file: &Path, passphrase: &Secret, options: RawSpe
     };
     events.send(Event::Note { text: format!("checking {}", file.display()) });
     let manifest = read(None).map_err(unchanged)?;
-    let spec = spec_for_host(&manifest, name, options).map_err(unchanged)?;
+    let spec = spec_for_host(&manifest, name, options.clone()).map_err(unchanged)?;
+    let spec = place::choose(env, &options, spec, None)?;
     let spec = prefer_old_subnet(env, spec, &manifest).await?;
     let (dir, lock) = begin(env, &spec, &manifest).await?;
 
@@ -96,11 +98,11 @@ fn spec_for_host(manifest: &Manifest, name: &ClusterName, options: RawSpec) -> R
 
 /// Keeps the addresses of the API and of services, unless the user chose a subnet or this host already uses the old one.
 async fn prefer_old_subnet(env: &Env, spec: ClusterSpec, manifest: &Manifest) -> Result<ClusterSpec, OpError> {
-    let host = env.connect()?;
-    let seen = blocking(move || host.observe()).await?;
+    let host = env.connect_for(&spec)?;
+    let (facts, seen) = blocking(move || Ok((host.facts()?, host.observe()?))).await?;
     let mut preferred = spec.clone();
     preferred.network.subnet.get_or_insert(manifest.resolved.subnet);
-    Ok(if resolve::subnet(&preferred, &seen.networks).is_ok() { preferred } else { spec })
+    Ok(if resolve::subnet(&preferred, Some(&facts), &seen.networks).is_ok() { preferred } else { spec })
 }
 
 /// Creates the cluster's directory if the host can run it, or opens that of an interrupted import of the same backup.

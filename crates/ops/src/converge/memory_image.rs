@@ -6,15 +6,15 @@
 use crate::apply::{Inventory, World};
 use crate::error::OpError;
 use futures::future::join_all;
-use ktcw_clients::libvirt::{Done, Host, HostError, HostFacts, Owner, blocking, xml};
+use ktcw_clients::libvirt::{Done, Host, HostError, HostFacts, ObservedHost, Owner, blocking, xml};
 use ktcw_model::digest::hex;
 use ktcw_model::event::{Event, Events, Stage};
 use ktcw_model::plan::{DiskKind, DiskPlan, DomainPlan, NodePlan, Plan, StoragePlan};
-use ktcw_model::spec::Role;
 use ktcw_model::step::NodeStep;
 use ktcw_model::wait::{Readiness, until};
 use ktcw_state::journal::{History, Journal};
 use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,7 +28,7 @@ const SNAPSHOT: &str = "memory-image";
 const BLANK_SEED_BYTES: usize = 64 << 10;
 
 /// The files of one memory image, one for each writable disk.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct MemoryImage(PathBuf);
 
 impl MemoryImage {
@@ -98,15 +98,26 @@ impl MemoryStart<'_> {
     pub async fn create(&self, nodes: &[&NodePlan], dir: &Path) -> Result<(), OpError> {
         let (host, storage) = (self.world.host.clone(), &self.plan.storage);
         let (facts, seen) = blocking(move || Ok((host.facts()?, host.observe()?))).await?;
-        let base = seen.pools.iter().flat_map(|pool| &pool.volumes).find(|volume| volume.name == storage.base_volume);
         let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-        let host = &describe_host(&facts, &cpuinfo, base.map_or("", |base| &base.path));
+        let describe = |facts: &HostFacts, cpuinfo: &str, seen: &ObservedHost| {
+            let base = seen.pools.iter().flat_map(|pool| &pool.volumes).find(|volume| volume.name == storage.base_volume);
+            describe_host(facts, cpuinfo, base.map_or("", |base| &base.path))
+        };
+        // Equal hosts share their images. libvirt tells the network device the MTU, so that is in the memory too.
+        let mut groups: BTreeMap<MemoryImage, Vec<&NodePlan>> = BTreeMap::new();
+        for node in nodes {
+            let member = node.domain.host.as_ref().and_then(|host| facts.members.get(host).zip(seen.members.get(host)));
+            let host = match member.zip(self.plan.network.overlay.as_ref()) {
+                Some(((member, seen), overlay)) => {
+                    format!("{} {}", describe(&member.libvirt, &member.system.cpuinfo, seen), overlay.mtu)
+                }
+                None => describe(&facts, &cpuinfo, &seen),
+            };
+            groups.entry(MemoryImage::of(dir, &host, storage, &node.domain)).or_default().push(node);
+        }
 
-        // All VMs of a role have the same size.
-        let create_role = async |role| {
-            let nodes: Vec<&NodePlan> = nodes.iter().copied().filter(|node| node.role == role).collect();
+        let create_group = async |(image, nodes): (MemoryImage, Vec<&NodePlan>)| {
             let Some(first) = nodes.first() else { return Ok(()) };
-            let image = MemoryImage::of(dir, host, storage, &first.domain);
             let files = || first.domain.writable_disks().map(|disk| image.file(disk));
             if files().all(|file| file.exists())
                 || self.attempt(first, "capture memory image", self.capture(first, &image)).await?
@@ -119,7 +130,7 @@ impl MemoryStart<'_> {
             }
             Ok(())
         };
-        join_all([Role::Controller, Role::Worker].map(create_role)).await.into_iter().collect()
+        join_all(groups.into_iter().map(create_group)).await.into_iter().collect()
     }
 
     /// Runs `work` as a journaled step. Returns `false` if it failed and was cleaned up.

@@ -5,7 +5,7 @@ use crate::apply::{self, Action, Step, World};
 use crate::error::OpError;
 use crate::power::{self, Machines};
 use crate::preflight::memory::resident_mib;
-use crate::preflight::{Refusal, Subject};
+use crate::preflight::{Refusal, Subject, hosts};
 use crate::verify::members;
 use ktcw_clients::kube::Pods;
 use ktcw_clients::libvirt::{HostFacts, ObservedHost, blocking};
@@ -65,6 +65,11 @@ fn has_size(node: &NodePlan, plan: &Plan, seen: &ObservedHost) -> bool {
 
 /// The reason if this host has too little memory for the larger VMs.
 pub fn memory_refusal(old: &Plan, new: &Plan, facts: &HostFacts) -> Option<Refusal> {
+    if !facts.members.is_empty() {
+        let refusals =
+            hosts::on_each(new, facts, &ObservedHost::default(), |new, member, _| memory_refusal(old, new, &member.libvirt));
+        return refusals.into_iter().next();
+    }
     let more = |(before, after): (&NodePlan, &NodePlan)| resident_mib(after).saturating_sub(resident_mib(before));
     let need: u64 = resized(old, new).map(more).sum();
     (need > facts.free_memory_mib).then(|| Refusal {

@@ -4,10 +4,11 @@ use crate::apply::{self, ApplyError, World};
 use crate::converge::memory_image::{self, MemoryStart};
 use crate::env::Env;
 use crate::error::{Kind, OpError};
+use crate::hosts::state_copy;
 use crate::power::state::Power;
 use crate::{network, resolve, session};
 use ktcw_clients::libvirt::route::RouteConflict;
-use ktcw_clients::libvirt::{DomainState, Host, blocking};
+use ktcw_clients::libvirt::{DomainState, Host, HostError, blocking};
 use ktcw_clients::ssh::client::keys;
 use ktcw_model::event::{Event, Events, Stage};
 use ktcw_model::plan::Plan;
@@ -69,6 +70,7 @@ impl Run {
         let (world, created) = self.world(dir, lock, plan)?;
         stage.done(created);
         events.send(Event::Note { text: "checking the current state of the cluster".to_owned() });
+        self.prepare_hosts(dir, plan, &world, events).await?;
         let journal = self.journal.clone();
         let from_memory = MemoryStart { plan, world: &world, journal: &journal, events };
         from_memory.discard_unfinished(&dir.history()?).await?;
@@ -133,6 +135,26 @@ impl Run {
         Ok(world)
     }
 
+    /// For a cluster on other hosts. libvirt does not show whether they are connected to each other and to this computer, and nodes cannot
+    /// be observed before they are. They also get the new keys before any VM has them.
+    async fn prepare_hosts(
+        &mut self,
+        dir: &ClusterDir,
+        plan: &Arc<Plan>,
+        world: &Arc<World>,
+        events: &Events,
+    ) -> Result<(), OpError> {
+        let Some(fleet) = self.host.fleet().cloned() else { return Ok(()) };
+        let mut steps = apply::steps(plan, &apply::Inventory::default());
+        steps.retain(|step| matches!(step.action, apply::Action::Network | apply::Action::Pools));
+        self.run_steps(plan, steps, world, events).await?;
+        let (env, dir) = (self.env.clone(), dir.clone());
+        let warnings =
+            tokio::task::spawn_blocking(move || state_copy::store(&env, &dir, &fleet)).await.map_err(OpError::failed)?;
+        warnings.into_iter().for_each(|text| events.send(Event::Note { text }));
+        Ok(())
+    }
+
     /// Whether files on running nodes may have to change: a node joins or leaves, certificates were renewed, or settings changed.
     pub fn changes_files(&self, plan: &Plan) -> bool {
         let changes = plan.spec.membership.is_changing() || self.changes_settings || apply::certificates_pending(&self.history);
@@ -174,6 +196,17 @@ async fn explain_with_host(plan: &Plan, host: Arc<dyn Host>, error: ApplyError) 
     }
     match blocking(move || host.observe()).await {
         Ok(seen) => prepend_paused(plan, &Power::of(plan, &seen), explained),
+        // A lost host explains why its VMs do not answer.
+        Err(outage @ HostError::HostUnreachable { .. }) if !explained.message.contains(&outage.to_string()) => {
+            let cause = OpError::from(outage);
+            let hint = cause.hint.into_iter().chain(explained.hint).collect::<Vec<_>>().join("; ");
+            OpError {
+                message: format!("{}\n{}", cause.message, explained.message),
+                hint: Some(hint),
+                left: explained.left,
+                ..cause
+            }
+        }
         // Report the original failure, not this one.
         Err(_) => explained,
     }

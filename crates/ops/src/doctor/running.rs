@@ -28,11 +28,11 @@ pub async fn examine(env: &Env) -> Result<Vec<Line>, OpError> {
 
 async fn facts(env: &Env, session: &Session) -> Result<Facts, OpError> {
     let plan = &session.plan;
-    let host = env.connect_to(&session.dir)?;
+    let host = env.connect_to_reachable(&session.dir)?;
     let asked = host.clone();
     let (about, seen) = blocking(move || Ok((asked.facts()?, asked.observe()?))).await?;
     let guests = session.guests()?;
-    let state = |node: &NodePlan| seen.domains.iter().find(|seen| seen.name == node.domain.name).map(|seen| seen.state);
+    let state = |node: &NodePlan| seen.state_of(&node.domain);
     let nodes = join_all(plan.nodes.iter().map(|node| {
         let (state, guests) = (state(node), guests.clone());
         async move { (node.name.clone(), of_node(session, node, state, &*guests).await) }

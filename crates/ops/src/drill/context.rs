@@ -14,6 +14,7 @@ use ktcw_drill::inject::etcd_cluster::etcd_cluster;
 use ktcw_drill::inject::kube::ApiProbes;
 use ktcw_drill::inject::log::JournalLog;
 use ktcw_drill::inject::{self, Machines};
+use ktcw_drill::model::hosts::NoHost;
 use ktcw_drill::model::injector::FaultLog as _;
 use ktcw_drill::model::kube::Kube as _;
 use ktcw_drill::model::target::NoTarget;
@@ -71,6 +72,7 @@ impl DrillContext {
             logs_from: std::sync::Mutex::default(),
             switched_on: std::sync::Mutex::default(),
             domain_locks: std::sync::Mutex::default(),
+            for_real: false,
         };
         let kube = Arc::new(ApiProbes { plan: plan.clone(), kept, fresh, guest, clock, load_balancer: None, only_vip: false });
         Ok(DrillContext { env: session.env, dir: session.dir, plan, machines, etcd_cluster, log, kube })
@@ -154,6 +156,9 @@ impl DrillContext {
         }
         let host = self.machines.host.clone();
         let seen = blocking(move || host.observe()).await?;
+        if let Some(outage) = seen.outages().next() {
+            return Err(outage.into());
+        }
         let (power, cluster) = (Power::of(&self.plan, &seen), self.plan.cluster.as_str());
         preconditions::check_machines(Command::RepairDrill, &power, cluster)?;
         let stopped = ClusterState::stopped_nodes(&power, &self.dir.history()?, &self.plan);
@@ -220,6 +225,8 @@ fn reason(error: &RunError) -> Option<Reason> {
     match error {
         RunError::NoTarget(NoTarget::Members { .. } | NoTarget::ControlPlanes { .. }) => Some(Reason::TooFewControllers),
         RunError::NoTarget(NoTarget::Workers { .. }) => Some(Reason::TooFewWorkers),
+        RunError::NoTarget(NoTarget::NoHost { why: NoHost::TooFew, .. }) => Some(Reason::TooFewHosts),
+        RunError::NoTarget(NoTarget::NoHost { why: NoHost::HasQuorum { .. }, .. }) => Some(Reason::WouldLoseQuorum),
         RunError::Unhealthy(_) => Some(Reason::Unhealthy),
         RunError::Active { .. } | RunError::Leftovers(_) => Some(Reason::ActiveFault),
         _ => None,

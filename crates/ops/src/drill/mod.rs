@@ -2,6 +2,7 @@
 
 pub mod choose;
 pub mod context;
+mod for_real;
 pub mod reports;
 pub mod run;
 pub mod watch;

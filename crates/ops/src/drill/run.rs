@@ -24,6 +24,8 @@ pub struct RunRequest {
     pub repeat: u32,
     /// Random seed that chooses the targets of the first run; incremented for each further run.
     pub seed: Option<u64>,
+    /// Cut a host's power with the user's own command.
+    pub for_real: bool,
 }
 
 /// Receives each result as soon as it is known.
@@ -45,10 +47,15 @@ pub async fn run(env: &Env, request: &RunRequest, observer: &mut dyn RunObserver
     // Not beside a lab: repairing the drill would also remove the lab's faults.
     let precheck = |session: &Session| preconditions::check(Command::RunDrill, &session.dir);
     let (session, lock) = Session::open(env)?.lock(&format!("drill run {}", request.name), precheck)?;
-    let host = env.connect_to(&session.dir)?;
-    let context = DrillContext::new(session, &lock, host, "drill run")?;
+    // The fault to repair may be a host without power.
+    let host = env.connect_to_reachable(&session.dir)?;
+    let mut context = DrillContext::new(session, &lock, host, "drill run")?;
     context.repair_active_fault().await?;
     context.ensure_not_stopped().await?;
+    if request.for_real {
+        super::for_real::confirm(&context, &request.drills)?;
+        context.machines.for_real = true;
+    }
 
     let cancel = cancel_on_interrupt(env.frontend.interrupted());
     let mut runs = Vec::new();
@@ -61,7 +68,7 @@ pub async fn repair(env: &Env) -> Result<Vec<String>, OpError> {
     // Not beside a lab: it would also remove the lab's faults.
     let precheck = |session: &Session| preconditions::check(Command::RepairDrill, &session.dir);
     let (session, lock) = Session::open(env)?.lock(Command::RepairDrill.words(), precheck)?;
-    let host = env.connect_to(&session.dir)?;
+    let host = env.connect_to_reachable(&session.dir)?;
     let context = DrillContext::new(session, &lock, host, Command::RepairDrill.words())?;
     context.ensure_not_stopped().await?;
     context.repair().await

@@ -147,7 +147,7 @@ pub async fn watch(env: &Env, run: &str, after: u64) -> Result<(), OpError> {
         env.status("already repaired");
         return Ok(());
     }
-    let host = env.connect_to(&dir)?;
+    let host = env.connect_to_reachable(&dir)?;
     let context = DrillContext::new(Session::open(env)?, &lock, host, WATCH)?;
     context.repair().await?.iter().for_each(|what| env.status(&format!("repaired: {what}")));
     Ok(())

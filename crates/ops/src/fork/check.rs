@@ -21,6 +21,16 @@ const RESERVE_MIB: u64 = 1024;
 /// KSM needs two passes to merge a page. This is enough for about 24 GiB.
 const MERGE_TIMEOUT: Duration = Duration::from_secs(300);
 
+/// Refuses a cluster on other hosts: a fork copies disk files on this computer.
+pub fn is_local(plan: &Plan) -> Result<(), OpError> {
+    if plan.spec.placement.is_none() {
+        return Ok(());
+    }
+    Err(OpError::usage(format!("cluster {} runs on other hosts, so it cannot be forked", plan.cluster))
+        .reason(Reason::Incompatible)
+        .hint("to copy it: ktcw-vm snapshot export, then ktcw-vm snapshot import"))
+}
+
 /// Refuses a snapshot that does not exist or has only etcd's data.
 pub fn has_machines(dir: &ClusterDir, name: &Name) -> Result<(), OpError> {
     let of_machines = dir.load_snapshots::<Record>()?.iter().any(|(known, _)| known == name.as_str());

@@ -111,6 +111,7 @@ pub async fn fork(env: &Env, snapshot: &Name, name: &ClusterName, options: Optio
 /// Waits for other commands, so that several forks can be started at once.
 async fn lock_origin(env: &Env, snapshot: &Name) -> Result<LockedCluster, OpError> {
     let check = |session: &Session| {
+        check::is_local(&session.plan)?;
         preconditions::check(Command::Fork, &session.dir).and_then(|()| check::has_machines(&session.dir, snapshot))
     };
     let locking = until(

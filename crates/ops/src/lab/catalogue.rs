@@ -313,6 +313,9 @@ fn hit_problems(lab: &Lab) -> Vec<String> {
     if lab.hit == Target::LoadBalancerHolder {
         return vec!["hit: only drills can target load-balancer-holder; use worker".to_owned()];
     }
+    if lab.hit.is_host() {
+        return vec!["hit: only drills can target hosts; use leader, follower or worker".to_owned()];
+    }
     let (members, workers) = min_cluster_size(lab.hit);
     let needs = [("members", lab.needs.members, members, 7), ("workers", lab.needs.workers, workers, 50)];
     let short = needs.into_iter().filter(|(_, has, least, _)| has < least);
@@ -334,7 +337,11 @@ fn min_cluster_size(hit: Target) -> (u8, u8) {
         | Target::ControllerManagerHolder
         | Target::SchedulerHolder
         | Target::VipHolder
-        | Target::Everything => (1, 0),
+        | Target::Everything
+        | Target::Host
+        | Target::HostOfLeader
+        | Target::HostOfVip
+        | Target::TwoHosts => (1, 0),
     }
 }
 
@@ -359,7 +366,9 @@ fn controllers_hit(hit: Target, members: u8) -> u8 {
         Target::LeaderAndFollower | Target::TwoFollowers => 2,
         Target::Minority => members.saturating_sub(1) / 2,
         Target::Majority => members.saturating_sub(1) / 2 + 1,
-        Target::AllMembers | Target::Everything => members,
+        Target::AllMembers | Target::Everything | Target::Host | Target::HostOfLeader | Target::HostOfVip | Target::TwoHosts => {
+            members
+        }
     }
 }
 

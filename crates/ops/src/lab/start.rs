@@ -246,6 +246,7 @@ async fn view(context: &DrillContext) -> Result<ClusterView, OpError> {
             .hint(format!("ktcw-vm verify -c {}", context.plan.cluster))
     })?;
     Ok(ClusterView {
+        hosts: Default::default(),
         members,
         control_planes: seen.control_planes,
         workers: seen.workers,

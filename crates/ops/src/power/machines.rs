@@ -3,10 +3,11 @@
 use crate::power::error::PowerError;
 use crate::power::state::Power;
 use futures::future::join_all;
-use ktcw_clients::libvirt::{Done, Host, HostError, Owner, blocking, ensure_pools_and_network};
+use ktcw_clients::hosts::{ResumeGuard, try_in_parallel};
+use ktcw_clients::libvirt::{Done, Host, HostError, Owner, blocking, ensure_pools_and_network, fleet};
 use ktcw_model::plan::{DomainPlan, NodePlan, Plan};
-use ktcw_model::spec::NodeName;
-use std::collections::BTreeMap;
+use ktcw_model::spec::{HostName, NodeName};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -35,10 +36,30 @@ pub fn window<'a>(spans: impl IntoIterator<Item = &'a Span>) -> Duration {
 }
 
 impl Machines {
+    /// VMs on an unreachable host have the state `Unknown`.
     pub async fn power(&self) -> Result<Power, HostError> {
-        let host = self.host.clone();
+        let host = fleet::reachable(&self.host);
         let seen = blocking(move || host.observe()).await?;
         Ok(Power::of(&self.plan, &seen))
+    }
+
+    /// Fails if the host of the node `only`, or of any node, is unreachable.
+    pub async fn ensure_reachable(&self, only: Option<&NodeName>) -> Result<(), HostError> {
+        let Some(fleet) = self.host.fleet().cloned() else { return Ok(()) };
+        let hosts: BTreeSet<HostName> = self.nodes(only).into_iter().filter_map(|node| node.domain.host).collect();
+        blocking(move || try_in_parallel(&hosts, |host| fleet.member(host)?.libvirt()).map(drop)).await
+    }
+
+    /// Makes every other host resume its VMs by itself if it loses contact with this computer.
+    pub async fn arm_resume_guards(&self) -> Result<Vec<ResumeGuard>, HostError> {
+        let (Some(fleet), plan) = (self.host.fleet().cloned(), self.plan.clone()) else { return Ok(Vec::new()) };
+        blocking(move || {
+            try_in_parallel(fleet.members(), |member| {
+                let domains: Vec<String> = plan.on_host(member.name()).nodes.into_iter().map(|node| node.domain.name).collect();
+                ResumeGuard::arm(&member.shell, &domains)
+            })
+        })
+        .await
     }
 
     /// The node named `only`, or all nodes.

@@ -25,8 +25,7 @@ pub enum ClusterPower {
 
 impl Power {
     pub fn of(plan: &Plan, seen: &ObservedHost) -> Power {
-        let state = |name: &str| seen.domains.iter().find(|domain| domain.name == name).map(|domain| domain.state);
-        Power(plan.nodes.iter().map(|node| (node.name.clone(), state(&node.domain.name))).collect())
+        Power(plan.nodes.iter().map(|node| (node.name.clone(), seen.state_of(&node.domain))).collect())
     }
 
     pub fn get(&self, node: &NodeName) -> Option<DomainState> {
@@ -83,6 +82,7 @@ pub fn word(state: Option<DomainState>) -> &'static str {
         Some(DomainState::ShuttingDown) => "shutting down",
         Some(DomainState::ShutOff) => "off",
         Some(DomainState::Crashed) => "crashed",
+        Some(DomainState::Unknown) => "unknown",
         None => "not there",
     }
 }

@@ -79,7 +79,7 @@ pub fn check_quorum_without(plan: &Plan, answers: impl Fn(&NodeName) -> bool, no
 }
 
 /// Shuts down all VMs, or only that of `only`. Resumes paused VMs first, because a paused guest cannot shut down. On success
-/// every VM is off.
+/// every VM on a reachable host is off.
 pub async fn stop(
     machines: &Machines,
     guest: &dyn Guest,
@@ -142,7 +142,8 @@ async fn power_off(
 ) -> Result<Vec<Stopped>, PowerError> {
     let power = machines.power().await?;
     let up = |node: &NodeName| !matches!(power.get(node), None | Some(DomainState::ShutOff | DomainState::Crashed));
-    let (on, off): (Vec<NodeName>, Vec<NodeName>) = names.iter().cloned().partition(up);
+    let is_known = |node: &&NodeName| power.get(node) != Some(DomainState::Unknown);
+    let (on, off): (Vec<NodeName>, Vec<NodeName>) = names.iter().filter(is_known).cloned().partition(up);
     let mut all: Vec<Stopped> =
         off.into_iter().map(|node| Stopped { node, how: StopMethod::WasOff, took_ms: 0, why: None }).collect();
     if on.is_empty() {

@@ -2,6 +2,7 @@
 //! default. Evaluates the rules for sample packets and suggests the command that lets them pass.
 
 use super::{Refusal, Subject};
+use ktcw_clients::libvirt::MemberFacts;
 use ktcw_clients::libvirt::firewall::{Backend, Dropped, Hook, Packet, Protocol, Rules, Tool};
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::spec::Role;
@@ -27,6 +28,8 @@ pub enum Traffic {
     Dns,
     /// To and from other networks.
     Outside,
+    /// VXLAN or WireGuard.
+    BetweenHosts,
 }
 
 /// Packets that the filter drops.
@@ -129,6 +132,23 @@ fn between_machines(plan: &Plan, rules: &Rules, setting: Setting<'_>) -> Option<
     Some(Obstacle { traffic: Traffic::BetweenMachines, prevents, refusal: Refusal { about: Subject::Firewall, message, hint } })
 }
 
+/// The packets of the cluster's network that arrive at a host's UDP `port` from the other computers.
+pub fn between_hosts(member: &MemberFacts, sources: &[Ipv4Addr], port: u16) -> Option<Obstacle> {
+    let (system, destination) = (&member.system, member.endpoint.address);
+    sources.iter().copied().filter(|source| *source != destination).find_map(|source| {
+        let route =
+            system.routes.iter().filter(|route| route.net.contains(&source)).max_by_key(|route| route.net.prefix_len())?;
+        let (hook, from, protocol) = (Hook::Input, route.interface.as_str(), Protocol::Udp);
+        let mut dropped = system.rules.drops(&Packet { hook, from, to: None, source, destination, protocol, port, new: true });
+        dropped.retain(|dropped| dropped.certain);
+        let message = format!("the host's packet filter drops UDP port {port} from {source}, because {}", reasons(&dropped));
+        let accept = commands(&dropped, &[Match { udp_port: Some(port), ..Match::from(from) }]);
+        let hint = format!("on the host: {accept}; with ufw: sudo ufw allow in on {from} to any port {port} proto udp");
+        let refusal = Refusal { about: Subject::Firewall, message, hint };
+        (!dropped.is_empty()).then_some(Obstacle { traffic: Traffic::BetweenHosts, prevents: true, refusal })
+    })
+}
+
 /// The address of a worker's first pod.
 fn first_pod(node: &NodePlan) -> Option<Ipv4Addr> {
     node.pod_subnet.and_then(|subnet| subnet.hosts().nth(1))
@@ -147,7 +167,7 @@ fn dns(plan: &Plan, rules: &Rules, setting: Setting<'_>) -> Option<Obstacle> {
         port: 53,
         new: true,
     };
-    let matched = Match { dns: true, ..Match::from(&network.bridge) };
+    let matched = Match { udp_port: Some(53), ..Match::from(&network.bridge) };
     note(
         Traffic::Dns,
         &certain_drops(rules, setting, &packet),
@@ -222,7 +242,7 @@ struct Match<'a> {
     from: Option<&'a str>,
     to: Option<&'a str>,
     established: bool,
-    dns: bool,
+    udp_port: Option<u16>,
 }
 
 impl<'a> Match<'a> {
@@ -236,21 +256,21 @@ impl<'a> Match<'a> {
 }
 
 fn command(tool: &Tool, chain: &str, matched: Match<'_>) -> String {
-    let Match { from, to, established, dns } = matched;
+    let Match { from, to, established, udp_port } = matched;
     let option = |name: &str, value: Option<&str>| value.map(|value| format!(" {name} {value}")).unwrap_or_default();
     match tool {
         Tool::Iptables(program) => format!(
             "sudo {program} -I {chain}{}{}{}{} -j ACCEPT",
             option("-i", from),
             option("-o", to),
-            if dns { " -p udp --dport 53" } else { "" },
+            udp_port.map(|port| format!(" -p udp --dport {port}")).unwrap_or_default(),
             if established { " -m conntrack --ctstate RELATED,ESTABLISHED" } else { "" },
         ),
         Tool::Nft(table) => format!(
             "sudo nft insert rule {table} {chain}{}{}{}{} accept",
             option("iifname", from),
             option("oifname", to),
-            if dns { " udp dport 53" } else { "" },
+            udp_port.map(|port| format!(" udp dport {port}")).unwrap_or_default(),
             if established { " ct state established,related" } else { "" },
         ),
     }

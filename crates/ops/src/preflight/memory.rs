@@ -1,11 +1,11 @@
 //! How much of the host's memory the VMs need. Running VMs do not count: the host's free memory already reflects them, including
 //! what KSM has merged.
 
-use super::{Refusal, Subject, owned};
+use super::{Refusal, Subject, hosts, owned};
 use crate::error::OpError;
 use crate::snapshot::golden_record;
 use crate::snapshot::record::Record;
-use ktcw_clients::libvirt::{DomainState, HostFacts, ObservedDomain, ObservedHost, Owner};
+use ktcw_clients::libvirt::{DomainState, HostFacts, MemberFacts, ObservedDomain, ObservedHost, Owner};
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::spec::{NodeName, Role};
 use ktcw_model::step::{NodeStep, StepId};
@@ -74,6 +74,11 @@ pub fn refusal(
     measured: &Measured,
     only: Option<&NodePlan>,
 ) -> Option<Refusal> {
+    if !facts.members.is_empty() {
+        let of_host =
+            |plan: &Plan, member: &MemberFacts, seen: &ObservedHost| refusal(plan, &member.libvirt, seen, mark, measured, only);
+        return hosts::on_each(plan, facts, seen, of_host).into_iter().next();
+    }
     let ours = |domain: &ObservedDomain| owned(mark, domain.mark.as_ref());
     // A paused VM still occupies its memory.
     let has_memory = |state| !matches!(state, DomainState::ShutOff | DomainState::Crashed);

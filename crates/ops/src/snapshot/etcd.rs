@@ -99,7 +99,7 @@ fn drill_context(env: &Env, verb: &str) -> Result<(DrillContext, Lock), OpError>
     let precheck = |session: &Session| preconditions::check(Command::SaveEtcd, &session.dir);
     let (session, lock) = Session::open(env)?.lock(verb, precheck)?;
     remove_incomplete(env, &session.dir, &lock)?;
-    let host = env.connect_to(&session.dir)?;
+    let host = env.connect_to_reachable(&session.dir)?;
     Ok((DrillContext::new(session, &lock, host, verb)?, lock))
 }
 

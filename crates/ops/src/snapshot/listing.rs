@@ -79,6 +79,7 @@ mod tests {
             kernel_sha256: "b".to_owned(),
             qemu_version: "10.0.2".to_owned(),
             nodes: nodes.iter().map(|n| node(*n)).collect(),
+            qemu_of_hosts: Default::default(),
         };
         let name = Name::parse("one").expect("a name");
         let record = Record::begun(name, fits(&[0, 1]), BTreeMap::new(), Timestamp::now());

@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use ktcw_clients::libvirt::HostFacts;
 use ktcw_health::ObservedMember;
 use ktcw_model::plan::Plan;
-use ktcw_model::spec::NodeName;
+use ktcw_model::spec::{HostName, NodeName};
 use ktcw_model::suggest::did_you_mean;
 use ktcw_model::version::VersionSpec;
 use serde::{Deserialize, Serialize};
@@ -72,6 +72,9 @@ pub struct Compatibility {
     pub image_key: String,
     pub kernel_sha256: String,
     pub qemu_version: String,
+    /// For a cluster on other hosts: the QEMU version of each.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub qemu_of_hosts: BTreeMap<HostName, String>,
     /// Nodes in the snapshot; empty in records of older versions.
     #[serde(default)]
     pub nodes: BTreeSet<NodeName>,
@@ -92,6 +95,11 @@ impl Compatibility {
             kernel_sha256: kernel.clone(),
             versions: plan.spec.versions.clone(),
             qemu_version: facts.qemu_version.clone(),
+            qemu_of_hosts: facts
+                .members
+                .iter()
+                .map(|(host, member)| (host.clone(), member.libvirt.qemu_version.clone()))
+                .collect(),
             nodes: plan.nodes.iter().map(|node| node.name.clone()).collect(),
         }
     }
@@ -105,9 +113,12 @@ impl Compatibility {
         let parts = [
             compare("the image", &self.image_key, &now.image_key),
             compare("the kernel", &self.kernel_sha256, &now.kernel_sha256),
-            compare("QEMU", &self.qemu_version, &now.qemu_version),
+            compare("QEMU", &self.qemu_version, &now.qemu_version).filter(|_| self.qemu_of_hosts.is_empty()),
         ];
         let mut all: Vec<String> = parts.into_iter().flatten().collect();
+        let on_host =
+            |(host, then): (&HostName, &String)| compare(&format!("QEMU on {host}"), then, now.qemu_of_hosts.get(host)?);
+        all.extend(self.qemu_of_hosts.iter().filter_map(on_host));
         let (came, went) = self.moved(now);
         all.extend(went.iter().map(|node| format!("{node} was removed since")));
         all.extend(came.iter().map(|node| format!("{node} was added since")));

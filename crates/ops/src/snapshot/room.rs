@@ -43,6 +43,11 @@ pub fn check_disk_space(
     resident_bytes: &BTreeMap<NodeName, u64>,
     free_disk_mib: Option<u64>,
 ) -> Result<(), String> {
+    if !seen.members.is_empty() {
+        return seen.members.iter().try_for_each(|(host, seen)| {
+            check_disk_space(&plan.on_host(host), seen, resident_bytes, None).map_err(|why| format!("host {host}: {why}"))
+        });
+    }
     let pool = seen.pools.iter().find(|pool| pool.name == plan.storage.pool);
     let Some(free) = pool.and_then(|pool| pool.available).map(|bytes| bytes >> 20).or(free_disk_mib) else { return Ok(()) };
     let SpaceEstimate { memory_mib: memory, growth_mib: growth } = estimate(plan, resident_bytes);

@@ -7,6 +7,7 @@ use crate::snapshot::error::SnapshotError;
 use crate::snapshot::parts::{complete, parts};
 use crate::snapshot::record::{Name, Record, State};
 use jiff::Timestamp;
+use ktcw_clients::hosts::ResumeGuard;
 use ktcw_clients::libvirt::{DomainState, Host, Owner, blocking};
 use ktcw_model::step::{ClusterStep, NamedStep, StepId};
 use ktcw_state::journal::{Entry, History, Journal, Phase, Record as JournalRecord};
@@ -80,10 +81,13 @@ pub async fn save(context: &SnapshotContext<'_>, record: Record) -> Result<Recor
     context.journal.begin_with(&step, None, json!({ "snapshot": record.name, "pool_bytes": before }))?;
     let mut record = Record { state: State::Making, ..record };
     context.save_record(&record)?;
-    let captured = capture(context, &mut record).await;
+    let mut guards = Vec::new();
+    let captured = capture(context, &mut record, &mut guards).await;
     // Also after an error: no machine may stay paused.
     (context.on_progress)("resuming the VMs");
     let resumed = context.resume_paused().await;
+    // Other hosts now resume whatever this computer could not.
+    drop(guards);
     match captured.and(resumed) {
         Ok(_) => {
             finish_save(context, &mut record, Some(before)).await?;
@@ -117,9 +121,10 @@ fn save_step(name: &Name) -> StepId {
     NamedStep::SaveSnapshot.of(name.as_str())
 }
 
-/// Suspends and saves all machines, then marks the record complete.
-async fn capture(context: &SnapshotContext<'_>, record: &mut Record) -> Result<(), SnapshotError> {
+/// Suspends and saves all machines, then marks the record complete. The caller keeps `guards` until it has resumed the machines.
+async fn capture(context: &SnapshotContext<'_>, record: &mut Record, guards: &mut Vec<ResumeGuard>) -> Result<(), SnapshotError> {
     let machines = context.machines;
+    *guards = machines.arm_resume_guards().await?;
     let sizes = machines.resident_bytes(machines.nodes(None)).await?;
     record.resident_mib = sizes.into_iter().map(|(node, bytes)| (node, bytes >> 20)).collect();
     (context.on_progress)("suspending all VMs");
@@ -130,6 +135,8 @@ async fn capture(context: &SnapshotContext<'_>, record: &mut Record) -> Result<(
     let name = record.name.to_string();
     let saving = machines.each(machines.nodes(None), move |host, domain, mark| host.ensure_snapshot(domain, &name, mark));
     context.step(ClusterStep::CaptureSnapshot, saving).await?;
+    // A VM that its host has resumed too early is ahead of the others.
+    guards.iter().try_for_each(ResumeGuard::confirm_waiting)?;
     record.state = State::Complete;
     record.stood_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
     context.save_record(record)

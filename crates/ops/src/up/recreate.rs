@@ -82,6 +82,7 @@ impl Recreate {
 /// The host as it will be without a cluster: its VMs and volumes are gone, and their disk space is free.
 pub fn without_cluster(mut seen: ObservedHost, mark: &Owner) -> ObservedHost {
     let ours = |theirs: &Option<Owner>| theirs.as_ref().is_some_and(|theirs| mark.owns(theirs));
+    seen.members = std::mem::take(&mut seen.members).into_iter().map(|(host, own)| (host, without_cluster(own, mark))).collect();
     seen.domains.retain(|domain| !ours(&domain.mark));
     for pool in seen.pools.iter_mut().filter(|pool| ours(&pool.mark)) {
         let freed: u64 = std::mem::take(&mut pool.volumes).iter().map(|volume| volume.allocation).sum();

@@ -17,7 +17,7 @@ const RECONNECT_DELAYS: [Duration; 5] = [
     Duration::from_millis(1500),
 ];
 
-/// How long opening a connection may take. For a remote one the user may have to type a passphrase.
+/// How long opening a connection may take. For a remote one the user may have to type a passphrase, unless it has `no_tty=1`.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 const REMOTE_CONNECT_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -66,8 +66,8 @@ impl Connection {
         while !alive(&current) {
             match connect(self.wanted.as_deref()) {
                 Ok(conn) => *current = conn,
-                // A hanging daemon has already used up the connect timeout.
-                Err(HostError::Unreachable { uri, reason }) if reason.starts_with(NO_ANSWER) => {
+                // A hanging daemon or a dead host has already used up the connect timeout.
+                Err(HostError::Unreachable { uri, reason }) if reason.starts_with(NO_ANSWER) || !is_local(&self.uri) => {
                     return Err(HostError::Unreachable { uri, reason });
                 }
                 Err(error) => match delays.next() {
@@ -111,7 +111,8 @@ fn alive(conn: &Connect) -> bool {
 /// Opens a connection with a timeout, which libvirt's own call does not have.
 fn connect(uri: Option<&str>) -> Result<Connect, HostError> {
     start_event_loop();
-    let timeout = if uri.is_none_or(is_local) { CONNECT_TIMEOUT } else { REMOTE_CONNECT_TIMEOUT };
+    let timeout =
+        if uri.is_none_or(|uri| is_local(uri) || uri.contains("no_tty=1")) { CONNECT_TIMEOUT } else { REMOTE_CONNECT_TIMEOUT };
     let wanted = uri.map(str::to_owned);
     let opened = run_with_timeout(timeout, move || Connect::open(wanted.as_deref()));
     let conn = opened

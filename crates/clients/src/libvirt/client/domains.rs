@@ -76,7 +76,7 @@ pub fn ensure_running(conn: &Connect, plan: &DomainPlan, mark: &Owner) -> Result
             domain.resume().map_err(|error| libvirt_error("resume", KIND, &plan.name, &error))?;
             Ok(Done::Changed)
         }
-        DomainState::ShutOff | DomainState::Crashed | DomainState::ShuttingDown => match domain.create() {
+        DomainState::ShutOff | DomainState::Crashed | DomainState::ShuttingDown | DomainState::Unknown => match domain.create() {
             Ok(()) => Ok(Done::Changed),
             // Another process started it first.
             Err(_) if state(&domain)? == Some(DomainState::Running) => Ok(Done::Unchanged),

@@ -2,6 +2,7 @@
 
 use super::connection::{invalid_xml, is_local, libvirt_error};
 use crate::libvirt::{HostError, HostFacts, xml};
+use std::collections::BTreeMap;
 use std::ffi::CStr;
 use virt::connect::Connect;
 use virt::error::Error;
@@ -22,6 +23,7 @@ pub fn facts(conn: &Connect, uri: &str) -> Result<HostFacts, HostError> {
         memory_mib,
         free_memory_mib: available_kib(conn, uri).map_err(failed)?.map_or(memory_mib, |kib| kib >> 10),
         cpus: node.cpus,
+        members: BTreeMap::new(),
     })
 }
 

@@ -65,6 +65,8 @@ pub struct Image<'a> {
     pub file: &'a Path,
     /// `ABANDONED`, except in tests.
     pub abandoned: Duration,
+    /// `false` for another host, so that the same file can go to several hosts at once.
+    pub lock_file: bool,
 }
 
 /// Uploads the file to the image pool unless the image is already there. Processes that upload the same file take turns by
@@ -83,7 +85,9 @@ pub fn ensure_image(
     if is_complete(&pool, name, length)? {
         return Ok(Done::Unchanged);
     }
-    lock_for_upload(&source, name)?;
+    if image.lock_file {
+        lock_for_upload(&source, name)?;
+    }
     // The previous holder of the lock may have uploaded it.
     if is_complete(&pool, name, length)? {
         return Ok(Done::Unchanged);

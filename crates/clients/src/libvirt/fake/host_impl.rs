@@ -54,6 +54,7 @@ impl Host for FakeHost {
                 domains: world.domains.iter().map(domain).collect(),
                 networks: world.networks.values().map(|network| network.seen.clone()).collect(),
                 pools: world.pools.iter().map(pool).collect(),
+                ..ObservedHost::default()
             })
         })
     }
@@ -307,7 +308,7 @@ impl Host for FakeHost {
             match found.state {
                 DomainState::ShutOff | DomainState::Crashed => Ok(Done::Unchanged),
                 // A paused VM does not react.
-                DomainState::Paused | DomainState::PausedIoError => Ok(Done::Changed),
+                DomainState::Paused | DomainState::PausedIoError | DomainState::Unknown => Ok(Done::Changed),
                 DomainState::Running | DomainState::ShuttingDown => {
                     found.state = DomainState::ShutOff;
                     Ok(Done::Changed)

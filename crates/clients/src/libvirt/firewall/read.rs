@@ -26,7 +26,7 @@ impl Backend {
     }
 
     /// The setting exists since libvirt 10.4. `network.conf` mentions the built-in default in a comment.
-    fn of(libvirt_version: &str, conf: Option<&str>) -> Backend {
+    pub fn of(libvirt_version: &str, conf: Option<&str>) -> Backend {
         let mut numbers = libvirt_version.split('.').map_while(|number| number.parse::<u32>().ok());
         let version = (numbers.next(), numbers.next());
         if version < (Some(10), Some(4)) {
@@ -95,6 +95,22 @@ impl Rules {
         dropped.tool == Tool::Iptables(IPTABLES.to_owned())
     }
 
+    /// `printed`: the output of a program with these arguments, or `None` if it failed.
+    pub(crate) fn collect(bridged: bool, printed: impl Fn(&str, &[&str]) -> Option<String>) -> Rules {
+        let mut iptables: Vec<Saved> = Vec::new();
+        let programs =
+            [(IPTABLES, "iptables-save"), ("iptables-nft", "iptables-nft-save"), ("iptables-legacy", "iptables-legacy-save")];
+        for (program, save) in programs {
+            // Without any table the output is empty.
+            let Some(text) = printed(save, &[]).filter(|text| !text.is_empty()) else { continue };
+            let saved = Saved { program, text };
+            if iptables.iter().all(|other| other.is_nft() != saved.is_nft()) {
+                iptables.push(saved);
+            }
+        }
+        Rules { bridged, nft: printed("nft", &["-j", "list", "ruleset"]), iptables }
+    }
+
     pub fn of(bridged: bool, nft: Option<&str>, iptables: Option<&str>) -> Rules {
         let saved = |text: &str| Saved { program: IPTABLES, text: text.to_owned() };
         Rules { bridged, nft: nft.map(str::to_owned), iptables: iptables.map(saved).into_iter().collect() }
@@ -109,19 +125,8 @@ pub fn read() -> Rules {
     let printed = |program: &str, arguments: &[&str]| {
         program::output(program, arguments).filter(|output| output.success).map(|output| output.stdout)
     };
-    let mut iptables: Vec<Saved> = Vec::new();
-    let programs =
-        [(IPTABLES, "iptables-save"), ("iptables-nft", "iptables-nft-save"), ("iptables-legacy", "iptables-legacy-save")];
-    for (program, save) in programs {
-        // Without any table the output is empty.
-        let Some(text) = printed(save, &[]).filter(|text| !text.is_empty()) else { continue };
-        let saved = Saved { program, text };
-        if iptables.iter().all(|other| other.is_nft() != saved.is_nft()) {
-            iptables.push(saved);
-        }
-    }
     let bridged = std::fs::read_to_string(BRIDGED).is_ok_and(|value| value.trim() == "1");
-    Rules { bridged, nft: printed("nft", &["-j", "list", "ruleset"]), iptables }
+    Rules::collect(bridged, printed)
 }
 
 #[cfg(test)]

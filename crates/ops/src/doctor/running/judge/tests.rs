@@ -55,6 +55,7 @@ fn healthy(plan: &Plan) -> Facts {
             memory_mib: 16000,
             free_memory_mib: 8000,
             cpus: 2,
+            members: Default::default(),
         },
         free_disk_mib: Some(50_000),
         pool: None,

@@ -1,0 +1,74 @@
+//! Facts about a host that libvirt does not report: its programs, clock, routes and packet filter.
+
+use super::Shell;
+use crate::libvirt::firewall::Rules;
+use crate::libvirt::subnet::parse_routes;
+use crate::libvirt::{HostError, HostRoute, client};
+use crate::ssh::quote;
+use jiff::Timestamp;
+use std::collections::BTreeMap;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SystemFacts {
+    /// As `uname -m` prints it.
+    pub architecture: String,
+    pub boot_id: String,
+    pub os_release: String,
+    /// The first processor in `/proc/cpuinfo`.
+    pub cpuinfo: String,
+    /// Programs that a host may need and that are not installed.
+    pub missing: Vec<String>,
+    /// Milliseconds by which its clock is at least ahead of this computer's; negative if it is behind.
+    pub clock_ahead_ms: i64,
+    /// Free MiB in the directory of the storage pools.
+    pub free_disk_mib: Option<u64>,
+    pub routes: Vec<HostRoute>,
+    pub rules: Rules,
+    /// libvirt's `network.conf`.
+    pub network_conf: String,
+}
+
+pub fn inspect(shell: &Shell) -> Result<SystemFacts, HostError> {
+    let script = format!("{}inspect {}", include_str!("inspect.sh"), quote(&client::system_pool_root().to_string_lossy()));
+    let before = Timestamp::now().as_millisecond();
+    let text = shell.run("inspect the system", &script)?;
+    Ok(parse(&text, before, Timestamp::now().as_millisecond()))
+}
+
+/// `before` and `after`: this computer's time around the script, in Unix milliseconds.
+fn parse(text: &str, before: i64, after: i64) -> SystemFacts {
+    let sections: BTreeMap<&str, &str> =
+        text.split("\n@@ ").map(|section| section.split_once('\n').unwrap_or((section, ""))).collect();
+    let section = |name: &str| sections.get(name).map_or("", |text| text.trim());
+    let printed = |program: &str, _: &[&str]| Some(section(program).to_owned()).filter(|text| !text.is_empty());
+    SystemFacts {
+        architecture: section("architecture").to_owned(),
+        boot_id: section("boot-id").to_owned(),
+        os_release: section("os-release").to_owned(),
+        cpuinfo: section("cpuinfo").to_owned(),
+        missing: section("missing").lines().map(str::to_owned).collect(),
+        clock_ahead_ms: section("time").parse().map_or(0, |time: i64| time.saturating_sub(time.clamp(before, after.max(before)))),
+        free_disk_mib: section("free-disk").split_whitespace().last().and_then(|mib| mib.parse().ok()),
+        routes: parse_routes(section("routes")),
+        rules: Rules::collect(section("bridged") == "1", printed),
+        network_conf: section("network.conf").to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_script_describes_this_computer() {
+        let facts = inspect(&Shell::Local).expect("facts");
+        assert_eq!((facts.architecture.as_str(), facts.clock_ahead_ms), (std::env::consts::ARCH, 0));
+        assert!(facts.free_disk_mib.is_some() && facts.cpuinfo.contains("processor") && !facts.boot_id.is_empty(), "{facts:?}");
+    }
+
+    #[test]
+    fn a_clock_counts_as_wrong_only_beyond_the_time_of_the_query() {
+        let ahead = |time: i64| parse(&format!("\n@@ time\n{time}\n"), 10_000, 11_000).clock_ahead_ms;
+        assert_eq!([ahead(7000), ahead(10_500), ahead(16_000)], [-3000, 0, 5000]);
+    }
+}

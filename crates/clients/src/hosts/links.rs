@@ -1,0 +1,73 @@
+//! The network between hosts: which addresses they use, and which packets get through.
+
+use super::{Shell, try_in_parallel};
+use crate::libvirt::HostError;
+use ktcw_model::plan::overlay::{ETHERNET_MTU, VXLAN_OVERHEAD, WIREGUARD_OVERHEAD};
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+
+const SCRIPT: &str = include_str!("links.sh");
+
+/// A computer that takes part in a cluster's network.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Endpoint {
+    pub shell: Shell,
+    pub address: Ipv4Addr,
+}
+
+/// The address from which this computer sends packets to the hosts. `None`: it is one of the hosts.
+///
+/// # Errors
+/// It has no route to any of them.
+pub fn own_address(hosts: &[Ipv4Addr]) -> Result<Option<Ipv4Addr>, HostError> {
+    // Connecting a UDP socket only asks the kernel for a route.
+    let source = |host: &Ipv4Addr| {
+        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+        socket.connect((*host, 9)).ok()?;
+        match socket.local_addr().ok()?.ip() {
+            IpAddr::V4(address) => Some(address),
+            IpAddr::V6(_) => None,
+        }
+    };
+    let sources: Vec<Ipv4Addr> = hosts.iter().filter_map(source).collect();
+    match sources.first() {
+        _ if sources.iter().any(|source| hosts.contains(source)) => Ok(None),
+        Some(address) => Ok(Some(*address)),
+        None => {
+            let (place, reason) = (Shell::Local.name().to_owned(), "there is no route to their addresses".to_owned());
+            Err(HostError::Script { place, action: "reach the hosts", reason })
+        }
+    }
+}
+
+/// The addresses of all endpoints except one, as arguments of a script.
+pub(super) fn others(all: &[Endpoint], own: &Endpoint) -> String {
+    all.iter().filter(|other| *other != own).map(|other| format!(" {}", other.address)).collect()
+}
+
+/// The largest IP packet that gets through between any two endpoints, in bytes. Sizes that no VM needs are not tried.
+pub fn path_mtu(endpoints: &[Endpoint]) -> Result<u16, HostError> {
+    const LARGEST: u16 = ETHERNET_MTU + VXLAN_OVERHEAD + WIREGUARD_OVERHEAD;
+    let action = "measure the MTU";
+    let sizes = try_in_parallel(endpoints, |own| {
+        let text = own.shell.run(action, &format!("{SCRIPT}path_mtu {LARGEST}{}", others(endpoints, own)))?;
+        let unreadable = |_| HostError::Script { place: own.shell.name().to_owned(), action, reason: format!("got {text:?}") };
+        text.trim().parse::<u16>().map_err(unreadable)
+    })?;
+    Ok(sizes.into_iter().min().unwrap_or(LARGEST))
+}
+
+/// Proves that packets of `mtu` bytes get through between any two endpoints. `port`: the UDP port that carries them, for the error.
+pub(super) fn check(endpoints: &[Endpoint], mtu: u16, port: u16) -> Result<(), HostError> {
+    let checked = try_in_parallel(endpoints, |own| {
+        let text =
+            own.shell.run("test the cluster's network", &format!("{SCRIPT}find_broken_links {mtu}{}", others(endpoints, own)))?;
+        let Some((address, passing)) = text.lines().next().and_then(|line| line.split_once(' ')) else { return Ok(()) };
+        let peer = endpoints.iter().find(|peer| peer.address.to_string() == address).map_or(address, |peer| peer.shell.name());
+        let between = format!("{} and {peer}", own.shell.name());
+        Err(match passing {
+            "small" => HostError::PacketsTooLarge { between, mtu },
+            _ => HostError::LinkBlocked { between, port },
+        })
+    });
+    checked.map(drop)
+}

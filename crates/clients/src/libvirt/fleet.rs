@@ -1,0 +1,246 @@
+//! Several physical hosts as one `Host`. A call about a VM or its disks goes to the host that the plan names; a call about the network,
+//! the pools or an image goes to all hosts at once.
+//!
+//! The VMs of an unreachable host may still be running. So a fleet fails as soon as one host is unreachable, unless the caller has asked
+//! for `Fleet::reachable`, which reports their state as unknown.
+
+mod host_impl;
+#[cfg(test)]
+mod tests;
+
+use super::{Host, HostError, HostFacts, ObservedHost, ObservedPool};
+use crate::hosts::links::{self, Endpoint};
+use crate::hosts::{self, Cause, HostEntry, Shell, SystemFacts, in_parallel};
+use ktcw_model::plan::IMAGE_POOL;
+use ktcw_model::spec::HostName;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+/// How long a failed connection is remembered, so that a command does not wait for a dead host in every call.
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+
+/// Opens the connection to a host's libvirt.
+pub type Connector = Box<dyn Fn() -> Result<Arc<dyn Host>, HostError> + Send + Sync>;
+
+/// Why a host does not answer.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
+pub struct Outage {
+    pub cause: Cause,
+    pub detail: String,
+}
+
+impl Outage {
+    pub fn error(&self, host: &HostName) -> HostError {
+        HostError::HostUnreachable { host: host.clone(), cause: self.cause, detail: self.detail.clone() }
+    }
+
+    fn lost() -> Outage {
+        Outage { cause: Cause::Lost, detail: "it was declared lost".to_owned() }
+    }
+}
+
+/// Facts about one host of a fleet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MemberFacts {
+    pub libvirt: HostFacts,
+    pub system: SystemFacts,
+    pub endpoint: Endpoint,
+}
+
+enum Link {
+    Closed,
+    Open(Arc<dyn Host>),
+    Failed(Outage, Instant),
+}
+
+/// One host of a fleet. It connects when it is first needed.
+pub struct Member {
+    pub entry: HostEntry,
+    pub shell: Shell,
+    connector: Connector,
+    link: Mutex<Link>,
+    system: OnceLock<SystemFacts>,
+}
+
+impl Member {
+    pub fn new(entry: HostEntry, shell: Shell, connector: Connector) -> Member {
+        Member { entry, shell, connector, link: Mutex::new(Link::Closed), system: OnceLock::new() }
+    }
+
+    pub fn name(&self) -> &HostName {
+        &self.entry.name
+    }
+
+    pub fn endpoint(&self) -> Endpoint {
+        Endpoint { shell: self.shell.clone(), address: self.entry.address }
+    }
+
+    /// The host's libvirt. Its errors do not name the host; those of `call` do.
+    pub fn libvirt(&self) -> Result<Arc<dyn Host>, HostError> {
+        let mut link = self.link.lock().unwrap_or_else(PoisonError::into_inner);
+        match &*link {
+            Link::Open(host) => Ok(host.clone()),
+            Link::Failed(outage, since) if since.elapsed() < RETRY_AFTER => Err(outage.error(self.name())),
+            Link::Closed | Link::Failed(..) => {
+                let opened = (self.connector)().map_err(|error| error.on_host(self.name()));
+                *link = opened.as_ref().map_or_else(failed_link, |host| Link::Open(host.clone()));
+                opened
+            }
+        }
+    }
+
+    pub fn call<T>(&self, work: impl FnOnce(&dyn Host) -> Result<T, HostError>) -> Result<T, HostError> {
+        let result = work(&*self.libvirt()?).map_err(|error| error.on_host(self.name()));
+        if let Err(error @ HostError::HostUnreachable { .. }) = &result {
+            *self.link.lock().unwrap_or_else(PoisonError::into_inner) = failed_link(error);
+        }
+        result
+    }
+
+    /// Forgets the connection, which would notice only after a timeout that the host has lost power.
+    pub fn disconnect(&self) {
+        *self.link.lock().unwrap_or_else(PoisonError::into_inner) = Link::Closed;
+    }
+
+    pub fn facts(&self) -> Result<MemberFacts, HostError> {
+        let libvirt = self.call(|host| host.facts())?;
+        let system = match self.system.get() {
+            Some(system) => system,
+            None => {
+                let inspected = hosts::inspect(&self.shell)?;
+                self.system.get_or_init(|| inspected)
+            }
+        };
+        let libvirt = HostFacts { uri: self.entry.uri.to_string(), ..libvirt };
+        Ok(MemberFacts { libvirt, system: system.clone(), endpoint: self.endpoint() })
+    }
+}
+
+fn failed_link(error: &HostError) -> Link {
+    error.outage().map_or(Link::Closed, |outage| Link::Failed(outage, Instant::now()))
+}
+
+/// The results of the hosts that answered, and the outages of the others.
+type Answers<T> = (BTreeMap<HostName, T>, BTreeMap<HostName, Outage>);
+
+#[derive(Clone)]
+pub struct Fleet {
+    members: Vec<Arc<Member>>,
+    /// Hosts that were declared lost. They are never contacted.
+    lost: Vec<HostName>,
+    skips_unreachable: bool,
+    /// Stands in for the URI of a libvirt.
+    label: String,
+}
+
+impl Fleet {
+    pub fn new(members: Vec<Member>, lost: Vec<HostName>) -> Fleet {
+        let names: Vec<&str> = members.iter().map(|member| member.name().as_str()).collect();
+        let label = format!("hosts {}", names.join(", "));
+        Fleet { members: members.into_iter().map(Arc::new).collect(), lost, skips_unreachable: false, label }
+    }
+
+    /// The same connections, but calls to all hosts skip the unreachable ones, and `observe` lists them.
+    pub fn reachable(&self) -> Fleet {
+        Fleet { skips_unreachable: true, ..self.clone() }
+    }
+
+    pub fn members(&self) -> &[Arc<Member>] {
+        &self.members
+    }
+
+    pub fn member(&self, name: &HostName) -> Result<&Arc<Member>, HostError> {
+        self.members.iter().find(|member| member.name() == name).ok_or_else(|| match self.lost.contains(name) {
+            true => Outage::lost().error(name),
+            false => HostError::Missing { kind: "host", name: name.to_string() },
+        })
+    }
+
+    /// Connects to all hosts. Returns the error of the first one that is unreachable.
+    pub fn check_reachable(&self) -> Result<(), HostError> {
+        hosts::try_in_parallel(&self.members, |member| member.libvirt()).map(drop)
+    }
+
+    /// Runs `work` for all hosts at once, and waits for all of them even if one fails.
+    pub fn on_all<T: Send>(&self, work: impl Fn(&Member) -> Result<T, HostError> + Sync) -> Result<Answers<T>, HostError> {
+        let (mut answers, mut outages) = Answers::default();
+        for (name, result) in in_parallel(&self.members, |member| (member.name().clone(), work(member))) {
+            match result {
+                Ok(answer) => drop(answers.insert(name, answer)),
+                Err(error) => drop(outages.insert(name, error.outage().filter(|_| self.skips_unreachable).ok_or(error)?)),
+            }
+        }
+        outages.extend(self.lost.iter().map(|name| (name.clone(), Outage::lost())));
+        Ok((answers, outages))
+    }
+
+    /// This computer as a part of the cluster's network. `None`: it is one of the hosts.
+    pub fn own_endpoint(&self) -> Result<Option<Endpoint>, HostError> {
+        let addresses: Vec<_> = self.members.iter().map(|member| member.entry.address).collect();
+        Ok(links::own_address(&addresses)?.map(|address| Endpoint { shell: Shell::Local, address }))
+    }
+}
+
+/// For callers that can work while hosts are unreachable: see `Fleet::reachable`. Returns a single host unchanged.
+pub fn reachable(host: &Arc<dyn Host>) -> Arc<dyn Host> {
+    match host.fleet() {
+        Some(fleet) => Arc::new(fleet.reachable()),
+        None => host.clone(),
+    }
+}
+
+/// The numbers of a version such as `10.0.2`, for comparisons.
+pub fn version_numbers(version: &str) -> Vec<u32> {
+    version.split('.').map_while(|number| number.parse().ok()).collect()
+}
+
+/// Sums of the resources, and the oldest versions. Checks of capacity must use the facts of each member.
+fn merge_facts(label: &str, members: BTreeMap<HostName, MemberFacts>) -> HostFacts {
+    let all = || members.values().map(|member| &member.libvirt);
+    let oldest = |version: fn(&HostFacts) -> &String| all().map(version).min_by_key(|version| version_numbers(version)).cloned();
+    HostFacts {
+        uri: label.to_owned(),
+        libvirt_version: oldest(|facts| &facts.libvirt_version).unwrap_or_default(),
+        qemu_version: oldest(|facts| &facts.qemu_version).unwrap_or_default(),
+        emulator: String::new(),
+        kvm_listed: all().all(|facts| facts.kvm_listed),
+        bridges: all().all(|facts| facts.bridges),
+        memory_mib: all().map(|facts| facts.memory_mib).sum(),
+        free_memory_mib: all().map(|facts| facts.free_memory_mib).sum(),
+        cpus: all().map(|facts| facts.cpus).sum(),
+        members,
+    }
+}
+
+/// A network or pool is active only if it is active on every host. The image pool has the images that every host has; other pools have
+/// the volumes of all hosts.
+fn merge_observations((members, unreachable): Answers<ObservedHost>) -> ObservedHost {
+    let mut merged = ObservedHost::default();
+    for seen in members.values() {
+        merged.domains.extend(seen.domains.iter().cloned());
+        for network in &seen.networks {
+            let is_active = |host: &ObservedHost| host.networks.iter().any(|same| same.uuid == network.uuid && same.active);
+            merged.networks.push(super::ObservedNetwork { active: members.values().all(is_active), ..network.clone() });
+        }
+        for pool in &seen.pools {
+            match merged.pools.iter_mut().find(|same| same.uuid == pool.uuid) {
+                Some(same) => merge_pool(same, pool),
+                None => merged.pools.push(pool.clone()),
+            }
+        }
+    }
+    for pool in &mut merged.pools {
+        pool.active = members.values().all(|host| host.pools.iter().any(|same| same.uuid == pool.uuid && same.active));
+    }
+    ObservedHost { members, unreachable, ..merged }
+}
+
+fn merge_pool(merged: &mut ObservedPool, other: &ObservedPool) {
+    merged.available = merged.available.min(other.available);
+    if merged.name == IMAGE_POOL {
+        merged.volumes.retain(|volume| other.volumes.iter().any(|same| same.name == volume.name));
+    } else {
+        merged.volumes.extend(other.volumes.iter().cloned());
+    }
+}

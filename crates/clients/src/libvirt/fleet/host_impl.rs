@@ -1,0 +1,267 @@
+//! Sends each call of `Host` to one host of the fleet, or to all of them.
+
+use super::{Fleet, merge_facts, merge_observations};
+use crate::hosts::overlay::{self, Peer};
+use crate::hosts::{Shell, links::Endpoint};
+use crate::libvirt::watch::{CALL_TIMEOUT, LONG_CALL_TIMEOUT, tracked_call};
+use crate::libvirt::{Console, Done, Host, HostError, HostFacts, ObservedHost, Owner, Progress, SnapshotSize, VolumeFormat};
+use ktcw_model::plan::{DomainPlan, NetworkPlan, StoragePlan};
+use ktcw_model::spec::{HostName, NodeName};
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::path::Path;
+use std::sync::{Arc, mpsc};
+use uuid::Uuid;
+
+fn any_changed(results: impl IntoIterator<Item = Done>) -> Done {
+    if results.into_iter().any(|done| done == Done::Changed) { Done::Changed } else { Done::Unchanged }
+}
+
+impl Fleet {
+    fn on<T>(
+        &self,
+        host: Option<&HostName>,
+        what: &str,
+        work: impl FnOnce(&dyn Host) -> Result<T, HostError>,
+    ) -> Result<T, HostError> {
+        let host = host.ok_or_else(|| HostError::Missing { kind: "the host of", name: what.to_owned() })?;
+        self.member(host)?.call(work)
+    }
+
+    fn on_domain<T>(&self, domain: &DomainPlan, work: impl FnOnce(&dyn Host) -> Result<T, HostError>) -> Result<T, HostError> {
+        self.on(domain.host.as_ref(), &domain.name, work)
+    }
+
+    fn on_volume<T>(
+        &self,
+        plan: &StoragePlan,
+        volume: &str,
+        work: impl FnOnce(&dyn Host) -> Result<T, HostError>,
+    ) -> Result<T, HostError> {
+        self.on(plan.host_of(volume), volume, work)
+    }
+
+    /// `blocking` cannot see the timeouts of calls on other threads, so the whole change has one.
+    fn change_all(
+        &self,
+        what: &'static str,
+        work: impl Fn(&dyn Host) -> Result<Done, HostError> + Sync,
+    ) -> Result<Done, HostError> {
+        let (done, _) = tracked_call(what, &self.label, LONG_CALL_TIMEOUT, || self.on_all(|member| member.call(&work)))?;
+        Ok(any_changed(done.into_values()))
+    }
+}
+
+impl Host for Fleet {
+    fn uri(&self) -> &str {
+        &self.label
+    }
+
+    fn is_local(&self) -> bool {
+        false
+    }
+
+    fn fleet(&self) -> Option<&Fleet> {
+        Some(self)
+    }
+
+    fn free_disk_mib(&self) -> Option<u64> {
+        None
+    }
+
+    fn facts(&self) -> Result<HostFacts, HostError> {
+        let (members, _) = tracked_call("facts", &self.label, CALL_TIMEOUT, || self.on_all(|member| member.facts()))?;
+        Ok(merge_facts(&self.label, members))
+    }
+
+    fn observe(&self) -> Result<ObservedHost, HostError> {
+        let observe = || self.on_all(|member| member.call(|host| host.observe()));
+        tracked_call("observe", &self.label, CALL_TIMEOUT, observe).map(merge_observations)
+    }
+
+    fn ensure_network(&self, plan: &NetworkPlan, mark: &Owner) -> Result<Done, HostError> {
+        let overlay =
+            plan.overlay.as_ref().ok_or_else(|| HostError::Missing { kind: "the hosts of", name: plan.name.clone() })?;
+        let ensure = || self.on_all(|member| member.call(|host| host.ensure_network(&plan.on_host(member.name()), mark)));
+        let (bridges, _) = tracked_call("ensure network", &self.label, CALL_TIMEOUT, ensure)?;
+        let hosts = self.members.iter().map(|member| Peer {
+            endpoint: member.endpoint(),
+            inner_address: plan.on_host(member.name()).gateway,
+            reachable: bridges.contains_key(member.name()),
+        });
+        let own = |endpoint: Endpoint| Peer { endpoint, inner_address: plan.gateway, reachable: true };
+        let peers: Vec<Peer> = hosts.chain(self.own_endpoint()?.map(own)).collect();
+        let connected = overlay::ensure(plan, overlay, &peers, mark)?;
+        Ok(any_changed(bridges.into_values().chain([connected])))
+    }
+
+    fn remove_network(&self, name: &str, mark: &Owner) -> Result<Done, HostError> {
+        let done = self.change_all("remove network", |host| host.remove_network(name, mark))?;
+        self.on_all(|member| overlay::remove(&member.shell, mark))?;
+        overlay::remove(&Shell::Local, mark).map(|()| done)
+    }
+
+    fn ensure_pools(&self, plan: &StoragePlan, mark: &Owner) -> Result<Done, HostError> {
+        self.change_all("ensure pools", |host| host.ensure_pools(plan, mark))
+    }
+
+    fn remove_pool(&self, name: &str, mark: &Owner) -> Result<Done, HostError> {
+        self.change_all("remove pool", |host| host.remove_pool(name, mark))
+    }
+
+    /// Uploads to all hosts at once, and reports the progress of the slowest.
+    fn ensure_image_volume(
+        &self,
+        plan: &StoragePlan,
+        volume: &str,
+        format: VolumeFormat,
+        file: &Path,
+        progress: &mut Progress<'_>,
+    ) -> Result<Done, HostError> {
+        let (sender, reports) = mpsc::channel();
+        let upload = move || {
+            self.on_all(|member| {
+                let mut report = |sent, total| drop(sender.send((member.name().clone(), sent, total)));
+                member.call(|host| host.ensure_image_volume(plan, volume, format, file, &mut report))
+            })
+        };
+        let (done, _) = tracked_call("ensure image volume", &self.label, LONG_CALL_TIMEOUT, || {
+            std::thread::scope(|scope| {
+                let (uploading, mut sent_to) = (scope.spawn(upload), BTreeMap::new());
+                for (host, sent, total) in reports {
+                    sent_to.insert(host, sent);
+                    progress(sent_to.values().copied().min().unwrap_or(sent), total);
+                }
+                uploading.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            })
+        })?;
+        Ok(any_changed(done.into_values()))
+    }
+
+    fn remove_image_volume(&self, plan: &StoragePlan, volume: &str) -> Result<Done, HostError> {
+        self.change_all("remove image volume", |host| host.remove_image_volume(plan, volume))
+    }
+
+    fn remove_empty_image_pool(&self, plan: &StoragePlan) -> Result<Done, HostError> {
+        self.change_all("remove empty image pool", |host| host.remove_empty_image_pool(plan))
+    }
+
+    fn ensure_overlay(
+        &self,
+        plan: &StoragePlan,
+        volume: &str,
+        base: &str,
+        size_bytes: u64,
+        mark: &Owner,
+    ) -> Result<Done, HostError> {
+        self.on_volume(plan, volume, |host| host.ensure_overlay(plan, volume, base, size_bytes, mark))
+    }
+
+    fn ensure_blank(&self, plan: &StoragePlan, volume: &str, size_bytes: u64, mark: &Owner) -> Result<Done, HostError> {
+        self.on_volume(plan, volume, |host| host.ensure_blank(plan, volume, size_bytes, mark))
+    }
+
+    fn grow_disk(&self, plan: &StoragePlan, volume: &str, size_bytes: u64, mark: &Owner) -> Result<Done, HostError> {
+        self.on_volume(plan, volume, |host| host.grow_disk(plan, volume, size_bytes, mark))
+    }
+
+    fn ensure_content(&self, plan: &StoragePlan, volume: &str, bytes: &[u8], mark: &Owner) -> Result<Done, HostError> {
+        self.on_volume(plan, volume, |host| host.ensure_content(plan, volume, bytes, mark))
+    }
+
+    fn upload_disk(&self, plan: &StoragePlan, volume: &str, file: &Path, mark: &Owner) -> Result<Done, HostError> {
+        self.on_volume(plan, volume, |host| host.upload_disk(plan, volume, file, mark))
+    }
+
+    fn download_disk(&self, plan: &StoragePlan, volume: &str, to: &mut dyn Write, mark: &Owner) -> Result<(), HostError> {
+        self.on_volume(plan, volume, |host| host.download_disk(plan, volume, to, mark))
+    }
+
+    fn copy_snapshot(&self, _: &StoragePlan, _: &StoragePlan, volume: &str, _: &str, _: &Owner) -> Result<Done, HostError> {
+        Err(needs_local_file(volume))
+    }
+
+    fn snapshot_size(&self, _: &StoragePlan, volume: &str, _: &str) -> Result<SnapshotSize, HostError> {
+        Err(needs_local_file(volume))
+    }
+
+    fn discard_saved_memory(&self, _: &StoragePlan, volume: &str, _: &str, _: &Owner) -> Result<Done, HostError> {
+        Err(needs_local_file(volume))
+    }
+
+    fn remove_volume(&self, plan: &StoragePlan, volume: &str, mark: &Owner) -> Result<Done, HostError> {
+        self.on_volume(plan, volume, |host| host.remove_volume(plan, volume, mark))
+    }
+
+    fn ensure_domain(&self, plan: &DomainPlan, storage: &StoragePlan, node: &NodeName, mark: &Owner) -> Result<Done, HostError> {
+        self.on_domain(plan, |host| host.ensure_domain(plan, storage, node, mark))
+    }
+
+    fn ensure_running(&self, domain: &DomainPlan, mark: &Owner) -> Result<Done, HostError> {
+        self.on_domain(domain, |host| host.ensure_running(domain, mark))
+    }
+
+    fn power_off(&self, domain: &DomainPlan, mark: &Owner) -> Result<Done, HostError> {
+        self.on_domain(domain, |host| host.power_off(domain, mark))
+    }
+
+    fn shutdown(&self, domain: &DomainPlan, mark: &Owner) -> Result<Done, HostError> {
+        self.on_domain(domain, |host| host.shutdown(domain, mark))
+    }
+
+    fn suspend(&self, domain: &DomainPlan, mark: &Owner) -> Result<Done, HostError> {
+        self.on_domain(domain, |host| host.suspend(domain, mark))
+    }
+
+    fn resume(&self, domain: &DomainPlan, mark: &Owner) -> Result<Done, HostError> {
+        self.on_domain(domain, |host| host.resume(domain, mark))
+    }
+
+    fn snapshots(&self, domain: &DomainPlan, mark: &Owner) -> Result<Vec<String>, HostError> {
+        self.on_domain(domain, |host| host.snapshots(domain, mark))
+    }
+
+    fn ensure_snapshot(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
+        self.on_domain(domain, |host| host.ensure_snapshot(domain, name, mark))
+    }
+
+    fn adopt_snapshot(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
+        self.on_domain(domain, |host| host.adopt_snapshot(domain, name, mark))
+    }
+
+    fn revert(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
+        self.on_domain(domain, |host| host.revert(domain, name, mark))
+    }
+
+    fn remove_snapshot(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
+        self.on_domain(domain, |host| host.remove_snapshot(domain, name, mark))
+    }
+
+    fn remove_domain(&self, name: &str, uuid: Uuid, mark: &Owner) -> Result<Done, HostError> {
+        self.change_all("remove domain", |host| host.remove_domain(name, uuid, mark))
+    }
+
+    fn resident_bytes(&self, domain: &DomainPlan) -> Result<u64, HostError> {
+        self.on_domain(domain, |host| host.resident_bytes(domain))
+    }
+
+    fn console_tail(&self, storage: &StoragePlan, domain: &DomainPlan, lines: usize) -> Result<String, HostError> {
+        self.on_domain(domain, |host| host.console_tail(storage, domain, lines))
+    }
+
+    fn definitions(&self, mark: &Owner) -> Result<Vec<(String, String)>, HostError> {
+        let (found, _) = self.on_all(|member| member.call(|host| host.definitions(mark)))?;
+        let named = |(host, all): (HostName, Vec<(String, String)>)| {
+            all.into_iter().map(move |(name, xml)| (format!("{host} {name}"), xml))
+        };
+        Ok(found.into_iter().flat_map(named).collect())
+    }
+
+    fn open_console(&self, domain: &DomainPlan, mark: &Owner) -> Result<Arc<dyn Console>, HostError> {
+        self.on_domain(domain, |host| host.open_console(domain, mark))
+    }
+}
+
+fn needs_local_file(volume: &str) -> HostError {
+    HostError::Libvirt { action: "open", kind: "volume", name: volume.to_owned(), reason: "it is on another host".to_owned() }
+}

@@ -1,0 +1,84 @@
+//! Tests KVM on the hosts of a fleet, over SSH. All VMs of a cluster run in the same way, so the weakest host decides.
+
+use super::attempt::Attempt;
+use super::cache::Key;
+use super::{Boot, DEADLINE, MODELS, Verdict, init, try_models};
+use ktcw_clients::libvirt::{HostError, HostFacts, MemberFacts};
+use ktcw_clients::ssh::quote;
+use ktcw_model::spec::HostName;
+use std::path::{Path, PathBuf};
+
+pub fn verdict_without_boot(facts: &HostFacts) -> Option<Verdict> {
+    let (name, _) = facts.members.iter().find(|(_, member)| !member.libvirt.kvm_listed)?;
+    Some(Verdict::Unusable(format!("libvirt on {name} reports no KVM support; is virtualization disabled in its firmware?")))
+}
+
+pub fn cached_verdict(facts: &HostFacts, boot: &Boot, cache_dir: &Path) -> Option<Verdict> {
+    let cached = |(name, member)| Some((name, Key::of_member(member, boot).ok()?.load(cache_dir)?));
+    facts.members.iter().map(cached).collect::<Option<Vec<_>>>().map(weakest)
+}
+
+pub fn probe_all(facts: &HostFacts, boot: &Boot, cache_dir: &Path, status: &dyn Fn(&str)) -> Result<Verdict, HostError> {
+    if let Some(verdict) = cached_verdict(facts, boot, cache_dir) {
+        return Ok(verdict);
+    }
+    status("booting a test VM with KVM on each host");
+    ktcw_clients::hosts::try_in_parallel(&facts.members, |(name, member)| Ok((name, probe(member, boot, cache_dir)?)))
+        .map(weakest)
+}
+
+fn probe(member: &MemberFacts, boot: &Boot, cache_dir: &Path) -> Result<Verdict, HostError> {
+    let key = Key::of_member(member, boot)?;
+    if let Some(verdict) = key.load(cache_dir) {
+        return Ok(verdict);
+    }
+    let scratch = tempfile::tempdir().map_err(|source| HostError::File { path: "temporary directory".to_owned(), source })?;
+    let (shell, action) = (&member.endpoint.shell, "test KVM");
+    let dir = PathBuf::from(shell.run(action, "mktemp --directory --tmpdir ktcw-kvm-test.XXXXXX")?.trim());
+    let upload = |file: &Path, name: &str| {
+        let bytes = std::fs::read(file).map_err(|source| HostError::File { path: file.display().to_string(), source })?;
+        let path = dir.join(name);
+        shell.transfer(action, &format!("cat >{}", quote(&path.to_string_lossy())), &bytes).map(|_| path)
+    };
+    let boot_there = || {
+        let (kernel, initrd) = (upload(boot.kernel, "kernel")?, upload(&init::write(scratch.path(), boot.initrd)?, "initrd")?);
+        let (emulator, remote) = (Path::new(&member.libvirt.emulator), Some(shell));
+        let attempt = Attempt { emulator, kernel: &kernel, initrd: &initrd, args: boot.args, deadline: DEADLINE, remote };
+        try_models(&attempt, &key, cache_dir, &|_| ())
+    };
+    let verdict = boot_there();
+    let removed = shell.run(action, &format!("cd {} && rm -f kernel initrd && rmdir \"$PWD\"", quote(&dir.to_string_lossy())));
+    if removed.is_err() {
+        // The host may have gone down during the boot, and then the verdict says nothing about KVM.
+        key.forget(cache_dir);
+    }
+    removed.and(verdict)
+}
+
+/// The first host without KVM, or else the CPU model that all hosts can use.
+fn weakest(verdicts: Vec<(&HostName, Verdict)>) -> Verdict {
+    let mut position = 0;
+    for (host, verdict) in verdicts {
+        match verdict {
+            Verdict::Boots(cpu) => position = position.max(MODELS.iter().position(|model| *model == cpu).unwrap_or(0)),
+            Verdict::Unusable(why) | Verdict::Unverified(why) | Verdict::Forbidden(why) => {
+                return Verdict::Unusable(format!("{host}: {why}"));
+            }
+        }
+    }
+    Verdict::Boots(MODELS[position])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ktcw_model::plan::{CpuModel, samples::host};
+
+    #[test]
+    fn the_weakest_host_decides() {
+        let (a, b) = (host("a"), host("b"));
+        let best = || (&a, Verdict::Boots(CpuModel::HostPassthrough));
+        assert_eq!(weakest(vec![(&b, Verdict::Boots(CpuModel::Nehalem)), best()]), Verdict::Boots(CpuModel::Nehalem));
+        assert_eq!(weakest(vec![best(), (&b, Verdict::Unusable("no".to_owned()))]), Verdict::Unusable("b: no".to_owned()));
+    }
+}

@@ -1,0 +1,224 @@
+//! `ktcw-vm host add`: pins a host's SSH key, checks the host, and records it if it can run VMs. For a known host it repeats the checks.
+
+use super::registry::{self, Registry};
+use crate::doctor::Finding;
+use crate::env::Env;
+use crate::error::OpError;
+use crate::preflight::{self, Refusal};
+use crate::reason::Reason;
+use crate::{apply, session};
+use ktcw_clients::hosts::links::{self, Endpoint};
+use ktcw_clients::hosts::{self, HostEntry, HostKey, Shell, SshUri, overlay};
+use ktcw_clients::libvirt::fleet::Member;
+use ktcw_clients::libvirt::{HostError, MemberFacts, ObservedHost};
+use ktcw_model::plan::overlay::overlay_mtu;
+use ktcw_model::spec::HostName;
+use ktcw_state::ClusterDir;
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::sync::Arc;
+
+/// For a known host, options that are not set keep their values.
+#[derive(Debug, Clone)]
+pub struct AddRequest {
+    pub name: HostName,
+    pub uri: Option<SshUri>,
+    /// The fingerprint that the host's key must have. Replaces the question.
+    pub fingerprint: Option<String>,
+    pub address: Option<Ipv4Addr>,
+    pub zone: Option<HostName>,
+    pub power_off: Option<String>,
+    pub power_on: Option<String>,
+}
+
+/// Returns the results of all checks. The host is recorded unless one of them is a missing requirement.
+pub async fn add(env: &Env, request: &AddRequest) -> Result<Vec<Finding>, OpError> {
+    let (name, registry) = (&request.name, Registry::load(&env.state_dir)?);
+    let known = registry.find(name);
+    let Some(uri) = request.uri.as_ref().or(known.map(|known| &known.uri)) else {
+        return Err(OpError::usage(format!("host {name} is new, so its URI is needed"))
+            .hint(format!("ktcw-vm host add {name} qemu+ssh://root@{name}/system")));
+    };
+    // Other commands must not use the key before it is accepted.
+    let scratch = tempfile::tempdir_in(registry::ensure_ssh_dir(&env.state_dir)?).map_err(OpError::failed)?;
+    let try_ssh = |error: HostError| OpError::from(error).hint(format!("this must work without a password: ssh {}", uri.login()));
+    let host_key = uri.fetch_key(name, scratch.path()).map_err(try_ssh)?;
+    accept_key(env, request, known, &host_key)?;
+    let mut entry = HostEntry {
+        name: name.clone(),
+        uri: uri.clone(),
+        host_key,
+        address: Ipv4Addr::UNSPECIFIED,
+        zone: request.zone.clone().or_else(|| known?.zone.clone()),
+        power_off: request.power_off.clone().or_else(|| known?.power_off.clone()),
+        power_on: request.power_on.clone().or_else(|| known?.power_on.clone()),
+        drained: false,
+    };
+    registry::write_ssh_files(&entry, scratch.path())?;
+    let reached_at = entry.shell(scratch.path()).server_address().map_err(try_ssh)?;
+    // An address that was given with --address stays, as long as SSH takes the same way.
+    let kept = known.filter(|_| request.uri.is_none()).map(|known| known.address);
+    entry.address = check_address(&registry, name, request.address.or(kept).or(reached_at.parse().ok()))?;
+
+    let findings = examine(env, &entry, scratch.path())?;
+    if findings.iter().all(|finding| finding.ok || finding.optional) {
+        Registry::edit(&env.state_dir, |registry| registry.put(entry.clone()))?;
+        remove_leftovers(env, Arc::new(env.member(&entry)?)).await?;
+    }
+    Ok(findings)
+}
+
+/// A changed key needs `--fingerprint`, so that neither `--yes` nor habit accepts an impostor.
+fn accept_key(env: &Env, request: &AddRequest, known: Option<&HostEntry>, key: &HostKey) -> Result<(), OpError> {
+    let (name, seen) = (&request.name, key.fingerprint());
+    let compare = format!("ssh-keygen -lf {}", key.file());
+    let refused = |message: String| OpError::host(message).reason(Reason::HostKeyChanged).left("No changes were made.");
+    match (&request.fingerprint, known) {
+        (Some(expected), _) if *expected == seen => Ok(()),
+        (Some(expected), _) => Err(refused(format!("the SSH host key of {name} is {seen}, not {expected}"))
+            .hint(format!("to see the right one, run on {name}: {compare}"))),
+        (None, Some(known)) if known.host_key == *key => Ok(()),
+        (None, Some(known)) => {
+            let uri = request.uri.as_ref().map(|uri| format!(" '{uri}'")).unwrap_or_default();
+            Err(refused(format!("the SSH host key of {name} has changed from {} to {seen}", known.host_key.fingerprint()))
+                .hint(format!("if `{compare}` on {name} shows the new one: ktcw-vm host add {name}{uri} --fingerprint {seen}")))
+        }
+        (None, None) => {
+            env.status(&format!("the SSH host key of {name} is {seen}\nto compare it, run on {name}: {compare}"));
+            match env.frontend.assumes_yes() || env.frontend.confirm("trust this key?")? {
+                true => Ok(()),
+                false => Err(OpError::failed("the host was not added")),
+            }
+        }
+    }
+}
+
+/// Refuses an address that other hosts cannot send to, or that another host has: two names for one host would fake a failure domain.
+fn check_address(registry: &Registry, name: &HostName, address: Option<Ipv4Addr>) -> Result<Ipv4Addr, OpError> {
+    let Some(address) = address.filter(|address| !address.is_loopback() && !address.is_unspecified()) else {
+        return Err(OpError::usage(format!("could not find the IPv4 address at which other computers reach {name}"))
+            .hint("add --address with that address"));
+    };
+    match registry.hosts.iter().find(|other| other.name != *name && other.address == address) {
+        None => Ok(address),
+        Some(other) => Err(OpError::usage(format!("{address} is already the address of host {}", other.name))
+            .reason(Reason::AlreadyExists)
+            .hint("ktcw-vm host list")),
+    }
+}
+
+/// `ssh_dir` has the entry's files for `ssh`.
+fn examine(env: &Env, entry: &HostEntry, ssh_dir: &Path) -> Result<Vec<Finding>, OpError> {
+    let member = env.member_in(entry, ssh_dir)?;
+    let missing = |refusal: Refusal| Finding::missing(refusal.about.as_str(), refusal.message, refusal.hint);
+    let system = match hosts::inspect(&member.shell) {
+        Ok(system) => system,
+        Err(error) => return Ok(vec![Finding::missing("root", error.to_string(), error.hint().unwrap_or_default())]),
+    };
+    let mut findings = vec![Finding::ok("ssh", format!("{} at {}, with root privileges", entry.uri.login(), entry.address))];
+    findings.extend(preflight::hosts::system_refusals(&system, false).into_iter().map(missing));
+    if findings.len() > 1 {
+        return Ok(findings);
+    }
+    let facts = match member.facts() {
+        Ok(facts) => facts,
+        Err(error) => {
+            let solution =
+                "sudo systemctl enable --now libvirtd; a user other than root also needs: sudo usermod -aG libvirt $USER";
+            let message = error.outage().map_or_else(|| error.to_string(), |outage| outage.detail);
+            findings.push(Finding::missing("libvirt", message, solution));
+            return Ok(findings);
+        }
+    };
+    let libvirt = &facts.libvirt;
+    findings.push(match preflight::hosts::version_refusal(libvirt) {
+        None => Finding::ok("libvirt", format!("{}, with QEMU {}", libvirt.libvirt_version, libvirt.qemu_version)),
+        Some(refusal) => missing(refusal),
+    });
+    findings.push(match libvirt.kvm_listed {
+        true => Finding::ok("kvm", "available; `up` tests it with the cluster's kernel"),
+        false => {
+            Finding::note("kvm", "not available, so clusters on this host are emulated", "enable virtualization in the firmware")
+        }
+    });
+    let disk = facts.system.free_disk_mib.map_or_else(String::new, |free| format!(", {free} MiB of disk space"));
+    findings.push(Finding::ok("free", format!("{} of {} MiB of memory{disk}", libvirt.free_memory_mib, libvirt.memory_mib)));
+    findings.push(match preflight::hosts::clock_problem(&facts.system) {
+        None => Finding::ok("clock", "agrees with this computer's"),
+        Some(problem) => Finding::note("clock", problem, preflight::hosts::SET_CLOCK),
+    });
+    findings.extend(network(&facts)?);
+    Ok(findings)
+}
+
+/// The path between this computer and the host. `up` checks the paths between the hosts.
+fn network(facts: &MemberFacts) -> Result<Vec<Finding>, OpError> {
+    let Some(address) = links::own_address(&[facts.endpoint.address])? else {
+        return Ok(vec![Finding::ok("network", "this host is this computer")]);
+    };
+    if let Some(refusal) = preflight::hosts::own_programs(false) {
+        return Ok(vec![Finding::missing("network", refusal.message, refusal.hint)]);
+    }
+    let path = links::path_mtu(&[facts.endpoint.clone(), Endpoint { shell: Shell::Local, address }])?;
+    let mut findings = vec![Finding::ok("network", format!("MTU {path}, so VMs get an MTU of {}", overlay_mtu(path, false)))];
+    // Only a note: an encrypted cluster uses another port.
+    let blocked = preflight::firewall::between_hosts(facts, &[address], overlay::VXLAN_PORT);
+    findings.extend(blocked.map(|obstacle| Finding::note("firewall", obstacle.refusal.message, obstacle.refusal.hint)));
+    Ok(findings)
+}
+
+/// Whether a host has VMs, a network or a pool of the cluster.
+pub(super) fn has_parts_of(seen: &ObservedHost, dir: &ClusterDir) -> bool {
+    let mark = session::mark(dir);
+    let (domains, networks) = (seen.domains.iter().map(|domain| &domain.mark), seen.networks.iter().map(|network| &network.mark));
+    domains.chain(networks).chain(seen.pools.iter().map(|pool| &pool.mark)).flatten().any(|theirs| mark.owns(theirs))
+}
+
+/// A host that was removed as lost may come back with VMs that have been replaced since.
+async fn remove_leftovers(env: &Env, member: Arc<Member>) -> Result<(), OpError> {
+    let (name, seen) = (member.name(), member.call(|host| host.observe())?);
+    for dir in registry::placed_clusters(&env.state_dir)? {
+        if registry::uses_host(&dir, name) || !has_parts_of(&seen, &dir) {
+            continue;
+        }
+        let question = format!("cluster {} has replaced its VMs on {name}; delete the old ones and their disks?", dir.name());
+        if env.frontend.assumes_yes() || env.frontend.confirm(&question)? {
+            apply::remove_from_member(member.clone(), &session::mark(&dir), &|text: &str| env.status(text)).await?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::samples;
+    use ktcw_clients::libvirt::fake::entry;
+    use ktcw_model::plan::samples::host;
+    use ktcw_model::spec::ClusterName;
+
+    #[test]
+    fn only_its_fingerprint_accepts_a_changed_key() {
+        let env = samples::env(Path::new("/state"), &ClusterName::parse("lab").expect("a name"));
+        let env = Env { frontend: Arc::new(samples::Silent::answering(true)), ..env };
+        let (known, other) = (entry("a", 1), HostKey::try_from("ssh-ed25519 BBBB".to_owned()).expect("a key"));
+        let accept = |fingerprint, known, key| {
+            let (name, uri, address, zone) = (host("a"), None, None, None);
+            let request = AddRequest { name, uri, fingerprint, address, zone, power_off: None, power_on: None };
+            accept_key(&env, &request, known, key).map_err(|error| error.reason)
+        };
+        assert_eq!(accept(None, None, &other), Ok(()));
+        assert_eq!(accept(None, Some(&known), &known.host_key), Ok(()));
+        assert_eq!(accept(None, Some(&known), &other), Err(Some(Reason::HostKeyChanged)));
+        assert_eq!(accept(Some(other.fingerprint()), Some(&known), &other), Ok(()));
+        assert_eq!(accept(Some(known.host_key.fingerprint()), None, &other), Err(Some(Reason::HostKeyChanged)));
+    }
+
+    #[test]
+    fn a_host_needs_an_address_of_its_own() {
+        let registry = Registry { hosts: vec![entry("a", 1)] };
+        let is_accepted = |name, address: [u8; 4]| check_address(&registry, &host(name), Some(address.into())).is_ok();
+        assert!(is_accepted("a", [192, 0, 2, 1]) && is_accepted("b", [192, 0, 2, 2]));
+        assert!(!is_accepted("b", [192, 0, 2, 1]) && !is_accepted("b", [127, 0, 0, 1]));
+    }
+}

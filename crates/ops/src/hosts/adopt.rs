@@ -1,0 +1,95 @@
+//! `ktcw-vm adopt`: restores a cluster's directory from the copies on its hosts, and connects this computer to its network.
+
+use super::registry::Registry;
+use super::state_copy::{StateCopy, parse_key};
+use crate::env::Env;
+use crate::error::OpError;
+use crate::preflight;
+use crate::reason::Reason;
+use crate::session::Session;
+use age::pq::Identity;
+use jiff::Timestamp;
+use ktcw_clients::hosts::{HostEntry, in_parallel, stored_state};
+use ktcw_clients::libvirt::blocking;
+use ktcw_model::input_file;
+use ktcw_model::secret::Secret;
+use ktcw_model::spec::HostName;
+use ktcw_state::ClusterDir;
+use serde::Serialize;
+use std::path::Path;
+
+#[derive(Debug, Serialize)]
+pub struct Adopted {
+    /// When the newest copy was made.
+    pub stored: Timestamp,
+    /// The hosts that this computer did not know.
+    pub added_hosts: Vec<HostName>,
+}
+
+/// Adopts the cluster of `env`. At least one of its hosts must have been added.
+pub async fn adopt(env: &Env, key_file: &Path) -> Result<Adopted, OpError> {
+    let name = &env.cluster;
+    if ClusterDir::exists(&env.state_dir, name) {
+        return Err(OpError::usage(format!("cluster {name} already exists on this computer"))
+            .reason(Reason::AlreadyExists)
+            .hint(format!("to connect to its network again: ktcw-vm start -c {name}")));
+    }
+    let bad_key = |why: String| OpError::usage(format!("--key: {}: {why}", key_file.display()));
+    let key = input_file::read_text(key_file, 64 << 10).map(Secret::from).map_err(|error| bad_key(error.to_string()))?;
+    let identity = parse_key(key.expose()).map_err(bad_key)?;
+    let known = Registry::load(&env.state_dir)?;
+    let mut copy = newest(env, &identity, &known.hosts)?;
+    let unknown =
+        |copy: &StateCopy| copy.registry.hosts.iter().filter(|entry| known.find(&entry.name).is_none()).cloned().collect();
+    // A known host may have missed the last changes.
+    let others: Vec<HostEntry> = unknown(&copy);
+    if let Some(newer) = newest(env, &identity, &others).ok().filter(|other| other.stored > copy.stored) {
+        copy = newer;
+    }
+    let added: Vec<HostEntry> = unknown(&copy);
+    Registry::edit(&env.state_dir, |registry| added.iter().cloned().for_each(|entry| registry.put(entry)))?;
+    ClusterDir::from_portable_files(&env.state_dir, name, &copy.files)?;
+    connect(env).await.map_err(|error| {
+        let hint =
+            format!("{}then: ktcw-vm start -c {name}", error.hint.as_ref().map_or_else(String::new, |hint| format!("{hint}; ")));
+        error.left(format!("Cluster {name} is adopted, but this computer is not connected to its network.")).hint(hint)
+    })?;
+    Ok(Adopted { stored: copy.stored, added_hosts: added.into_iter().map(|entry| entry.name).collect() })
+}
+
+/// The newest copy on these hosts that the key decrypts. Reports the hosts that could not be used.
+fn newest(env: &Env, identity: &Identity, hosts: &[HostEntry]) -> Result<StateCopy, OpError> {
+    let members = hosts.iter().map(|entry| env.member(entry)).collect::<Result<Vec<_>, _>>()?;
+    let (mut copies, mut errors) = (Vec::new(), Vec::new());
+    for (member, read) in members.iter().zip(in_parallel(&members, |member| stored_state::read_all(&member.shell, &env.cluster)))
+    {
+        let on_host = |error: OpError| OpError { message: format!("host {}: {}", member.name(), error.message), ..error };
+        match read {
+            Err(error) => errors.push(OpError::from(error)),
+            Ok(all) => all.iter().for_each(|bytes| match StateCopy::decrypt(identity, bytes) {
+                Ok(copy) => copies.push(copy),
+                Err(error) => errors.push(on_host(error)),
+            }),
+        }
+    }
+    let newest = copies.into_iter().max_by_key(|copy| copy.stored);
+    let last = if newest.is_none() { errors.pop() } else { None };
+    errors.iter().for_each(|error| env.status(&format!("warning: {}", error.message)));
+    newest.ok_or_else(|| {
+        last.unwrap_or_else(|| {
+            OpError::usage(format!("no added host has the state of a cluster named {}", env.cluster))
+                .reason(Reason::NotFound)
+                .hint("add one of the cluster's hosts with ktcw-vm host add; -c selects another cluster")
+        })
+    })
+}
+
+/// The hosts then accept the packets of this computer instead of the previous one's.
+async fn connect(env: &Env) -> Result<(), OpError> {
+    let (session, _lock) = Session::open(env)?.lock("adopt", |_| Ok(()))?;
+    let (host, plan, mark) = (env.connect_to_reachable(&session.dir)?, session.plan.clone(), session.mark());
+    let encrypt = plan.network.overlay.as_ref().is_some_and(|overlay| overlay.encrypt);
+    preflight::refuse(preflight::hosts::own_programs(encrypt).as_slice())?;
+    blocking(move || host.ensure_network(&plan.network, &mark)).await?;
+    Ok(())
+}

@@ -1,0 +1,108 @@
+//! Simulated physical hosts, named nuc1, nuc2 and so on. `setup/test-hosts.sh` creates them.
+
+use crate::rig::{JSON, Ran, Rig, artefacts, command, program};
+use std::collections::BTreeMap;
+
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/setup/test-hosts.sh");
+pub const THREE: [&str; 2] = ["--hosts", "nuc1,nuc2,nuc3"];
+
+/// Dropping it removes the hosts, and all that this computer knows about them.
+pub struct Lan {
+    dir: String,
+    pub hosts: Vec<String>,
+}
+
+impl Lan {
+    /// Boots the hosts and adds them, with commands for their power.
+    pub fn of(count: usize) -> Lan {
+        // `setup/e2e.sh` removes the hosts in this directory if the test is killed.
+        let dir = artefacts().with_file_name("e2e").join("hosts").display().to_string();
+        let lan = Lan { dir, hosts: (1..=count).map(|number| format!("nuc{number}")).collect() };
+        let shared = &lan;
+        std::thread::scope(|scope| {
+            for host in &shared.hosts {
+                scope.spawn(move || {
+                    shared.act("power-on", host);
+                    let power = |verb| format!("'{SCRIPT}' '{}' {verb} {}", shared.dir, number(host));
+                    let (off, on) = (power("power-off"), power("power-on"));
+                    program(&["host", "add", host, &shared.uri(host), "--power-off", &off, "--power-on", &on, "--yes"]).exits(0);
+                });
+            }
+        });
+        lan
+    }
+
+    pub fn uri(&self, host: &str) -> String {
+        format!("qemu+ssh://root@10.99.0.1{}/system?keyfile={}/key", number(host), self.dir)
+    }
+
+    /// `power-off`, `unplug` or another verb of the script.
+    #[track_caller]
+    pub fn act(&self, verb: &str, host: &str) {
+        command(SCRIPT, &[&self.dir, verb, number(host)]).exits(0);
+    }
+
+    /// The output of a shell command on a host, which must succeed.
+    #[track_caller]
+    pub fn on(&self, host: &str, line: &str) -> String {
+        command(SCRIPT, &[&self.dir, "exec", number(host), "bash", "-ec", line]).exits(0).out.trim().to_owned()
+    }
+
+    /// The names of the host's VMs. `filter`: an option of `virsh list`.
+    pub fn vms(&self, host: &str, filter: &str) -> Vec<String> {
+        self.on(host, &format!("virsh -q -c qemu:///system list --name {filter}")).split_whitespace().map(str::to_owned).collect()
+    }
+
+    /// What the host has in libvirt, on disk, among its interfaces and in its packet filter.
+    pub fn contents(&self, host: &str) -> String {
+        let libvirt = "for list in list net-list pool-list; do virsh -q -c qemu:///system $list --all --name; done";
+        let files = "find /var/lib/libvirt/{images,dnsmasq,ktcw-vm} -mindepth 1 2>/dev/null || true";
+        let network = "ip -brief link | cut -d ' ' -f 1; nft list tables | grep ktcw || true";
+        self.on(host, &[libvirt, files, network].join("\n")).split_whitespace().collect::<Vec<_>>().join("\n")
+    }
+
+    /// The contents of every host, and the interfaces and packet filter of this computer.
+    pub fn all_contents(&self) -> BTreeMap<String, String> {
+        let own = command("bash", &["-c", "ip -brief link | cut -d ' ' -f 1 | grep -v ^lan; nft list tables | grep ktcw"]).out;
+        self.hosts.iter().map(|host| (host.clone(), self.contents(host))).chain([("this computer".to_owned(), own)]).collect()
+    }
+}
+
+impl Drop for Lan {
+    fn drop(&mut self) {
+        command(SCRIPT, &[&self.dir, "remove"]);
+        let state = std::path::PathBuf::from(std::env::var_os("XDG_STATE_HOME").expect("set by setup/e2e.sh"));
+        let _ = std::fs::remove_file(state.join("ktcw-vm/hosts.toml"));
+    }
+}
+
+fn number(host: &str) -> &str {
+    host.trim_start_matches("nuc")
+}
+
+/// `ktcw-vm host <words> --yes --format json`
+pub fn host_command(words: &[&str]) -> Ran {
+    program(&[&["host"], words, &["--yes"], &JSON].concat())
+}
+
+/// The host of every node, according to `status`.
+pub fn placement(rig: &Rig) -> BTreeMap<String, String> {
+    let text = |value: &serde_json::Value| value.as_str().expect("text").to_owned();
+    rig.status()["nodes"].as_array().expect("nodes").iter().map(|node| (text(&node["name"]), text(&node["host"]))).collect()
+}
+
+/// Asserts that a pod has this MTU, and that its largest packets reach the pods of all other workers.
+#[track_caller]
+pub fn full_size_packets_pass(rig: &Rig, mtu: u16) {
+    let pods = rig.run(&["kubectl", "-n", "ktcw-system", "get", "pods", "-l", "app=witness", "-o", "json"]).exits(0).json();
+    let pods = pods["items"].as_array().expect("pods");
+    let addresses: Vec<&str> = pods.iter().map(|pod| pod["status"]["podIP"].as_str().expect("an address")).collect();
+    assert!(addresses.len() > 1, "{addresses:?}");
+    let script = format!(
+        "set -e; in_pod=\"nsenter --net --target $(pgrep -xn httpd)\"; $in_pod ip -o link show dev eth0 | grep -o 'mtu [0-9]*'
+        for address in {}; do $in_pod ping -q -c 1 -w 20 -M do -s {} $address >&2; done",
+        addresses.join(" "),
+        mtu - 28
+    );
+    assert_eq!(rig.on(pods[0]["spec"]["nodeName"].as_str().expect("a node"), &script), format!("mtu {mtu}"));
+}
