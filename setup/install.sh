@@ -48,7 +48,7 @@ e2e   cmd:docker-registry                   docker-registry
 e2e   cmd:skopeo                            skopeo
 e2e   cmd:sshd                              openssh-server
 e2e   cmd:wg                                wireguard-tools
-e2e   cmd:wireguard-go,wireguard            wireguard-go
+e2e   cmd:wireguard-go                      wireguard-go
 browser cmd:chromium,chromium-browser,google-chrome chromium
 ci    cmd:sshd                              openssh-server
 TABLE

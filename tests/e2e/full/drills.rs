@@ -55,7 +55,8 @@ fn every_drill_of_the_catalogue_passes() {
         );
         step(&row);
         table.push_str(&format!("{row}\n"));
-        if run["result"] == "pass" {
+        // `full::hosts` runs the drills that need several hosts.
+        if run["result"] == "pass" || (run["result"].is_null() && name.starts_with("host-")) {
             continue;
         }
         // A crash excuses only the run in which it happened.

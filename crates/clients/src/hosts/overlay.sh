@@ -15,10 +15,8 @@ create_tunnel() {
   if ! has "$tunnel" " alias "; then
     require_root
     if ! exists "$tunnel" && ! ip link add "$tunnel" type wireguard 2>/dev/null; then
-      # Debian names the program `wireguard`.
-      program=$(command -v wireguard-go wireguard | head -n 1) || true
-      [ -n "$program" ] || { echo "the kernel has no WireGuard, and wireguard-go is not installed" >&2 && exit 1; }
-      setsid "$program" "$tunnel" </dev/null >/dev/null 2>&1
+      command -v wireguard-go >/dev/null || { echo "the kernel has no WireGuard, and wireguard-go is not installed" >&2 && exit 1; }
+      setsid wireguard-go "$tunnel" </dev/null >/dev/null 2>&1
     fi
     wg genkey | wg set "$tunnel" private-key /dev/stdin listen-port "$2"
     ip address replace "$1" dev "$tunnel"

@@ -78,7 +78,7 @@ mod tests {
         let worker = plan.workers().nth(1).expect("a worker");
         assert_eq!(worker.domain.host, Some(samples::host("b")));
         let network = user_data::preview(worker, &plan.network, &[]).expect("YAML").network_config;
-        assert!(network.contains("via: 192.168.77.3") && network.contains("mtu: 1450"), "{network}");
+        assert!(network.contains("via: \"192.168.77.3\"") && network.contains("mtu: 1450"), "{network}");
         assert_eq!(file(worker, "resolv.conf"), "nameserver 192.168.77.3\n");
         assert!(file(worker, "kubelet.container").contains("topology.kubernetes.io/zone=shelf"));
         let cni: serde_json::Value = serde_json::from_str(file(worker, ".conflist")).expect("JSON");
