@@ -40,14 +40,16 @@ new_key() {
   ssh-keygen -q -t ed25519 -N '' -C '' -f "$home/host_key"
 }
 
-# Runs in a new UTS namespace. The SSH server has a high priority because a real host has processors of its own, and answers in time.
+# Runs in a new UTS namespace. A real host has processors of its own, and answers in time however busy the others are. So the SSH server
+# gets a high priority, and a key exchange that costs little.
 boot() {
   hostname "$name"
   private start
   mkdir -p /run/sshd /run/wireguard
   private exec mount -t tmpfs tmpfs /run/wireguard
   private exec nice -n -10 "$(command -v sshd)" -f /dev/null -h "$home/host_key" -E "$home/sshd.log" -o PidFile=none \
-    -o "AuthorizedKeysFile=$dir/key.pub" -o StrictModes=no -o UsePAM=no -o PasswordAuthentication=no -o MaxStartups=100
+    -o "AuthorizedKeysFile=$dir/key.pub" -o StrictModes=no -o UsePAM=no -o PasswordAuthentication=no -o MaxStartups=100 \
+    -o KexAlgorithms=curve25519-sha256
 }
 
 power_on() {

@@ -16,15 +16,18 @@ pub async fn run(global: &Global, command: &HostCommand) -> Result<u8, OpError> 
         HostCommand::Add(args) => add(global, &env, args).await,
         HostCommand::List => list(global, &env),
         HostCommand::Drain(HostDrain { name: host, to, force, allow_unsafe_placement: allow_unsafe }) => {
-            let code = evacuate(global, &env, &Evacuation { host: host.clone(), lost: false, to, force, allow_unsafe }).await?;
+            let request = Evacuation { hosts: vec![host.clone()], lost: false, to, force, allow_unsafe };
+            let code = evacuate(global, &env, &request).await?;
             print_done(global, "drained", &host);
             Ok(code)
         }
-        HostCommand::Remove(HostRemove { name: host, lost, to, allow_unsafe_placement: allow_unsafe }) => {
-            let request = Evacuation { host: host.clone(), lost, to, force: false, allow_unsafe };
+        HostCommand::Remove(HostRemove { names: hosts, lost, to, allow_unsafe_placement: allow_unsafe }) => {
+            let request = Evacuation { hosts, lost, to, force: false, allow_unsafe };
             let code = if lost { evacuate(global, &env, &request).await? } else { exit::OK };
-            evacuate::forget(&env, &host)?;
-            print_done(global, "removed", &host);
+            for host in &request.hosts {
+                evacuate::forget(&env, host)?;
+                print_done(global, "removed", host);
+            }
             Ok(code)
         }
     }

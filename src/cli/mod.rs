@@ -38,7 +38,7 @@ mod up;
 mod upgrade;
 mod verify;
 
-use args::{Cli, ImageCommand, SnapshotCommand, Verb};
+use args::{CertsCommand, Cli, DrillCommand, ImageCommand, LabCommand, SnapshotCommand, Verb};
 use clap::Parser;
 use ktcw_ops::OpError;
 use ktcw_ops::fork::namespace;
@@ -85,7 +85,11 @@ fn run(cli: &Cli) -> Result<u8, OpError> {
 fn may_change_state(verb: &Verb) -> bool {
     match verb {
         Verb::Upgrade(_) | Verb::Stop(_) | Verb::Start(_) | Verb::Pause(_) | Verb::Resume(_) | Verb::Node(_) => true,
-        Verb::Snapshot(_) | Verb::Drill(_) | Verb::Tour(_) | Verb::Lab(_) | Verb::Certs(_) => true,
+        Verb::Tour(_) => true,
+        Verb::Snapshot(args) => !matches!(args.command, SnapshotCommand::List(_)),
+        Verb::Drill(args) => matches!(args.command, DrillCommand::Run(_) | DrillCommand::Repair),
+        Verb::Lab(args) => matches!(args.command, LabCommand::Start(_) | LabCommand::Check | LabCommand::Reset(_)),
+        Verb::Certs(args) => matches!(args.command, Some(CertsCommand::Renew { .. })),
         Verb::Down(down) => down.keep_golden,
         _ => false,
     }

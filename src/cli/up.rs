@@ -32,12 +32,12 @@ pub async fn run(global: &Global, up: &Up) -> Result<u8, OpError> {
     }
     // Lock now: the settings above were read from this cluster, and connecting to libvirt can take a while.
     let existing = existing.map(|dir| dir.lock(Command::Up.words()).map(|lock| (dir, lock))).transpose()?;
-    let (env, is_new) = (&env, existing.is_none());
+    let env = &env;
     let work = |events| async move { create_or_update(env, &request, existing, &events).await };
     let result = shown(global, &spec.name, up.timings, work).await;
     if spec.placement.is_some() {
         state_copy::store_after_command(env);
-        if let Some(key) = state_copy::recovery_key(env).filter(|_| is_new) {
+        if let Some(key) = state_copy::recovery_key(env).filter(|_| result.is_ok()) {
             render::status(&format!(
                 "\nIf this computer fails, `ktcw-vm adopt` needs a copy of {}. Keep one elsewhere.",
                 key.display()

@@ -16,7 +16,7 @@ fn a_cluster_survives_the_loss_of_a_host() {
     let (lan, rig) = (Lan::of(3), Rig::native("spread"));
     let before = lan.all_contents();
     let _guard = Remove(&rig);
-    let up = rig.up(&[&THREE[..], &["--etcd", "3", "--workers", "3"]].concat()).exits(0);
+    let up = rig.up(&[&THREE[..], &["--etcd", "3", "--workers", "3", "--addons", "none"]].concat()).exits(0);
     step(&format!("up took {:.0} s", up.took.as_secs_f64()));
 
     let placed = placement(&rig);
@@ -141,8 +141,14 @@ fn obstacles_on_a_host_are_named_and_can_be_overcome() {
     up(Reason::Unreachable).mentions("nuc1");
     rig.refuses(&["down", "--yes"], Reason::Unreachable).mentions("ktcw-vm down -c obstacles");
     assert_eq!(lan.contents("nuc2"), before["nuc2"], "`down` cleans up the hosts that it reaches");
+    rig.refuses(&["start"], Reason::Unfinished);
+    host_command(&["remove", "nuc1", "--lost"]).exits(0);
+    rig.run(&["down", "--yes"]).exits(0);
+
+    step("the host comes back");
     lan.act("plug", "nuc1");
     command("ip", &["neighbour", "flush", "dev", "lan"]).exits(0);
-    rig.run(&["down", "--yes"]).exits(0);
+    assert!(lan.contents("nuc1").contains(rig.cluster));
+    host_command(&["add", "nuc1", &lan.uri("nuc1")]).exits(0);
     assert_eq!(lan.all_contents(), before);
 }

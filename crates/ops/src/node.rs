@@ -86,6 +86,10 @@ pub async fn prepare_removal(env: &Env, args: RemoveRequest) -> Result<Removal, 
     if let Some(cost) = node_change_warning(&session.dir, args.verify)? {
         env.status(&cost);
     }
+    let placement = next.settled().placement.filter(|_| args.node.role() == Role::Controller);
+    if let Some(zone) = placement.and_then(|placement| placement.unsafe_zone()) {
+        env.status(&format!("warning: {zone}"));
+    }
     let question = format!("remove {} from cluster {name} and delete its VM and disks?", args.node);
     if !env.frontend.assumes_yes() {
         env.frontend.can_ask(&question)?;

@@ -110,6 +110,8 @@ impl Command {
 /// Something about a cluster that keeps some commands from running.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Condition {
+    /// `down` could not reach all hosts. New etcd members on the others would have the identity of those that are left.
+    PartlyDeleted,
     /// Shut down with `down --keep-golden`, and not restored since.
     GoldenOnly,
     /// A fork that is being created, or whose command was killed.
@@ -146,7 +148,7 @@ fn refuses(condition: &Condition, command: Command) -> bool {
     use Command as C;
     match condition {
         Condition::GoldenOnly => !matches!(command, C::Up | C::Fork | C::RestoreSnapshot | C::DownKeepGolden | C::Down),
-        Condition::InterruptedFork => command != C::Down,
+        Condition::PartlyDeleted | Condition::InterruptedFork => command != C::Down,
         Condition::InterruptedImport => !matches!(command, C::Import | C::Down),
         Condition::InterruptedRestore(_) => !matches!(command, C::RestoreSnapshot | C::DownKeepGolden | C::Down),
         Condition::InterruptedLabReset(_) => !matches!(command, C::StartLab | C::ResetLab | C::DownKeepGolden | C::Down),
@@ -283,7 +285,11 @@ pub fn check(command: Command, dir: &ClusterDir) -> Result<(), OpError> {
     // An unreadable lab record must not block commands that do not depend on labs.
     let depends = open_restore(&history).is_some() || refuses(&Condition::OpenLab(Refused::None), command);
     let lab_records = if depends { crate::lab::record::load_lab_records(dir)? } else { LabRecords::default() };
-    allowed(command, &ClusterState::recorded(&history, &lab_records)?, dir.name().as_str())
+    let mut state = ClusterState::recorded(&history, &lab_records)?;
+    if dir.spec().placement.is_some() && is_being_deleted(&history) {
+        state.0.insert(0, Condition::PartlyDeleted);
+    }
+    allowed(command, &state, dir.name().as_str())
 }
 
 /// Refuses a command that needs machines in another state.
@@ -299,7 +305,8 @@ impl Condition {
     fn reason(&self) -> Reason {
         match self {
             Condition::GoldenOnly => Reason::GoldenOnly,
-            Condition::InterruptedFork
+            Condition::PartlyDeleted
+            | Condition::InterruptedFork
             | Condition::InterruptedImport
             | Condition::InterruptedRestore(_)
             | Condition::InterruptedLabReset(_)
@@ -318,6 +325,7 @@ impl Condition {
         let are =
             |state: &dyn std::fmt::Display| format!("the VMs of cluster {cluster} are {state}; all of them must be running");
         match self {
+            Condition::PartlyDeleted => format!("cluster {cluster} is partly deleted"),
             Condition::GoldenOnly => format!("cluster {cluster} was deleted except for its golden snapshot"),
             Condition::InterruptedFork => {
                 format!("fork {cluster} is incomplete")
@@ -344,6 +352,7 @@ impl Condition {
             Condition::GoldenOnly => {
                 format!("ktcw-vm up -c {cluster} restores it; ktcw-vm down -c {cluster} deletes the snapshot too")
             }
+            Condition::PartlyDeleted => format!("ktcw-vm down -c {cluster} finishes it"),
             Condition::InterruptedFork => format!("ktcw-vm down -c {cluster}, then fork again"),
             Condition::InterruptedImport => format!("ktcw-vm snapshot import FILE -c {cluster} finishes it"),
             Condition::InterruptedRestore(snapshot) | Condition::InterruptedEtcdRestore(snapshot) => {
@@ -401,9 +410,10 @@ pub fn markdown() -> String {
 }
 
 /// One condition of each kind, with its name in the documentation.
-fn samples() -> [(&'static str, Condition); 13] {
+fn samples() -> [(&'static str, Condition); 14] {
     let one = || "one".to_owned();
     [
+        ("deleted on some hosts", Condition::PartlyDeleted),
         ("only the golden snapshot is left", Condition::GoldenOnly),
         ("interrupted fork", Condition::InterruptedFork),
         ("interrupted import", Condition::InterruptedImport),
@@ -418,6 +428,11 @@ fn samples() -> [(&'static str, Condition); 13] {
         ("VMs down unexpectedly", Condition::PartlyRunning(ClusterPower::Mixed("2 running, 1 off".to_owned()))),
         ("nodes that you stopped", Condition::StoppedNodes { nodes: vec![one()], all_paused: false }),
     ]
+}
+
+/// Whether `down` has begun to delete the cluster.
+pub fn is_being_deleted(history: &History) -> bool {
+    history.is_unfinished(&ClusterStep::RemoveCluster.into())
 }
 
 /// Whether the creation of a fork has not finished: its disks may be empty, or its VMs may have the original's keys.

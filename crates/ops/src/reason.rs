@@ -28,6 +28,8 @@ pub enum Reason {
     Unreachable,
     /// A host's SSH key is not the expected one.
     HostKeyChanged,
+    /// Another computer manages the cluster now.
+    Adopted,
     /// The cluster is in another libvirt than the one that was named.
     OtherLibvirt,
     /// A version is not published, or cannot be downloaded.

@@ -66,6 +66,9 @@ pub fn kept_image(old: &Plan, seen: &ObservedHost, events: &Events) -> Result<Op
 /// Whether libvirt has all image volumes. Assumed for an inactive pool, which does not list its volumes; they are checked again
 /// after the pool is activated.
 fn uploaded(storage: &StoragePlan, seen: &ObservedHost) -> bool {
+    if !seen.members.is_empty() {
+        return seen.members.values().all(|seen| uploaded(storage, seen));
+    }
     let (name, uuid) = (&storage.image_pool, storage.image_pool_uuid);
     if seen.pools.iter().any(|pool| pool.name == *name && pool.uuid == uuid && !pool.active) {
         return true;

@@ -27,6 +27,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 #[derive(Debug, Serialize)]
 pub struct Status {
@@ -113,8 +114,9 @@ pub struct EtcdStatus {
 /// Timeout for each answer. On a busy host a healthy machine may need several seconds.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// How much longer to wait once a host has timed out, which takes 3 s. API servers may stall for half a minute after losing a host.
-const AFTER_AN_OUTAGE: Duration = Duration::from_millis(1200);
+/// The timeout for all answers if a host is unreachable, which takes up to 3 s to find out. API servers may stall for half a minute
+/// after losing a host.
+const TIMEOUT_IN_AN_OUTAGE: Duration = Duration::from_millis(4300);
 
 pub const WORKER: &str = "worker";
 
@@ -128,7 +130,7 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
 
     // Do not wait for machines that are off or paused. Other hosts may take seconds to time out, so their VMs are asked meanwhile.
     let (known, power) = watch::channel(None::<Power>);
-    let asker = &Asker { power, asks_early: host.fleet().is_some() };
+    let asker = &Asker { power, asks_early: host.fleet().is_some(), began: Instant::now() };
     let observed = async move {
         let seen = blocking(move || host.observe()).await?;
         known.send_replace(Some(Power::of(plan, &seen)));
@@ -137,7 +139,7 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
     let (guests, api, vip) = (&*guests, &api, plan.network.vip);
     let nodes = join_all(plan.nodes.iter().map(|node| async move {
         let answer = asker.ask_if(|power| power.is_running(&node.name), ask(node, vip, guests, timeout)).await;
-        answer.unwrap_or_else(|| (NodeStatus::of(node), Some(false)))
+        answer.unwrap_or_else(|| (NodeStatus::of(node), None))
     }));
     let leases = join_all(ELECTIONS.map(|name| async move {
         let path = format!("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/{name}");
@@ -172,7 +174,8 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
             warnings.push(format!("{} is low on memory ({memory}); to add more: {resize}", node.name));
         }
         if node.control_plane {
-            holders.push((status.name.as_str(), *holds_vip));
+            let may_run = matches!(status.machine, Some(DomainState::Running | DomainState::Unknown));
+            holders.push((status.name.as_str(), if may_run { *holds_vip } else { Some(false) }));
         }
     }
     let vip_holder = holder_of(&holders);
@@ -200,6 +203,7 @@ struct Asker {
     power: watch::Receiver<Option<Power>>,
     /// Ask before the state is known.
     asks_early: bool,
+    began: Instant,
 }
 
 impl Asker {
@@ -213,7 +217,7 @@ impl Asker {
             answer = &mut question, if self.asks_early => return Some(answer),
         };
         match power.0.iter().any(|(_, state)| *state == Some(DomainState::Unknown)) {
-            true => tokio::time::timeout(AFTER_AN_OUTAGE, question).await.ok(),
+            true => tokio::time::timeout_at(self.began + TIMEOUT_IN_AN_OUTAGE, question).await.ok(),
             false => Some(question.await),
         }
     }

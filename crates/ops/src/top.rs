@@ -12,6 +12,7 @@ use ktcw_clients::etcd::link::Link;
 use ktcw_clients::etcd::{Id, Status};
 use ktcw_clients::kube::objects::{has_vip, lease_identity, ready_condition};
 use ktcw_clients::kube::{Api, ApiError};
+use ktcw_clients::libvirt::DomainState;
 use ktcw_clients::libvirt::{Host, blocking};
 use ktcw_clients::ssh::{Cmd, Guest};
 use ktcw_drill::inject::etcd_cluster::etcd_cluster;
@@ -164,7 +165,7 @@ impl Poller {
         let mut seen = self.seen();
         for (node, shown) in self.plan.nodes.iter().zip(&mut seen.nodes) {
             shown.machine = power.as_ref().map_or_else(|| "?".to_owned(), |power| word(power.get(&node.name)).to_owned());
-            if power.is_some() && !shown.runs() {
+            if !should_poll(shown) {
                 shown.clear_readings();
             }
         }
@@ -247,7 +248,7 @@ impl Poller {
 
 /// Whether to poll a machine: not if it is off or paused, but if its state is unknown.
 fn should_poll(node: &Node) -> bool {
-    node.runs() || node.machine == "?"
+    node.runs() || node.machine == "?" || node.machine == word(Some(DomainState::Unknown))
 }
 
 fn member(status: &Status) -> Etcd {

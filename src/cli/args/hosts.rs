@@ -77,9 +77,9 @@ pub struct HostDrain {
     /// Host to empty; `host add` makes it usable again
     #[arg(value_parser = HostName::parse)]
     pub name: HostName,
-    /// Add this host to the affected clusters first
+    /// Add this host to the affected clusters first; can be repeated
     #[arg(long, value_name = "HOST", value_parser = HostName::parse)]
-    pub to: Option<HostName>,
+    pub to: Vec<HostName>,
     /// Remove workers even if pods or data on them are lost
     #[arg(long)]
     pub force: bool,
@@ -90,15 +90,15 @@ pub struct HostDrain {
 
 #[derive(Debug, Clone, Args)]
 pub struct HostRemove {
-    /// Host to remove
-    #[arg(value_parser = HostName::parse)]
-    pub name: HostName,
+    /// Hosts to remove; name hosts that were lost together in one command
+    #[arg(value_name = "NAME", required = true, value_parser = HostName::parse)]
+    pub names: Vec<HostName>,
     /// The host is off for good: replace its nodes, and give up their data
     #[arg(long)]
     pub lost: bool,
-    /// Add this host to the affected clusters first
+    /// Add this host to the affected clusters first; can be repeated
     #[arg(long, value_name = "HOST", value_parser = HostName::parse, requires = "lost")]
-    pub to: Option<HostName>,
+    pub to: Vec<HostName>,
     /// Accept that afterwards the loss of one host or zone costs etcd its quorum
     #[arg(long, requires = "lost")]
     pub allow_unsafe_placement: bool,

@@ -9,11 +9,14 @@ use ktcw_ops::Reason;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+/// Add-ons would only keep the processors busy.
+const SMALL: [&str; 4] = [THREE[0], THREE[1], "--addons", "none"];
+
 #[test]
 fn every_drill_for_hosts_passes() {
     let (_lan, rig) = (Lan::of(3), Rig::native("drills"));
     let _guard = Remove(&rig);
-    rig.up(&THREE).exits(0);
+    rig.up(&SMALL).exits(0);
     for name in ["host-power-off", "host-isolated", "host-partition", "host-slow-link"] {
         step(&tried(&rig, name, &[]));
     }
@@ -52,7 +55,7 @@ fn another_computer_adopts_the_cluster_and_replaces_a_lost_host() {
     let (lan, rig) = (Lan::of(4), Rig::native("heir"));
     let before = lan.all_contents();
     let _guard = Remove(&rig);
-    rig.up(&THREE).exits(0);
+    rig.up(&SMALL).exits(0);
     put(&rig, "key", "kept");
 
     step("this computer loses everything except the recovery key");
@@ -60,7 +63,8 @@ fn another_computer_adopts_the_cluster_and_replaces_a_lost_host() {
     let key = safe.path().join("recovery.key").display().to_string();
     let bridge = rig.plan()["network"]["bridge"].as_str().expect("a name").to_owned();
     std::fs::copy(state.join("recovery.key"), &key).expect("copied");
-    std::fs::remove_dir_all(&state).expect("deleted");
+    let old_state = safe.path().join("state").display().to_string();
+    command("mv", &[&state.display().to_string(), &old_state]).exits(0);
     command("ip", &["link", "delete", &bridge]).exits(0);
     lan.act("power-off", "nuc1");
     for host in ["nuc2", "nuc4"] {
@@ -68,6 +72,7 @@ fn another_computer_adopts_the_cluster_and_replaces_a_lost_host() {
     }
     rig.run(&["adopt", "--key", &key]).exits(0);
     assert_eq!(rig.status()["unreachable_hosts"]["nuc1"]["cause"], "no-answer");
+    rig.refuses(&["start", "--state-dir", &old_state], Reason::Adopted);
 
     step("nuc1 is lost");
     host_command(&["remove", "nuc1"]).fails_with(Reason::NotRemovable);
@@ -95,7 +100,7 @@ fn an_encrypted_cluster_fits_a_small_mtu() {
     command("ip", &["link", "set", "dev", "lan", "mtu", "1501"]).exits(0);
     let count = "table ip count { chain input { type filter hook input priority -20; iifname eth0 udp dport 4789 counter; }; }";
     lan.on("nuc1", &format!("nft '{count}'"));
-    rig.up(&["--hosts", "nuc1,nuc2", "--etcd", "1", "--encrypt", "--allow-unsafe-placement"]).exits(0);
+    rig.up(&["--hosts", "nuc1,nuc2", "--etcd", "1", "--addons", "none", "--encrypt", "--allow-unsafe-placement"]).exits(0);
     let mtu = rig.plan()["spec"]["placement"]["mtu"].as_u64().expect("an MTU");
     assert!((1300..=1350).contains(&mtu), "{mtu}");
     full_size_packets_pass(&rig, u16::try_from(mtu).expect("small"));
@@ -115,7 +120,7 @@ fn whole_clusters_go_to_the_host_with_the_most_room() {
     let (_lan, rigs) = (Lan::of(2), [Rig::native("pupil1"), Rig::native("pupil2")]);
     let _guards = rigs.each_ref().map(Remove);
     let hosts = rigs.each_ref().map(|rig| {
-        rig.up(&["--place", "whole", "--etcd", "1", "--workers", "1"]).exits(0);
+        rig.up(&["--place", "whole", "--etcd", "1", "--workers", "1", "--addons", "none"]).exits(0);
         placement(rig).into_values().collect::<BTreeSet<String>>()
     });
     assert!(hosts.iter().all(|used| used.len() == 1) && hosts[0] != hosts[1], "{hosts:?}");

@@ -12,11 +12,23 @@ fn path(mark: &Owner) -> String {
     format!("{DIRECTORY}/{}.{}.age", mark.cluster, mark.instance)
 }
 
-/// Replaces the copy atomically. If the connection breaks, the old copy stays.
-pub fn write(shell: &Shell, mark: &Owner, bytes: &[u8]) -> Result<(), HostError> {
-    let (path, length) = (path(mark), bytes.len());
+/// The script that prints how often the cluster had been adopted when its copy was written.
+fn print_adoptions(mark: &Owner) -> String {
+    format!("cat {}.adoptions 2>/dev/null || echo 0", path(mark))
+}
+
+/// How often the cluster has been adopted, as far as this host knows.
+pub fn adoptions(shell: &Shell, mark: &Owner) -> Result<u32, HostError> {
+    Ok(shell.run("read the cluster's state", &print_adoptions(mark))?.trim().parse().unwrap_or(0))
+}
+
+/// Replaces the copy atomically. If the connection breaks, the old copy stays. So does one that has seen more `adoptions`.
+pub fn write(shell: &Shell, mark: &Owner, adoptions: u32, bytes: &[u8]) -> Result<(), HostError> {
+    let (path, length, known) = (path(mark), bytes.len(), print_adoptions(mark));
     let script = format!(
-        "umask 077; mkdir -p {DIRECTORY}; part={path}.$$; trap 'rm -f \"$part\"' EXIT\n\
+        "if [ \"$({known})\" -gt {adoptions} ]; then echo 'another computer has adopted the cluster' >&2; exit 1; fi\n\
+         umask 077; mkdir -p {DIRECTORY}; part={path}.$$; trap 'rm -f \"$part\"' EXIT\n\
+         echo {adoptions} >\"$part\"; mv \"$part\" {path}.adoptions\n\
          cat >\"$part\"; [ \"$(stat -c %s \"$part\")\" = {length} ]; sync \"$part\"; mv \"$part\" {path}; sync {DIRECTORY}"
     );
     shell.transfer("store the cluster's state", &script, bytes).map(drop)

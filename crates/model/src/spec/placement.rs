@@ -201,6 +201,18 @@ impl ClusterSpec {
         spec
     }
 
+    /// Lets a host that is being drained keep the nodes that it still has.
+    pub fn with_drain_cancelled(&self, host: &HostName) -> ClusterSpec {
+        let mut spec = self.clone();
+        if let Some(placement) = &mut spec.placement
+            && let Some(host) = placement.hosts.get_mut(host).filter(|host| host.state == HostState::Draining)
+        {
+            host.state = HostState::Active;
+            placement.size_to_keep.take_if(|_| placement.hosts.values().all(|host| host.state == HostState::Active));
+        }
+        spec
+    }
+
     /// The next change that empties the hosts which are not active. `None`: they are empty, and the cluster has its old size.
     ///
     /// Lost nodes go first, because etcd accepts no new member while another one is unreachable. A node that still works goes

@@ -145,6 +145,8 @@ impl Run {
         events: &Events,
     ) -> Result<(), OpError> {
         let Some(fleet) = self.host.fleet().cloned() else { return Ok(()) };
+        let (hosts, own) = (fleet.clone(), dir.clone());
+        tokio::task::spawn_blocking(move || state_copy::ensure_not_adopted(&own, &hosts)).await.map_err(OpError::failed)??;
         let mut steps = apply::steps(plan, &apply::Inventory::default());
         steps.retain(|step| matches!(step.action, apply::Action::Network | apply::Action::Pools));
         self.run_steps(plan, steps, world, events).await?;

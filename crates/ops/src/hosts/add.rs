@@ -6,13 +6,13 @@ use crate::env::Env;
 use crate::error::OpError;
 use crate::preflight::{self, Refusal};
 use crate::reason::Reason;
-use crate::{apply, session};
+use crate::{apply, preconditions, session};
 use ktcw_clients::hosts::links::{self, Endpoint};
 use ktcw_clients::hosts::{self, HostEntry, HostKey, Shell, SshUri, overlay};
 use ktcw_clients::libvirt::fleet::Member;
-use ktcw_clients::libvirt::{HostError, MemberFacts, ObservedHost};
+use ktcw_clients::libvirt::{HostError, MemberFacts, ObservedHost, Owner};
 use ktcw_model::plan::overlay::overlay_mtu;
-use ktcw_model::spec::HostName;
+use ktcw_model::spec::{HostName, HostState};
 use ktcw_state::ClusterDir;
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -58,10 +58,14 @@ pub async fn add(env: &Env, request: &AddRequest) -> Result<Vec<Finding>, OpErro
     let reached_at = entry.shell(scratch.path()).server_address().map_err(try_ssh)?;
     // An address that was given with --address stays, as long as SSH takes the same way.
     let kept = known.filter(|_| request.uri.is_none()).map(|known| known.address);
-    entry.address = check_address(&registry, name, request.address.or(kept).or(reached_at.parse().ok()))?;
+    entry.address = check_address(&registry, &entry, request.address.or(kept).or(reached_at.parse().ok()))?;
 
-    let findings = examine(env, &entry, scratch.path())?;
+    let mut findings = examine(env, &entry, scratch.path())?;
     if findings.iter().all(|finding| finding.ok || finding.optional) {
+        if known.is_some_and(|known| known.host_key != entry.host_key) {
+            ensure_same_machine(env, &env.member_in(&entry, scratch.path())?)?;
+        }
+        findings.extend(reactivate(env, &entry)?);
         Registry::edit(&env.state_dir, |registry| registry.put(entry.clone()))?;
         remove_leftovers(env, Arc::new(env.member(&entry)?)).await?;
     }
@@ -94,12 +98,15 @@ fn accept_key(env: &Env, request: &AddRequest, known: Option<&HostEntry>, key: &
 }
 
 /// Refuses an address that other hosts cannot send to, or that another host has: two names for one host would fake a failure domain.
-fn check_address(registry: &Registry, name: &HostName, address: Option<Ipv4Addr>) -> Result<Ipv4Addr, OpError> {
+/// An entry with another key is that of an earlier installation, and no longer works.
+fn check_address(registry: &Registry, entry: &HostEntry, address: Option<Ipv4Addr>) -> Result<Ipv4Addr, OpError> {
+    let name = &entry.name;
     let Some(address) = address.filter(|address| !address.is_loopback() && !address.is_unspecified()) else {
         return Err(OpError::usage(format!("could not find the IPv4 address at which other computers reach {name}"))
             .hint("add --address with that address"));
     };
-    match registry.hosts.iter().find(|other| other.name != *name && other.address == address) {
+    match registry.hosts.iter().find(|other| other.name != *name && other.address == address && other.host_key == entry.host_key)
+    {
         None => Ok(address),
         Some(other) => Err(OpError::usage(format!("{address} is already the address of host {}", other.name))
             .reason(Reason::AlreadyExists)
@@ -168,22 +175,57 @@ fn network(facts: &MemberFacts) -> Result<Vec<Finding>, OpError> {
 }
 
 /// Whether a host has VMs, a network or a pool of the cluster.
-pub(super) fn has_parts_of(seen: &ObservedHost, dir: &ClusterDir) -> bool {
-    let mark = session::mark(dir);
+pub(super) fn has_parts_of(seen: &ObservedHost, mark: &Owner) -> bool {
     let (domains, networks) = (seen.domains.iter().map(|domain| &domain.mark), seen.networks.iter().map(|network| &network.mark));
     domains.chain(networks).chain(seen.pools.iter().map(|pool| &pool.mark)).flatten().any(|theirs| mark.owns(theirs))
 }
 
-/// A host that was removed as lost may come back with VMs that have been replaced since.
-async fn remove_leftovers(env: &Env, member: Arc<Member>) -> Result<(), OpError> {
+/// Refuses a reinstalled or different machine under a name that clusters use: they would create empty VMs with the old identities on it.
+fn ensure_same_machine(env: &Env, member: &Member) -> Result<(), OpError> {
     let (name, seen) = (member.name(), member.call(|host| host.observe())?);
     for dir in registry::placed_clusters(&env.state_dir)? {
-        if registry::uses_host(&dir, name) || !has_parts_of(&seen, &dir) {
-            continue;
+        let is_intact = dir.load_plan()?.is_some() && !preconditions::is_being_deleted(&dir.history()?);
+        if is_intact && registry::uses_host(&dir, name) && !has_parts_of(&seen, &session::mark(&dir)) {
+            return Err(OpError::host(format!(
+                "host {name} has a new key, and no longer has its part of cluster {}",
+                dir.name()
+            ))
+            .reason(Reason::HostUnfit)
+            .left("No changes were made.")
+            .hint(format!("if it was reinstalled, add it under a new name, then: ktcw-vm host remove {name} --lost --to NEW")));
         }
-        let question = format!("cluster {} has replaced its VMs on {name}; delete the old ones and their disks?", dir.name());
+    }
+    Ok(())
+}
+
+/// Ends an unfinished `host drain`. Returns a note for each cluster that has the host in another zone.
+fn reactivate(env: &Env, entry: &HostEntry) -> Result<Vec<Finding>, OpError> {
+    let mut notes = Vec::new();
+    for dir in registry::placed_clusters(&env.state_dir)? {
+        let Some(host) = dir.spec().placement.as_ref().and_then(|placement| placement.hosts.get(&entry.name)) else { continue };
+        if host.zone != *entry.zone() {
+            let message = format!("cluster {} keeps the host in zone {}", dir.name(), host.zone);
+            notes.push(Finding::note("zone", message, "the new zone applies to new clusters"));
+        }
+        if host.state == HostState::Draining {
+            let (mut dir, lock) = ClusterDir::open_locked(&env.state_dir, dir.name(), "host add")?;
+            dir.save_spec(&lock, &dir.spec().with_drain_cancelled(&entry.name))?;
+        }
+    }
+    Ok(notes)
+}
+
+/// A host that was removed as lost may come back with VMs that have been replaced or deleted since.
+async fn remove_leftovers(env: &Env, member: Arc<Member>) -> Result<(), OpError> {
+    let (name, clusters) = (member.name(), registry::placed_clusters(&env.state_dir)?);
+    let mut marks = Registry::load(&env.state_dir)?.abandoned;
+    marks.retain(|mark| clusters.iter().all(|dir| dir.instance() != mark.instance));
+    marks.extend(clusters.iter().filter(|dir| !registry::uses_host(dir, name)).map(session::mark));
+    let seen = member.call(|host| host.observe())?;
+    for mark in marks.iter().filter(|mark| has_parts_of(&seen, mark)) {
+        let question = format!("cluster {} no longer uses its VMs on {name}; delete them and their disks?", mark.cluster);
         if env.frontend.assumes_yes() || env.frontend.confirm(&question)? {
-            apply::remove_from_member(member.clone(), &session::mark(&dir), &|text: &str| env.status(text)).await?;
+            apply::remove_from_member(member.clone(), mark, &|text: &str| env.status(text)).await?;
         }
     }
     Ok(())
@@ -216,8 +258,8 @@ mod tests {
 
     #[test]
     fn a_host_needs_an_address_of_its_own() {
-        let registry = Registry { hosts: vec![entry("a", 1)] };
-        let is_accepted = |name, address: [u8; 4]| check_address(&registry, &host(name), Some(address.into())).is_ok();
+        let registry = Registry { hosts: vec![entry("a", 1)], ..Registry::default() };
+        let is_accepted = |name, address: [u8; 4]| check_address(&registry, &entry(name, 9), Some(address.into())).is_ok();
         assert!(is_accepted("a", [192, 0, 2, 1]) && is_accepted("b", [192, 0, 2, 2]));
         assert!(!is_accepted("b", [192, 0, 2, 1]) && !is_accepted("b", [127, 0, 0, 1]));
     }

@@ -1,7 +1,7 @@
 //! `ktcw-vm adopt`: restores a cluster's directory from the copies on its hosts, and connects this computer to its network.
 
 use super::registry::Registry;
-use super::state_copy::{StateCopy, parse_key};
+use super::state_copy::{self, StateCopy, parse_key};
 use crate::env::Env;
 use crate::error::OpError;
 use crate::preflight;
@@ -46,15 +46,30 @@ pub async fn adopt(env: &Env, key_file: &Path) -> Result<Adopted, OpError> {
     if let Some(newer) = newest(env, &identity, &others).ok().filter(|other| other.stored > copy.stored) {
         copy = newer;
     }
+    copy.registry.hosts.iter().try_for_each(|theirs| ensure_same_host(known.find(&theirs.name), theirs))?;
+    copy.count_adoption();
     let added: Vec<HostEntry> = unknown(&copy);
     Registry::edit(&env.state_dir, |registry| added.iter().cloned().for_each(|entry| registry.put(entry)))?;
     ClusterDir::from_portable_files(&env.state_dir, name, &copy.files)?;
+    state_copy::store_after_command(env);
     connect(env).await.map_err(|error| {
         let hint =
             format!("{}then: ktcw-vm start -c {name}", error.hint.as_ref().map_or_else(String::new, |hint| format!("{hint}; ")));
         error.left(format!("Cluster {name} is adopted, but this computer is not connected to its network.")).hint(hint)
     })?;
     Ok(Adopted { stored: copy.stored, added_hosts: added.into_iter().map(|entry| entry.name).collect() })
+}
+
+/// Refuses a name that means another machine on this computer: `start` would create the cluster's VMs a second time there.
+fn ensure_same_host(known: Option<&HostEntry>, theirs: &HostEntry) -> Result<(), OpError> {
+    match known.filter(|known| known.host_key != theirs.host_key && known.address != theirs.address) {
+        None => Ok(()),
+        Some(HostEntry { name, address, .. }) => {
+            Err(OpError::usage(format!("the cluster's host {name} is {}, but here that name means {address}", theirs.address))
+                .reason(Reason::AlreadyExists)
+                .hint(format!("use another --state-dir, or: ktcw-vm host remove {name}")))
+        }
+    }
 }
 
 /// The newest copy on these hosts that the key decrypts. Reports the hosts that could not be used.

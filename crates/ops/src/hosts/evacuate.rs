@@ -16,17 +16,18 @@ use crate::settings::SettingsFiles;
 use crate::snapshot::golden_record;
 use crate::snapshot::saved::node_change_warning;
 use crate::up::{UpRequest, create_or_update};
-use crate::{apply, node};
+use crate::verify::members;
+use crate::{apply, node, resolve};
 use futures::future::join_all;
 use ktcw_drill::inject::log::{JournalLog, open as open_faults};
 use ktcw_drill::model::injector::FaultLog as _;
 use ktcw_model::event::{Event, Events};
 use ktcw_model::plural::counted;
 use ktcw_model::spec::{
-    ClusterName, ClusterSpec, EvacuationError, HostName, HostState, MAX_ETCD, MAX_WORKERS, Move, NodeName, Role,
+    ClusterName, ClusterSpec, EvacuationError, HostName, HostState, MAX_ETCD, MAX_WORKERS, Move, NodeName, Role, quorum,
 };
-use ktcw_model::step::ClusterStep;
 use ktcw_state::{ClusterDir, Lock};
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -35,11 +36,12 @@ const UNCHANGED: &str = "No changes were made.";
 
 #[derive(Debug, Clone)]
 pub struct Evacuation {
-    pub host: HostName,
-    /// The host is off for good: its nodes are dropped without asking them.
+    /// Hosts that were lost together must be named together, because every move needs all other hosts.
+    pub hosts: Vec<HostName>,
+    /// The hosts are off for good: their nodes are dropped without asking them.
     pub lost: bool,
-    /// A host that the clusters should use from now on.
-    pub to: Option<HostName>,
+    /// Hosts that the clusters should use from now on.
+    pub to: Vec<HostName>,
     /// Remove workers even if data or pods exist only there.
     pub force: bool,
     pub allow_unsafe: bool,
@@ -50,29 +52,38 @@ impl Evacuation {
         if self.lost { "host remove" } else { "host drain" }
     }
 
+    /// `nuc1, nuc2`
+    fn names(&self) -> String {
+        self.hosts.iter().map(HostName::as_str).collect::<Vec<_>>().join(", ")
+    }
+
     /// The cluster's specification at the start of the evacuation.
     fn begun(&self, env: &Env, dir: &ClusterDir) -> Result<ClusterSpec, OpError> {
-        let mut spec = dir.spec().with_host_state(&self.host, if self.lost { HostState::Lost } else { HostState::Draining });
-        if let (Some(to), Some(placement)) = (&self.to, &mut spec.placement) {
-            place::join(env, dir, placement, to)?;
+        let state = if self.lost { HostState::Lost } else { HostState::Draining };
+        let mut spec = self.hosts.iter().fold(dir.spec().clone(), |spec, host| spec.with_host_state(host, state));
+        if let Some(placement) = spec.placement.as_mut().filter(|_| !is_being_deleted(dir).unwrap_or(false)) {
+            self.to.iter().try_for_each(|to| place::join(env, dir, placement, to))?;
         }
         Ok(spec)
     }
 }
 
-/// Checks that every cluster can leave the host, asks the user, and marks the host as drained. Returns the clusters to evacuate.
+/// Checks that every cluster can leave the hosts, asks the user, and marks the hosts as drained. Returns the clusters to evacuate.
 pub async fn prepare(env: &Env, request: &Evacuation) -> Result<Vec<ClusterName>, OpError> {
-    let (host, registry) = (&request.host, Registry::load(&env.state_dir)?);
-    let member = env.member(registry.get(host)?)?;
-    if request.to.as_ref() == Some(host) {
-        return Err(OpError::usage("--to must name another host"));
-    }
+    let (names, registry) = (request.names(), Registry::load(&env.state_dir)?);
     let mut clusters = registry::placed_clusters(&env.state_dir)?;
-    clusters.retain(|dir| registry::uses_host(dir, host));
-    if request.lost && clusters.iter().any(|dir| !is_lost_in(dir, host)) && member.libvirt().is_ok() {
-        return Err(OpError::usage(format!("host {host} answers, so it is not lost"))
-            .left(UNCHANGED)
-            .hint(format!("ktcw-vm host drain {host}")));
+    clusters.retain(|dir| request.hosts.iter().any(|host| registry::uses_host(dir, host)));
+    for host in &request.hosts {
+        let member = env.member(registry.get(host)?)?;
+        if request.to.contains(host) {
+            return Err(OpError::usage("--to must name another host"));
+        }
+        let is_in_use = clusters.iter().any(|dir| registry::uses_host(dir, host) && !is_lost_in(dir, host));
+        if request.lost && is_in_use && member.libvirt().is_ok() {
+            return Err(OpError::usage(format!("host {host} answers, so it is not lost"))
+                .left(UNCHANGED)
+                .hint(format!("ktcw-vm host drain {host}")));
+        }
     }
     let mut nodes = 0;
     for dir in &clusters {
@@ -80,19 +91,24 @@ pub async fn prepare(env: &Env, request: &Evacuation) -> Result<Vec<ClusterName>
             nodes += check(&env.of(dir.name()), dir, request).await?;
         }
     }
+    let nodes = counted(nodes, "node");
     let question = match request.lost {
-        true => {
-            format!("is {host} switched off for good? Its {} will be replaced, and their data is lost", counted(nodes, "node"))
-        }
-        false => format!("replace {} on {host} with new nodes on other hosts?", counted(nodes, "node")),
+        true => format!("give up {names}, and replace {nodes} without their data? Only agree if the power there is off"),
+        false => format!("replace {nodes} on {names} with new nodes on other hosts?"),
     };
     if !clusters.is_empty() && !env.frontend.assumes_yes() && !env.frontend.confirm(&question)? {
-        return Err(OpError::failed(format!("host {host} was not changed")));
+        return Err(OpError::failed(UNCHANGED));
     }
     Registry::edit(&env.state_dir, |registry| {
-        registry.hosts.iter_mut().filter(|entry| entry.name == *host).for_each(|entry| entry.drained = true);
+        registry.hosts.iter_mut().filter(|entry| request.hosts.contains(&entry.name)).for_each(|entry| entry.drained = true);
+        let new = clusters.iter().map(session::mark).filter(|mark| request.lost && !registry.abandoned.contains(mark));
+        registry.abandoned.extend(new.collect::<Vec<_>>());
     })?;
     Ok(clusters.iter().map(|dir| dir.name().clone()).collect())
+}
+
+fn is_lost(spec: &ClusterSpec, node: &NodeName) -> bool {
+    spec.placement.as_ref().is_some_and(|placement| placement.is_lost(node))
 }
 
 fn is_lost_in(dir: &ClusterDir, host: &HostName) -> bool {
@@ -101,30 +117,54 @@ fn is_lost_in(dir: &ClusterDir, host: &HostName) -> bool {
 }
 
 fn is_being_deleted(dir: &ClusterDir) -> Result<bool, OpError> {
-    Ok(dir.history()?.is_unfinished(&ClusterStep::RemoveCluster.into()))
+    Ok(preconditions::is_being_deleted(&dir.history()?))
 }
 
 /// Refuses an evacuation that cannot be finished, or that loses data or the tolerance of a failure. Returns the number of nodes.
 async fn check(env: &Env, dir: &ClusterDir, request: &Evacuation) -> Result<usize, OpError> {
-    let (host, cluster, spec) = (&request.host, dir.name(), request.begun(env, dir)?);
-    preconditions::check(Command::RemoveNode, dir)?;
+    let (cluster, spec) = (dir.name(), request.begun(env, dir)?);
+    let delete = format!("to delete the cluster: ktcw-vm down -c {cluster}, then repeat this command");
+    let or_delete = |error: OpError| match (&error.hint, request.lost) {
+        (Some(hint), true) => OpError { hint: Some(format!("{hint}; if that needs the lost host, then {delete}")), ..error },
+        _ => error,
+    };
+    preconditions::check(Command::RemoveNode, dir).map_err(or_delete)?;
     let Some(placement) = &spec.placement else { return Ok(0) };
-    let nodes: Vec<&NodeName> = placement.nodes_on(host).collect();
-    let delete = format!("to delete the cluster: ktcw-vm down -c {cluster}");
-    let end = spec.after_all_moves(&place::unallocated(env, &env.fleet(placement)?)?).map_err(|why| {
-        let hint = if why == EvacuationError::NoOtherHost { format!("name a new host with --to; {delete}") } else { delete };
-        OpError::usage(format!("cluster {cluster} cannot leave {host}: {why}"))
-            .reason(Reason::NotRemovable)
-            .left(UNCHANGED)
-            .hint(hint)
+    let nodes: Vec<&NodeName> = request.hosts.iter().flat_map(|host| placement.nodes_on(host)).collect();
+    let unallocated = place::unallocated(env, &env.fleet(placement)?).map_err(|error| match error.reason {
+        Some(Reason::Unreachable) if request.lost => {
+            error.hint("switch that host on; if it is lost too, add its name to this command")
+        }
+        _ => error,
     })?;
+    let cannot_leave = |why: &dyn Display, reason| {
+        OpError::usage(format!("cluster {cluster} cannot leave {}: {why}", request.names())).reason(reason).left(UNCHANGED)
+    };
+    let end = spec.after_all_moves(&unallocated).map_err(|why| {
+        let other_host = if why == EvacuationError::NoOtherHost { "name a new host with --to; " } else { "" };
+        cannot_leave(&why, Reason::NotRemovable).hint(format!("{other_host}{delete}"))
+    })?;
+    if dir.load_plan()?.is_none() {
+        return Err(cannot_leave(&"its creation has not begun", Reason::Unfinished).hint(delete));
+    }
+    let session = Session::open(env)?;
+    // A lost host is fenced off for good, even if it has the only members that could restore the quorum.
+    let (answered, _) = members(&session.plan, &session.keyring, &*session.guests()?).await;
+    let needed = quorum(session.plan.controllers().count());
+    if answered.len() < needed {
+        let why = format!("etcd needs {needed} members for any change, but has {}", answered.len());
+        return Err(cannot_leave(&why, Reason::NotRunning).hint(format!("ktcw-vm start -c {cluster}; {delete}")));
+    }
+    if !request.to.is_empty() && resolve::cached_files(&session.plan).is_none() {
+        return Err(cannot_leave(&"a new host needs its VM image, which this computer lacks", Reason::NotFound)
+            .hint("ktcw-vm image build, with the version of ktcw-vm that created the cluster"));
+    }
     if !request.allow_unsafe && nodes.iter().any(|node| node.role() == Role::Controller) {
         place::ensure_safe(&end.without_emptied_hosts(), "name a host in another zone with --to")?;
     }
     if end.control_planes < spec.control_planes && end.control_planes < end.etcd {
         env.status(&format!("cluster {cluster} will have only {}", counted(end.control_planes.into(), "control plane")));
     }
-    let session = Session::open(env)?;
     if request.lost {
         ensure_silent(&session, &nodes).await?;
     }
@@ -166,12 +206,11 @@ pub fn begin(env: &Env, request: &Evacuation) -> Result<bool, OpError> {
 
 /// A drill whose host never came back cannot be repaired.
 fn forget_faults_of_lost_nodes(dir: &ClusterDir, lock: &Lock, request: &Evacuation) -> Result<(), OpError> {
-    let is_lost = |node: &NodeName| dir.spec().placement.as_ref().is_some_and(|placement| placement.is_lost(node));
     let (journal, history) = dir.journal(lock, ktcw_state::random_id(), request.words())?;
     let log = JournalLog { journal: Arc::new(journal), path: dir.journal_path() };
     for fault in open_faults(&history).map_err(OpError::failed)? {
         let nodes: Vec<&NodeName> = fault.repair.iter().flat_map(|act| act.nodes()).collect();
-        if !nodes.is_empty() && nodes.into_iter().all(is_lost) {
+        if !nodes.is_empty() && nodes.into_iter().all(|node| is_lost(dir.spec(), node)) {
             log.clear(&fault.run).map_err(OpError::failed)?;
         }
     }
@@ -181,9 +220,9 @@ fn forget_faults_of_lost_nodes(dir: &ClusterDir, lock: &Lock, request: &Evacuati
 /// Makes all moves in the cluster of `env`, deletes what it has left on the host, and verifies it.
 pub async fn finish(env: &Env, request: &Evacuation, events: &Events) -> Result<Outcome, OpError> {
     moves(env, request, events).await.map_err(|error| {
-        let again = format!("to continue, repeat the command `{} {}`", request.words(), request.host);
+        let again = format!("to continue, repeat `{}`", request.words());
         let hint = error.hint.as_ref().map_or_else(|| again.clone(), |hint| format!("{again}; {hint}"));
-        error.left(format!("Cluster {} has not left {} yet.", env.cluster, request.host)).hint(hint)
+        error.left(format!("Cluster {} has not left {} yet.", env.cluster, request.names())).hint(hint)
     })
 }
 
@@ -193,6 +232,11 @@ async fn moves(env: &Env, request: &Evacuation, events: &Events) -> Result<Outco
         let (dir, lock) = ClusterDir::open_locked(&env.state_dir, &env.cluster, request.words())?;
         let spec = dir.spec().clone();
         let outcome = match spec.next_move() {
+            // etcd accepts no new member while another one is unreachable. The node is added again later.
+            Some(Move::Remove(lost)) if is_lost(&spec, &lost) && spec.membership.joining.is_some() => {
+                let node = spec.membership.joining.clone().unwrap_or(lost);
+                node::remove_confirmed(env, lock, RemoveRequest { node, force: true, verify: false }, events).await
+            }
             _ if spec.membership.is_changing() => update(env, (dir, lock), &spec, false, events).await,
             Some(Move::Add(role)) => {
                 let larger = spec.with_one_more(role).map_err(OpError::failed)?;
@@ -205,9 +249,8 @@ async fn moves(env: &Env, request: &Evacuation, events: &Events) -> Result<Outco
             }
             Some(Move::Remove(node)) => {
                 note(format!("removing {node}"));
-                let is_lost = spec.placement.as_ref().is_some_and(|placement| placement.is_lost(&node));
-                node::remove_confirmed(env, lock, RemoveRequest { node, force: request.force || is_lost, verify: false }, events)
-                    .await
+                let force = request.force || is_lost(&spec, &node);
+                node::remove_confirmed(env, lock, RemoveRequest { node, force, verify: false }, events).await
             }
             None => {
                 remove_remains(env, &dir, &note).await?;

@@ -4,8 +4,8 @@ use super::add::has_parts_of;
 use super::registry::{self, Registry};
 use crate::env::Env;
 use crate::error::OpError;
-use crate::preflight;
 use crate::reason::Reason;
+use crate::{preflight, session};
 use ktcw_clients::hosts::{HostEntry, links};
 use ktcw_clients::libvirt::{DomainState, Fleet, Host as _, ObservedDomain, ObservedHost};
 use ktcw_model::plan::overlay::overlay_mtu;
@@ -113,7 +113,7 @@ pub(super) fn join(env: &Env, dir: &ClusterDir, placement: &mut Placement, name:
     let registry = Registry::load(&env.state_dir)?;
     let entry = available(&registry, name)?;
     // They would have the names and addresses of their replacements.
-    if has_parts_of(&env.member(entry)?.call(|host| host.observe())?, dir) {
+    if has_parts_of(&env.member(entry)?.call(|host| host.observe())?, &session::mark(dir)) {
         return Err(OpError::host(format!("host {name} still has old VMs or disks of cluster {}", dir.name()))
             .reason(Reason::HostUnfit)
             .hint(format!("to delete them: ktcw-vm host add {name}")));

@@ -4,6 +4,7 @@
 use crate::error::OpError;
 use crate::reason::Reason;
 use ktcw_clients::hosts::HostEntry;
+use ktcw_clients::libvirt::Owner;
 use ktcw_model::secret::Secret;
 use ktcw_model::spec::HostName;
 use ktcw_model::suggest::did_you_mean;
@@ -18,6 +19,9 @@ const FILE: &str = "hosts.toml";
 pub struct Registry {
     #[serde(default, rename = "host")]
     pub hosts: Vec<HostEntry>,
+    /// Clusters that have given up a host as lost. Their VMs are still on it if it comes back, even after `down`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub abandoned: Vec<Owner>,
 }
 
 impl Registry {

@@ -7,7 +7,7 @@ use super::registry::Registry;
 use crate::env::Env;
 use crate::error::OpError;
 use crate::reason::Reason;
-use crate::session;
+use crate::{preconditions, session};
 use age::pq::{Identity, Recipient};
 use age::secrecy::ExposeSecret as _;
 use jiff::Timestamp;
@@ -27,6 +27,8 @@ const KEY: &str = "recovery.key";
 const RECIPIENT: &str = "recovery.pub";
 /// In the cluster's directory: the digest of the last copy that all hosts have received.
 const STORED_DIGEST: &str = "stored-on-hosts";
+/// In the cluster's directory: how often it has been adopted. The hosts know the number too, and so notice an outdated directory.
+const ADOPTIONS: &str = "adoptions.json";
 /// Entries of the archive that are not files of the cluster.
 const HOSTS: &str = "hosts.toml";
 const TIME: &str = "time";
@@ -69,6 +71,14 @@ impl StateCopy {
         let registry = Registry::parse(&text(HOSTS)).map_err(|why| damaged(&why))?;
         let stored = text(TIME).parse().map_err(|error| damaged(&error))?;
         Ok(StateCopy { stored, registry, files })
+    }
+
+    fn adoptions(&self) -> u32 {
+        self.files.get(Path::new(ADOPTIONS)).and_then(|bytes| serde_json::from_slice(bytes).ok()).unwrap_or(0)
+    }
+
+    pub fn count_adoption(&mut self) {
+        self.files.insert(ADOPTIONS.into(), (self.adoptions() + 1).to_string().into_bytes());
     }
 
     /// Changes with everything except the time.
@@ -121,6 +131,20 @@ pub fn recovery_key(env: &Env) -> Option<PathBuf> {
     (files::read_text(&public).ok()?.trim() == identity.to_public().to_string()).then_some(key)
 }
 
+/// Refuses a cluster that another computer has adopted: this directory may still have nodes that were removed since.
+pub fn ensure_not_adopted(dir: &ClusterDir, fleet: &Fleet) -> Result<(), OpError> {
+    let own = files::read_text(&dir.path().join(ADOPTIONS)).ok().and_then(|text| text.parse().ok()).unwrap_or(0);
+    let mark = session::mark(dir);
+    let (known, _) = fleet.on_all(|member| stored_state::adoptions(&member.shell, &mark))?;
+    if known.values().all(|adoptions| *adoptions <= own) {
+        return Ok(());
+    }
+    Err(OpError::usage(format!("another computer has adopted cluster {}", dir.name()))
+        .reason(Reason::Adopted)
+        .left("The cluster was not changed.")
+        .hint(format!("to take it back, delete {}, then: ktcw-vm adopt -c {} --key FILE", dir.path().display(), dir.name())))
+}
+
 /// Updates the copies on all hosts, unless they are up to date. Returns a warning for each failure: the cluster itself works.
 pub fn store(env: &Env, dir: &ClusterDir, fleet: &Fleet) -> Vec<String> {
     let failures = try_store(env, dir, fleet).unwrap_or_else(|error| vec![error.message]);
@@ -129,14 +153,14 @@ pub fn store(env: &Env, dir: &ClusterDir, fleet: &Fleet) -> Vec<String> {
 
 fn try_store(env: &Env, dir: &ClusterDir, fleet: &Fleet) -> Result<Vec<String>, OpError> {
     let recipient = ensure_recipient(env, dir)?;
-    let registry = Registry { hosts: fleet.members().iter().map(|member| member.entry.clone()).collect() };
+    let registry = Registry { hosts: fleet.members().iter().map(|member| member.entry.clone()).collect(), ..Registry::default() };
     let copy = StateCopy { stored: env.systems.now(), registry, files: dir.portable_files()? };
     let (record, digest) = (dir.path().join(STORED_DIGEST), copy.digest());
     if files::read_text(&record).is_ok_and(|stored| stored == digest) {
         return Ok(Vec::new());
     }
     let (encrypted, mark) = (copy.encrypt(&recipient).map_err(OpError::failed)?, session::mark(dir));
-    let results = in_parallel(fleet.members(), |member| stored_state::write(&member.shell, &mark, &encrypted));
+    let results = in_parallel(fleet.members(), |member| stored_state::write(&member.shell, &mark, copy.adoptions(), &encrypted));
     let failures: Vec<String> = results.into_iter().filter_map(|result| Some(result.err()?.to_string())).collect();
     if failures.is_empty() {
         files::write_atomic(&record, digest.as_bytes(), SECRET).map_err(StoreError::from)?;
@@ -149,7 +173,11 @@ pub fn store_after_command(env: &Env) {
     let Ok(dir) = ClusterDir::open(&env.state_dir, &env.cluster) else { return };
     // Without a plan, nothing was created on the hosts.
     let placement = dir.spec().placement.as_ref().filter(|_| dir.load_plan().is_ok_and(|plan| plan.is_some()));
-    if let Some(Ok(fleet)) = placement.map(|placement| env.fleet(placement)) {
+    // A command that holds the lock stores the state when it ends.
+    if let Some(Ok(fleet)) = placement.map(|placement| env.fleet(placement))
+        && let Ok(_lock) = dir.lock("store the state on the hosts")
+        && dir.history().is_ok_and(|history| !preconditions::is_being_deleted(&history))
+    {
         store(env, &dir, &fleet).iter().for_each(|warning| env.status(warning));
     }
 }
@@ -170,7 +198,7 @@ mod tests {
         let (env, dir) = (samples::env(old.path(), &plan.cluster), samples::cluster_dir(old.path(), &plan));
         dir.save_report("large.json", b"{}").expect("saved");
         let recipient = ensure_recipient(&env, &dir).expect("a key");
-        let registry = Registry { hosts: vec![entry("a", 1)] };
+        let registry = Registry { hosts: vec![entry("a", 1)], ..Registry::default() };
         let copy = StateCopy { stored: Timestamp::UNIX_EPOCH, registry, files: dir.portable_files().expect("files") };
         assert!(copy.files.keys().all(|path| !path.starts_with("reports") && !path.ends_with("lock")));
         let mut encrypted = copy.encrypt(&recipient).expect("encrypted");

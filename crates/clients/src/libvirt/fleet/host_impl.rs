@@ -82,6 +82,11 @@ impl Host for Fleet {
     fn ensure_network(&self, plan: &NetworkPlan, mark: &Owner) -> Result<Done, HostError> {
         let overlay =
             plan.overlay.as_ref().ok_or_else(|| HostError::Missing { kind: "the hosts of", name: plan.name.clone() })?;
+        let own_endpoint = self.own_endpoint()?;
+        // If this computer has become one of the hosts, its VXLAN device has the name that the bridge needs.
+        if own_endpoint.is_none() {
+            overlay::remove(&Shell::Local, mark)?;
+        }
         let ensure = || self.on_all(|member| member.call(|host| host.ensure_network(&plan.on_host(member.name()), mark)));
         let (bridges, _) = tracked_call("ensure network", &self.label, CALL_TIMEOUT, ensure)?;
         let hosts = self.members.iter().map(|member| Peer {
@@ -90,7 +95,7 @@ impl Host for Fleet {
             reachable: bridges.contains_key(member.name()),
         });
         let own = |endpoint: Endpoint| Peer { endpoint, inner_address: plan.gateway, reachable: true };
-        let peers: Vec<Peer> = hosts.chain(self.own_endpoint()?.map(own)).collect();
+        let peers: Vec<Peer> = hosts.chain(own_endpoint.map(own)).collect();
         let connected = overlay::ensure(plan, overlay, &peers, mark)?;
         Ok(any_changed(bridges.into_values().chain([connected])))
     }
