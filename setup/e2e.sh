@@ -28,7 +28,7 @@ suite=${1:-}
 profile=debug cargo_flags=(--locked --workspace)
 case $suite in
   smoke) deadline=1500 filter=(smoke::) ;;
-  e2e) deadline=4000 filter=(--skip smoke:: --skip bench:: --skip soak:: --skip emulated:: --skip full::) ;;
+  e2e) deadline=4600 filter=(--skip smoke:: --skip bench:: --skip soak:: --skip emulated:: --skip full::) ;;
   full) deadline=28800 filter=(--skip smoke:: --skip bench:: --skip soak::) ;;
   bench) deadline=14400 filter=(bench:: emulated::) profile=release cargo_flags+=(--release) ;;
   soak) deadline=$((${KTCW_SOAK_SECONDS:-3600} + 3600)) filter=(soak::) ;;

@@ -57,7 +57,7 @@ impl Lan {
     pub fn contents(&self, host: &str) -> String {
         let libvirt = "for list in list net-list pool-list; do virsh -q -c qemu:///system $list --all --name; done";
         let files = "find /var/lib/libvirt/{images,dnsmasq,ktcw-vm} -mindepth 1 2>/dev/null || true";
-        let network = "ip -brief link | cut -d ' ' -f 1; nft list tables | grep ktcw || true";
+        let network = "ls /sys/class/net; nft list tables | grep ktcw || true";
         self.on(host, &[libvirt, files, network].join("\n")).split_whitespace().collect::<Vec<_>>().join("\n")
     }
 

@@ -95,9 +95,8 @@ fn an_encrypted_cluster_fits_a_small_mtu() {
     let (lan, rig) = (Lan::of(2), Rig::native("secret"));
     let before = lan.all_contents();
     let _guard = Remove(&rig);
-    // Only the switch's port has the smaller MTU, so it drops large packets without an error.
-    command("ip", &["link", "set", "dev", "lan-nuc2", "mtu", "1456"]).exits(0);
-    command("ip", &["link", "set", "dev", "lan", "mtu", "1501"]).exits(0);
+    // The other computers keep 1500, and get no error for a packet that is too large.
+    lan.on("nuc2", "ip link set dev eth0 mtu 1456");
     let count = "table ip count { chain input { type filter hook input priority -20; iifname eth0 udp dport 4789 counter; }; }";
     lan.on("nuc1", &format!("nft '{count}'"));
     rig.up(&["--hosts", "nuc1,nuc2", "--etcd", "1", "--addons", "none", "--encrypt", "--allow-unsafe-placement"]).exits(0);
@@ -109,6 +108,7 @@ fn an_encrypted_cluster_fits_a_small_mtu() {
     step("a rebooted host has a new key");
     lan.act("power-off", "nuc2");
     lan.act("power-on", "nuc2");
+    lan.on("nuc2", "ip link set dev eth0 mtu 1456");
     rig.run(&["start"]).exits(0);
     healthy(&rig);
     rig.run(&["down", "--yes"]).exits(0);

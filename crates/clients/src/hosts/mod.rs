@@ -43,6 +43,11 @@ impl HostEntry {
     }
 }
 
+/// Deletes the default directory of the storage pools if it is empty. libvirt creates it with the first pool, but does not delete it.
+pub fn remove_empty_pool_root(shell: &Shell) -> Result<(), HostError> {
+    shell.run("delete an empty directory", "rmdir /var/lib/libvirt/images/ktcw 2>/dev/null || true").map(drop)
+}
+
 /// Runs `work` for all items at once, each on its own thread. Returns the results in the order of the items.
 pub fn in_parallel<I: Send, T: Send>(items: impl IntoIterator<Item = I>, work: impl Fn(I) -> T + Sync) -> Vec<T> {
     std::thread::scope(|scope| {

@@ -200,7 +200,9 @@ impl Cause {
             (Cause::Login, "it refuses the SSH login")
         } else if let Some(line) = of_ssh("ssh: ").filter(|_| !mentions(&["virt-ssh-helper"])) {
             (Cause::NoAnswer, line.trim_end_matches(": Connection reset by peer").trim_end_matches(": Input/output error"))
-        } else if mentions(&["timed out", "not responding", "Connection closed", "Connection reset by 1"]) {
+        } else if message.trim().is_empty()
+            || mentions(&["timed out", "not responding", "Connection closed", "Connection reset by 1"])
+        {
             (Cause::NoAnswer, "the SSH connection timed out or was closed")
         } else {
             (Cause::Libvirt, message)
@@ -259,6 +261,7 @@ mod tests {
             cause("Cannot recv data: ssh: connect to host a port 22: No route to host: Connection reset by peer"),
             Cause::NoAnswer
         );
+        assert_eq!(cause(""), Cause::NoAnswer, "ssh is silent when its keepalives fail");
         assert_eq!(cause("Cannot recv data: Host key verification failed.: Connection reset by peer"), Cause::HostKey);
         assert_eq!(cause("Cannot recv data: root@a: Permission denied (publickey).: Connection reset by peer"), Cause::Login);
         assert_eq!(cause("End of file while reading data: virt-ssh-helper: cannot connect: Input/output error"), Cause::Libvirt);

@@ -342,6 +342,22 @@ mod tests {
     }
 
     #[test]
+    fn a_drain_can_be_cancelled_but_a_loss_cannot() {
+        let spec = spread(3, 3, &["a", "b", "c"]);
+        assert_eq!(spec.with_host_state(&host("a"), HostState::Draining).with_drain_cancelled(&host("a")), spec);
+        let lost = spec.with_host_state(&host("a"), HostState::Lost);
+        assert_eq!(lost.with_drain_cancelled(&host("a")), lost);
+    }
+
+    #[test]
+    fn hosts_that_are_lost_together_lose_their_members_before_any_is_replaced() {
+        let spec = spread(5, 0, &["a", "b", "c", "d", "e"]);
+        let spec = ["a", "b"].iter().fold(spec, |spec, name| spec.with_host_state(&host(name), HostState::Lost));
+        let removals = [0, 1].map(|index| Move::Remove(NodeName::controller(index)));
+        assert_eq!(moves(spec), [removals, [Move::Add(Role::Controller), Move::Add(Role::Controller)]].concat());
+    }
+
+    #[test]
     fn a_full_etcd_cluster_shrinks_before_it_grows() {
         let spec = spread(7, 0, &["a", "b", "c", "d"]).with_host_state(&host("d"), HostState::Draining);
         assert_eq!(moves(spec), [Move::Remove(NodeName::controller(3)), Move::Add(Role::Controller)]);

@@ -2,7 +2,7 @@
 //! Needs no plan, so it also works for incomplete clusters.
 
 use futures::future::join_all;
-use ktcw_clients::hosts::{Shell, overlay, stored_state};
+use ktcw_clients::hosts::{self, Shell, overlay, stored_state};
 use ktcw_clients::libvirt::fleet::Member;
 use ktcw_clients::libvirt::{Host, HostError, ObservedHost, Owner, blocking, is_cluster_volume};
 use ktcw_model::plan::{IMAGE_POOL, POOL_PREFIX, StoragePlan, is_image};
@@ -59,7 +59,12 @@ pub async fn remove_from_member(member: Arc<Member>, mark: &Owner, on_progress: 
     let libvirt = blocking(move || connecting.libvirt()).await?;
     let removed = remove_from_libvirt(libvirt, mark, |text| on_progress(&format!("{name}: {text}"))).await;
     let removed = removed.map_err(|error| error.on_host(&name))?;
-    blocking(move || overlay::remove(&member.shell, &own).and_then(|()| stored_state::remove(&member.shell, &own))).await?;
+    blocking(move || {
+        overlay::remove(&member.shell, &own)?;
+        stored_state::remove(&member.shell, &own)?;
+        hosts::remove_empty_pool_root(&member.shell)
+    })
+    .await?;
     Ok(removed)
 }
 
