@@ -54,7 +54,7 @@ pub fn examine(env: &Env, spec: &ClusterSpec) -> Result<Vec<Finding>, OpError> {
         Ok(host) => findings.extend(libvirt(env, spec, &*host, there, family)?),
         Err(error) => {
             let solution = error.hint.unwrap_or_default().replace("; `ktcw-vm doctor` checks the setup", "");
-            findings.push(Finding::missing("libvirt", error.message, solution));
+            findings.push(Finding::missing(if spec.placement.is_some() { "host" } else { "libvirt" }, error.message, solution));
             // Perhaps libvirt is not installed.
             if spec.placement.is_none() && env.libvirt.as_deref().is_none_or(is_local) {
                 findings.extend(programs(family, distro::init_system(), ktcw_image::installed));

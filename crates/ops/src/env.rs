@@ -129,7 +129,7 @@ impl Env {
         let fleet = self.fleet(placement)?;
         fleet
             .check_reachable()
-            .map_err(|error| OpError::from(error).left("No changes were made. Its VMs may still be running."))?;
+            .map_err(|error| OpError::from(error).left("No changes were made. VMs on that host may still be running."))?;
         Ok(Arc::new(fleet))
     }
 

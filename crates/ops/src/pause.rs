@@ -111,7 +111,7 @@ pub async fn resume(env: &Env, node: Option<&NodeName>, verify: bool) -> Result<
         journal.done(ClusterStep::Resume, node)?;
         power::mark_clocks_synced(&journal, &history)?;
     }
-    let left = "Its VMs may still be paused. The VMs on the other hosts are running.";
+    let left = "VMs on that host may still be paused. Those on the other hosts are running.";
     opened.machines.ensure_reachable(node).await.map_err(|error| OpError::from(error).left(left))?;
     let state = opened.machines.power().await?.summary();
     let moved = clocks.iter().any(|(_, shift)| shift.as_ref().is_ok_and(|shift| shift.by_ms != 0));

@@ -6,7 +6,7 @@ use crate::network;
 use crate::node_memory::{self, Memory};
 use crate::power;
 use crate::power::state::{ClusterPower, Power};
-use crate::preconditions::is_interrupted_fork;
+use crate::preconditions::{is_being_deleted, is_interrupted_fork};
 use crate::session::Session;
 use crate::snapshot::golden_record;
 use crate::upgrade::record::Upgrade;
@@ -163,6 +163,9 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
     let (mut holders, mut warnings) = (Vec::new(), Vec::new());
     warnings.extend(seen.outages().map(|outage| format!("{outage}\n  → {}", outage.hint().unwrap_or_default())));
     warnings.extend(network::disconnected(plan).filter(|_| power.runs()));
+    if plan.spec.placement.is_some() && is_being_deleted(&history) {
+        warnings.push(format!("the cluster is partly deleted; to finish that: ktcw-vm down -c {}", plan.cluster));
+    }
     if is_interrupted_fork(&history) {
         warnings.push("this fork is incomplete; repeating the fork command deletes and recreates it".to_owned());
     }

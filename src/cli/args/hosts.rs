@@ -47,12 +47,12 @@ pub enum HostCommand {
 #[command(after_help = "\
 Examples:
   ktcw-vm host add nuc1 qemu+ssh://root@nuc1/system
-  ktcw-vm host add nuc1 --power-off 'plug nuc1 off' --power-on 'plug nuc1 on'")]
+  ktcw-vm host add nuc1 --power-off \"plug nuc1 off\" --power-on \"plug nuc1 on\"")]
 pub struct HostAdd {
     /// Your name for the host
     #[arg(value_parser = HostName::parse)]
     pub name: HostName,
-    /// qemu+ssh://[USER@]HOST[:PORT]/system; not needed for a known host
+    /// qemu+ssh://[USER@]HOST[:PORT]/system[?keyfile=PATH]; not needed for a known host
     #[arg(value_parser = SshUri::parse)]
     pub uri: Option<SshUri>,
     /// Accept only the SSH host key with this fingerprint, without a question

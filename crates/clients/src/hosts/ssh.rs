@@ -13,7 +13,7 @@ use reqwest::Url;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -53,6 +53,10 @@ impl SshUri {
 
     fn host(&self) -> &str {
         self.0.host_str().unwrap_or_default()
+    }
+
+    pub fn key_file(&self) -> Option<PathBuf> {
+        self.0.query_pairs().next().map(|(_, path)| PathBuf::from(path.into_owned()))
     }
 
     /// `root@nuc1`, for hints.
@@ -146,7 +150,7 @@ impl TryFrom<String> for HostKey {
 
 impl HostEntry {
     /// The files that `shell` and `libvirt_uri` need in `dir`: path, content and mode.
-    pub fn ssh_files(&self, dir: &Path) -> [(std::path::PathBuf, String, u32); 2] {
+    pub fn ssh_files(&self, dir: &Path) -> [(PathBuf, String, u32); 2] {
         let known_hosts = dir.join(format!("{}.known_hosts", self.name));
         let arguments: Vec<String> = self.uri.arguments(&self.name, &known_hosts, "yes").iter().map(|word| quote(word)).collect();
         [
@@ -155,7 +159,7 @@ impl HostEntry {
         ]
     }
 
-    fn wrapper(&self, dir: &Path) -> std::path::PathBuf {
+    fn wrapper(&self, dir: &Path) -> PathBuf {
         dir.join(format!("{}.ssh", self.name))
     }
 

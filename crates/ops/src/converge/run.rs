@@ -151,9 +151,8 @@ impl Run {
         steps.retain(|step| matches!(step.action, apply::Action::Network | apply::Action::Pools));
         self.run_steps(plan, steps, world, events).await?;
         let (env, dir) = (self.env.clone(), dir.clone());
-        let warnings =
-            tokio::task::spawn_blocking(move || state_copy::store(&env, &dir, &fleet)).await.map_err(OpError::failed)?;
-        warnings.into_iter().for_each(|text| events.send(Event::Note { text }));
+        // The command stores the state again when it ends, and reports failures then.
+        tokio::task::spawn_blocking(move || state_copy::store(&env, &dir, &fleet)).await.map_err(OpError::failed)?;
         Ok(())
     }
 

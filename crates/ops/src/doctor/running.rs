@@ -72,6 +72,9 @@ async fn facts(env: &Env, session: &Session) -> Result<Facts, OpError> {
 
 async fn of_node(session: &Session, node: &NodePlan, state: Option<DomainState>, guest: &dyn Guest) -> NodeFacts {
     let silent = |why: String| NodeFacts { silent: Some(why), ..NodeFacts::default() };
+    if let (Some(DomainState::Unknown), Some(host)) = (state, &node.domain.host) {
+        return silent(format!("its host {host} is unreachable and must come back first"));
+    }
     if state != Some(DomainState::Running) {
         return silent(format!("the VM is {}", crate::power::state::word(state)));
     }

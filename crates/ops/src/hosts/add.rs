@@ -39,9 +39,15 @@ pub async fn add(env: &Env, request: &AddRequest) -> Result<Vec<Finding>, OpErro
         return Err(OpError::usage(format!("host {name} is new, so its URI is needed"))
             .hint(format!("ktcw-vm host add {name} qemu+ssh://root@{name}/system")));
     };
+    if let Some(path) = uri.key_file().filter(|path| !path.exists()) {
+        return Err(OpError::usage(format!("the key file {} does not exist", path.display())));
+    }
     // Other commands must not use the key before it is accepted.
     let scratch = tempfile::tempdir_in(registry::ensure_ssh_dir(&env.state_dir)?).map_err(OpError::failed)?;
-    let try_ssh = |error: HostError| OpError::from(error).hint(format!("this must work without a password: ssh {}", uri.login()));
+    let key_option = uri.key_file().map(|path| format!("-i {} ", path.display())).unwrap_or_default();
+    let try_ssh = |error: HostError| {
+        OpError::from(error).hint(format!("this must work without a password: ssh {key_option}{}", uri.login()))
+    };
     let host_key = uri.fetch_key(name, scratch.path()).map_err(try_ssh)?;
     accept_key(env, request, known, &host_key)?;
     let mut entry = HostEntry {
