@@ -1,6 +1,6 @@
 //! A client of the application in `tests/shop`: a web front end and a replicated PostgreSQL database.
 
-use crate::rig::{Rig, command, eventually, test_images};
+use crate::rig::{Rig, command, eventually, step, test_images};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -15,6 +15,8 @@ pub fn archive() -> String {
 pub struct Shop {
     pub url: String,
     last_order: u32,
+    /// What curl and the shop answered to the last request that failed.
+    last_error: String,
     /// Orders that the shop has confirmed.
     pub acknowledged: BTreeSet<u32>,
 }
@@ -27,9 +29,18 @@ impl Shop {
         Shop { url: rig.run(&["open", "web"]).exits(0).out.trim().to_owned(), ..Shop::default() }
     }
 
-    fn request(&self, method: &str, query: &str) -> Option<String> {
+    fn request(&mut self, method: &str, query: &str) -> Option<String> {
         let url = format!("{}cgi-bin/orders?{query}", self.url);
-        let ran = command("curl", &["--silent", "--fail", "--connect-timeout", "1", "--max-time", "10", "-X", method, &url]);
+        let ran = command("curl", &["-sS", "--fail-with-body", "--connect-timeout", "1", "--max-time", "10", "-X", method, &url]);
+        if ran.code != 0 {
+            let error = format!("{} {}", ran.err.trim(), ran.out.trim());
+            // Times differ between errors that are otherwise the same.
+            let kind = |error: &str| error.replace(|c: char| c.is_ascii_digit(), "");
+            if kind(&error) != kind(&self.last_error) {
+                step(&error);
+            }
+            self.last_error = error;
+        }
         (ran.code == 0).then_some(ran.out)
     }
 
@@ -48,7 +59,7 @@ impl Shop {
 
     /// Waits for the list of orders. The first answer must have all that were confirmed.
     #[track_caller]
-    pub fn has_all_orders(&self) -> BTreeSet<u32> {
+    pub fn has_all_orders(&mut self) -> BTreeSet<u32> {
         let mut answer = None;
         eventually("the shop lists its orders", TIMEOUT, || {
             answer = self.request("GET", "");

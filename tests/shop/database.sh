@@ -11,6 +11,8 @@ if [ ! -d "$PGDATA" ]; then
   else
     pg_basebackup --host=db-0.db --checkpoint=fast --write-recovery-conf --pgdata=/data/new
   fi
+  # Nothing else flushes the lines in pg_hba.conf, and without them nobody could log in after a power failure.
+  sync --file-system /data/new
   mv /data/new "$PGDATA"
   sync /data
 fi
