@@ -2,6 +2,7 @@
 
 use crate::env::{Env, Stop};
 use crate::error::{Kind, OpError};
+use crate::hosts::adoptions::ensure_not_adopted;
 use crate::power::Machines;
 use crate::power::state::Power;
 use crate::preconditions;
@@ -45,6 +46,7 @@ impl LockedCluster {
     ) -> Result<LockedCluster, OpError> {
         let (session, lock) = Session::open(env)?.lock(verb, wrong)?;
         let host = connect(env, &session.dir)?;
+        ensure_not_adopted(&session.dir, &*host)?;
         let machines = Machines { plan: session.plan.clone(), host: host.clone(), mark: session.mark() };
         Ok(LockedCluster { session, lock, host, machines, stop: env.frontend.interrupted() })
     }

@@ -23,7 +23,7 @@ use ktcw_clients::ssh::reseed::reseed;
 use ktcw_health::Since;
 use ktcw_model::event::{Event, Events, Stage, Verdict};
 use ktcw_model::plan::Plan;
-use ktcw_model::spec::{HostState, NodeName};
+use ktcw_model::spec::NodeName;
 use ktcw_model::step::ClusterStep;
 use ktcw_pki::Keyring;
 use ktcw_state::{ClusterDir, Lock};
@@ -50,7 +50,7 @@ pub struct ConvergeRequest {
 
 /// Applies the plans, then verifies the cluster and saves a golden snapshot if requested.
 pub async fn converge(env: &Env, request: ConvergeRequest, events: &Events) -> Result<Outcome, OpError> {
-    let ConvergeRequest { mut dir, lock, plans, host, files, command, only, verify, golden } = request;
+    let ConvergeRequest { mut dir, lock, plans, mut host, files, command, only, verify, golden } = request;
     let (journal, history) = dir.journal(&lock, ktcw_state::random_id(), command.words())?;
     preconditions::check(command, &dir)?;
     let needs_cleanup = snapshot::unfinished(&history) || !dir.load_snapshots::<snapshot::Record>()?.is_empty();
@@ -59,10 +59,15 @@ pub async fn converge(env: &Env, request: ConvergeRequest, events: &Events) -> R
     // Only `start` gets here while a host is unreachable. It cannot finish a change that concerns every node.
     let mut outage = None;
     if let Some(fleet) = host.fleet().cloned() {
-        outage = blocking(move || fleet.check_reachable()).await.err();
         let is_changing =
             dir.spec().membership.is_changing() || apply::settings_pending(&history) || apply::certificates_pending(&history);
-        if let Some(outage) = outage.take_if(|_| is_changing && only.is_none()) {
+        let needs_all = is_changing && only.is_none();
+        if needs_all {
+            // A host may also fail later.
+            host = Arc::new(fleet.complete());
+        }
+        outage = blocking(move || fleet.check_reachable()).await.err();
+        if let Some(outage) = outage.take_if(|_| needs_all) {
             return Err(OpError::from(outage).left("An interrupted change needs all hosts. `start --node` starts single VMs."));
         }
     }
@@ -210,5 +215,5 @@ pub async fn converge(env: &Env, request: ConvergeRequest, events: &Events) -> R
 
 /// Its nodes never answer again, so work on every node has to wait until they are replaced.
 fn has_lost_host(dir: &ClusterDir) -> bool {
-    dir.spec().placement.iter().flat_map(|placement| placement.hosts.values()).any(|host| host.state == HostState::Lost)
+    dir.spec().lost_hosts().next().is_some()
 }

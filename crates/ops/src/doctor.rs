@@ -9,6 +9,8 @@ use crate::preflight::{self, Refusal, Subject};
 use crate::session;
 use crate::snapshot::{self, Record, State};
 use crate::{network, resolve};
+use ktcw_clients::hosts::in_parallel;
+use ktcw_clients::libvirt::HostError;
 use ktcw_clients::libvirt::client::is_local;
 use ktcw_clients::libvirt::{Host, HostFacts, ObservedHost};
 use ktcw_image::accel::{self, Verdict};
@@ -50,15 +52,25 @@ pub fn examine(env: &Env, spec: &ClusterSpec) -> Result<Vec<Finding>, OpError> {
     let there = found.as_ref().ok().and_then(Option::as_ref);
     let mut findings = Vec::new();
     let family = distro::current();
-    match env.connect_for(spec) {
-        Ok(host) => findings.extend(libvirt(env, spec, &*host, there, family)?),
-        Err(error) => {
-            let solution = error.hint.unwrap_or_default().replace("; `ktcw-vm doctor` checks the setup", "");
-            findings.push(Finding::missing(if spec.placement.is_some() { "host" } else { "libvirt" }, error.message, solution));
-            // Perhaps libvirt is not installed.
-            if spec.placement.is_none() && env.libvirt.as_deref().is_none_or(is_local) {
-                findings.extend(programs(family, distro::init_system(), ktcw_image::installed));
-                findings.extend(processor());
+    if let Some(placement) = &spec.placement {
+        let fleet = env.fleet(placement)?;
+        let errors = in_parallel(fleet.members(), |member| member.libvirt().err());
+        let unreachable = |error: &HostError| Finding::missing("host", error.to_string(), error.hint().unwrap_or_default());
+        findings.extend(errors.iter().flatten().map(unreachable));
+        if findings.is_empty() {
+            findings = libvirt(env, spec, &fleet, there, family)?;
+        }
+    } else {
+        match env.connect() {
+            Ok(host) => findings.extend(libvirt(env, spec, &*host, there, family)?),
+            Err(error) => {
+                let solution = error.hint.unwrap_or_default().replace("; `ktcw-vm doctor` checks the setup", "");
+                findings.push(Finding::missing("libvirt", error.message, solution));
+                // Perhaps libvirt is not installed.
+                if env.libvirt.as_deref().is_none_or(is_local) {
+                    findings.extend(programs(family, distro::init_system(), ktcw_image::installed));
+                    findings.extend(processor());
+                }
             }
         }
     }

@@ -5,6 +5,7 @@ use crate::context::LockedCluster;
 use crate::env::Env;
 use crate::error::{OpError, chain};
 use crate::fork::{namespace, sharing};
+use crate::hosts::adoptions::ensure_not_adopted;
 use crate::preconditions::{self, Command};
 use crate::session::{self, Session};
 use crate::snapshot::{etcd, golden, golden_record};
@@ -39,9 +40,7 @@ pub async fn down(env: &Env) -> Result<DownOutcome, OpError> {
         return orphans(env).await;
     }
     let (dir, lock) = ClusterDir::open_locked(parent, name, "down")?;
-    if !env.frontend.assumes_yes()
-        && !env.frontend.confirm(&format!("delete cluster {name} (VMs, disks{} and keys)?", etcd::count_suffix(&dir)))?
-    {
+    if !env.frontend.approves(&format!("delete cluster {name} (VMs, disks{} and keys)?", etcd::count_suffix(&dir)))? {
         return Err(OpError::failed("the cluster was not deleted")
             .hint(format!("to delete it without a question: ktcw-vm down -c {name} --yes")));
     }
@@ -54,10 +53,7 @@ pub async fn down_by_prefix(env: &Env, prefix: &str) -> Result<Vec<(ClusterName,
     let names = ktcw_state::list(&env.state_dir)?.into_iter().map(|listed| listed.name);
     let names: Vec<ClusterName> = names.filter(|name| name.as_str().starts_with(prefix)).collect();
     let list = names.iter().map(ClusterName::as_str).collect::<Vec<_>>().join(", ");
-    if !names.is_empty()
-        && !env.frontend.assumes_yes()
-        && !env.frontend.confirm(&format!("delete {list} (VMs, disks and keys)?"))?
-    {
+    if !names.is_empty() && !env.frontend.approves(&format!("delete {list} (VMs, disks and keys)?"))? {
         return Err(OpError::failed("no cluster was deleted"));
     }
     let mut results = Vec::new();
@@ -74,6 +70,7 @@ pub async fn down_by_prefix(env: &Env, prefix: &str) -> Result<Vec<(ClusterName,
 async fn remove_confirmed(env: &Env, dir: ClusterDir, lock: Lock) -> Result<apply::Removed, OpError> {
     let is_fork = dir.load_plan().ok().flatten().is_some_and(|plan| plan.resolved.fork_of.is_some());
     let host = env.connect_to_reachable(&dir)?;
+    ensure_not_adopted(&dir, &*host)?;
     let removed = remove(env, dir, lock, host.clone(), tools::users_kubeconfig().ok().as_deref()).await?;
     if is_fork {
         sharing::end_if_unused(env, &*host);
@@ -226,7 +223,7 @@ async fn orphans(env: &Env) -> Result<DownOutcome, OpError> {
     }
     let question =
         format!("{directory} no longer exists; delete the VMs, disks and network that cluster {name} has left in libvirt?");
-    if !env.frontend.assumes_yes() && !env.frontend.confirm(&question)? {
+    if !env.frontend.approves(&question)? {
         return Err(OpError::failed("the cluster was not deleted")
             .hint(format!("to delete it without a question: ktcw-vm down -c {name} --yes")));
     }

@@ -42,6 +42,10 @@ pub trait Frontend: Send + Sync {
     fn can_ask(&self, question: &str) -> Result<(), OpError>;
     /// Whether all questions are answered with yes (`--yes`).
     fn assumes_yes(&self) -> bool;
+    /// Like `confirm`, but does not ask with `--yes`.
+    fn approves(&self, question: &str) -> Result<bool, OpError> {
+        Ok(self.assumes_yes() || self.confirm(question)?)
+    }
     fn interrupted(&self) -> Stop;
     /// Message for a second Ctrl-C, which ends the program at once; `None`: no message.
     fn set_abort_message(&self, words: Option<String>);

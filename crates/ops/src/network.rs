@@ -3,6 +3,7 @@
 use crate::error::OpError;
 use crate::preflight::firewall::{Obstacle, Setting};
 use crate::preflight::{self, Refusal, Subject};
+use ipnet::Ipv4Net;
 use ktcw_clients::hosts::{links, overlay};
 use ktcw_clients::libvirt::client::is_local;
 use ktcw_clients::libvirt::firewall::{self, Backend};
@@ -52,10 +53,26 @@ fn obstacles_of_hosts(facts: &HostFacts, networks: &[ObservedNetwork], plan: &Pl
         let seen_from_host = Plan { network: plan.network.on_host(name), ..plan.clone() };
         let mut found = preflight::firewall::judge(&seen_from_host, &member.system.rules, setting);
         found.extend(preflight::firewall::between_hosts(member, &sources, overlay::port(&plan.network)));
-        found.iter_mut().for_each(|obstacle| obstacle.refusal.message.insert_str(0, &format!("{name}: ")));
+        for Obstacle { refusal, .. } in &mut found {
+            refusal.message.insert_str(0, &format!("{name}: "));
+            refusal.hint.insert_str(0, &format!("on {name}: "));
+        }
         all.extend(found);
     }
     all
+}
+
+/// WireGuard's port and addresses are derived from the third number of the subnet. libvirt does not show which clusters are encrypted.
+fn wireguard_conflict(networks: &[ObservedNetwork], plan: &Plan) -> Option<Refusal> {
+    plan.network.overlay.as_ref().filter(|overlay| overlay.encrypt)?;
+    let third = |subnet: &Ipv4Net| subnet.network().octets()[2];
+    let mut others = networks.iter().filter(|network| network.mark.is_some() && network.name != plan.network.name);
+    let other = others.find(|network| network.subnets.iter().any(|subnet| third(subnet) == third(&plan.network.subnet)))?;
+    Some(Refusal {
+        about: Subject::Subnet,
+        message: format!("--encrypt: {} has the same third number as the subnet of network {}", plan.network.subnet, other.name),
+        hint: "use a --subnet with another third number".to_owned(),
+    })
 }
 
 /// Says so if the cluster runs on other hosts and this computer has lost its connection to the cluster's network, as after a reboot.
@@ -91,6 +108,7 @@ pub async fn refusals(
     events: &Events,
 ) -> Result<Vec<Refusal>, OpError> {
     preflight::hosts::notes(facts).into_iter().for_each(|text| events.send(Event::Note { text }));
+    let port_conflict = if existing { None } else { wireguard_conflict(networks, plan) };
     let (uri, facts, networks, plan) = (host.uri().to_owned(), facts.clone(), networks.to_vec(), plan.clone());
     let check = move || {
         let conflict = if existing { route(Some(&uri), &plan) } else { None };
@@ -101,5 +119,28 @@ pub async fn refusals(
     for Obstacle { refusal: Refusal { message, hint, .. }, .. } in notes {
         events.send(Event::Note { text: format!("{message}; {hint}") });
     }
-    Ok(refusals.into_iter().map(|obstacle| obstacle.refusal).chain(conflict.map(refusal)).collect())
+    Ok(refusals.into_iter().map(|obstacle| obstacle.refusal).chain(conflict.map(refusal)).chain(port_conflict).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ktcw_clients::libvirt::Owner;
+    use ktcw_model::plan::plan;
+    use ktcw_model::plan::samples::{kvm, resolved, spread};
+
+    #[test]
+    fn an_encrypted_cluster_needs_a_third_number_of_its_own() {
+        let conflicts = |encrypt: bool, offset: u8| {
+            let mut spec = spread(1, 0, &["a"]);
+            spec.placement.as_mut().expect("placed").encrypt = encrypt;
+            let plan = plan(&spec, &resolved(kvm()));
+            let subnet = Ipv4Net::new_assert([10, 1, plan.network.subnet.network().octets()[2] + offset, 0].into(), 24);
+            let (name, uuid) = ("ktcw-other".to_owned(), uuid::Uuid::nil());
+            let mark = Some(Owner { cluster: spec.name, instance: uuid, state_dir: String::new() });
+            wireguard_conflict(&[ObservedNetwork { name, uuid, active: true, bridge: None, subnets: vec![subnet], mark }], &plan)
+                .is_some()
+        };
+        assert!(conflicts(true, 0) && !conflicts(true, 1) && !conflicts(false, 0));
+    }
 }

@@ -48,7 +48,7 @@ pub async fn add(env: &Env, nodes: AddRequest, events: &Events) -> Result<Outcom
     create_or_update(env, &request, Some((dir, lock)), events).await
 }
 
-fn request<'a>(dir: &ClusterDir, spec: &'a ClusterSpec, files: &'a SettingsFiles, verify: bool) -> UpRequest<'a> {
+pub(crate) fn request<'a>(dir: &ClusterDir, spec: &'a ClusterSpec, files: &'a SettingsFiles, verify: bool) -> UpRequest<'a> {
     let golden = golden_record::is_kept(dir);
     UpRequest { spec, command: Command::AddNode, verify, golden, kernel_given: false, preflight_only: false, files }
 }
@@ -100,7 +100,7 @@ pub async fn prepare_removal(env: &Env, args: RemoveRequest) -> Result<Removal, 
     if args.node.role() == Role::Worker && !is_leaving(&session.dir, &args.node) {
         loss::check(&session, &args).await?;
     }
-    if !env.frontend.assumes_yes() && !env.frontend.confirm(&question)? {
+    if !env.frontend.approves(&question)? {
         let force = if args.force { " --force" } else { "" };
         return Err(OpError::failed("the node was not removed")
             .hint(format!("to remove it without a question: ktcw-vm node remove {} -c {name}{force} --yes", args.node)));

@@ -11,7 +11,7 @@ use crate::snapshot::{OpenRestore, golden_record, open_restore};
 use ktcw_clients::libvirt::DomainState;
 use ktcw_drill::inject;
 use ktcw_model::plan::Plan;
-use ktcw_model::spec::NodeName;
+use ktcw_model::spec::{ClusterSpec, NodeName};
 use ktcw_model::step::ClusterStep;
 use ktcw_state::ClusterDir;
 use ktcw_state::journal::History;
@@ -221,8 +221,11 @@ pub struct ClusterState(pub Vec<Condition>);
 
 impl ClusterState {
     /// Conditions from the journal and the open lab. Does not ask libvirt.
-    pub fn recorded(history: &History, lab_records: &LabRecords) -> Result<ClusterState, OpError> {
+    pub fn recorded(spec: &ClusterSpec, history: &History, lab_records: &LabRecords) -> Result<ClusterState, OpError> {
         let mut all = Vec::new();
+        if spec.placement.is_some() && is_being_deleted(history) {
+            all.push(Condition::PartlyDeleted);
+        }
         if golden_record::is_down(history) {
             all.push(Condition::GoldenOnly);
         }
@@ -285,10 +288,7 @@ pub fn check(command: Command, dir: &ClusterDir) -> Result<(), OpError> {
     // An unreadable lab record must not block commands that do not depend on labs.
     let depends = open_restore(&history).is_some() || refuses(&Condition::OpenLab(Refused::None), command);
     let lab_records = if depends { crate::lab::record::load_lab_records(dir)? } else { LabRecords::default() };
-    let mut state = ClusterState::recorded(&history, &lab_records)?;
-    if dir.spec().placement.is_some() && is_being_deleted(&history) {
-        state.0.insert(0, Condition::PartlyDeleted);
-    }
+    let state = ClusterState::recorded(dir.spec(), &history, &lab_records)?;
     allowed(command, &state, dir.name().as_str())
 }
 

@@ -13,7 +13,7 @@ pub use ktcw_clients::ssh::Exit;
 /// Runs a login shell, or a command with our standard streams. Returns its exit status.
 pub async fn ssh(env: &Env, node: &NodeName, command: &[String]) -> Result<Exit, OpError> {
     let session = Session::open(env)?;
-    session.node(node)?;
+    let host = session.node(node)?.domain.host.clone();
     let guests = session.guests()?;
     let line = match command {
         [] => None,
@@ -21,7 +21,12 @@ pub async fn ssh(env: &Env, node: &NodeName, command: &[String]) -> Result<Exit,
         [line] => Some(line.clone()),
         words => Some(words.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" ")),
     };
-    ended(guests.interactive(node, line.as_deref()).await)
+    match (guests.interactive(node, line.as_deref()).await, host) {
+        (Err(error @ GuestError::Connect { .. }), Some(host)) => {
+            Err(OpError::from(error).hint(format!("ktcw-vm status shows whether {node} and its host {host} are running")))
+        }
+        (exit, _) => ended(exit),
+    }
 }
 
 /// A closed output pipe, for example by `head`, is not an error.

@@ -27,6 +27,10 @@ pub async fn start(env: &Env, node: Option<&NodeName>, verify: bool, events: &Ev
     let host = env.connect_to_reachable(&dir)?;
     let (observer, mark) = (host.clone(), session::mark(&dir));
     let (facts, seen) = blocking(move || Ok((observer.facts()?, observer.observe()?))).await?;
+    // Without any host there is nothing to start, and no facts to check.
+    if let Some(outage) = seen.outages().next().filter(|_| seen.members.is_empty()) {
+        return Err(outage.into());
+    }
     if node.is_some() {
         Machines { plan: plan.clone(), host: host.clone(), mark: mark.clone() }.ensure_reachable(node).await?;
     }

@@ -219,7 +219,7 @@ impl Asker {
             power = known => power.filter(can_answer)?,
             answer = &mut question, if self.asks_early => return Some(answer),
         };
-        match power.0.iter().any(|(_, state)| *state == Some(DomainState::Unknown)) {
+        match power.has_unknown() {
             true => tokio::time::timeout_at(self.began + TIMEOUT_IN_AN_OUTAGE, question).await.ok(),
             false => Some(question.await),
         }

@@ -7,6 +7,7 @@ use crate::converge::{ConvergeRequest, StageTimer, converge, resize};
 use crate::drill::context::DrillContext;
 use crate::env::Env;
 use crate::error::OpError;
+use crate::hosts::adoptions::ensure_not_adopted;
 use crate::outcome::Outcome;
 use crate::power::Machines;
 use crate::preconditions::{self, Command};
@@ -72,7 +73,10 @@ pub async fn create_or_update(
     };
     // Checks come before any change, even before the directory is created.
     let old = match &existing {
-        Some(dir) => dir.load_plan()?,
+        Some(dir) => {
+            ensure_not_adopted(dir, &*host)?;
+            dir.load_plan()?
+        }
         None => None,
     };
     let stage = StageTimer::begin(events, Stage::Preflight);

@@ -77,9 +77,7 @@ async fn collect_answers(env: &Env, session: &Session) -> Result<Answers, OpErro
         Either::Right((report, libvirt)) => (libvirt.await, Either::Right(report)),
     };
     Ok(match (power, rest) {
-        (Some(power), _) if !power.runs() && !power.0.iter().any(|(_, state)| *state == Some(DomainState::Unknown)) => {
-            Answers::NoneRunning(power)
-        }
+        (Some(power), _) if !power.runs() && !power.has_unknown() => Answers::NoneRunning(power),
         (power, Either::Left(machines)) => Answers::Machines(machines.await, power),
         (power, Either::Right(report)) => Answers::Machines(report, power),
     })

@@ -316,6 +316,14 @@ impl ClusterDir {
         if self.load_plan()?.as_ref() == Some(plan) { Ok(()) } else { self.save_plan(lock, plan) }
     }
 
+    /// Saves a specification whose hosts have changed. The plan gets them too, because `start` stores the plan's specification.
+    pub fn save_hosts(&mut self, lock: &Lock, spec: &ClusterSpec) -> Result<(), StoreError> {
+        if let Some(plan) = self.load_plan()? {
+            self.save_plan(lock, &plan.with_hosts_of(spec))?;
+        }
+        self.save_spec(lock, spec)
+    }
+
     /// Ends a membership change: deletes the keys of a removed node, then saves and returns the plan without the change.
     pub fn finish_membership_change(&mut self, lock: &Lock, plan: &Plan) -> Result<Plan, StoreError> {
         if let Some(leaving) = &plan.spec.membership.leaving {

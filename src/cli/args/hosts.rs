@@ -93,7 +93,7 @@ pub struct HostRemove {
     /// Hosts to remove; name hosts that were lost together in one command
     #[arg(value_name = "NAME", required = true, value_parser = HostName::parse)]
     pub names: Vec<HostName>,
-    /// The host is off for good: replace its nodes, and give up their data
+    /// The host is off for good: replace its nodes; their data is lost
     #[arg(long)]
     pub lost: bool,
     /// Add this host to the affected clusters first; can be repeated

@@ -1,9 +1,10 @@
 //! More on simulated hosts: the other drills, snapshots, the loss of this computer or of a host, encryption, and whole clusters.
 
 use crate::drill_runs::tried;
+use crate::evidence::Remove;
 use crate::excuses::healthy;
 use crate::lan::{Lan, THREE, full_size_packets_pass, host_command, placement};
-use crate::rig::{JSON, Remove, Rig, command, eventually, program, step};
+use crate::rig::{JSON, Rig, command, eventually, program, step};
 use crate::writer::{get, put};
 use ktcw_ops::Reason;
 use std::collections::BTreeSet;
@@ -72,10 +73,15 @@ fn another_computer_adopts_the_cluster_and_replaces_a_lost_host() {
     }
     rig.run(&["adopt", "--key", &key]).exits(0);
     assert_eq!(rig.status()["unreachable_hosts"]["nuc1"]["cause"], "no-answer");
-    rig.refuses(&["start", "--state-dir", &old_state], Reason::Adopted);
+    for command in ["start", "stop", "down"] {
+        rig.refuses(&[command, "--yes", "--state-dir", &old_state], Reason::Adopted);
+    }
 
     step("nuc1 is lost");
     host_command(&["remove", "nuc1"]).fails_with(Reason::NotRemovable);
+    lan.on("nuc4", "ip link set dev eth0 mtu 1400");
+    host_command(&["remove", "nuc1", "--lost", "--to", "nuc4"]).fails_with(Reason::HostUnfit).mentions("1450");
+    lan.on("nuc4", "ip link set dev eth0 mtu 1500");
     host_command(&["remove", "nuc1", "--lost", "--to", "nuc4"]).exits(0);
     let hosts: BTreeSet<String> = placement(&rig).into_values().collect();
     assert_eq!(hosts, ["nuc2", "nuc3", "nuc4"].map(str::to_owned).into());
@@ -117,7 +123,7 @@ fn an_encrypted_cluster_fits_a_small_mtu() {
 
 #[test]
 fn whole_clusters_go_to_the_host_with_the_most_room() {
-    let (_lan, rigs) = (Lan::of(2), [Rig::native("pupil1"), Rig::native("pupil2")]);
+    let (lan, rigs) = (Lan::of(2), [Rig::native("pupil1"), Rig::native("pupil2")]);
     let _guards = rigs.each_ref().map(Remove);
     let hosts = rigs.each_ref().map(|rig| {
         rig.up(&["--place", "whole", "--etcd", "1", "--workers", "1", "--addons", "none"]).exits(0);
@@ -126,4 +132,11 @@ fn whole_clusters_go_to_the_host_with_the_most_room() {
     assert!(hosts.iter().all(|used| used.len() == 1) && hosts[0] != hosts[1], "{hosts:?}");
     rigs.iter().for_each(Rig::verifies);
     program(&[&["list"], &JSON[..]].concat()).exits(0).mentions("pupil1").mentions("pupil2");
+
+    step("the only host of a cluster is unreachable");
+    let host = hosts[0].first().expect("a host");
+    lan.act("unplug", host);
+    rigs[0].refuses(&["start"], Reason::Unreachable).mentions(host);
+    lan.act("plug", host);
+    command("ip", &["neighbour", "flush", "dev", "lan"]).exits(0);
 }

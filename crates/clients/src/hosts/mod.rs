@@ -27,7 +27,7 @@ pub struct HostEntry {
     pub host_key: HostKey,
     /// Where the other hosts and this computer send its VXLAN packets.
     pub address: Ipv4Addr,
-    /// The failure domain. `None`: the host is one by itself.
+    /// The failure domain. `None`: the host is its own zone.
     pub zone: Option<HostName>,
     /// Shell commands on this computer that cut and restore the host's power, for `drill run --for-real`.
     pub power_off: Option<String>,

@@ -7,9 +7,10 @@ guard() {
   while read -r -t 15 line; do
     if [ "$line" = ask ]; then echo waiting || true; fi
   done
-  # libvirt refuses to resume a VM while it saves its memory.
+  # libvirt refuses to resume a VM while it saves its memory, and may itself be restarting.
   for _ in $(seq 600); do
-    paused=$(virsh -q -c qemu:///system list --name --state-paused 2>/dev/null | grep -xF "$(printf '%s\n' "$@")") || break
+    paused=$(virsh -q -c qemu:///system list --name --state-paused 2>/dev/null) || { sleep 1 && continue; }
+    paused=$(grep -xF "$(printf '%s\n' "$@")" <<<"$paused") || break
     for domain in $paused; do virsh -q -c qemu:///system resume "$domain" >/dev/null 2>&1 || sleep 1; done
   done
   echo resumed

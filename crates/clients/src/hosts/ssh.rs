@@ -184,6 +184,8 @@ impl HostEntry {
 #[serde(rename_all = "kebab-case")]
 pub enum Cause {
     NoAnswer,
+    /// It is on, but its SSH server is not running.
+    Refused,
     /// Its key is not the pinned one.
     HostKey,
     Login,
@@ -203,7 +205,8 @@ impl Cause {
         } else if mentions(&["Permission denied ("]) {
             (Cause::Login, "it refuses the SSH login")
         } else if let Some(line) = of_ssh("ssh: ").filter(|_| !mentions(&["virt-ssh-helper"])) {
-            (Cause::NoAnswer, line.trim_end_matches(": Connection reset by peer").trim_end_matches(": Input/output error"))
+            let cause = if line.contains("Connection refused") { Cause::Refused } else { Cause::NoAnswer };
+            (cause, line.trim_end_matches(": Connection reset by peer").trim_end_matches(": Input/output error"))
         } else if message.trim().is_empty()
             || mentions(&["timed out", "not responding", "Connection closed", "Connection reset by 1"])
         {
@@ -220,6 +223,7 @@ impl Cause {
             Cause::NoAnswer => {
                 format!("switch {host} on, or check its cable; if it is gone for good: ktcw-vm host remove {host} --lost")
             }
+            Cause::Refused => format!("wait until {host} has booted, or start its SSH server"),
             Cause::HostKey => format!("ktcw-vm host add {host} shows the new key, and how to accept it"),
             Cause::Login => format!("load your key with ssh-add, or install it on {host} with ssh-copy-id"),
             Cause::Libvirt => format!("on {host}: sudo systemctl restart libvirtd; ktcw-vm host add {host} checks its setup"),
@@ -265,6 +269,7 @@ mod tests {
             cause("Cannot recv data: ssh: connect to host a port 22: No route to host: Connection reset by peer"),
             Cause::NoAnswer
         );
+        assert_eq!(cause("ssh: connect to host nuc1 port 22: Connection refused"), Cause::Refused);
         assert_eq!(cause(""), Cause::NoAnswer, "ssh is silent when its keepalives fail");
         assert_eq!(cause("Cannot recv data: Host key verification failed.: Connection reset by peer"), Cause::HostKey);
         assert_eq!(cause("Cannot recv data: root@a: Permission denied (publickey).: Connection reset by peer"), Cause::Login);

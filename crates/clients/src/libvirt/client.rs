@@ -13,6 +13,8 @@ mod snapshots;
 mod transfer;
 mod volumes;
 
+pub(super) use volumes::lock_for_upload;
+
 use super::{
     Console, Done, Host, HostError, HostFacts, ObservedHost, ObservedNetwork, Owner, Progress, SnapshotSize, VolumeFormat,
     watch::{self, tracked_call},

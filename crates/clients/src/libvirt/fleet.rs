@@ -146,6 +146,11 @@ impl Fleet {
         Fleet { skips_unreachable: true, ..self.clone() }
     }
 
+    /// The opposite of `reachable`: a call fails if one of its hosts is unreachable.
+    pub fn complete(&self) -> Fleet {
+        Fleet { skips_unreachable: false, ..self.clone() }
+    }
+
     pub fn members(&self) -> &[Arc<Member>] {
         &self.members
     }

@@ -175,7 +175,7 @@ fn target_problems(drill: &Drill) -> Vec<String> {
         Fault::Cut { shape: Shape::Isolate, ports: Ports::All } => only("this fault isolates one host", &ONE_HOST),
         Fault::Cut { shape: Shape::Bridge, ports: Ports::All } => only("this fault cuts the link between two hosts", &[TwoHosts]),
         Fault::Cut { ports: Ports::All, .. } => {
-            return vec!["fault.shape: only hosts can be cut off on all ports; accepted: isolate, bridge".to_owned()];
+            return vec!["fault.shape: only hosts can be isolated on all ports; accepted: isolate, bridge".to_owned()];
         }
         Fault::PowerOff {} if drill.target.is_host() => only("only one host can lose power", &ONE_HOST),
         Fault::Slow { .. } if drill.target.is_host() => only("a link has two ends", &[TwoHosts]),

@@ -1,7 +1,7 @@
 //! The network of a cluster on other hosts: each host has its own bridge and gateway, and VXLAN connects the bridges.
 
 use super::{AddressPlan, DomainPlan, NetworkPlan, Plan};
-use crate::spec::{HostName, Placement};
+use crate::spec::{ClusterSpec, HostName, Placement};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -48,6 +48,16 @@ impl NetworkPlan {
 }
 
 impl Plan {
+    /// The same nodes, with the hosts of `spec`. Planning again would change a plan that another version of ktcw-vm has stored.
+    pub fn with_hosts_of(&self, spec: &ClusterSpec) -> Plan {
+        let mut plan = self.clone();
+        if let (Some(own), Some(new)) = (&mut plan.spec.placement, &spec.placement) {
+            (own.hosts, own.size_to_keep) = (new.hosts.clone(), new.size_to_keep);
+            plan.network.overlay = Some(OverlayPlan::new(own, &AddressPlan::new(self.network.subnet, &spec.network)));
+        }
+        plan
+    }
+
     /// The part of the plan that one host runs, to check that host's capacity.
     pub fn on_host(&self, host: &HostName) -> Plan {
         let nodes = self.nodes.iter().filter(|node| node.domain.host.as_ref() == Some(host)).cloned().collect();
@@ -65,6 +75,14 @@ mod tests {
             Some(Content::Text { text }) => text,
             other => panic!("{name}: {other:?}"),
         }
+    }
+
+    #[test]
+    fn a_change_of_hosts_gives_the_same_plan_as_planning_again() {
+        let (spec, resolved) = (samples::spread(3, 3, &["a", "b", "c"]), samples::resolved(samples::kvm()));
+        let mut changed = spec.with_host_state(&samples::host("b"), crate::spec::HostState::Lost);
+        assert!(changed.placement.as_mut().expect("placed").add_host(&samples::host("d"), &samples::host("d")));
+        assert_eq!(plan(&spec, &resolved).with_hosts_of(&changed), plan(&changed, &resolved));
     }
 
     #[test]

@@ -55,7 +55,7 @@ pub enum HostState {
     Active,
     /// Its nodes are being replaced by nodes on other hosts.
     Draining,
-    /// The user has declared that it is off for good. It is cut off from the cluster's network.
+    /// The user has declared that it is off for good. The other hosts ignore its packets.
     Lost,
 }
 
@@ -112,10 +112,6 @@ impl Placement {
         self.nodes.iter().filter(move |(_, own)| *own == host).map(|(node, _)| node)
     }
 
-    pub fn is_lost(&self, node: &NodeName) -> bool {
-        self.host_of(node).is_some_and(|(_, host)| host.state == HostState::Lost)
-    }
-
     fn active_hosts(&self) -> impl Iterator<Item = (&HostName, &PlacedHost)> {
         self.hosts.iter().filter(|(_, host)| host.state == HostState::Active)
     }
@@ -154,6 +150,18 @@ impl ClusterSpec {
     fn all_nodes(&self) -> Vec<NodeName> {
         let leaving = self.membership.leaving.iter().map(|leaving| leaving.node.clone());
         self.controllers().into_iter().chain(self.nodes_of(Role::Worker)).chain(leaving).collect()
+    }
+
+    /// The hosts that were declared lost, and whose nodes are not all replaced yet.
+    pub fn lost_hosts(&self) -> impl Iterator<Item = &HostName> {
+        let hosts = self.placement.iter().flat_map(|placement| &placement.hosts);
+        hosts.filter(|(_, host)| host.state == HostState::Lost).map(|(name, _)| name)
+    }
+
+    /// Whether the node's host was declared lost.
+    pub fn is_lost(&self, node: &NodeName) -> bool {
+        let host = self.placement.as_ref().and_then(|placement| placement.host_of(node));
+        host.is_some_and(|(_, host)| host.state == HostState::Lost)
     }
 
     /// The nodes that still need a host. Empty for a cluster on this computer's own libvirt.

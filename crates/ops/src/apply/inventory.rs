@@ -74,7 +74,6 @@ impl Inventory {
         let pool = |name: &str| seen.pools.iter().find(|pool| pool.name == name && pool.active);
         let names = |name: &str| pool(name).map(|p| p.volumes.iter().map(|v| v.name.clone()).collect()).unwrap_or_default();
         let volumes: BTreeSet<String> = names(&plan.storage.pool);
-        let is_lost = |node: &NodeName| plan.spec.placement.as_ref().is_some_and(|placement| placement.is_lost(node));
         Inventory {
             network_active: seen.networks.iter().any(|network| network.name == plan.network.name && network.active),
             pools_active: pool(&plan.storage.pool).is_some() && pool(&plan.storage.image_pool).is_some(),
@@ -85,7 +84,7 @@ impl Inventory {
                 .map(|node| (node.name.clone(), ObservedNode { domain: seen.state_of(&node.domain), ..ObservedNode::default() }))
                 .collect(),
             leaving: plan.leaving.as_ref().map(|node| ObservedLeavingNode {
-                domain: seen.state_of(&node.domain).filter(|_| !is_lost(&node.name)),
+                domain: seen.state_of(&node.domain).filter(|_| !plan.spec.is_lost(&node.name)),
                 volumes: node.domain.disks.iter().map(|disk| disk.volume.clone()).filter(|name| volumes.contains(name)).collect(),
                 registered: node.role == Role::Worker,
             }),

@@ -105,8 +105,7 @@ pub fn seed_steps(plan: &Plan) -> Vec<Step> {
         action: Action::Seed,
         after: Vec::new(),
     };
-    let is_lost = |node: &NodePlan| plan.spec.placement.as_ref().is_some_and(|placement| placement.is_lost(&node.name));
-    plan.nodes.iter().filter(|node| !is_lost(node)).map(seed).collect()
+    plan.nodes.iter().filter(|node| !plan.spec.is_lost(&node.name)).map(seed).collect()
 }
 
 /// The steps that must run before a membership change or a certificate update, if a node is down: all existing nodes must be up,

@@ -71,7 +71,7 @@ pub async fn remove_from_member(member: Arc<Member>, mark: &Owner, on_progress: 
 async fn remove_from_libvirt(host: Arc<dyn Host>, mark: &Owner, mut on_progress: impl FnMut(&str)) -> Result<Removed, HostError> {
     let observer = host.clone();
     let seen: ObservedHost = blocking(move || observer.observe()).await?;
-    let ours = |other: &Option<Owner>| other.as_ref().is_some_and(|m| m.instance == mark.instance && m.cluster == mark.cluster);
+    let ours = |other: &Option<Owner>| other.as_ref().is_some_and(|other| mark.owns(other));
     let mut removed = Removed::default();
     // In parallel, because libvirt waits a second or two for each QEMU to exit.
     let removals = seen.domains.iter().filter(|domain| ours(&domain.mark)).map(|domain| {

@@ -4,6 +4,7 @@ use crate::apply::{self, ApplyError, World};
 use crate::converge::memory_image::{self, MemoryStart};
 use crate::env::Env;
 use crate::error::{Kind, OpError};
+use crate::hosts::adoptions::ensure_not_adopted;
 use crate::hosts::state_copy;
 use crate::power::state::Power;
 use crate::{network, resolve, session};
@@ -136,7 +137,7 @@ impl Run {
     }
 
     /// For a cluster on other hosts. libvirt does not show whether they are connected to each other and to this computer, and nodes cannot
-    /// be observed before they are. They also get the new keys before any VM has them.
+    /// be observed before they are. The hosts also get a copy of new keys before any VM uses them.
     async fn prepare_hosts(
         &mut self,
         dir: &ClusterDir,
@@ -146,7 +147,7 @@ impl Run {
     ) -> Result<(), OpError> {
         let Some(fleet) = self.host.fleet().cloned() else { return Ok(()) };
         let (hosts, own) = (fleet.clone(), dir.clone());
-        tokio::task::spawn_blocking(move || state_copy::ensure_not_adopted(&own, &hosts)).await.map_err(OpError::failed)??;
+        tokio::task::spawn_blocking(move || ensure_not_adopted(&own, &hosts)).await.map_err(OpError::failed)??;
         let mut steps = apply::steps(plan, &apply::Inventory::default());
         steps.retain(|step| matches!(step.action, apply::Action::Network | apply::Action::Pools));
         self.run_steps(plan, steps, world, events).await?;

@@ -16,7 +16,7 @@ pub fn confirm(context: &DrillContext, drills: &[Drill]) -> Result<(), OpError> 
     let Some(fleet) = context.machines.host.fleet() else { return Ok(()) };
     check(fleet)?;
     let (env, question) = (&context.env, "cut the power of a host? Everything else that runs on it stops too");
-    match env.frontend.assumes_yes() || env.frontend.confirm(question)? {
+    match env.frontend.approves(question)? {
         true => Ok(()),
         false => Err(OpError::failed("the drill was not run")),
     }
@@ -26,7 +26,7 @@ pub fn confirm(context: &DrillContext, drills: &[Drill]) -> Result<(), OpError> 
 fn check(fleet: &Fleet) -> Result<(), OpError> {
     let mut entries = fleet.members().iter().map(|member| &member.entry);
     if let Some(entry) = entries.find(|entry| entry.power_off.is_none() || entry.power_on.is_none()) {
-        return Err(OpError::usage(format!("--for-real: host {} has no commands for its power", entry.name))
+        return Err(OpError::usage(format!("--for-real: host {} has no power commands", entry.name))
             .reason(Reason::InvalidSettings)
             .hint(format!("ktcw-vm host add {} --power-off 'COMMAND' --power-on 'COMMAND'", entry.name)));
     }

@@ -1,6 +1,6 @@
 //! `ktcw-vm host add`: pins a host's SSH key, checks the host, and records it if it can run VMs. For a known host it repeats the checks.
 
-use super::registry::{self, Registry};
+use super::registry::{self, Abandoned, Registry};
 use crate::doctor::Finding;
 use crate::env::Env;
 use crate::error::OpError;
@@ -8,7 +8,7 @@ use crate::preflight::{self, Refusal};
 use crate::reason::Reason;
 use crate::{apply, preconditions, session};
 use ktcw_clients::hosts::links::{self, Endpoint};
-use ktcw_clients::hosts::{self, HostEntry, HostKey, Shell, SshUri, overlay};
+use ktcw_clients::hosts::{self, HostEntry, HostKey, Shell, SshUri, overlay, stored_state};
 use ktcw_clients::libvirt::fleet::Member;
 use ktcw_clients::libvirt::{HostError, MemberFacts, ObservedHost, Owner};
 use ktcw_model::plan::overlay::overlay_mtu;
@@ -62,13 +62,15 @@ pub async fn add(env: &Env, request: &AddRequest) -> Result<Vec<Finding>, OpErro
     };
     registry::write_ssh_files(&entry, scratch.path())?;
     let reached_at = entry.shell(scratch.path()).server_address().map_err(try_ssh)?;
-    // An address that was given with --address stays, as long as SSH takes the same way.
+    // Keep the stored address, which may come from --address, unless the URI is new.
     let kept = known.filter(|_| request.uri.is_none()).map(|known| known.address);
     entry.address = check_address(&registry, &entry, request.address.or(kept).or(reached_at.parse().ok()))?;
 
     let mut findings = examine(env, &entry, scratch.path())?;
     if findings.iter().all(|finding| finding.ok || finding.optional) {
-        if known.is_some_and(|known| known.host_key != entry.host_key) {
+        // Hosts that were installed from one disk image may share a key.
+        if known.is_some_and(|known| (&known.host_key, &known.uri, known.address) != (&entry.host_key, &entry.uri, entry.address))
+        {
             ensure_same_machine(env, &env.member_in(&entry, scratch.path())?)?;
         }
         findings.extend(reactivate(env, &entry)?);
@@ -95,7 +97,7 @@ fn accept_key(env: &Env, request: &AddRequest, known: Option<&HostEntry>, key: &
         }
         (None, None) => {
             env.status(&format!("the SSH host key of {name} is {seen}\nto compare it, run on {name}: {compare}"));
-            match env.frontend.assumes_yes() || env.frontend.confirm("trust this key?")? {
+            match env.frontend.approves("trust this key?")? {
                 true => Ok(()),
                 false => Err(OpError::failed("the host was not added")),
             }
@@ -193,7 +195,7 @@ fn ensure_same_machine(env: &Env, member: &Member) -> Result<(), OpError> {
         let is_intact = dir.load_plan()?.is_some() && !preconditions::is_being_deleted(&dir.history()?);
         if is_intact && registry::uses_host(&dir, name) && !has_parts_of(&seen, &session::mark(&dir)) {
             return Err(OpError::host(format!(
-                "host {name} has a new key, and no longer has its part of cluster {}",
+                "host {name} has a new key or address, and no longer has its part of cluster {}",
                 dir.name()
             ))
             .reason(Reason::HostUnfit)
@@ -215,7 +217,7 @@ fn reactivate(env: &Env, entry: &HostEntry) -> Result<Vec<Finding>, OpError> {
         }
         if host.state == HostState::Draining {
             let (mut dir, lock) = ClusterDir::open_locked(&env.state_dir, dir.name(), "host add")?;
-            dir.save_spec(&lock, &dir.spec().with_drain_cancelled(&entry.name))?;
+            dir.save_hosts(&lock, &dir.spec().with_drain_cancelled(&entry.name))?;
         }
     }
     Ok(notes)
@@ -224,17 +226,29 @@ fn reactivate(env: &Env, entry: &HostEntry) -> Result<Vec<Finding>, OpError> {
 /// A host that was removed as lost may come back with VMs that have been replaced or deleted since.
 async fn remove_leftovers(env: &Env, member: Arc<Member>) -> Result<(), OpError> {
     let (name, clusters) = (member.name(), registry::placed_clusters(&env.state_dir)?);
-    let mut marks = Registry::load(&env.state_dir)?.abandoned;
-    marks.retain(|mark| clusters.iter().all(|dir| dir.instance() != mark.instance));
-    marks.extend(clusters.iter().filter(|dir| !registry::uses_host(dir, name)).map(session::mark));
     let seen = member.call(|host| host.observe())?;
-    for mark in marks.iter().filter(|mark| has_parts_of(&seen, mark)) {
-        let question = format!("cluster {} no longer uses its VMs on {name}; delete them and their disks?", mark.cluster);
-        if env.frontend.assumes_yes() || env.frontend.confirm(&question)? {
-            apply::remove_from_member(member.clone(), mark, &|text: &str| env.status(text)).await?;
+    for left in possible_leftovers(&Registry::load(&env.state_dir)?, &clusters, &member.entry) {
+        // After an adoption, the other computer may have added this host to the cluster.
+        if has_parts_of(&seen, &left.owner) && stored_state::adoptions(&member.shell, &left.owner)? <= left.adoptions {
+            let question =
+                format!("cluster {} no longer uses its VMs on {name}; delete them and their disks?", left.owner.cluster);
+            if !env.frontend.approves(&question)? {
+                continue;
+            }
+            apply::remove_from_member(member.clone(), &left.owner, &|text: &str| env.status(text)).await?;
         }
+        let is_settled = |other: &Abandoned| other.host_key == left.host_key && other.owner.owns(&left.owner);
+        Registry::edit(&env.state_dir, |registry| registry.abandoned.retain(|other| !is_settled(other)))?;
     }
     Ok(())
+}
+
+/// The clusters that do not use this host, and the deleted ones that have declared it lost.
+fn possible_leftovers(registry: &Registry, clusters: &[ClusterDir], host: &HostEntry) -> Vec<Abandoned> {
+    let is_deleted = |left: &&Abandoned| clusters.iter().all(|dir| dir.instance() != left.owner.instance);
+    let deleted = registry.abandoned.iter().filter(|left| left.host_key == host.host_key).filter(is_deleted).cloned();
+    let existing = clusters.iter().filter(|dir| !registry::uses_host(dir, &host.name)).map(|dir| Abandoned::new(dir, host));
+    deleted.chain(existing).collect()
 }
 
 #[cfg(test)]
@@ -242,7 +256,8 @@ mod tests {
     use super::*;
     use crate::samples;
     use ktcw_clients::libvirt::fake::entry;
-    use ktcw_model::plan::samples::host;
+    use ktcw_model::plan::plan;
+    use ktcw_model::plan::samples::{host, kvm, resolved, spread};
     use ktcw_model::spec::ClusterName;
 
     #[test]
@@ -260,6 +275,36 @@ mod tests {
         assert_eq!(accept(None, Some(&known), &other), Err(Some(Reason::HostKeyChanged)));
         assert_eq!(accept(Some(other.fingerprint()), Some(&known), &other), Ok(()));
         assert_eq!(accept(Some(known.host_key.fingerprint()), None, &other), Err(Some(Reason::HostKeyChanged)));
+    }
+
+    #[test]
+    fn only_the_lost_host_of_a_cluster_has_leftovers() {
+        let state = tempfile::tempdir().expect("a directory");
+        let dir = samples::cluster_dir(state.path(), &plan(&spread(1, 0, &["a"]), &resolved(kvm())));
+        let (used, lost) = (
+            entry("a", 1),
+            HostEntry { host_key: HostKey::try_from("ssh-ed25519 BBBB".to_owned()).expect("a key"), ..entry("b", 2) },
+        );
+        let registry = Registry { abandoned: vec![Abandoned::new(&dir, &lost)], ..Registry::default() };
+        // Without its directory, the cluster may still be running, for example until it is adopted.
+        for clusters in [vec![dir], vec![]] {
+            assert_eq!(possible_leftovers(&registry, &clusters, &used), []);
+            assert_eq!(possible_leftovers(&registry, &clusters, &lost), registry.abandoned);
+        }
+        assert_eq!(Registry::parse(&registry.to_text().expect("TOML")), Ok(registry));
+    }
+
+    #[test]
+    fn a_cancelled_drain_is_cancelled_in_the_plan_too() {
+        let state = tempfile::tempdir().expect("a directory");
+        let active = plan(&spread(3, 0, &["a", "b", "c"]), &resolved(kvm()));
+        samples::cluster_dir(
+            state.path(),
+            &plan(&active.spec.with_host_state(&host("b"), HostState::Draining), &active.resolved),
+        );
+        reactivate(&samples::env(state.path(), &active.cluster), &entry("b", 2)).expect("cancelled");
+        let dir = ClusterDir::open(state.path(), &active.cluster).expect("readable");
+        assert_eq!((dir.spec(), dir.load_plan().expect("readable")), (&active.spec, Some(active.clone())));
     }
 
     #[test]

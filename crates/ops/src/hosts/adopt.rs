@@ -46,7 +46,7 @@ pub async fn adopt(env: &Env, key_file: &Path) -> Result<Adopted, OpError> {
     if let Some(newer) = newest(env, &identity, &others).ok().filter(|other| other.stored > copy.stored) {
         copy = newer;
     }
-    copy.registry.hosts.iter().try_for_each(|theirs| ensure_same_host(known.find(&theirs.name), theirs))?;
+    copy.registry.hosts.iter().try_for_each(|theirs| ensure_same_host(env, known.find(&theirs.name), theirs))?;
     copy.count_adoption();
     let added: Vec<HostEntry> = unknown(&copy);
     Registry::edit(&env.state_dir, |registry| added.iter().cloned().for_each(|entry| registry.put(entry)))?;
@@ -61,15 +61,18 @@ pub async fn adopt(env: &Env, key_file: &Path) -> Result<Adopted, OpError> {
 }
 
 /// Refuses a name that means another machine on this computer: `start` would create the cluster's VMs a second time there.
-fn ensure_same_host(known: Option<&HostEntry>, theirs: &HostEntry) -> Result<(), OpError> {
-    match known.filter(|known| known.host_key != theirs.host_key && known.address != theirs.address) {
-        None => Ok(()),
-        Some(HostEntry { name, address, .. }) => {
-            Err(OpError::usage(format!("the cluster's host {name} is {}, but here that name means {address}", theirs.address))
-                .reason(Reason::AlreadyExists)
-                .hint(format!("use another --state-dir, or: ktcw-vm host remove {name}")))
-        }
+fn ensure_same_host(env: &Env, known: Option<&HostEntry>, theirs: &HostEntry) -> Result<(), OpError> {
+    let Some(known) = known.filter(|known| (&known.host_key, known.address) != (&theirs.host_key, theirs.address)) else {
+        return Ok(());
+    };
+    // A host may get a new key or address. If it still has a copy of the cluster's state, it has the VMs too.
+    if !stored_state::read_all(&env.member(known)?.shell, &env.cluster)?.is_empty() {
+        return Ok(());
     }
+    let name = &known.name;
+    Err(OpError::usage(format!("the host that this computer calls {name} is not the cluster's {name}, or it was reinstalled"))
+        .reason(Reason::AlreadyExists)
+        .hint(format!("ktcw-vm host remove {name}, then adopt again; you can add that host under another name")))
 }
 
 /// The newest copy on these hosts that the key decrypts. Reports the hosts that could not be used.

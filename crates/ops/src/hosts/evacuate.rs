@@ -4,7 +4,7 @@
 //! them, so the same command continues after an interruption.
 
 use super::place;
-use super::registry::{self, Registry};
+use super::registry::{self, Abandoned, Registry};
 use crate::env::Env;
 use crate::error::OpError;
 use crate::node::loss::{self, RemoveRequest};
@@ -13,9 +13,8 @@ use crate::preconditions::{self, Command};
 use crate::reason::Reason;
 use crate::session::{self, Session};
 use crate::settings::SettingsFiles;
-use crate::snapshot::golden_record;
 use crate::snapshot::saved::node_change_warning;
-use crate::up::{UpRequest, create_or_update};
+use crate::up::create_or_update;
 use crate::verify::members;
 use crate::{apply, node, resolve};
 use futures::future::join_all;
@@ -61,7 +60,9 @@ impl Evacuation {
     fn begun(&self, env: &Env, dir: &ClusterDir) -> Result<ClusterSpec, OpError> {
         let state = if self.lost { HostState::Lost } else { HostState::Draining };
         let mut spec = self.hosts.iter().fold(dir.spec().clone(), |spec, host| spec.with_host_state(host, state));
-        if let Some(placement) = spec.placement.as_mut().filter(|_| !is_being_deleted(dir).unwrap_or(false)) {
+        if let Some(placement) = &mut spec.placement
+            && !is_being_deleted(dir)?
+        {
             self.to.iter().try_for_each(|to| place::join(env, dir, placement, to))?;
         }
         Ok(spec)
@@ -93,27 +94,28 @@ pub async fn prepare(env: &Env, request: &Evacuation) -> Result<Vec<ClusterName>
     }
     let nodes = counted(nodes, "node");
     let question = match request.lost {
-        true => format!("give up {names}, and replace {nodes} without their data? Only agree if the power there is off"),
+        true => format!("declare {names} lost, and replace {nodes} without their data? Agree only if the power is off"),
         false => format!("replace {nodes} on {names} with new nodes on other hosts?"),
     };
-    if !clusters.is_empty() && !env.frontend.assumes_yes() && !env.frontend.confirm(&question)? {
+    if !clusters.is_empty() && !env.frontend.approves(&question)? {
         return Err(OpError::failed(UNCHANGED));
     }
     Registry::edit(&env.state_dir, |registry| {
-        registry.hosts.iter_mut().filter(|entry| request.hosts.contains(&entry.name)).for_each(|entry| entry.drained = true);
-        let new = clusters.iter().map(session::mark).filter(|mark| request.lost && !registry.abandoned.contains(mark));
-        registry.abandoned.extend(new.collect::<Vec<_>>());
+        for entry in registry.hosts.iter_mut().filter(|entry| request.hosts.contains(&entry.name)) {
+            entry.drained = true;
+            for dir in clusters.iter().filter(|dir| request.lost && registry::uses_host(dir, &entry.name)) {
+                let left = Abandoned::new(dir, entry);
+                if !registry.abandoned.contains(&left) {
+                    registry.abandoned.push(left);
+                }
+            }
+        }
     })?;
     Ok(clusters.iter().map(|dir| dir.name().clone()).collect())
 }
 
-fn is_lost(spec: &ClusterSpec, node: &NodeName) -> bool {
-    spec.placement.as_ref().is_some_and(|placement| placement.is_lost(node))
-}
-
 fn is_lost_in(dir: &ClusterDir, host: &HostName) -> bool {
-    let placed = dir.spec().placement.as_ref().and_then(|placement| placement.hosts.get(host));
-    placed.is_some_and(|host| host.state == HostState::Lost)
+    dir.spec().lost_hosts().any(|lost| lost == host)
 }
 
 fn is_being_deleted(dir: &ClusterDir) -> Result<bool, OpError> {
@@ -148,7 +150,7 @@ async fn check(env: &Env, dir: &ClusterDir, request: &Evacuation) -> Result<usiz
         return Err(cannot_leave(&"its creation has not begun", Reason::Unfinished).hint(delete));
     }
     let session = Session::open(env)?;
-    // A lost host is fenced off for good, even if it has the only members that could restore the quorum.
+    // A lost host is fenced off for good, so refuse while the cluster may still need its members for a quorum.
     let (answered, _) = members(&session.plan, &session.keyring, &*session.guests()?).await;
     let needed = quorum(session.plan.controllers().count());
     if answered.len() < needed {
@@ -199,7 +201,7 @@ async fn ensure_silent(session: &Session, nodes: &[&NodeName]) -> Result<(), OpE
 pub fn begin(env: &Env, request: &Evacuation) -> Result<bool, OpError> {
     let (mut dir, lock) = ClusterDir::open_locked(&env.state_dir, &env.cluster, request.words())?;
     let spec = request.begun(env, &dir)?;
-    dir.save_spec(&lock, &spec)?;
+    dir.save_hosts(&lock, &spec)?;
     forget_faults_of_lost_nodes(&dir, &lock, request)?;
     Ok(!is_being_deleted(&dir)?)
 }
@@ -210,7 +212,7 @@ fn forget_faults_of_lost_nodes(dir: &ClusterDir, lock: &Lock, request: &Evacuati
     let log = JournalLog { journal: Arc::new(journal), path: dir.journal_path() };
     for fault in open_faults(&history).map_err(OpError::failed)? {
         let nodes: Vec<&NodeName> = fault.repair.iter().flat_map(|act| act.nodes()).collect();
-        if !nodes.is_empty() && nodes.into_iter().all(|node| is_lost(dir.spec(), node)) {
+        if !nodes.is_empty() && nodes.into_iter().all(|node| dir.spec().is_lost(node)) {
             log.clear(&fault.run).map_err(OpError::failed)?;
         }
     }
@@ -231,14 +233,13 @@ async fn moves(env: &Env, request: &Evacuation, events: &Events) -> Result<Outco
     for _ in 0..=2 * (MAX_ETCD + MAX_WORKERS) + 1 {
         let (dir, lock) = ClusterDir::open_locked(&env.state_dir, &env.cluster, request.words())?;
         let spec = dir.spec().clone();
-        let outcome = match spec.next_move() {
+        let outcome = match (spec.next_move(), spec.membership.joining.clone()) {
             // etcd accepts no new member while another one is unreachable. The node is added again later.
-            Some(Move::Remove(lost)) if is_lost(&spec, &lost) && spec.membership.joining.is_some() => {
-                let node = spec.membership.joining.clone().unwrap_or(lost);
+            (Some(Move::Remove(lost)), Some(node)) if spec.is_lost(&lost) => {
                 node::remove_confirmed(env, lock, RemoveRequest { node, force: true, verify: false }, events).await
             }
             _ if spec.membership.is_changing() => update(env, (dir, lock), &spec, false, events).await,
-            Some(Move::Add(role)) => {
+            (Some(Move::Add(role)), _) => {
                 let larger = spec.with_one_more(role).map_err(OpError::failed)?;
                 let placed = place::place_new_nodes(env, &larger, true)?;
                 for node in larger.unplaced_nodes() {
@@ -247,12 +248,12 @@ async fn moves(env: &Env, request: &Evacuation, events: &Events) -> Result<Outco
                 }
                 update(env, (dir, lock), &placed, false, events).await
             }
-            Some(Move::Remove(node)) => {
+            (Some(Move::Remove(node)), _) => {
                 note(format!("removing {node}"));
-                let force = request.force || is_lost(&spec, &node);
+                let force = request.force || spec.is_lost(&node);
                 node::remove_confirmed(env, lock, RemoveRequest { node, force, verify: false }, events).await
             }
-            None => {
+            (None, _) => {
                 remove_remains(env, &dir, &note).await?;
                 let outcome = update(env, (dir, lock), &spec.without_emptied_hosts(), true, events).await?;
                 return Ok(Outcome { changed: changed + outcome.changed, ..outcome });
@@ -270,9 +271,9 @@ async fn update(
     is_last: bool,
     events: &Events,
 ) -> Result<Outcome, OpError> {
-    let (files, golden) = (&SettingsFiles::default(), is_last && golden_record::is_kept(&cluster.0));
-    let command = Command::AddNode;
-    let request = UpRequest { spec, command, verify: is_last, golden, kernel_given: false, preflight_only: false, files };
+    let files = SettingsFiles::default();
+    let mut request = node::request(&cluster.0, spec, &files, is_last);
+    request.golden &= is_last;
     Box::pin(create_or_update(env, &request, Some(cluster), events)).await
 }
 

@@ -2,6 +2,7 @@
 
 pub mod add;
 pub mod adopt;
+pub mod adoptions;
 pub mod evacuate;
 pub mod list;
 pub mod place;

@@ -6,8 +6,10 @@ use crate::env::Env;
 use crate::error::OpError;
 use crate::reason::Reason;
 use crate::{preflight, session};
-use ktcw_clients::hosts::{HostEntry, links};
+use ktcw_clients::hosts::links::{self, Endpoint};
+use ktcw_clients::hosts::{HostEntry, Shell};
 use ktcw_clients::libvirt::{DomainState, Fleet, Host as _, ObservedDomain, ObservedHost};
+use ktcw_model::plan::Accel;
 use ktcw_model::plan::overlay::overlay_mtu;
 use ktcw_model::spec::{ClusterSpec, HostName, MAX_HOSTS, Placement, RawSpec, Role, Strategy, Unallocated};
 use ktcw_state::ClusterDir;
@@ -38,7 +40,7 @@ pub fn choose(env: &Env, raw: &RawSpec, mut spec: ClusterSpec, existing: Option<
     place_new_nodes(env, &spec, raw.allow_unsafe_placement == Some(true))
 }
 
-/// Chooses hosts for the nodes that have none. Refuses new etcd members that one failure could take the quorum with.
+/// Chooses hosts for the nodes that have none. Refuses new etcd members if one failure could then cost the quorum.
 pub fn place_new_nodes(env: &Env, spec: &ClusterSpec, allow_unsafe: bool) -> Result<ClusterSpec, OpError> {
     let new = spec.unplaced_nodes();
     let Some(placement) = spec.placement.as_ref().filter(|_| !new.is_empty()) else { return Ok(spec.clone()) };
@@ -100,7 +102,9 @@ fn add_host(placement: &mut Placement, entry: &HostEntry) -> Result<(), OpError>
 /// Adds the new ones of `wanted` to an existing cluster. Refuses a list that lacks one of its hosts.
 fn extend(env: &Env, dir: &ClusterDir, placement: &mut Placement, wanted: &[HostName]) -> Result<(), OpError> {
     if let Some(name) = placement.hosts.keys().find(|name| !wanted.contains(name)) {
-        return Err(cannot_change(dir, &format!("--hosts lacks its host {name}")).hint(format!("ktcw-vm host drain {name}")));
+        return Err(
+            cannot_change(dir, &format!("--hosts must include its host {name}")).hint(format!("ktcw-vm host drain {name}"))
+        );
     }
     wanted.iter().try_for_each(|name| join(env, dir, placement, name))
 }
@@ -112,11 +116,28 @@ pub(super) fn join(env: &Env, dir: &ClusterDir, placement: &mut Placement, name:
     }
     let registry = Registry::load(&env.state_dir)?;
     let entry = available(&registry, name)?;
-    // They would have the names and addresses of their replacements.
-    if has_parts_of(&env.member(entry)?.call(|host| host.observe())?, &session::mark(dir)) {
-        return Err(OpError::host(format!("host {name} still has old VMs or disks of cluster {}", dir.name()))
-            .reason(Reason::HostUnfit)
-            .hint(format!("to delete them: ktcw-vm host add {name}")));
+    let member = env.member(entry)?;
+    let (facts, seen) = member.call(|host| Ok((host.facts()?, host.observe()?)))?;
+    let unfit = |why: String, hint: String| {
+        Err(OpError::host(format!("host {name} cannot join cluster {}: {why}", dir.name())).reason(Reason::HostUnfit).hint(hint))
+    };
+    // Old VMs would have the same names and addresses as their replacements.
+    if has_parts_of(&seen, &session::mark(dir)) {
+        return unfit(
+            "it still has old VMs or disks of that cluster".to_owned(),
+            format!("to delete them: ktcw-vm host add {name}"),
+        );
+    }
+    if !facts.kvm_listed && dir.load_plan()?.is_some_and(|plan| plan.resolved.accel != Accel::Tcg) {
+        return unfit("the cluster needs KVM".to_owned(), format!("enable virtualization in the firmware of {name}"));
+    }
+    if let Some(address) = links::own_address(&[entry.address])? {
+        let path = links::path_mtu(&[member.endpoint(), Endpoint { shell: Shell::Local, address }])?;
+        let possible = overlay_mtu(path, placement.encrypt);
+        if possible < placement.mtu {
+            let why = format!("the cluster's VMs have an MTU of {}, but its network allows only {possible}", placement.mtu);
+            return unfit(why, format!("connect {name} in the same way as the other hosts"));
+        }
     }
     add_host(placement, entry)
 }

@@ -1,9 +1,11 @@
 //! The hosts that `host add` has recorded, in `hosts.toml` of the state directory. A cluster names its hosts; this file says how to
 //! reach them, so a new address or key changes no plan.
 
+use super::adoptions;
 use crate::error::OpError;
 use crate::reason::Reason;
-use ktcw_clients::hosts::HostEntry;
+use crate::session;
+use ktcw_clients::hosts::{HostEntry, HostKey};
 use ktcw_clients::libvirt::Owner;
 use ktcw_model::secret::Secret;
 use ktcw_model::spec::HostName;
@@ -19,9 +21,25 @@ const FILE: &str = "hosts.toml";
 pub struct Registry {
     #[serde(default, rename = "host")]
     pub hosts: Vec<HostEntry>,
-    /// Clusters that have given up a host as lost. Their VMs are still on it if it comes back, even after `down`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub abandoned: Vec<Owner>,
+    pub abandoned: Vec<Abandoned>,
+}
+
+/// VMs that a cluster has left on a lost host. They are still there if the host comes back, even after `down`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Abandoned {
+    /// Identifies the host, which may come back under another name.
+    pub host_key: HostKey,
+    pub owner: Owner,
+    /// How often the cluster had been adopted. A host that knows of more adoptions has joined the cluster again.
+    pub adoptions: u32,
+}
+
+impl Abandoned {
+    pub fn new(dir: &ClusterDir, host: &HostEntry) -> Abandoned {
+        Abandoned { host_key: host.host_key.clone(), owner: session::mark(dir), adoptions: adoptions::count(dir) }
+    }
 }
 
 impl Registry {

@@ -3,7 +3,8 @@
 //! A copy is a tar archive, encrypted with age to the recovery key. The public half of that key exists only inside the copies and the
 //! cluster's directory, so a host can neither read nor forge one.
 
-use super::registry::Registry;
+use super::adoptions;
+use super::registry::{self, Registry};
 use crate::env::Env;
 use crate::error::OpError;
 use crate::reason::Reason;
@@ -27,8 +28,6 @@ const KEY: &str = "recovery.key";
 const RECIPIENT: &str = "recovery.pub";
 /// In the cluster's directory: the digest of the last copy that all hosts have received.
 const STORED_DIGEST: &str = "stored-on-hosts";
-/// In the cluster's directory: how often it has been adopted. The hosts know the number too, and so notice an outdated directory.
-const ADOPTIONS: &str = "adoptions.json";
 /// Entries of the archive that are not files of the cluster.
 const HOSTS: &str = "hosts.toml";
 const TIME: &str = "time";
@@ -74,11 +73,11 @@ impl StateCopy {
     }
 
     fn adoptions(&self) -> u32 {
-        self.files.get(Path::new(ADOPTIONS)).and_then(|bytes| serde_json::from_slice(bytes).ok()).unwrap_or(0)
+        adoptions::parse(self.files.get(Path::new(adoptions::FILE)).map(Vec::as_slice))
     }
 
     pub fn count_adoption(&mut self) {
-        self.files.insert(ADOPTIONS.into(), (self.adoptions() + 1).to_string().into_bytes());
+        self.files.insert(adoptions::FILE.into(), (self.adoptions() + 1).to_string().into_bytes());
     }
 
     /// Changes with everything except the time.
@@ -131,20 +130,6 @@ pub fn recovery_key(env: &Env) -> Option<PathBuf> {
     (files::read_text(&public).ok()?.trim() == identity.to_public().to_string()).then_some(key)
 }
 
-/// Refuses a cluster that another computer has adopted: this directory may still have nodes that were removed since.
-pub fn ensure_not_adopted(dir: &ClusterDir, fleet: &Fleet) -> Result<(), OpError> {
-    let own = files::read_text(&dir.path().join(ADOPTIONS)).ok().and_then(|text| text.parse().ok()).unwrap_or(0);
-    let mark = session::mark(dir);
-    let (known, _) = fleet.on_all(|member| stored_state::adoptions(&member.shell, &mark))?;
-    if known.values().all(|adoptions| *adoptions <= own) {
-        return Ok(());
-    }
-    Err(OpError::usage(format!("another computer has adopted cluster {}", dir.name()))
-        .reason(Reason::Adopted)
-        .left("The cluster was not changed.")
-        .hint(format!("to take it back, delete {}, then: ktcw-vm adopt -c {} --key FILE", dir.path().display(), dir.name())))
-}
-
 /// Updates the copies on all hosts, unless they are up to date. Returns a warning for each failure: the cluster itself works.
 pub fn store(env: &Env, dir: &ClusterDir, fleet: &Fleet) -> Vec<String> {
     let failures = try_store(env, dir, fleet).unwrap_or_else(|error| vec![error.message]);
@@ -153,7 +138,10 @@ pub fn store(env: &Env, dir: &ClusterDir, fleet: &Fleet) -> Vec<String> {
 
 fn try_store(env: &Env, dir: &ClusterDir, fleet: &Fleet) -> Result<Vec<String>, OpError> {
     let recipient = ensure_recipient(env, dir)?;
-    let registry = Registry { hosts: fleet.members().iter().map(|member| member.entry.clone()).collect(), ..Registry::default() };
+    // Lost hosts too: another computer may have to finish their removal.
+    let mut hosts = Registry::load(&env.state_dir)?.hosts;
+    hosts.retain(|entry| registry::uses_host(dir, &entry.name));
+    let registry = Registry { hosts, ..Registry::default() };
     let copy = StateCopy { stored: env.systems.now(), registry, files: dir.portable_files()? };
     let (record, digest) = (dir.path().join(STORED_DIGEST), copy.digest());
     if files::read_text(&record).is_ok_and(|stored| stored == digest) {

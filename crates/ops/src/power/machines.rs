@@ -50,7 +50,7 @@ impl Machines {
         blocking(move || try_in_parallel(&hosts, |host| fleet.member(host)?.libvirt()).map(drop)).await
     }
 
-    /// Makes every other host resume its VMs by itself if it loses contact with this computer.
+    /// Makes each host resume its VMs by itself if it loses contact with this computer.
     pub async fn arm_resume_guards(&self) -> Result<Vec<ResumeGuard>, HostError> {
         let (Some(fleet), plan) = (self.host.fleet().cloned(), self.plan.clone()) else { return Ok(Vec::new()) };
         blocking(move || {

@@ -37,6 +37,11 @@ impl Power {
         self.0.iter().any(|(_, state)| *state == Some(DomainState::Running))
     }
 
+    /// Whether any VM is on an unreachable host.
+    pub fn has_unknown(&self) -> bool {
+        self.0.iter().any(|(_, state)| *state == Some(DomainState::Unknown))
+    }
+
     /// The states by node, without undefined domains.
     pub fn states(&self) -> BTreeMap<NodeName, DomainState> {
         self.0.iter().filter_map(|(node, state)| Some((node.clone(), (*state)?))).collect()

@@ -141,9 +141,9 @@ pub fn between_hosts(member: &MemberFacts, sources: &[Ipv4Addr], port: u16) -> O
         let (hook, from, protocol) = (Hook::Input, route.interface.as_str(), Protocol::Udp);
         let mut dropped = system.rules.drops(&Packet { hook, from, to: None, source, destination, protocol, port, new: true });
         dropped.retain(|dropped| dropped.certain);
-        let message = format!("the host's packet filter drops UDP port {port} from {source}, because {}", reasons(&dropped));
+        let message = format!("this host's packet filter drops UDP port {port} from {source}, because {}", reasons(&dropped));
         let accept = commands(&dropped, &[Match { udp_port: Some(port), ..Match::from(from) }]);
-        let hint = format!("on the host: {accept}; with ufw: sudo ufw allow in on {from} to any port {port} proto udp");
+        let hint = format!("{accept}; with ufw: sudo ufw allow in on {from} to any port {port} proto udp");
         let refusal = Refusal { about: Subject::Firewall, message, hint };
         (!dropped.is_empty()).then_some(Obstacle { traffic: Traffic::BetweenHosts, prevents: true, refusal })
     })

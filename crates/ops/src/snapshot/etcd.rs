@@ -5,6 +5,7 @@ use crate::apply;
 use crate::drill::context::DrillContext;
 use crate::env::Env;
 use crate::error::{Kind, OpError, chain};
+use crate::hosts::adoptions::ensure_not_adopted;
 use crate::lab::LabRecords;
 use crate::power::{self, Machines};
 use crate::preconditions::{self, ClusterState, Command};
@@ -248,6 +249,7 @@ pub(crate) async fn restore_for(
     }
     drop(bytes);
     let host = env.connect_to(&session.dir)?;
+    ensure_not_adopted(&session.dir, &*host)?;
     let machines = Machines { plan: session.plan.clone(), host: host.clone(), mark: session.mark() };
     // `DrillContext::new` would refuse after an interrupted restore, which this one finishes.
     let context = DrillContext::for_restore(session, &lock, host)?;
@@ -352,7 +354,7 @@ fn has_interrupted_restore(command: Command, dir: &ClusterDir) -> Result<bool, O
         return preconditions::check(command, dir).map(|()| false);
     }
     // An open lab does not block it.
-    let state = ClusterState::recorded(&history, &LabRecords::default())?;
+    let state = ClusterState::recorded(dir.spec(), &history, &LabRecords::default())?;
     preconditions::allowed(command, &state, dir.name().as_str()).map(|()| true)
 }
 

@@ -3,11 +3,13 @@
 
 use crate::power::Machines;
 use crate::power::error::PowerError;
+use crate::power::state::Power;
 use crate::snapshot::error::SnapshotError;
 use crate::snapshot::parts::{complete, parts};
 use crate::snapshot::record::{Name, Record, State};
 use jiff::Timestamp;
 use ktcw_clients::hosts::ResumeGuard;
+use ktcw_clients::libvirt::fleet;
 use ktcw_clients::libvirt::{DomainState, Host, Owner, blocking};
 use ktcw_model::step::{ClusterStep, NamedStep, StepId};
 use ktcw_state::journal::{Entry, History, Journal, Phase, Record as JournalRecord};
@@ -142,12 +144,15 @@ async fn capture(context: &SnapshotContext<'_>, record: &mut Record, guards: &mu
     context.save_record(record)
 }
 
-/// Resumes all paused machines. Returns the time between the first resume and the last.
+/// Resumes all paused machines that it can reach, and fails if there are others. Returns the time between the first resume and the last.
 async fn resume_paused(machines: &Machines) -> Result<Duration, PowerError> {
-    let power = machines.power().await?;
+    let host = fleet::reachable(&machines.host);
+    let seen = blocking(move || host.observe()).await?;
+    let power = Power::of(&machines.plan, &seen);
     let is_paused = |state| matches!(state, Some(DomainState::Paused | DomainState::PausedIoError));
     let nodes = machines.nodes(None).into_iter().filter(|node| is_paused(power.get(&node.name))).collect();
-    Ok(machines.resume(nodes).await?.1)
+    let (_, window) = machines.resume(nodes).await?;
+    seen.outages().next().map_or(Ok(window), |outage| Err(outage.into()))
 }
 
 /// Reverts all machines, then resumes them together. None runs before the last is reverted, so that machines at different snapshot states

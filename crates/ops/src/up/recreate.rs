@@ -57,7 +57,7 @@ impl Recreate {
         refuse(&refusals).map_err(kept)?;
         let question =
             format!("delete cluster {name} (golden snapshot, disks{} and keys) and create a new one? ({why})", self.stores);
-        if !env.frontend.assumes_yes() && !env.frontend.confirm(&question).map_err(kept)? {
+        if !env.frontend.approves(&question).map_err(kept)? {
             return Err(kept(OpError::failed("the cluster was not recreated")).hint(format!(
                 "to restore it: ktcw-vm up -c {name} with its original flags; to recreate it without a question: --yes"
             )));

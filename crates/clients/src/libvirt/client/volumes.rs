@@ -65,7 +65,7 @@ pub struct Image<'a> {
     pub file: &'a Path,
     /// `ABANDONED`, except in tests.
     pub abandoned: Duration,
-    /// `false` for another host, so that the same file can go to several hosts at once.
+    /// `false` for another host, because the fleet locks the file once for all its hosts.
     pub lock_file: bool,
 }
 
@@ -394,7 +394,7 @@ fn is_complete(pool: &StoragePool, name: &str, length: u64) -> Result<bool, Host
 }
 
 /// Waits for the lock on the file that is to be uploaded.
-fn lock_for_upload(file: &File, name: &str) -> Result<(), HostError> {
+pub(in crate::libvirt) fn lock_for_upload(file: &File, name: &str) -> Result<(), HostError> {
     let deadline = Instant::now() + OTHER_UPLOAD_TIMEOUT;
     loop {
         match file.try_lock() {

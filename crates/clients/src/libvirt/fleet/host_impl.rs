@@ -3,11 +3,13 @@
 use super::{Fleet, merge_facts, merge_observations};
 use crate::hosts::overlay::{self, Peer};
 use crate::hosts::{Shell, links::Endpoint};
+use crate::libvirt::client::lock_for_upload;
 use crate::libvirt::watch::{CALL_TIMEOUT, LONG_CALL_TIMEOUT, tracked_call};
 use crate::libvirt::{Console, Done, Host, HostError, HostFacts, ObservedHost, Owner, Progress, SnapshotSize, VolumeFormat};
 use ktcw_model::plan::{DomainPlan, NetworkPlan, StoragePlan};
 use ktcw_model::spec::{HostName, NodeName};
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 use std::sync::{Arc, mpsc};
@@ -123,6 +125,9 @@ impl Host for Fleet {
         file: &Path,
         progress: &mut Progress<'_>,
     ) -> Result<Done, HostError> {
+        // Other commands may want the same image on the same hosts. If the file is unreadable, the upload reports that.
+        let locked = File::open(file).ok();
+        locked.iter().try_for_each(|locked| lock_for_upload(locked, volume))?;
         let (sender, reports) = mpsc::channel();
         let upload = move || {
             self.on_all(|member| {

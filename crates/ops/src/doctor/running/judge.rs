@@ -58,7 +58,7 @@ pub fn judge(plan: &Plan, facts: &Facts) -> Result<Vec<Line>, OpError> {
     };
     // If `start` would be refused, suggest the command that the refusal suggests.
     let (history, cluster) = (&facts.history, plan.cluster.as_str());
-    let refused = ClusterState::recorded(history, &facts.labs)
+    let refused = ClusterState::recorded(&plan.spec, history, &facts.labs)
         .and_then(|state| preconditions::allowed(Command::Start, &state, cluster))
         .err();
     let next_command = refused.and_then(|refused| refused.hint).unwrap_or_else(|| typed("start"));
