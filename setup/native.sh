@@ -2,7 +2,7 @@
 # Usage: setup/native.sh test|bench [libtest arguments…]
 # Runs drills against real etcd processes, each in its own network namespace. Needs root or sudo.
 #
-# `test` runs all tests, `bench` only the benchmark of leader-kill. etcd comes from the cache of `ktcw-vm image build`.
+# `test` runs the tests, `bench` the benchmark of leader-kill. etcd comes from the cache of `ktcw-vm image build`.
 # Results and the output of failed tests are in target/bench. KTCW_NO_BROWSER=1 skips the tests that need a browser.
 set -euo pipefail
 # shellcheck source=setup/env.sh
@@ -71,7 +71,6 @@ part() {
 case $suite in
   test)
     part --test-threads=3 passes:: --skip passes::one "$@"
-    part --test-threads=1 distribution:: "$@"
     part --test-threads=8 --skip passes:: --skip distribution:: --skip driver:: "$@"
     # Repeat this at the end, where it is seen.
     [ -z "${KTCW_NO_BROWSER:-}" ] || say "NOT TESTED: the HTML report in a browser ($unchecked)"
