@@ -103,7 +103,7 @@ finish() {
   [ "$status" -eq 0 ] || keep_evidence
   "$root/setup/test-hosts.sh" "$work/hosts" remove 8>&- || say "the simulated hosts in $work/hosts were not removed"
   private stop || say "the private libvirt of $namespace did not stop"
-  rm -rf -- "${work:?}/lv" "${work:?}/state" "${work:?}/door" "${work:?}/vmlinux" "${work:?}"/{tests.log,libvirt_real.log,times}
+  rm -rf -- "${work:?}/lv" "${work:?}/state" "${work:?}/door" "${work:?}/vmlinux" "${work:?}"/{tests.log,libvirt_real.log,times,output}
   # After sudo, give the files back to the caller, so that `make clean` works.
   if [ -n "${SUDO_UID:-}" ]; then chown -R "$SUDO_UID:${SUDO_GID:-$SUDO_UID}" "$work" "$artefacts" "$target/bench" 2>/dev/null || true; fi
   exit "$status"
@@ -115,7 +115,7 @@ sweep() {
   if [ -e "$work/lv" ] && [ -s "$work/namespace" ]; then
     "$root/setup/libvirt-private.sh" "$(cat "$work/namespace")" "$work/lv" stop 8>&- || true
   fi
-  rm -rf -- "${work:?}/lv" "${work:?}/state" "${work:?}/doctor.log" "${work:?}"/{tests.log,libvirt_real.log,times} "${artefacts:?}"
+  rm -rf -- "${work:?}/lv" "${work:?}/state" "${work:?}/doctor.log" "${work:?}"/{tests.log,libvirt_real.log,times,output} "${artefacts:?}"
 }
 
 unpack_kernel() {
@@ -214,14 +214,33 @@ measure() {
 
 # One test at a time, because the VMs need the whole host. Runs in the background so that Ctrl-C works at once. `timeout` ends all
 # processes, even if this script is killed (pdeathsig).
-"$root/setup/libvirt-private.sh" "$namespace" "$work/lv" exec env "${environment[@]}" \
-  setpriv --pdeathsig TERM timeout --kill-after=30 "$deadline" \
-  cargo test "${cargo_flags[@]}" --offline --test e2e -- --nocapture --test-threads=1 "${filter[@]}" "$@" \
-  </dev/null > >(measure 8>&- | tee "$work/tests.log" 8>&-) 2>&1 8>&- &
-tests=$!
-status=0
-wait "$tests" || status=$?
-tests=
+run_tests() {
+  "$root/setup/libvirt-private.sh" "$namespace" "$work/lv" exec env "${environment[@]}" \
+    setpriv --pdeathsig TERM timeout --kill-after=30 "$deadline" \
+    cargo test "${cargo_flags[@]}" --offline --test e2e -- --nocapture --test-threads=1 "$@" </dev/null >"$work/output" 2>&1 8>&- &
+  tests=$! status=0
+  measure <"$work/output" 8>&- | tee -a "$work/tests.log" 8>&- &
+  wait "$tests" || status=$?
+  tests=
+  wait $!
+}
+
+# The test kernel crashes now and then. tests/e2e/evidence.rs lists the tests whose failure such a crash explains.
+only_crashes_failed() {
+  [ "$status" -eq 101 ] && [ -s "$artefacts/crashed.txt" ] &&
+    grep -aq "^test result: FAILED\..* $(sort -u "$artefacts/crashed.txt" | wc -l) failed;" "$work/tests.log"
+}
+
+mkfifo "$work/output"
+run_tests "${filter[@]}" "$@"
+if only_crashes_failed; then
+  mapfile -t crashed < <(sort -u "$artefacts/crashed.txt")
+  say "repeating once, because a guest's test kernel crashed: ${crashed[*]}"
+  # The shared cluster of the first run would take the processors.
+  private exec env XDG_STATE_HOME="$work/state" "$program" down -c ha3 --yes </dev/null
+  run_tests --exact "${crashed[@]}"
+  [ "$status" -ne 0 ] || say "${#crashed[@]} passed when repeated"
+fi
 say "$suite: seconds for each part and test, longest first:"
 sort -rn "$work/times" | awk '$1 > 0' >&2
 [ "$status" -ne 124 ] || say "$suite: timed out after $deadline s (KTCW_E2E_DEADLINE)"

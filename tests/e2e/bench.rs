@@ -8,7 +8,8 @@ mod hosts;
 mod upgrade;
 mod workloads;
 
-use crate::rig::{Remove, Rig, artefacts, step, suite_is};
+use crate::evidence::Remove;
+use crate::rig::{Rig, artefacts, step, suite_is};
 use serde_json::{Value, json};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};

@@ -4,8 +4,9 @@
 
 use crate::bench::{SIZE, back_from_memory, judged, measured_up, median, seconds};
 use crate::drill_runs::drilled;
+use crate::evidence::Remove;
 use crate::excuses::healthy;
-use crate::rig::{Remove, Rig, keep, step};
+use crate::rig::{Rig, keep, step};
 use serde_json::{Value, json};
 use std::time::Duration;
 

@@ -2,6 +2,7 @@
 //! crashed, what such a drill must still show, and how long a cluster may take to become healthy. A violated invariant is never
 //! excused.
 
+use crate::lan;
 use crate::rig::{Rig, eventually, mode, step, suite_is, virsh};
 use jiff::Timestamp;
 use jiff::civil::DateTime;
@@ -9,7 +10,7 @@ use jiff::tz::TimeZone;
 use ktcw_drill::judge::limit::TIMING_CHECKS;
 use ktcw_drill::judge::limit::TOO_SLOW;
 use serde_json::Value;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Invariants that hold whatever happens to a host or guest: no lost writes, one leader per term, nothing going backwards, a
@@ -97,14 +98,19 @@ pub fn only_late(run: &Value) -> bool {
         && reasons.iter().all(|reason| TIMING_CHECKS.iter().any(|id| about(reason, id)))
 }
 
-/// The consoles of a cluster's VMs by domain; valid as long as the cluster has these VMs.
-pub struct Consoles(Vec<(String, PathBuf)>);
+/// The consoles of a cluster's VMs; valid as long as the cluster has these VMs.
+#[derive(Default)]
+pub struct Consoles {
+    /// By domain.
+    local: Vec<(String, PathBuf)>,
+    on_hosts: Vec<PathBuf>,
+}
 
 impl Consoles {
     pub fn of(rig: &Rig) -> Consoles {
         // A production kernel is never excused.
         if mode() != "kvm-test-kernel" {
-            return Consoles(vec![]);
+            return Consoles::default();
         }
         let prefix = format!("{}-", rig.cluster);
         let listed = virsh(&["list", "--all", "--name"]).exits(0).out;
@@ -113,29 +119,30 @@ impl Consoles {
             let (_, rest) = xml.split_once("<log file='").expect("a console log file");
             (domain.to_owned(), PathBuf::from(rest.split_once('\'').expect("quoted").0))
         });
-        Consoles(consoles.collect())
+        Consoles { local: consoles.collect(), on_hosts: lan::console_logs(rig.cluster) }
     }
 
     /// How often the test kernel has crashed in them.
     pub fn crashes(&self) -> usize {
-        self.texts().map(|(_, text)| count_crashes(&text)).sum()
+        self.local.iter().map(|(_, path)| path).chain(&self.on_hosts).map(|path| count_crashes(&read(path))).sum()
     }
 
-    /// Resets every VM whose test kernel has hung. A crash sometimes halts the VM before it can reboot, and nothing else would
+    /// Resets every local VM whose test kernel has hung. A crash sometimes halts the VM before it can reboot, and nothing else would
     /// restart it. The reset does not harm a VM that is rebooting anyway.
     pub fn reset_hung(&self, failed_checks: &[String]) {
         let silent = |domain: &str| failed_checks.iter().any(|line| line.starts_with("ssh.reachable ") && names(line, domain));
-        for (domain, text) in self.texts().filter(|(domain, _)| silent(domain)) {
+        for (domain, path) in self.local.iter().filter(|(domain, _)| silent(domain)) {
+            let text = read(path);
             let Some(crash) = crash_since_boot(&text) else { continue };
             step(&format!("{domain} is silent after a crash of its test kernel ({crash}): reset"));
             virsh(&["reset", domain]).exits(0);
         }
     }
+}
 
-    fn texts(&self) -> impl Iterator<Item = (&str, String)> {
-        let text = |path| String::from_utf8_lossy(&std::fs::read(path).expect("the console's log")).into_owned();
-        self.0.iter().map(move |(domain, path)| (domain.as_str(), text(path)))
-    }
+/// A VM that has never run has no log.
+fn read(console: &Path) -> String {
+    String::from_utf8_lossy(&std::fs::read(console).unwrap_or_default()).into_owned()
 }
 
 /// Whether a line of `verify` output from `Rig::not_passing` refers to this domain.
@@ -147,7 +154,7 @@ fn names(line: &str, domain: &str) -> bool {
 /// and occasionally dies of a page fault or sleeps in atomic context.
 const CRASHES: [&str; 2] = ["Kernel panic - not syncing", "BUG: scheduling while atomic"];
 
-fn count_crashes(console: &str) -> usize {
+pub fn count_crashes(console: &str) -> usize {
     CRASHES.iter().map(|what| console.matches(what).count()).sum()
 }
 

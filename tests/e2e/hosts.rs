@@ -1,9 +1,10 @@
 //! One cluster on three simulated hosts, from `host add` to `down`, and the obstacles that `up` finds on hosts.
 
 use crate::drill_runs::{in_figures, report_of_try};
+use crate::evidence::Remove;
 use crate::excuses::healthy;
 use crate::lan::{Lan, THREE, full_size_packets_pass, host_command, placement};
-use crate::rig::{JSON, Remove, Rig, command, keep, step};
+use crate::rig::{JSON, Rig, command, keep, step};
 use crate::writer::{all_kept, written_every};
 use ktcw_model::step::ClusterStep;
 use ktcw_ops::Reason;

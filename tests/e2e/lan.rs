@@ -2,6 +2,7 @@
 
 use crate::rig::{JSON, Ran, Rig, artefacts, command, program};
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/setup/test-hosts.sh");
 pub const THREE: [&str; 2] = ["--hosts", "nuc1,nuc2,nuc3"];
@@ -15,9 +16,7 @@ pub struct Lan {
 impl Lan {
     /// Boots the hosts and adds them, with commands for their power.
     pub fn of(count: usize) -> Lan {
-        // `setup/e2e.sh` removes the hosts in this directory if the test is killed.
-        let dir = artefacts().with_file_name("e2e").join("hosts").display().to_string();
-        let lan = Lan { dir, hosts: (1..=count).map(|number| format!("nuc{number}")).collect() };
+        let lan = Lan { dir: directory(), hosts: (1..=count).map(|number| format!("nuc{number}")).collect() };
         let shared = &lan;
         std::thread::scope(|scope| {
             for host in &shared.hosts {
@@ -71,9 +70,19 @@ impl Lan {
 impl Drop for Lan {
     fn drop(&mut self) {
         command(SCRIPT, &[&self.dir, "remove"]);
-        let state = std::path::PathBuf::from(std::env::var_os("XDG_STATE_HOME").expect("set by setup/e2e.sh"));
+        let state = PathBuf::from(std::env::var_os("XDG_STATE_HOME").expect("set by setup/e2e.sh"));
         let _ = std::fs::remove_file(state.join("ktcw-vm/hosts.toml"));
     }
+}
+
+/// `setup/e2e.sh` removes the hosts in this directory if the test is killed.
+fn directory() -> String {
+    artefacts().with_file_name("e2e").join("hosts").display().to_string()
+}
+
+/// The console logs of a cluster's VMs on all simulated hosts. Empty without hosts.
+pub fn console_logs(cluster: &str) -> Vec<PathBuf> {
+    command("find", &[&directory(), "-name", &format!("{cluster}-*.console.log")]).out.lines().map(PathBuf::from).collect()
 }
 
 fn number(host: &str) -> &str {

@@ -24,6 +24,7 @@ mod cluster;
 mod down;
 mod drill_runs;
 mod emulated;
+mod evidence;
 mod excuses;
 mod full;
 mod hosts;

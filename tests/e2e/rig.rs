@@ -7,9 +7,14 @@ use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 use std::process::{Child, ChildStderr, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 pub const JSON: [&str; 2] = ["--format", "json"];
+
+/// Set if the test has failed because a command failed or a wait timed out, which the crash of a VM would explain. Any other failure,
+/// such as a lost write or a missing refusal, leaves it unset.
+pub static FAILED_AS_IN_AN_OUTAGE: AtomicBool = AtomicBool::new(false);
 
 /// One cluster's name and the flags every `up` of it gets.
 pub struct Rig {
@@ -29,6 +34,10 @@ impl Ran {
     /// The run must have ended with `code`.
     #[track_caller]
     pub fn exits(self, code: i32) -> Ran {
+        // A drill also fails for a violated invariant; `excuses` decides about drills.
+        if code == 0 && self.code != 0 && !self.what.starts_with("ktcw-vm drill ") {
+            FAILED_AS_IN_AN_OUTAGE.store(true, Ordering::Relaxed);
+        }
         assert_eq!(self.code, code, "{} took {:?}\nstdout:\n{}\nstderr:\n{}", self.what, self.took, self.out, self.err);
         self
     }
@@ -299,6 +308,7 @@ impl Rig {
             }
             step(&format!("run {run} of verify ended with {code}: {bad:?}"));
         }
+        FAILED_AS_IN_AN_OUTAGE.store(true, Ordering::Relaxed);
         panic!("verify of {} was not green in any of three runs", self.cluster);
     }
 
@@ -328,27 +338,6 @@ pub fn clocks_are_right(rig: &Rig, nodes: &[&str]) {
         let there: f64 = rig.on(node, "date +%s.%N").parse().expect("a time");
         assert!(before - 1.0 < there && there < now() + 1.0, "{node}: {there} is not within 1 s of {before}");
     }
-}
-
-/// Removes the cluster when a test ends early; a test that passes removes the cluster itself.
-pub struct Remove<'a>(pub &'a Rig);
-
-impl Drop for Remove<'_> {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            save_evidence(self.0, self.0.cluster);
-        }
-        self.0.run(&["down", "--yes"]);
-    }
-}
-
-/// Prints what `verify` finds in the cluster of a failed test, and saves a support bundle under a name.
-pub fn save_evidence(rig: &Rig, name: &str) {
-    let ran = rig.run(&["verify"]);
-    step(&format!("at the end of the failed test:\n{}{}", ran.out, ran.err));
-    let bundle = artefacts().join(format!("{name}.tar.gz"));
-    let ran = rig.run(&["support", "bundle", &bundle.to_string_lossy()]);
-    step(&format!("{}{}", ran.out, ran.err));
 }
 
 pub fn program(words: &[&str]) -> Ran {
@@ -409,7 +398,10 @@ pub fn eventually(what: &str, within: Duration, mut holds: impl FnMut() -> bool)
         if holds() {
             return begin.elapsed();
         }
-        assert!(begin.elapsed() < within, "timed out after {within:?} waiting for: {what}");
+        if begin.elapsed() >= within {
+            FAILED_AS_IN_AN_OUTAGE.store(true, Ordering::Relaxed);
+            panic!("timed out after {within:?} waiting for: {what}");
+        }
         std::thread::sleep(Duration::from_millis(200));
     }
 }

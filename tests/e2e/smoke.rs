@@ -1,6 +1,7 @@
 //! Boots one VM: the smallest end-to-end test, for `make test`.
 
-use crate::rig::{Remove, Rig, eventually, libvirt_names, mode, step};
+use crate::evidence::Remove;
+use crate::rig::{Rig, eventually, libvirt_names, mode, step};
 use std::time::Duration;
 
 #[test]

@@ -4,8 +4,9 @@
 //! `target/bench/soak.json`.
 
 use crate::drill_runs::drilled;
+use crate::evidence::Remove;
 use crate::excuses::{healthy, slow};
-use crate::rig::{Remove, Rig, command, keep, libvirt_names, mode, step, virsh};
+use crate::rig::{Rig, command, keep, libvirt_names, mode, step, virsh};
 use crate::running_drill::{CONTROLLERS, residue};
 use crate::writer::{Acknowledged, lost, there, up_to_a_moment, written_every};
 use rand::rngs::StdRng;

@@ -1,8 +1,9 @@
 //! One upgrade and the way back, on a cluster of its own. `full::upgrades` has the obstacles and interruptions.
 
 use crate::cluster::SIZE;
+use crate::evidence::Remove;
 use crate::excuses::{Consoles, crashes_during, excuse, healthy};
-use crate::rig::{Remove, Rig, command, eventually, step};
+use crate::rig::{Rig, command, eventually, step};
 use jiff::Timestamp;
 use ktcw_model::step::ClusterStep;
 use ktcw_ops::Reason;

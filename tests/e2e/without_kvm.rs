@@ -1,8 +1,9 @@
 //! What every user without KVM gets: emulation, the image's own kernel and staged starts.
 
 use crate::cluster;
+use crate::evidence::Remove;
 use crate::excuses::healthy;
-use crate::rig::{Remove, Rig, mode, step, suite_is};
+use crate::rig::{Rig, mode, step, suite_is};
 use crate::writer::{get, put};
 use ktcw_ops::Reason;
 use serde_json::json;

@@ -2,7 +2,8 @@
 
 use super::bare_qemu::floor;
 use super::{ROUNDS, UP_TIMEOUT, judged, measured_up, measured_up_of, median, qemu_memory_gib};
-use crate::rig::{Remove, Rig, clocks_are_right, command, program, step};
+use crate::evidence::Remove;
+use crate::rig::{Rig, clocks_are_right, command, program, step};
 use crate::running_drill::CONTROLLERS;
 use serde_json::json;
 use std::time::Duration;

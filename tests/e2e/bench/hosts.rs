@@ -2,8 +2,9 @@
 //! hosts share this computer's processors and disk, so they encrypt and write three copies of the image where real hosts write one each.
 
 use super::{SIZE, judged, median};
+use crate::evidence::Remove;
 use crate::lan::{Lan, THREE};
-use crate::rig::{Remove, Rig, step};
+use crate::rig::{Rig, step};
 use serde_json::json;
 
 const ROUNDS: usize = 3;

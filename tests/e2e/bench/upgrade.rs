@@ -1,7 +1,8 @@
 //! An upgrade compared with a cold `up`, and its gaps compared with those of two drills.
 
 use super::{SIZE, judged, median};
-use crate::rig::{Remove, Rig, step};
+use crate::evidence::Remove;
+use crate::rig::{Rig, step};
 use crate::upgrade::{OLD, upgrade_unless_crashed};
 use serde_json::{Value, json};
 

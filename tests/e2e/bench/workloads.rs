@@ -2,7 +2,8 @@
 
 use super::{SIZE, judged, median, resident_gib};
 use crate::cluster::save_image_of;
-use crate::rig::{Remove, Rig, command, step};
+use crate::evidence::Remove;
+use crate::rig::{Rig, command, step};
 use serde_json::{Map, json};
 use std::time::Duration;
 

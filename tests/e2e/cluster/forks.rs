@@ -1,8 +1,9 @@
 //! A fork of the shared cluster. `full::forks` has the longer cases.
 
 use super::{NODES, ready};
+use crate::evidence::Remove;
 use crate::identities::{all_differ, of_machines};
-use crate::rig::{Remove, Rig, clocks_are_right, command, libvirt_names, step};
+use crate::rig::{Rig, clocks_are_right, command, libvirt_names, step};
 use crate::writer::{get, put};
 
 #[test]

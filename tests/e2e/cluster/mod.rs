@@ -30,8 +30,9 @@ pub use images::{save_image, save_image_of};
 pub use repairs::any_controller_may_lose_power;
 pub use snapshots::disks;
 
-use crate::excuses::healthy;
-use crate::rig::{Rig, libvirt_names, save_evidence, step};
+use crate::evidence::save_evidence;
+use crate::excuses::{Consoles, healthy};
+use crate::rig::{Rig, libvirt_names, step};
 use secrets::arguments_while;
 use std::collections::BTreeSet;
 use std::ops::Deref;
@@ -80,6 +81,8 @@ pub struct Cluster {
     rig: Rig,
     case: &'static Location<'static>,
     shared: MutexGuard<'static, Shared>,
+    /// Crashes of the test kernel that the consoles showed before the case.
+    earlier_crashes: usize,
 }
 
 impl Deref for Cluster {
@@ -93,7 +96,8 @@ impl Deref for Cluster {
 #[track_caller]
 pub fn ready() -> Cluster {
     let shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut cluster = Cluster { rig: Rig::native("ha3"), case: Location::caller(), shared };
+    let mut cluster = Cluster { rig: Rig::native("ha3"), case: Location::caller(), shared, earlier_crashes: 0 };
+    cluster.earlier_crashes = Consoles::of(&cluster).crashes();
     if cluster.shared.state == State::Changed {
         cluster.restore();
     }
@@ -194,7 +198,7 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let file = Path::new(self.case.file()).file_stem().unwrap_or_default().to_string_lossy();
-            save_evidence(&self.rig, &format!("{file}-{}", self.case.line()));
+            save_evidence(&self.rig, &format!("{file}-{}", self.case.line()), self.earlier_crashes);
         }
     }
 }

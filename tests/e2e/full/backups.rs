@@ -1,6 +1,7 @@
 //! A backup outlives its cluster. The import has only the file, and uses another name and subnet, as on another host.
 
-use crate::rig::{Remove, Rig, step};
+use crate::evidence::Remove;
+use crate::rig::{Rig, step};
 use crate::shop::{self, Shop};
 use ktcw_ops::Reason;
 

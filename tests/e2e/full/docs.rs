@@ -1,7 +1,8 @@
 //! Runs every line of the documentation that starts with `$`. Each must succeed.
 
 use crate::cluster::SIZE;
-use crate::rig::{Remove, Rig, command, command_with, image_programs, step};
+use crate::evidence::Remove;
+use crate::rig::{Rig, command, command_with, image_programs, step};
 use crate::shop;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};

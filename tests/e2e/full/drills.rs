@@ -3,9 +3,10 @@
 
 use crate::drill_runs::{REPEATS, drilled, in_figures};
 use crate::emulated::MEMBERS;
+use crate::evidence::Remove;
 use crate::excuses::{caused_by_the_host, crashed_in, crashes_during, excuse, healthy, only_late, reasons};
 use crate::killed_drills::{ALL, killed_and_repaired, kinds_without_a_row};
-use crate::rig::{Remove, Rig, eventually, keep, libvirt_names, mode, step, virsh};
+use crate::rig::{Rig, eventually, keep, libvirt_names, mode, step, virsh};
 use crate::running_drill::{CONTROLLERS, RunningDrill, on, residue};
 use ktcw_drill::run::options::HOLDING;
 use serde_json::json;

@@ -1,9 +1,10 @@
 //! Forks beside their original and without it, many at once, and killed.
 
+use crate::evidence::Remove;
 use crate::excuses::healthy;
 use crate::identities::{all_differ, lease_holders, of_machines};
 use crate::random::{drawn_since_restore, have_nothing_in_common, start_drawing};
-use crate::rig::{Remove, Rig, command, eventually, libvirt_names, mode, program, step, virsh};
+use crate::rig::{Rig, command, eventually, libvirt_names, mode, program, step, virsh};
 use crate::running_drill::CONTROLLERS;
 use crate::writer::{get, put};
 use ktcw_ops::Reason;

@@ -1,6 +1,7 @@
 //! Adds and removes workers and etcd members in a running cluster, and renews its certificates while a client writes.
 
-use crate::rig::{Remove, Rig, eventually, libvirt_names, mode, step};
+use crate::evidence::Remove;
+use crate::rig::{Rig, eventually, libvirt_names, mode, step};
 use crate::writer::{all_kept, all_there, api_written_while, there_in, written_while};
 use ktcw_ops::Reason;
 use serde_json::Value;

@@ -1,8 +1,9 @@
 //! Starts, solves and resets every lab, and checks that the next command completes a killed `lab start` or `lab reset`.
 
+use crate::evidence::Remove;
 use crate::excuses::healthy;
 use crate::lab_runs::solved;
-use crate::rig::{Remove, Rig, eventually, keep, step};
+use crate::rig::{Rig, eventually, keep, step};
 use ktcw_model::step::{ClusterStep, NamedStep};
 use ktcw_ops::Reason;
 use serde_json::Value;

@@ -1,6 +1,7 @@
 //! What `up` does if the memory image for new VMs cannot be used.
 
-use crate::rig::{JSON, Remove, Rig, image_programs};
+use crate::evidence::Remove;
+use crate::rig::{JSON, Rig, image_programs};
 use std::collections::BTreeSet;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,9 @@
 //! Longer versions of the cases in `cluster::power` and `cluster::repairs`.
 
 use crate::cluster::{NODES, SIZE, any_controller_may_lose_power};
+use crate::evidence::Remove;
 use crate::excuses::healthy;
-use crate::rig::{Ran, Remove, Rig, clocks_are_right, eventually, step, virsh};
+use crate::rig::{Ran, Rig, clocks_are_right, eventually, step, virsh};
 use crate::writer::{get, put};
 use ktcw_ops::Reason;
 use std::time::{Duration, Instant};

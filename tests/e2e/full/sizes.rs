@@ -1,7 +1,8 @@
 //! Clusters of other sizes.
 
+use crate::evidence::Remove;
 use crate::excuses::Consoles;
-use crate::rig::{Remove, Rig, eventually, step, virsh};
+use crate::rig::{Rig, eventually, step, virsh};
 use ktcw_ops::Reason;
 use std::time::Duration;
 

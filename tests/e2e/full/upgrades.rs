@@ -1,7 +1,8 @@
 //! Upgrades that are refused, interrupted, hit by power failures, or rolled back with their data.
 
+use crate::evidence::Remove;
 use crate::excuses::healthy;
-use crate::rig::{Remove, Rig, command, eventually, virsh};
+use crate::rig::{Rig, command, eventually, virsh};
 use crate::upgrade::{OLD, create, runs, upgrade};
 use ktcw_ops::Reason;
 use serde_json::{Value, json};

@@ -1,7 +1,8 @@
 //! Loaded images in new and restored VMs, autoscaling, and the proxy for image pulls.
 
 use crate::cluster::save_image;
-use crate::rig::{Remove, Rig, eventually, step};
+use crate::evidence::Remove;
+use crate::rig::{Rig, eventually, step};
 use std::io::{BufRead as _, BufReader};
 use std::net::TcpListener;
 use std::time::Duration;
