@@ -19,8 +19,8 @@ pub(super) fn count(dir: &ClusterDir) -> u32 {
     parse(std::fs::read(dir.path().join(FILE)).ok().as_deref())
 }
 
-/// Refuses a cluster that another computer has adopted, because this directory may be outdated. Every command that changes VMs calls
-/// this first. Does nothing for a cluster on this computer.
+/// Refuses a cluster that another computer has adopted, because this directory may be outdated. Does nothing for a cluster on this
+/// computer.
 pub fn ensure_not_adopted(dir: &ClusterDir, host: &dyn Host) -> Result<(), OpError> {
     let Some(fleet) = host.fleet() else { return Ok(()) };
     let (own, mark) = (count(dir), session::mark(dir));

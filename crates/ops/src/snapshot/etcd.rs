@@ -15,8 +15,10 @@ use crate::snapshot::golden_record;
 use crate::snapshot::record::{Name, Record};
 use crate::snapshot::work::open_restore;
 use crate::verify::members;
+use futures::future::try_join_all;
 use jiff::Timestamp;
 use ktcw_clients::kube::ApiError;
+use ktcw_clients::ssh::{Cmd, run_ok};
 use ktcw_drill::model::drill::Process;
 use ktcw_drill::model::injector::Injector as _;
 use ktcw_drill::model::restore_limits::restorable;
@@ -296,7 +298,8 @@ pub(crate) async fn restore_for(
     }
     context.log.journal.done(ClusterStep::Restore, None)?;
     stage("waiting for the API servers, the nodes, the controller manager and the scheduler");
-    reconcile_node_objects(env, &context).await?;
+    restart_node_agents(&context).await?;
+    delete_removed_nodes(env, &context).await?;
     context.settle().await?;
     let report = match verify {
         false => None,
@@ -308,14 +311,23 @@ pub(crate) async fn restore_for(
     Ok(report)
 }
 
-/// Registers workers that were added after the snapshot, because a running kubelet does not register again, and deletes the Node objects
-/// of those that were removed after it.
-async fn reconcile_node_objects(env: &Env, context: &DrillContext) -> Result<(), OpError> {
+/// Restarts the kubelet and kube-proxy of every worker, as Kubernetes' guide to restoring etcd recommends: a watch from before the restore
+/// may stay silent. It also registers the workers that were added after the snapshot.
+async fn restart_node_agents(context: &DrillContext) -> Result<(), OpError> {
     let (plan, api, guest) = (&context.plan, &context.kube.fresh, &*context.machines.guest);
-    for node in plan.workers() {
-        let known = apply::ensure_registered(plan, node, api, guest).await;
-        known.map_err(|error| OpError::failed(error).hint(format!("ktcw-vm up -c {}", plan.cluster)))?;
-    }
+    let restart = |node| async move {
+        // This waits for the API, and restarts the kubelet of a node that the API does not know.
+        let has_restarted = apply::ensure_registered(plan, node, api, guest).await.map_err(OpError::failed)?;
+        let line = format!("systemctl restart kube-proxy.service{}", if has_restarted { "" } else { " kubelet.service" });
+        run_ok(guest, &node.name, Cmd::new(&line, plan.timers.node_ready_deadline())).await.map_err(OpError::failed)
+    };
+    let restarted = try_join_all(plan.workers().map(restart)).await;
+    restarted.map(drop).map_err(|error| error.left("etcd's data is restored.").hint(format!("ktcw-vm up -c {}", plan.cluster)))
+}
+
+/// Deletes the Node objects of the workers that were removed after the snapshot.
+async fn delete_removed_nodes(env: &Env, context: &DrillContext) -> Result<(), OpError> {
+    let (plan, api) = (&context.plan, &context.kube.fresh);
     let (vip, deadline) = (plan.network.vip, plan.timers.probe_deadline());
     let forget = || async {
         let forgotten = async {
