@@ -222,7 +222,8 @@ run_tests() {
   measure <"$work/output" 8>&- | tee -a "$work/tests.log" 8>&- &
   wait "$tests" || status=$?
   tests=
-  wait $!
+  # Wait until the log is complete. A process that a test has left behind may keep the pipe open.
+  timeout 10 tail --pid=$! --sleep-interval=0.1 --follow /dev/null || true
 }
 
 # The test kernel crashes now and then. tests/e2e/evidence.rs lists the tests whose failure such a crash explains.
