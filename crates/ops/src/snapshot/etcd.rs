@@ -311,8 +311,8 @@ pub(crate) async fn restore_for(
     Ok(report)
 }
 
-/// Restarts the kubelet and kube-proxy of every worker, as Kubernetes' guide to restoring etcd recommends: a watch from before the restore
-/// may stay silent. It also registers the workers that were added after the snapshot.
+/// Restarts the kubelet and kube-proxy of every worker, because a watch from before the restore may stay silent.
+/// It also registers the workers that were added after the snapshot.
 async fn restart_node_agents(context: &DrillContext) -> Result<(), OpError> {
     let (plan, api, guest) = (&context.plan, &context.kube.fresh, &*context.machines.guest);
     let restart = |node| async move {
