@@ -22,7 +22,7 @@ use super::{
 };
 use crate::netns::{Namespace, NetnsError};
 pub use address::check as check_address;
-use connection::Connection;
+use connection::Connections;
 pub use connection::is_local;
 use ktcw_model::plan::{DomainPlan, NetworkPlan, StoragePlan};
 use ktcw_model::spec::NodeName;
@@ -33,9 +33,9 @@ use std::time::Duration;
 use uuid::Uuid;
 use virt::connect::Connect;
 
-/// A connection to libvirt. Blocking and thread-safe; reconnects if the connection was lost between calls.
+/// A client for libvirt. Blocking and thread-safe; reconnects if the connection was lost between calls.
 pub struct LibvirtHost {
-    connection: Connection,
+    connections: Connections,
     /// Parent directory of new pools. `None`: libvirt's default directory for images.
     pool_root: Option<PathBuf>,
     /// An upload by another process without progress for this long is considered abandoned.
@@ -64,7 +64,7 @@ impl LibvirtHost {
         let uri = uri.or(from_env.as_deref()).unwrap_or(DEFAULT_URI);
         check_address(uri)?;
         let uri = Some(uri);
-        Ok(LibvirtHost { connection: Connection::open(uri)?, pool_root: configured_pool_root(), abandoned: volumes::ABANDONED })
+        Ok(LibvirtHost { connections: Connections::open(uri)?, pool_root: configured_pool_root(), abandoned: volumes::ABANDONED })
     }
 
     /// Creates new pools in this directory on libvirt's machine, instead of `KTCW_POOL_DIR` or libvirt's default directory.
@@ -82,12 +82,12 @@ impl LibvirtHost {
 
     /// Runs `effect` with the default timeout. `what` names the call in timeout errors.
     fn call<T>(&self, what: &'static str, effect: impl FnMut(&Connect) -> Result<T, HostError>) -> Result<T, HostError> {
-        tracked_call(what, self.uri(), watch::CALL_TIMEOUT, || self.connection.run(effect))
+        tracked_call(what, self.uri(), watch::CALL_TIMEOUT, || self.connections.run(effect))
     }
 
     /// Like `call`, for operations that transfer data.
     fn long_call<T>(&self, what: &'static str, effect: impl FnMut(&Connect) -> Result<T, HostError>) -> Result<T, HostError> {
-        tracked_call(what, self.uri(), watch::LONG_CALL_TIMEOUT, || self.connection.run(effect))
+        tracked_call(what, self.uri(), watch::LONG_CALL_TIMEOUT, || self.connections.run(effect))
     }
 
     fn pool_root(&self) -> PathBuf {
@@ -97,7 +97,7 @@ impl LibvirtHost {
 
 impl Host for LibvirtHost {
     fn uri(&self) -> &str {
-        self.connection.uri()
+        self.connections.uri()
     }
 
     fn free_disk_mib(&self) -> Option<u64> {

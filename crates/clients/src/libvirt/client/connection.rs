@@ -1,9 +1,9 @@
-//! Opens the libvirt connection, and reopens it after the daemon was restarted.
-//! `Connection::run` may run a call twice, so all calls must be idempotent. A daemon that does not respond is detected by a
+//! Opens connections to libvirt, and reopens them after the daemon was restarted.
+//! `Connections::run` may run a call twice, so all calls must be idempotent. A daemon that does not respond is detected by a
 //! timeout while connecting, and by libvirt's keepalives afterwards.
 
 use crate::libvirt::HostError;
-use std::sync::{Mutex, Once, PoisonError, mpsc};
+use std::sync::{Condvar, Mutex, MutexGuard, Once, PoisonError, mpsc};
 use std::time::Duration;
 use virt::connect::Connect;
 use virt::error::{Error, ErrorNumber};
@@ -30,21 +30,35 @@ const KEEPALIVES: u32 = 6;
 const SCHEMA_RETRY_DELAYS: [Duration; 4] =
     [Duration::from_millis(20), Duration::from_millis(60), Duration::from_millis(120), Duration::from_millis(400)];
 
-pub struct Connection {
+/// How long a call to a remote host waits for a connection to become idle. Most calls end sooner than a new SSH login would.
+const REMOTE_IDLE_WAIT: Duration = Duration::from_millis(100);
+
+/// Connections to one libvirt. Each call has a connection to itself, because libvirtd stops reading from a connection with five
+/// calls in progress (`max_client_requests`). It then misses the answers to its keepalives and closes the connection after 30 s.
+pub struct Connections {
     /// As given by the user.
     wanted: Option<String>,
     /// As resolved by libvirt.
     uri: String,
-    current: Mutex<Connect>,
+    idle: Mutex<Vec<Connect>>,
+    became_idle: Condvar,
+    /// Held while a connection is opened, because sshd rejects logins when more than ten are in progress (`MaxStartups`).
+    opening: Mutex<()>,
 }
 
-impl Connection {
-    pub fn open(wanted: Option<&str>) -> Result<Connection, HostError> {
+impl Connections {
+    /// Opens the first connection.
+    pub fn open(wanted: Option<&str>) -> Result<Connections, HostError> {
         // Otherwise libvirt also prints every error to stderr.
         virt::error::clear_error_callback();
         let conn = connect(wanted)?;
-        let uri = conn.uri().map_err(|error| unreachable(wanted, &error))?;
-        Ok(Connection { wanted: wanted.map(str::to_owned), uri, current: Mutex::new(conn) })
+        Ok(Connections {
+            wanted: wanted.map(str::to_owned),
+            uri: conn.uri().map_err(|error| unreachable(wanted, &error))?,
+            idle: Mutex::new(vec![conn]),
+            became_idle: Condvar::new(),
+            opening: Mutex::new(()),
+        })
     }
 
     pub fn uri(&self) -> &str {
@@ -53,31 +67,56 @@ impl Connection {
 
     /// Runs `effect`. If it fails because the connection was lost, reconnects and runs it once more.
     pub fn run<T>(&self, mut effect: impl FnMut(&Connect) -> Result<T, HostError>) -> Result<T, HostError> {
-        let conn = self.connect_if_lost()?;
-        match effect(&conn) {
-            Err(_) if !alive(&conn) => effect(&self.connect_if_lost()?),
-            done => done,
+        let mut conn = self.take()?;
+        let mut result = effect(&conn);
+        if result.is_err() && !alive(&conn) {
+            // The idle connections are probably lost too, but may not have noticed yet.
+            let opening = lock(&self.opening);
+            conn = self.open_another()?;
+            drop(opening);
+            result = effect(&conn);
         }
+        lock(&self.idle).push(conn);
+        self.became_idle.notify_one();
+        result
     }
 
-    fn connect_if_lost(&self) -> Result<Connect, HostError> {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut delays = RECONNECT_DELAYS.iter();
-        while !alive(&current) {
+    /// An idle connection, or a new one.
+    fn take(&self) -> Result<Connect, HostError> {
+        let wait = if is_local(&self.uri) { Duration::ZERO } else { REMOTE_IDLE_WAIT };
+        if let Some(conn) = self.take_idle(wait) {
+            return Ok(conn);
+        }
+        let _opening = lock(&self.opening);
+        self.take_idle(Duration::ZERO).map_or_else(|| self.open_another(), Ok)
+    }
+
+    /// Waits at most `wait` for an idle connection. Discards lost ones.
+    fn take_idle(&self, wait: Duration) -> Option<Connect> {
+        let waited = self.became_idle.wait_timeout_while(lock(&self.idle), wait, |idle| idle.is_empty());
+        let (mut idle, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        idle.retain(alive);
+        idle.pop()
+    }
+
+    /// Opens a connection. Waits for a local daemon that is restarting.
+    fn open_another(&self) -> Result<Connect, HostError> {
+        for delay in RECONNECT_DELAYS {
             match connect(self.wanted.as_deref()) {
-                Ok(conn) => *current = conn,
+                Ok(conn) => return Ok(conn),
                 // A hanging daemon or a dead host has already used up the connect timeout.
                 Err(HostError::Unreachable { uri, reason }) if reason.starts_with(NO_ANSWER) || !is_local(&self.uri) => {
                     return Err(HostError::Unreachable { uri, reason });
                 }
-                Err(error) => match delays.next() {
-                    Some(delay) => sleep(*delay),
-                    None => return Err(error),
-                },
+                Err(_) => sleep(delay),
             }
         }
-        Ok(current.clone())
+        connect(self.wanted.as_deref())
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Blocks the thread, for polling loops.
@@ -206,6 +245,18 @@ mod tests {
     }
 
     #[test]
+    fn concurrent_calls_get_a_connection_each_and_later_calls_reuse_them() {
+        const CALLS: usize = 6;
+        let connections = Connections::open(Some("test:///default")).expect("libvirt's test driver");
+        for _round in 0..2 {
+            let all_in_progress = std::sync::Barrier::new(CALLS);
+            let call = || connections.run(|_| Ok(all_in_progress.wait())).expect("a call");
+            std::thread::scope(|scope| (0..CALLS).for_each(|_| drop(scope.spawn(call))));
+            assert_eq!(lock(&connections.idle).len(), CALLS);
+        }
+    }
+
+    #[test]
     fn run_with_timeout_returns_none_when_the_work_takes_too_long() {
         assert_eq!(run_with_timeout(Duration::from_secs(60), || 7), Some(7));
         let (_never, waits) = mpsc::channel::<()>();
@@ -214,7 +265,8 @@ mod tests {
 
     #[test]
     fn a_missing_socket_is_reported_with_a_hint() {
-        let error = Connection::open(Some("qemu+unix:///system?socket=/nonexistent/libvirt-sock")).err().expect("no such socket");
+        let error =
+            Connections::open(Some("qemu+unix:///system?socket=/nonexistent/libvirt-sock")).err().expect("no such socket");
         assert!(matches!(&error, HostError::Unreachable { reason, .. } if reason.contains("No such file")), "{error}");
         assert!(error.hint().is_some_and(|hint| hint.contains("systemctl start")), "{error}");
     }
