@@ -47,12 +47,7 @@ pub async fn restore(env: &Env, name: &Name, verify: bool) -> Result<Restored, O
     };
     let opened = LockedCluster::new(env, &format!("snapshot restore {name}"), precheck)?;
     let record = may_restore(&opened, name).await?;
-    let restored = restore_record(&opened, record, verify).await?;
-    let (journal, history) = opened.journal("snapshot")?;
-    if let Some(message) = apply::reopen_later_renewal(&history, restored.record.taken, &journal, env.cluster.as_str())? {
-        env.status(&message);
-    }
-    Ok(restored)
+    restore_record(&opened, record, verify).await
 }
 
 /// The record, or the reason why it cannot be restored. Changes nothing.
@@ -115,6 +110,9 @@ pub async fn restore_record(opened: &LockedCluster, record: Record, verify: bool
             )),
         })?;
     let (back, resumed_at) = (begin.elapsed(), Timestamp::now());
+    if let Some(message) = apply::reopen_later_renewal(&history, record.taken, &journal, cluster.as_str())? {
+        env.status(&message);
+    }
     env.status(if verify { "syncing the clocks, then verifying" } else { "syncing the clocks" });
     let guests = opened.session.guests()?;
     let verifying = async {
