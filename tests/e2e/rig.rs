@@ -5,6 +5,7 @@ use ktcw_ops::Reason;
 use ktcw_state::journal::{self, Entry, Phase, Record};
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
+use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::{Child, ChildStderr, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -356,7 +357,8 @@ pub fn command_with(program: &str, words: &[&str], environment: &[(&str, String)
     command.args(words).envs(environment.iter().map(|(name, value)| (name, value))).stdin(Stdio::null());
     let output = command.output().expect("the program starts");
     Ran {
-        code: output.status.code().unwrap_or(-1),
+        // As in a shell: 128 plus the number of the signal that ended the program.
+        code: output.status.code().unwrap_or_else(|| 128 + output.status.signal().unwrap_or_default()),
         out: String::from_utf8_lossy(&output.stdout).into_owned(),
         err: String::from_utf8_lossy(&output.stderr).into_owned(),
         took: begin.elapsed(),
