@@ -223,10 +223,11 @@ impl Machines {
         let seen = self.clock_of(&node.name).await?;
         let undo = Act::SetClock { node: node.name.clone() };
         let booted = self.switched_on().contains(&node.name);
-        if !all.iter().any(|left| left.undo == undo)
-            && let Some(what) = clock_problem(seen, booted).map(|problem| problem.to_string())
-        {
-            all.push(Leftover { node: node.name.clone(), what, undo });
+        match clock_problem(seen, booted) {
+            // The clock is right. A later, less precise measurement must not turn it into a leftover.
+            None => _ = self.switched_on().remove(&node.name),
+            Some(_) if all.iter().any(|left| left.undo == undo) => (),
+            Some(problem) => all.push(Leftover { node: node.name.clone(), what: problem.to_string(), undo }),
         }
         Ok(all)
     }

@@ -319,6 +319,18 @@ async fn machines_are_started_before_the_repair_script_needs_ssh() {
     assert!(log.pending().expect("a list").is_empty());
 }
 
+/// Otherwise one slow answer from that machine would keep the next drill of a series from starting.
+#[tokio::test(start_paused = true)]
+async fn a_clock_that_is_right_after_a_power_on_need_not_be_set() {
+    let hit = NodeName::controller(1);
+    let states = Arc::new(Mutex::new(None));
+    let (machines, host) = machines(guests_of(states.clone(), ha3(), hit.clone()));
+    *states.lock().expect("host") = Some(host);
+    machines.switched_on().insert(hit);
+    machines.leftovers().await.expect("a look");
+    assert!(machines.switched_on().is_empty());
+}
+
 /// After a reboot of the host the network is down, too, and libvirt may have lost a VM. The repair must restore both.
 #[tokio::test(start_paused = true)]
 async fn an_open_fault_is_repaired_after_a_reboot_of_the_host() {
