@@ -3,7 +3,7 @@
 use crate::cluster::SIZE;
 use crate::evidence::Remove;
 use crate::excuses::{Consoles, crashes_during, excuse, healthy};
-use crate::rig::{Rig, command, eventually, step};
+use crate::rig::{Ran, Rig, command, eventually, step};
 use jiff::Timestamp;
 use ktcw_model::step::ClusterStep;
 use ktcw_ops::Reason;
@@ -143,5 +143,22 @@ pub fn runs(rig: &Rig, kubernetes: &str, etcd: &str) {
 pub fn create(rig: &Rig, manifest: &str) {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(&file, manifest).expect("written");
-    rig.run(&["kubectl", "create", "--validate=false", "-f", &file.path().to_string_lossy()]).exits(0);
+    kubectl(rig, &["create", "--validate=false", "-f", &file.path().to_string_lossy()]);
+}
+
+/// Runs kubectl, which must succeed, and repeats it if a connection was reset. An API server has a connection to etcd for each kind of
+/// object. After a power failure of the member, it may find one of them dead only when a request uses it.
+#[track_caller]
+pub fn kubectl(rig: &Rig, args: &[&str]) -> Ran {
+    let run = || rig.run(&[&["kubectl"], args].concat());
+    let mut ran = run();
+    eventually("kubectl gets no connection reset", Duration::from_secs(60), || {
+        let reset = ran.code != 0 && ran.err.contains("connection reset");
+        if reset {
+            step(&format!("repeating kubectl: {}", ran.err.trim()));
+            ran = run();
+        }
+        !reset
+    });
+    ran.exits(0)
 }

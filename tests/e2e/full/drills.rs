@@ -9,7 +9,7 @@ use crate::killed_drills::{ALL, killed_and_repaired, kinds_without_a_row};
 use crate::rig::{Rig, eventually, keep, libvirt_names, mode, step, virsh};
 use crate::running_drill::{CONTROLLERS, RunningDrill, on, residue};
 use ktcw_drill::run::options::HOLDING;
-use serde_json::json;
+use serde_json::{Deserializer, Value, json};
 use std::time::Duration;
 
 /// Drills whose fault a timer in the guest undoes: a stopped unit, a paused unit, nftables rules, a netem qdisc, a frozen disk, a
@@ -42,7 +42,8 @@ fn every_drill_of_the_catalogue_passes() {
     healthy(&rig);
     let (ran, crashes) = crashes_during(&rig, || rig.run(&["drill", "run", "all", "--seed", "11", "--format", "json"]));
     keep("drill-run-all.json", &ran.out);
-    let series = ran.json();
+    // If the series has ended early, a line with the error follows. The table below says more than that line.
+    let series: Value = Deserializer::from_str(&ran.out).into_iter().next().expect("output").expect("JSON");
     let runs = series["runs"].as_array().expect("runs");
     let mut table = String::new();
     let (mut again, mut failed) = (Vec::new(), Vec::new());
@@ -70,7 +71,7 @@ fn every_drill_of_the_catalogue_passes() {
     keep("drill-run-all.txt", &table);
     assert_eq!(failed, Vec::<&str>::new(), "{table}\n{}", ran.err);
     let catalogue = ktcw_drill::model::catalogue::built_in().expect("the catalogue");
-    assert_eq!(runs.len(), catalogue.len(), "every drill must run: {table}");
+    assert_eq!(runs.len(), catalogue.len(), "every drill must run: {table}\n{}", ran.err);
     again.iter().for_each(|name| step(&format!("retried: {}", drilled(&rig, name, &[]))));
     assert_eq!(rig.repair(), Vec::<String>::new());
     assert_eq!(residue(&rig), Vec::<String>::new());

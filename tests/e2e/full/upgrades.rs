@@ -3,7 +3,7 @@
 use crate::evidence::Remove;
 use crate::excuses::healthy;
 use crate::rig::{Rig, command, eventually, virsh};
-use crate::upgrade::{OLD, create, runs, upgrade};
+use crate::upgrade::{OLD, create, kubectl, runs, upgrade};
 use ktcw_ops::Reason;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -90,7 +90,7 @@ fn mixed_versions_power_failures_and_a_rollback_lose_nothing() {
     upgrade(&rig, &["--cut-power"]);
     runs(&rig, "1.37", "3.7");
 
-    rig.run(&["kubectl", "create", "configmap", "later"]).exits(0);
+    kubectl(&rig, &["create", "configmap", "later"]);
     rig.run(&["snapshot", "save", "new-data", "--etcd-only"]).exits(0);
     upgrade(&rig, &["--back", "--keep-data"]);
     rig.run(&["kubectl", "get", "configmap", "later"]).exits(0);
@@ -104,8 +104,8 @@ fn old_controllers_delete_objects_of_a_new_kind(rig: &Rig) {
     let is_new = |node: &&str| rig.on(node, "grep Image= /etc/containers/systemd/kube-apiserver.container").contains("v1.37");
     let new = ["controller-0", "controller-1", "controller-2"].into_iter().find(is_new).expect("one upgraded node");
     rig.on(new, "systemctl stop kube-controller-manager");
-    let owner = rig.run(&["kubectl", "create", "configmap", "owner", "-o", "json"]).exits(0).json();
-    rig.run(&["kubectl", "create", "namespace", "doomed"]).exits(0);
+    let owner = kubectl(rig, &["create", "configmap", "owner", "-o", "json"]).json();
+    kubectl(rig, &["create", "namespace", "doomed"]);
     let request = "openssl req -new -newkey ed25519 -nodes -keyout /dev/null -subj / -outform DER | base64 --wrap=0";
     let (request, uid) = (command("sh", &["-c", request]).exits(0).out, &owner["metadata"]["uid"]);
     let owners = json!([{ "apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": uid }]);
@@ -121,7 +121,8 @@ fn old_controllers_delete_objects_of_a_new_kind(rig: &Rig) {
     }
     let stored = || rig.run(&["etcdctl", "get", "--prefix", "--keys-only", "/registry/podcertificaterequests/"]).exits(0).out;
     assert_eq!(stored().split_whitespace().count(), 2);
-    rig.run(&["kubectl", "delete", "configmap/owner", "namespace/doomed", "--timeout=180s"]).exits(0);
+    kubectl(rig, &["delete", "configmap/owner", "namespace/doomed", "--ignore-not-found", "--wait=false"]);
     eventually("both objects are deleted from etcd", TIMEOUT, || stored().trim().is_empty());
+    kubectl(rig, &["wait", "--for=delete", "namespace/doomed", "--timeout=180s"]);
     rig.on(new, "systemctl start kube-controller-manager");
 }
