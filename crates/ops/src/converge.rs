@@ -15,7 +15,6 @@ use crate::outcome::{Golden, Outcome};
 use crate::power::state::ClusterPower;
 use crate::power::{self, Machines};
 use crate::preconditions::{self, Command};
-use crate::session;
 use crate::snapshot::golden::{self, SaveOutcome};
 use crate::{lab, resolve, snapshot, verify};
 use ktcw_clients::libvirt::{Host, blocking};
@@ -72,7 +71,7 @@ pub async fn converge(env: &Env, request: ConvergeRequest, events: &Events) -> R
         }
     }
     if let Some(plan) = &stored {
-        let machines = Machines { plan: plan.clone(), host: host.clone(), mark: session::mark(&dir) };
+        let machines = Machines { plan: plan.clone(), host: host.clone(), mark: dir.mark() };
         let on_progress = |text: &str| events.send(Event::Note { text: text.to_owned() });
         if needs_cleanup && outage.is_none() && !has_lost_host(&dir) {
             let context = snapshot::SnapshotContext {
@@ -166,7 +165,7 @@ pub async fn converge(env: &Env, request: ConvergeRequest, events: &Events) -> R
         power::mark_clocks_synced(&run.journal, &history)?;
     }
     let Run { host, only, stop, applied, journal, .. } = run;
-    let machines = Machines { plan: plan.clone(), host: host.clone(), mark: session::mark(&dir) };
+    let machines = Machines { plan: plan.clone(), host: host.clone(), mark: dir.mark() };
     // With `--node`, the other VMs may be off, and verification would fail.
     let power = machines.power().await?;
     let partial = only.is_some() && power.summary() != ClusterPower::Running;

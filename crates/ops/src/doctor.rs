@@ -6,7 +6,6 @@ use crate::preconditions::command_to_finish;
 use crate::preflight::firewall::Obstacle;
 use crate::preflight::memory::Measured;
 use crate::preflight::{self, Refusal, Subject};
-use crate::session;
 use crate::snapshot::{self, Record, State};
 use crate::{network, resolve};
 use ktcw_clients::hosts::in_parallel;
@@ -134,7 +133,7 @@ fn libvirt(
     };
     let parent = &env.state_dir;
     let dir = ClusterDir::exists(parent, &spec.name).then(|| ClusterDir::open(parent, &spec.name)).transpose()?;
-    let mark = dir.as_ref().map(session::mark);
+    let mark = dir.as_ref().map(ClusterDir::mark);
     let (mut resolved, mut refusals) = resolve::draft(spec, &facts, &seen, image);
     // Already reported by `accel`.
     refusals.retain(|refusal| ![Subject::Kvm, Subject::Qemu].contains(&refusal.about));

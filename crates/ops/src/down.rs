@@ -7,7 +7,7 @@ use crate::error::{OpError, chain};
 use crate::fork::{namespace, sharing};
 use crate::hosts::adoptions::ensure_not_adopted;
 use crate::preconditions::{self, Command};
-use crate::session::{self, Session};
+use crate::session::Session;
 use crate::snapshot::{etcd, golden, golden_record};
 use crate::{apply, snapshot, tools};
 use ktcw_clients::libvirt::{Host, Owner, blocking};
@@ -122,7 +122,7 @@ pub async fn remove(
 ) -> Result<apply::Removed, OpError> {
     let name = dir.name().clone();
     let on_progress = |text: &str| env.status(text);
-    let mark = session::mark(&dir);
+    let mark = dir.mark();
     // An unreadable plan must not block the deletion.
     let plan = dir.load_plan().ok().flatten();
     let journal = ignore_disk_full(env, begin_removal(&dir, &lock))?;

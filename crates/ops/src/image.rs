@@ -130,7 +130,7 @@ mod tests {
         let (here, there) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
         let host = FakeHost::new();
         for dir in [cluster(here.path(), "one"), cluster(there.path(), "two"), cluster(there.path(), "gone")] {
-            let (plan, mark) = (dir.load_plan().expect("readable").expect("a plan"), crate::session::mark(&dir));
+            let (plan, mark) = (dir.load_plan().expect("readable").expect("a plan"), dir.mark());
             host.ensure_pools(&plan.storage, &mark).expect("made");
             let node = &plan.nodes[0];
             host.ensure_domain(&node.domain, &plan.storage, &node.name, &mark).expect("made");

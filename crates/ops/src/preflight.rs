@@ -3,6 +3,7 @@
 pub mod firewall;
 pub mod hosts;
 pub mod memory;
+mod refusal;
 
 use crate::error::OpError;
 use crate::preflight::memory::Measured;
@@ -11,58 +12,8 @@ use crate::snapshot::{SpaceEstimate, at_most};
 use ktcw_clients::libvirt::client::is_local;
 use ktcw_clients::libvirt::{HostFacts, ObservedHost, ObservedPool, Owner};
 use ktcw_model::plan::{Accel, DiskKind, NodePlan, Plan};
-use std::fmt;
-
-/// A reason why the cluster cannot run on this host, and what to do about it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refusal {
-    pub about: Subject,
-    pub message: String,
-    pub hint: String,
-}
-
-/// The part of the host that a refusal is about.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Subject {
-    Libvirt,
-    Memory,
-    Disk,
-    Name,
-    Subnet,
-    Route,
-    Firewall,
-    Image,
-    Qemu,
-    Kvm,
-    Programs,
-    Processor,
-}
-
-impl Subject {
-    /// The label in errors and in the findings of `doctor`.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Subject::Libvirt => "libvirt",
-            Subject::Memory => "memory",
-            Subject::Disk => "disk",
-            Subject::Name => "name",
-            Subject::Subnet => "subnet",
-            Subject::Route => "route",
-            Subject::Firewall => "firewall",
-            Subject::Image => "image",
-            Subject::Qemu => "qemu",
-            Subject::Kvm => "kvm",
-            Subject::Programs => "programs",
-            Subject::Processor => "processor",
-        }
-    }
-}
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}\n  {}", self.about.as_str(), self.message, self.hint)
-    }
-}
+use refusal::owned;
+pub use refusal::{Refusal, Subject};
 
 /// Expected growth of a root overlay on the first day: journals, container layers.
 const ROOT_GROWTH_MIB: u64 = 1024;
@@ -142,10 +93,6 @@ fn no_bridges(facts: &HostFacts) -> Option<Refusal> {
         message: format!("{} is a user session, which cannot create the bridge that the VMs need", facts.uri),
         hint: "use --connect qemu:///system; `make setup` gives you access".to_owned(),
     })
-}
-
-fn owned(mark: Option<&Owner>, theirs: Option<&Owner>) -> bool {
-    mark.is_some_and(|mark| theirs.is_some_and(|theirs| mark.owns(theirs)))
 }
 
 /// Warning if the disk may be too small for the golden snapshot, though large enough for the cluster. `up` checks again before it

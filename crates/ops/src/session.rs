@@ -49,7 +49,7 @@ impl Session {
     }
 
     pub fn mark(&self) -> Owner {
-        mark(&self.dir)
+        self.dir.mark()
     }
 
     pub fn guests(&self) -> Result<Arc<SshGuests>, OpError> {
@@ -68,11 +68,6 @@ impl Session {
                 .reason(Reason::NotFound)
         })
     }
-}
-
-/// Owner mark on everything that `up` creates in libvirt.
-pub fn mark(dir: &ClusterDir) -> Owner {
-    Owner { cluster: dir.name().clone(), instance: dir.instance(), state_dir: dir.path().display().to_string() }
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use crate::power::Machines;
 use crate::preconditions::{self, Command};
 use crate::preflight::memory::Measured;
 use crate::preflight::refuse;
-use crate::session::{self, Session};
+use crate::session::Session;
 use crate::{network, preflight, resolve};
 use ktcw_clients::libvirt::blocking;
 use ktcw_model::event::Events;
@@ -25,7 +25,7 @@ pub async fn start(env: &Env, node: Option<&NodeName>, verify: bool, events: &Ev
     let (opened, lock) = Session::open(env)?.lock("start", check)?;
     let (dir, plan): (ClusterDir, _) = (opened.dir.clone(), opened.plan.clone());
     let host = env.connect_to_reachable(&dir)?;
-    let (observer, mark) = (host.clone(), session::mark(&dir));
+    let (observer, mark) = (host.clone(), dir.mark());
     let (facts, seen) = blocking(move || Ok((observer.facts()?, observer.observe()?))).await?;
     // Without any host there is nothing to start, and no facts to check.
     if let Some(outage) = seen.outages().next().filter(|_| seen.members.is_empty()) {

@@ -13,7 +13,6 @@ use crate::power::Machines;
 use crate::preconditions::{self, Command};
 use crate::preflight::memory::Measured;
 use crate::preflight::refuse;
-use crate::session;
 use crate::settings::{self, SettingsFiles};
 use crate::snapshot::{etcd, golden, golden_record, saved};
 use crate::{down, network, preflight, resolve, snapshot, versions};
@@ -82,7 +81,7 @@ pub async fn create_or_update(
     let stage = StageTimer::begin(events, Stage::Preflight);
     let observer = host.clone();
     let (facts, seen) = blocking(move || Ok((observer.facts()?, observer.observe()?))).await?;
-    let mark = existing.as_ref().map(session::mark);
+    let mark = existing.as_ref().map(ClusterDir::mark);
     // Report every known problem before the image build, which takes minutes.
     let cache = ktcw_image::cache_dir();
     let found = match &old {
@@ -103,7 +102,7 @@ pub async fn create_or_update(
         let draft = if old.spec == *spec { old.clone() } else { draft };
         let record = golden_record::record(dir)?;
         let kernel = resolve::same_kernel(old, spec).err().map(|error| error.message);
-        let machines = Machines { plan: Arc::new(old.clone()), host: host.clone(), mark: session::mark(dir) };
+        let machines = Machines { plan: Arc::new(old.clone()), host: host.clone(), mark: dir.mark() };
         let parts = snapshot::parts(&machines).await?;
         return match (kernel.or_else(|| golden::restore_obstacle(record.as_ref(), old, &draft, &facts, &parts)), record) {
             (None, Some(record)) => {
@@ -117,7 +116,7 @@ pub async fn create_or_update(
             (why, _) => {
                 let why = why.unwrap_or_else(|| "the golden snapshot is missing".to_owned());
                 recreate::ensure_not_fork(old, &why)?;
-                let (mark, free_disk_mib) = (session::mark(dir), host.free_disk_mib());
+                let (mark, free_disk_mib) = (dir.mark(), host.free_disk_mib());
                 let images = dir.load_images::<Vec<LoadedArchive>>()?.is_some_and(|archives| !archives.is_empty());
                 let stores = format!("{}{}", etcd::count_suffix(dir), if images { ", loaded images" } else { "" });
                 let recreate = Recreate {

@@ -10,6 +10,7 @@ use super::ssh::{self, SshKey, SshKeys};
 use super::staging::{StagingKind, check_tree, finish_removals, remove_tree};
 use super::{Class, StoreError, failpoint};
 use jiff::Timestamp;
+use ktcw_clients::libvirt::Owner;
 use ktcw_model::plan::Plan;
 use ktcw_model::secret::Secret;
 use ktcw_model::spec::{ClusterName, ClusterSpec, NodeName, RawSpec, validate_existing};
@@ -188,6 +189,11 @@ impl ClusterDir {
     /// Random id, generated at creation. Distinguishes this cluster from an earlier one of the same name.
     pub fn instance(&self) -> Uuid {
         self.metadata.instance
+    }
+
+    /// Owner mark on everything that `up` creates in libvirt.
+    pub fn mark(&self) -> Owner {
+        Owner { cluster: self.name().clone(), instance: self.instance(), state_dir: self.path().display().to_string() }
     }
     pub fn created(&self) -> Timestamp {
         self.metadata.created

@@ -3,10 +3,13 @@
 //! - `etcdctl` on a node, for commands that also change the membership;
 //! - `json`, etcd's gateway for JSON, for health checks, which send HTTPS requests from the nodes;
 //! - `link`, gRPC from the host to one member, for measurements.
+//!
+//! `version` reads the versions of a member, for upgrades.
 
 pub mod etcdctl;
 pub mod json;
 pub mod link;
+pub mod version;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

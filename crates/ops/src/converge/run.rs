@@ -7,7 +7,7 @@ use crate::error::{Kind, OpError};
 use crate::hosts::adoptions::ensure_not_adopted;
 use crate::hosts::state_copy;
 use crate::power::state::Power;
-use crate::{network, resolve, session};
+use crate::{network, resolve};
 use ktcw_clients::libvirt::route::RouteConflict;
 use ktcw_clients::libvirt::{DomainState, Host, HostError, blocking};
 use ktcw_clients::ssh::client::keys;
@@ -48,7 +48,7 @@ impl Run {
             api: self.env.systems.api(plan, &keyring)?,
             keyring,
             ssh,
-            mark: session::mark(dir),
+            mark: dir.mark(),
             images: dir.load_images()?.unwrap_or_default(),
             image_dir: dir.images(),
             clock: Arc::new(move || systems.now()),

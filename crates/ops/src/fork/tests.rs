@@ -8,7 +8,6 @@ use crate::fork::copy::{self, forked};
 use crate::fork::create::{check_name, is_fork_of, numbered, remove_leftover};
 use crate::preconditions::{self, Command};
 use crate::preflight::Subject;
-use crate::session;
 use crate::snapshot::lookup::named;
 use crate::snapshot::record::{Compatibility, Name, Record, State};
 use futures::future::BoxFuture;
@@ -128,7 +127,7 @@ impl TestHost {
         let test_host = TestHost(at.to_owned());
         let (plan, host) = (lab(), test_host.host());
         let dir = crate::samples::cluster_dir(&test_host.clusters(), &plan);
-        let (mark, storage) = (session::mark(&dir), &plan.storage);
+        let (mark, storage) = (dir.mark(), &plan.storage);
         let fits = Compatibility::of(&plan, &host.facts().expect("facts"));
         let record = Record { state: State::Complete, ..Record::begun(snapshot(), fits, Default::default(), Timestamp::now()) };
         dir.save_snapshot(&dir.lock("save").expect("free"), snapshot().as_str(), &record).expect("saved");
@@ -185,7 +184,7 @@ impl TestHost {
         for node in &plan.nodes {
             let domain = seen.domains.iter().find(|domain| domain.name == node.domain.name).expect(about);
             assert_eq!(domain.state, DomainState::Paused, "{about}");
-            assert!(host.snapshots(&node.domain, &session::mark(&dir)).expect(about).is_empty(), "{about}");
+            assert!(host.snapshots(&node.domain, &dir.mark()).expect(about).is_empty(), "{about}");
         }
         let keys = |name: &ClusterName| {
             let dir = self.dir(name);

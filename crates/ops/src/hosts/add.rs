@@ -6,7 +6,7 @@ use crate::env::Env;
 use crate::error::OpError;
 use crate::preflight::{self, Refusal};
 use crate::reason::Reason;
-use crate::{apply, preconditions, session};
+use crate::{apply, preconditions};
 use ktcw_clients::hosts::links::{self, Endpoint};
 use ktcw_clients::hosts::{self, HostEntry, HostKey, Shell, SshUri, overlay, stored_state};
 use ktcw_clients::libvirt::fleet::Member;
@@ -193,7 +193,7 @@ fn ensure_same_machine(env: &Env, member: &Member) -> Result<(), OpError> {
     let (name, seen) = (member.name(), member.call(|host| host.observe())?);
     for dir in registry::placed_clusters(&env.state_dir)? {
         let is_intact = dir.load_plan()?.is_some() && !preconditions::is_being_deleted(&dir.history()?);
-        if is_intact && registry::uses_host(&dir, name) && !has_parts_of(&seen, &session::mark(&dir)) {
+        if is_intact && registry::uses_host(&dir, name) && !has_parts_of(&seen, &dir.mark()) {
             return Err(OpError::host(format!(
                 "host {name} has a new key or address, and no longer has its part of cluster {}",
                 dir.name()

@@ -3,7 +3,6 @@
 
 use crate::error::OpError;
 use crate::reason::Reason;
-use crate::session;
 use ktcw_clients::hosts::stored_state;
 use ktcw_clients::libvirt::Host;
 use ktcw_state::ClusterDir;
@@ -23,7 +22,7 @@ pub(super) fn count(dir: &ClusterDir) -> u32 {
 /// computer.
 pub fn ensure_not_adopted(dir: &ClusterDir, host: &dyn Host) -> Result<(), OpError> {
     let Some(fleet) = host.fleet() else { return Ok(()) };
-    let (own, mark) = (count(dir), session::mark(dir));
+    let (own, mark) = (count(dir), dir.mark());
     let (known, _) = fleet.on_all(|member| stored_state::adoptions(&member.shell, &mark))?;
     if known.values().all(|adoptions| *adoptions <= own) {
         return Ok(());

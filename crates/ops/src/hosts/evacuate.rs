@@ -11,7 +11,7 @@ use crate::node::loss::{self, RemoveRequest};
 use crate::outcome::Outcome;
 use crate::preconditions::{self, Command};
 use crate::reason::Reason;
-use crate::session::{self, Session};
+use crate::session::Session;
 use crate::settings::SettingsFiles;
 use crate::snapshot::saved::node_change_warning;
 use crate::up::create_or_update;
@@ -283,7 +283,7 @@ async fn remove_remains(env: &Env, dir: &ClusterDir, note: &(dyn Fn(String) + Sy
     for (name, host) in dir.spec().placement.iter().flat_map(|placement| &placement.hosts) {
         if host.state == HostState::Draining {
             let member = env.member(registry.get(name)?)?;
-            apply::remove_from_member(Arc::new(member), &session::mark(dir), &|text: &str| note(text.to_owned())).await?;
+            apply::remove_from_member(Arc::new(member), &dir.mark(), &|text: &str| note(text.to_owned())).await?;
         }
     }
     Ok(())

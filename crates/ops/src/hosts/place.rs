@@ -4,8 +4,8 @@ use super::add::has_parts_of;
 use super::registry::{self, Registry};
 use crate::env::Env;
 use crate::error::OpError;
+use crate::preflight;
 use crate::reason::Reason;
-use crate::{preflight, session};
 use ktcw_clients::hosts::links::{self, Endpoint};
 use ktcw_clients::hosts::{HostEntry, Shell};
 use ktcw_clients::libvirt::{DomainState, Fleet, Host as _, ObservedDomain, ObservedHost};
@@ -122,7 +122,7 @@ pub(super) fn join(env: &Env, dir: &ClusterDir, placement: &mut Placement, name:
         Err(OpError::host(format!("host {name} cannot join cluster {}: {why}", dir.name())).reason(Reason::HostUnfit).hint(hint))
     };
     // Old VMs would have the same names and addresses as their replacements.
-    if has_parts_of(&seen, &session::mark(dir)) {
+    if has_parts_of(&seen, &dir.mark()) {
         return unfit(
             "it still has old VMs or disks of that cluster".to_owned(),
             format!("to delete them: ktcw-vm host add {name}"),

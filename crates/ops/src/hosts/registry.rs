@@ -4,7 +4,6 @@
 use super::adoptions;
 use crate::error::OpError;
 use crate::reason::Reason;
-use crate::session;
 use ktcw_clients::hosts::{HostEntry, HostKey};
 use ktcw_clients::libvirt::Owner;
 use ktcw_model::secret::Secret;
@@ -38,7 +37,7 @@ pub struct Abandoned {
 
 impl Abandoned {
     pub fn new(dir: &ClusterDir, host: &HostEntry) -> Abandoned {
-        Abandoned { host_key: host.host_key.clone(), owner: session::mark(dir), adoptions: adoptions::count(dir) }
+        Abandoned { host_key: host.host_key.clone(), owner: dir.mark(), adoptions: adoptions::count(dir) }
     }
 }
 

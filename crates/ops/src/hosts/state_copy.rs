@@ -7,8 +7,8 @@ use super::adoptions;
 use super::registry::{self, Registry};
 use crate::env::Env;
 use crate::error::OpError;
+use crate::preconditions;
 use crate::reason::Reason;
-use crate::{preconditions, session};
 use age::pq::{Identity, Recipient};
 use age::secrecy::ExposeSecret as _;
 use jiff::Timestamp;
@@ -147,7 +147,7 @@ fn try_store(env: &Env, dir: &ClusterDir, fleet: &Fleet) -> Result<Vec<String>, 
     if files::read_text(&record).is_ok_and(|stored| stored == digest) {
         return Ok(Vec::new());
     }
-    let (encrypted, mark) = (copy.encrypt(&recipient).map_err(OpError::failed)?, session::mark(dir));
+    let (encrypted, mark) = (copy.encrypt(&recipient).map_err(OpError::failed)?, dir.mark());
     let results = in_parallel(fleet.members(), |member| stored_state::write(&member.shell, &mark, copy.adoptions(), &encrypted));
     let failures: Vec<String> = results.into_iter().filter_map(|result| Some(result.err()?.to_string())).collect();
     if failures.is_empty() {

@@ -1,7 +1,7 @@
 //! Finds rules in this host's packet filter that would block a cluster. Docker and ufw, for example, drop forwarded packets by
 //! default. Evaluates the rules for sample packets and suggests the command that lets them pass.
 
-use super::{Refusal, Subject};
+use super::refusal::{Refusal, Subject};
 use ktcw_clients::libvirt::MemberFacts;
 use ktcw_clients::libvirt::firewall::{Backend, Dropped, Hook, Packet, Protocol, Rules, Tool};
 use ktcw_model::plan::{NodePlan, Plan};

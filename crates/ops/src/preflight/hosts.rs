@@ -1,6 +1,6 @@
 //! What another host needs beyond capacity: programs, recent versions and a correct clock.
 
-use super::{Refusal, Subject};
+use super::refusal::{Refusal, Subject};
 use ktcw_clients::hosts::SystemFacts;
 use ktcw_clients::libvirt::fleet::version_numbers;
 use ktcw_clients::libvirt::{HostFacts, MemberFacts, ObservedHost};

@@ -1,7 +1,8 @@
 //! How much of the host's memory the VMs need. Running VMs do not count: the host's free memory already reflects them, including
 //! what KSM has merged.
 
-use super::{Refusal, Subject, hosts, owned};
+use super::hosts;
+use super::refusal::{Refusal, Subject, owned};
 use crate::error::OpError;
 use crate::snapshot::golden_record;
 use crate::snapshot::record::Record;

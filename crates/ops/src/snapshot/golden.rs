@@ -9,7 +9,6 @@ use crate::lab::LabRecords;
 use crate::outcome::{Golden, Outcome};
 use crate::power::Machines;
 use crate::power::state::ClusterPower;
-use crate::session;
 use crate::snapshot::error::SnapshotError;
 use crate::snapshot::golden_record::{NAME, is_kept, record};
 use crate::snapshot::lookup::{failed_save_leftovers, shown_time};
@@ -250,7 +249,7 @@ pub async fn restore_golden(
     let names: Vec<NodeName> = plan.nodes.iter().map(|node| node.name.clone()).collect();
     let (ssh, keyring) = (dir.ssh(&names)?, Keyring::load(&dir.pki(), &plan.certs, &plan.kubeconfigs)?);
     let guests = env.systems.nodes(&plan, &ssh)?;
-    let machines = Machines { plan: plan.clone(), host, mark: session::mark(dir) };
+    let machines = Machines { plan: plan.clone(), host, mark: dir.mark() };
     let stage = |stage| {
         events.send(Event::StageStarted { stage });
         Instant::now()

@@ -3,7 +3,6 @@
 use crate::env::Env;
 use crate::error::OpError;
 use crate::power::Machines;
-use crate::session;
 use crate::snapshot::etcd;
 use crate::snapshot::parts::Parts;
 use crate::snapshot::record::{Compatibility, Name, Record, State, listed};
@@ -46,7 +45,7 @@ async fn obstacles(env: &Env, dir: &ClusterDir, records: &[Record]) -> BTreeMap<
         return BTreeMap::new();
     }
     let (Ok(Some(plan)), Ok(host)) = (dir.load_plan(), env.connect_to(dir)) else { return BTreeMap::new() };
-    let machines = Machines { plan: Arc::new(plan), host: host.clone(), mark: session::mark(dir) };
+    let machines = Machines { plan: Arc::new(plan), host: host.clone(), mark: dir.mark() };
     let (Ok(facts), Ok(parts)) = (blocking(move || host.facts()).await, crate::snapshot::parts::parts(&machines).await) else {
         return BTreeMap::new();
     };

@@ -76,7 +76,7 @@ async fn no_secret_of_the_directory_is_in_a_bundle_in_any_encoding() {
     assert!(!secrets.iter().any(|secret| secret.expose().starts_with("-----BEGIN CERTIFICATE-----")));
     let aloud = leaked(&secrets);
     dir.save_report("drill-1.json", aloud.as_bytes()).expect("saved");
-    let (mark, host) = (crate::session::mark(&dir), Arc::new(FakeHost::new()));
+    let (mark, host) = (dir.mark(), Arc::new(FakeHost::new()));
     host.ensure_pools(&plan.storage, &mark).expect("made");
     let node = &plan.nodes[0];
     host.ensure_domain(&node.domain, &plan.storage, &node.name, &mark).expect("made");
@@ -191,7 +191,7 @@ fn the_words_of_a_secret_are_in_its_file_and_in_no_public_file() {
 async fn the_bundle_notes_what_did_not_answer() {
     let parent = tempfile::tempdir().expect("a directory");
     let (dir, plan) = kept(parent.path());
-    let mark = crate::session::mark(&dir);
+    let mark = dir.mark();
     let host = Arc::new(FakeHost::new());
     host.set_unreachable(true);
     let entries = of_host(&plan, &mark, Ok(host)).await;

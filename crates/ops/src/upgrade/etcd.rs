@@ -2,31 +2,16 @@
 
 use crate::drill::context::DrillContext;
 use ktcw_clients::etcd::etcdctl;
+use ktcw_clients::etcd::version::{self, MemberVersions};
 use ktcw_clients::ssh::{Cmd, run_ok};
 use ktcw_drill::model::script_actions::Act;
 use ktcw_drill::run::admin::perform;
 use ktcw_drill::run::etcd::{EtcdCluster, statuses};
 use ktcw_model::spec::NodeName;
-use ktcw_model::version::{Minor, Version};
-use serde::Deserialize;
-
-/// The answer of `GET /version`.
-#[derive(Deserialize)]
-pub struct MemberVersions {
-    #[serde(rename = "etcdserver")]
-    pub server: Version,
-    /// The oldest minor version among the members. It rises a few seconds after the last member is upgraded.
-    #[serde(rename = "etcdcluster")]
-    pub cluster: Version,
-    /// The format of the member's data. It follows the cluster version.
-    pub storage: Version,
-}
+use ktcw_model::version::Minor;
 
 pub async fn versions(context: &DrillContext, member: &NodeName) -> Result<MemberVersions, String> {
-    let curl = "cd /etc/etcd/pki && curl --silent --show-error --fail --max-time 10 \
-                --cacert ca.pem --cert client.pem --key client-key.pem https://127.0.0.1:2379/version";
-    let output = run_ok(&*context.machines.guest, member, Cmd::new(curl, context.plan.timers.probe_deadline())).await;
-    serde_json::from_slice(&output.map_err(|error| error.to_string())?.stdout).map_err(|error| format!("{member}: {error}"))
+    version::versions(&*context.machines.guest, member, context.plan.timers.probe_deadline()).await
 }
 
 pub async fn leader(etcd: &EtcdCluster) -> Option<NodeName> {
