@@ -4,6 +4,7 @@
 use super::exec::Exec;
 use super::https::{Endpoint, Request, RequestBatch, Timeouts};
 use super::script::{self, Deadlines};
+use ktcw_clients::kube::objects::LEASES;
 use ktcw_clients::ssh::quote;
 use ktcw_model::plan::{Ca, ELECTIONS, NodePlan, Plan, Workload};
 use std::fmt::Write as _;
@@ -80,7 +81,7 @@ pub fn hash(plan: &Plan, node: &NodePlan, revision: i64) -> RequestBatch {
 /// Reads the leader leases from the API server on a control plane node.
 pub fn leases(plan: &Plan) -> RequestBatch {
     let leases = ELECTIONS.map(|name| {
-        let path = format!("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/{name}");
+        let path = format!("{LEASES}/{name}");
         Request::get(format!("lease/{name}"), path)
     });
     RequestBatch { about: API, endpoint: endpoint(plan, Ca::Kubernetes, Ipv4Addr::LOCALHOST), requests: leases.to_vec() }

@@ -130,8 +130,8 @@ mod tests {
         for (us, typed_by) in [(1000, None), (0, None), (0, Some(0)), (1000, Some(1000))] {
             assert_eq!(message(ca, us, typed_by), own, "{us} {typed_by:?}");
         }
-        let release_sorted = format!("  sudo cat {ca} > ca.pem\n  curl --cacert ca.pem https://127.0.0.1:6443/");
-        assert_eq!(message(ca, 0, Some(1000)), release_sorted);
+        let with_sudo = format!("  sudo cat {ca} > ca.pem\n  curl --cacert ca.pem https://127.0.0.1:6443/");
+        assert_eq!(message(ca, 0, Some(1000)), with_sudo);
         let spaced = message("/my state/ca.pem", 0, Some(1000));
         assert!(spaced.starts_with("  sudo cat '/my state/ca.pem' > ca.pem\n"), "{spaced}");
     }

@@ -13,7 +13,7 @@ use crate::upgrade::record::Upgrade;
 use futures::future::join_all;
 use ktcw_clients::etcd::etcdctl::parse_status;
 use ktcw_clients::kube::ApiError;
-use ktcw_clients::kube::objects::{has_vip, lease_identity};
+use ktcw_clients::kube::objects::{LEASES, LIST_ADDRESSES, has_vip, lease_identity, vip_holder};
 pub use ktcw_clients::libvirt::DomainState;
 pub use ktcw_clients::libvirt::route::RouteConflict;
 use ktcw_clients::libvirt::{Outage, blocking};
@@ -142,7 +142,7 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
         answer.unwrap_or_else(|| (NodeStatus::of(node), None))
     }));
     let leases = join_all(ELECTIONS.map(|name| async move {
-        let path = format!("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/{name}");
+        let path = format!("{LEASES}/{name}");
         (name.to_owned(), asker.ask_if(Power::runs, api.get_json(vip, &path, timeout)).await.and_then(holder))
     }));
     let readiness = join_all(plan.nodes.iter().map(|node| async move {
@@ -246,15 +246,15 @@ fn holder(lease: Result<serde_json::Value, ApiError>) -> Option<String> {
 
 /// Which node has the VIP; empty: none; `None`: unknown. A node's flag is `None` if it did not answer.
 fn holder_of(nodes: &[(&str, Option<bool>)]) -> Option<String> {
-    match nodes.iter().rev().find(|(_, holds)| *holds == Some(true)) {
-        Some((name, _)) => Some((*name).to_owned()),
+    match vip_holder(nodes.iter().map(|(name, holds)| (*name, *holds == Some(true)))) {
+        Some(name) => Some(name.to_owned()),
         None => nodes.iter().all(|(_, holds)| holds.is_some()).then(String::new),
     }
 }
 
 /// Asks a node for its units, its etcd status, and whether it has the VIP (`None`: no answer).
 async fn ask(node: &NodePlan, vip: Ipv4Addr, guests: &dyn Guest, timeout: Duration) -> (NodeStatus, Option<bool>) {
-    let mut script = format!("systemctl is-active {} | paste -sd' '\nip -4 -br addr show dev eth0\n", node.units.join(" "));
+    let mut script = format!("systemctl is-active {} | paste -sd' '\n{LIST_ADDRESSES}\n", node.units.join(" "));
     if node.role == Role::Controller {
         script.push_str(&format!("ETCDCTL_ENDPOINTS=https://{}:2379 etcdctl endpoint status -w json\n", node.ip));
     }
@@ -322,6 +322,7 @@ mod tests {
             assert_eq!(ask(first, plan.network.vip, &guests, QUERY_TIMEOUT).await.1, None, "{cut}");
         }
         assert_eq!(holder_of(&[("a", Some(false)), ("b", Some(true)), ("c", None)]).as_deref(), Some("b"));
+        assert_eq!(holder_of(&[("a", Some(true)), ("b", Some(true))]).as_deref(), Some("a"));
         assert_eq!(holder_of(&[("a", Some(false)), ("b", Some(false))]).as_deref(), Some(""));
         assert_eq!(holder_of(&[("a", Some(false)), ("b", None)]), None);
     }

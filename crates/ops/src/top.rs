@@ -10,7 +10,7 @@ use futures::future::join_all;
 use jiff::Timestamp;
 use ktcw_clients::etcd::link::Link;
 use ktcw_clients::etcd::{Id, Status};
-use ktcw_clients::kube::objects::{has_vip, lease_identity, ready_condition};
+use ktcw_clients::kube::objects::{LEASES, LIST_ADDRESSES, has_vip, lease_identity, ready_condition};
 use ktcw_clients::kube::{Api, ApiError};
 use ktcw_clients::libvirt::DomainState;
 use ktcw_clients::libvirt::{Host, blocking};
@@ -207,16 +207,16 @@ impl Poller {
             if !itself {
                 return;
             }
-            let script = format!("systemctl is-active {} | paste -sd' '\nip -4 -br addr show dev eth0\n", node.units.join(" "));
+            let script = format!("systemctl is-active {} | paste -sd' '\n{LIST_ADDRESSES}\n", node.units.join(" "));
             let output = self.guests.run(&node.name, Cmd::script(script + node_memory::QUERY, self.timeout)).await;
             let text = output.map(|output| output.stdout_text()).unwrap_or_default();
             let mut lines = text.lines();
             let states: Vec<String> = lines.next().unwrap_or_default().split_whitespace().map(str::to_owned).collect();
             let vip = has_vip(lines.next().unwrap_or_default(), self.plan.network.vip);
             self.change(node, |seen| {
-                let message = states.len() == node.units.len();
+                let answered = states.len() == node.units.len();
                 seen.units =
-                    if message { Reading::Value(node.units.iter().cloned().zip(states).collect()) } else { Reading::NoAnswer };
+                    if answered { Reading::Value(node.units.iter().cloned().zip(states).collect()) } else { Reading::NoAnswer };
                 seen.holds_vip = vip;
                 seen.memory = Memory::parse(&text);
             });
@@ -227,7 +227,7 @@ impl Poller {
     async fn leases(&self) {
         let vip = self.plan.network.vip;
         let asked = ELECTIONS.map(|name| async move {
-            let path = format!("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/{name}");
+            let path = format!("{LEASES}/{name}");
             let lease = self.api.get_json(vip, &path, self.timeout).await.ok();
             let holder = lease.as_ref().and_then(lease_identity).map(|identity| lease_holder(identity).to_owned());
             (name.to_owned(), holder)

@@ -70,6 +70,12 @@ impl Status {
     }
 }
 
+/// The leader among the members that claim to lead, each with its term. The highest term wins: a leader that was cut off or paused
+/// keeps its claim until it hears of the next election.
+pub fn current_leader<T>(claims: impl IntoIterator<Item = (T, u64)>) -> Option<T> {
+    claims.into_iter().max_by_key(|(_, term)| *term).map(|(member, _)| member)
+}
+
 /// An entry of the member list.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct Member {
@@ -87,4 +93,16 @@ pub struct Hash {
     pub hash: u32,
     /// -1 if the history was never compacted.
     pub compact_revision: i64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_former_leader_that_still_claims_to_lead_is_ignored() {
+        assert_eq!(current_leader([("former", 4), ("new", 5)]), Some("new"));
+        assert_eq!(current_leader([("new", 5), ("former", 4)]), Some("new"));
+        assert_eq!(current_leader::<&str>([]), None);
+    }
 }

@@ -20,6 +20,7 @@ use ktcw_model::plan::{AddonPlan, ELECTIONS, Plan, Workload};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::secret::Secret;
 use ktcw_model::spec::NodeName;
+use objects::LEASES;
 use serde_json::Value;
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -134,7 +135,7 @@ impl Api {
     /// Succeeds if controller manager and scheduler each have a leader.
     pub async fn leaders_elected(&self, address: Ipv4Addr, deadline: Duration) -> Result<(), ApiError> {
         for name in ELECTIONS {
-            let path = format!("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/{name}");
+            let path = format!("{LEASES}/{name}");
             let lease = self.get_json(address, &path, deadline).await?;
             if objects::lease_identity(&lease).is_none() {
                 return Err(ApiError::NotYet { what: format!("{name} has no leader yet") });

@@ -51,6 +51,9 @@ pub struct LeaseSpec {
     pub lease_transitions: u32,
 }
 
+/// The API path of the leases for leader election.
+pub const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
+
 /// The identity that holds a lease. `None` if it has no holder.
 pub fn lease_identity(lease: &Value) -> Option<&str> {
     lease.pointer("/spec/holderIdentity")?.as_str().filter(|identity| !identity.is_empty())
@@ -81,7 +84,16 @@ pub fn local_addresses(body: &str) -> BTreeSet<&str> {
     own
 }
 
-/// Whether the output of `ip -4 address show` lists the virtual IP address, which keepalived adds with a /32 prefix.
+/// The command that lists a node's addresses, on one line that starts with `eth0`.
+pub const LIST_ADDRESSES: &str = "ip -4 -br addr show dev eth0";
+
+/// The node that has the VIP, from the result of `has_vip` for each node. During a network partition several nodes have it. All
+/// commands then name the first one, and `verify` reports the conflict.
+pub fn vip_holder<T>(nodes: impl IntoIterator<Item = (T, bool)>) -> Option<T> {
+    nodes.into_iter().find(|(_, has_vip)| *has_vip).map(|(node, _)| node)
+}
+
+/// Whether the output of `LIST_ADDRESSES` lists the virtual IP address, which keepalived adds with a /32 prefix.
 pub fn has_vip(output: &str, vip: Ipv4Addr) -> bool {
     let address = format!("{vip}/32");
     output.split_whitespace().any(|word| word == address)

@@ -7,7 +7,7 @@ use crate::model::target::WorkerView;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use jiff::Timestamp;
-use ktcw_clients::kube::objects::{has_vip, lease_identity, ready_condition};
+use ktcw_clients::kube::objects::{LEASES, LIST_ADDRESSES, has_vip, lease_identity, ready_condition, vip_holder};
 use ktcw_clients::kube::{Api, ApiError};
 use ktcw_clients::ssh::{Cmd, Guest};
 use ktcw_model::plan::{ELECTIONS, Plan, lease_holder};
@@ -79,7 +79,7 @@ impl ApiProbes {
     }
 
     async fn leases(&self, timeout: Duration) -> Result<BTreeMap<String, Lease>, String> {
-        let value = self.get("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases", timeout).await?;
+        let value = self.get(LEASES, timeout).await?;
         let mut leases = leases(&value);
         if let Some(address) = self.load_balancer
             && let Some(holder) = load_balancer::holder(&self.plan, address).await
@@ -93,11 +93,10 @@ impl ApiProbes {
         let vip = self.plan.network.vip;
         let timeout = self.plan.timers.probe_deadline();
         let queries = self.plan.control_planes().map(|node| async move {
-            let cmd = Cmd::new("ip -4 -o addr show dev eth0", timeout);
-            let seen = self.guest.run(&node.name, cmd).await.ok()?.stdout_text();
-            has_vip(&seen, vip).then(|| node.name.clone())
+            let addresses = self.guest.run(&node.name, Cmd::new(LIST_ADDRESSES, timeout)).await;
+            (node.name.clone(), addresses.is_ok_and(|output| has_vip(&output.stdout_text(), vip)))
         });
-        join_all(queries).await.into_iter().flatten().next()
+        vip_holder(join_all(queries).await)
     }
 }
 

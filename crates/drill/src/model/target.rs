@@ -3,7 +3,7 @@
 use crate::model::drill::{Drill, LOAD_BALANCER, Process, Target};
 use crate::model::hosts::{self, HostView, NoHost};
 use crate::model::restore_limits::{InsufficientSpace, restorable};
-use ktcw_clients::etcd::Id;
+use ktcw_clients::etcd::{Id, current_leader};
 use ktcw_model::spec::{NodeName, failure_tolerance};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -49,6 +49,12 @@ pub struct MemberView {
     /// Size of its database on disk, in bytes. The quota limits this size.
     #[serde(default)]
     pub db_bytes: i64,
+}
+
+/// The leader, with its position in `members`.
+pub fn leader_among(members: &[MemberView]) -> Option<(usize, &MemberView)> {
+    let claims = members.iter().enumerate().filter(|(_, member)| member.leader);
+    current_leader(claims.map(|claim| (claim, claim.1.term)))
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -113,7 +119,7 @@ pub fn choose(drill: &Drill, view: &ClusterView, seed: u64) -> Result<Chosen, No
     }
     let missing = |wanted, seen: &str| NoTarget::NoMatch { drill: drill.name.clone(), wanted, seen: seen.to_owned() };
     let mut rng = StdRng::seed_from_u64(seed);
-    let leader = view.members.iter().find(|m| m.leader).map(|m| m.node.clone());
+    let leader = leader_among(&view.members).map(|(_, member)| member.node.clone());
     let leader = || leader.clone().ok_or_else(|| missing("the etcd leader", "etcd has no leader"));
     // Some processes run only on control plane nodes, so choose among these.
     let process = drill.fault.process().filter(|process| process.of_control_plane());

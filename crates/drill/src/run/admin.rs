@@ -5,6 +5,7 @@ use crate::model::clock::sleep;
 use crate::model::drill::Process;
 use crate::model::injector::{InjectError, Injector};
 use crate::model::script_actions::Act;
+use crate::model::target::leader_among;
 use crate::run::etcd::{EtcdCluster, disagreement, statuses};
 use etcd_client::{AlarmAction, AlarmType, DeleteOptions, MemberAddOptions};
 use ktcw_clients::etcd::link::{EtcdError, Link};
@@ -295,7 +296,7 @@ pub fn partial(path: &Path) -> PathBuf {
 /// Saves a snapshot of the leader to a file. Leaves no partial file on failure.
 pub async fn save_snapshot(etcd_cluster: &EtcdCluster, path: &str) -> Result<(), String> {
     let views = crate::run::etcd::views(etcd_cluster, &statuses(etcd_cluster).await);
-    let leader = views.iter().position(|view| view.leader).ok_or("no member leads")?;
+    let (leader, _) = leader_among(&views).ok_or("etcd has no leader")?;
     let link = link(etcd_cluster, leader)?;
     write_atomically(Path::new(path), recovery_timeout(etcd_cluster), |mut out| async move {
         let mut client = link.client().await.map_err(|error| error.to_string())?;
@@ -350,13 +351,13 @@ async fn flap(
     for i in 0..times {
         let views = crate::run::etcd::views(etcd_cluster, &statuses(etcd_cluster).await);
         let no_leader = || cluster(format!("no leader before kill {}", i + 1));
-        let (leader, view) = views.iter().enumerate().find(|(_, view)| view.leader).ok_or_else(no_leader)?;
+        let (leader, view) = leader_among(&views).ok_or_else(no_leader)?;
         let node = view.node.clone();
         injector.perform(&Act::Down { node: node.clone(), process: Process::Etcd, graceful: false }).await?;
         let probe = || async {
             let views = crate::run::etcd::views(etcd_cluster, &statuses(etcd_cluster).await);
-            match views.iter().position(|view| view.leader) {
-                Some(next) if next != leader => Readiness::Ready(()),
+            match leader_among(&views) {
+                Some((next, _)) if next != leader => Readiness::Ready(()),
                 _ => Readiness::NotYet("no leader".to_owned()),
             }
         };

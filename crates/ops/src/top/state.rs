@@ -2,6 +2,8 @@
 
 use crate::node_memory::Memory;
 use jiff::Timestamp;
+use ktcw_clients::etcd::current_leader;
+use ktcw_clients::kube::objects::vip_holder;
 use serde::Serialize;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -155,12 +157,11 @@ impl State {
     }
 
     pub fn leader(&self) -> Option<&Node> {
-        let leading = self.nodes.iter().filter(|node| node.etcd.value().is_some_and(|etcd| etcd.leads));
-        leading.max_by_key(|node| node.etcd.value().map(|etcd| etcd.term))
+        current_leader(self.nodes.iter().filter_map(|node| Some((node, node.etcd.value().filter(|etcd| etcd.leads)?.term))))
     }
 
     pub fn vip_holder(&self) -> Option<&str> {
-        self.nodes.iter().find(|node| node.holds_vip).map(|node| node.name.as_str())
+        vip_holder(self.nodes.iter().map(|node| (node.name.as_str(), node.holds_vip)))
     }
 
     /// Whether all machines that could have the VIP have been polled.

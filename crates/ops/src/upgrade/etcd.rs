@@ -5,8 +5,9 @@ use ktcw_clients::etcd::etcdctl;
 use ktcw_clients::etcd::version::{self, MemberVersions};
 use ktcw_clients::ssh::{Cmd, run_ok};
 use ktcw_drill::model::script_actions::Act;
+use ktcw_drill::model::target::leader_among;
 use ktcw_drill::run::admin::perform;
-use ktcw_drill::run::etcd::{EtcdCluster, statuses};
+use ktcw_drill::run::etcd::{EtcdCluster, statuses, views};
 use ktcw_model::spec::NodeName;
 use ktcw_model::version::Minor;
 
@@ -15,8 +16,7 @@ pub async fn versions(context: &DrillContext, member: &NodeName) -> Result<Membe
 }
 
 pub async fn leader(etcd: &EtcdCluster) -> Option<NodeName> {
-    let mut members = etcd.nodes().into_iter().zip(statuses(etcd).await);
-    members.find(|(_, status)| status.as_ref().is_ok_and(|status| status.is_leader())).map(|(node, _)| node)
+    leader_among(&views(etcd, &statuses(etcd).await)).map(|(_, member)| member.node.clone())
 }
 
 /// Succeeds once `member` can stop: all others answer, and one of them leads. A leader with open watches would keep its role for
