@@ -91,7 +91,11 @@ fn may_change_state(verb: &Verb) -> bool {
         Verb::Lab(args) => matches!(args.command, LabCommand::Start(_) | LabCommand::Check | LabCommand::Reset(_)),
         Verb::Certs(args) => matches!(args.command, Some(CertsCommand::Renew { .. })),
         Verb::Down(down) => down.keep_golden,
-        _ => false,
+        // No wildcard: a new command must not leave outdated copies on the hosts by default.
+        Verb::Up(_) | Verb::Host(_) | Verb::Adopt(_) | Verb::Fork(_) | Verb::Run(_) | Verb::Image(_) => false,
+        Verb::Plan(_) | Verb::Verify | Verb::Status(_) | Verb::Top(_) | Verb::List(_) | Verb::Versions => false,
+        Verb::Ssh(_) | Verb::Logs(_) | Verb::Console { .. } | Verb::Kubectl(_) | Verb::Etcdctl(_) | Verb::Kubeconfig(_) => false,
+        Verb::Proxy(_) | Verb::Open(_) | Verb::Doctor(_) | Verb::Support(_) | Verb::Completions { .. } => false,
     }
 }
 

@@ -12,22 +12,27 @@ use ktcw_clients::libvirt::DomainState;
 use ktcw_drill::inject;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::{ClusterSpec, NodeName};
-use ktcw_model::step::ClusterStep;
+use ktcw_model::step::{ClusterStep, NodeStep, StepId};
 use ktcw_state::ClusterDir;
-use ktcw_state::journal::History;
+use ktcw_state::journal::{Entry, History};
 
 /// Commands whose answer depends on the cluster's state. Commands that only read always run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Command {
     Up,
+    /// `up` with options that change an existing cluster.
+    ChangeCluster,
     Start,
     Stop,
     Pause,
     Resume,
     AddNode,
     RemoveNode,
+    /// `host drain`, and `host remove`, which drains first.
+    DrainHost,
     RenewCerts,
     Upgrade,
+    UndoUpgrade,
     SaveSnapshot,
     RestoreSnapshot,
     DeleteSnapshot,
@@ -47,16 +52,19 @@ pub enum Command {
 }
 
 impl Command {
-    pub const ALL: [Command; 25] = [
+    pub const ALL: [Command; 28] = [
         Command::Up,
+        Command::ChangeCluster,
         Command::Start,
         Command::Stop,
         Command::Pause,
         Command::Resume,
         Command::AddNode,
         Command::RemoveNode,
+        Command::DrainHost,
         Command::RenewCerts,
         Command::Upgrade,
+        Command::UndoUpgrade,
         Command::SaveSnapshot,
         Command::RestoreSnapshot,
         Command::DeleteSnapshot,
@@ -79,14 +87,17 @@ impl Command {
     pub fn words(self) -> &'static str {
         match self {
             Command::Up => "up",
+            Command::ChangeCluster => "up (with new settings)",
             Command::Start => "start",
             Command::Stop => "stop",
             Command::Pause => "pause",
             Command::Resume => "resume",
             Command::AddNode => "node add",
             Command::RemoveNode => "node remove",
+            Command::DrainHost => "host drain",
             Command::RenewCerts => "certs renew",
             Command::Upgrade => "upgrade",
+            Command::UndoUpgrade => "upgrade --back",
             Command::SaveSnapshot => "snapshot save",
             Command::RestoreSnapshot => "snapshot restore",
             Command::DeleteSnapshot => "snapshot delete",
@@ -103,6 +114,16 @@ impl Command {
             Command::ResetLab => "lab reset",
             Command::DownKeepGolden => "down --keep-golden",
             Command::Down => "down",
+        }
+    }
+
+    /// The command whose rules apply, because both do the same to the cluster.
+    fn equivalent(self) -> Command {
+        match self {
+            Command::ChangeCluster => Command::AddNode,
+            Command::DrainHost => Command::RemoveNode,
+            Command::UndoUpgrade => Command::RestoreSnapshot,
+            other => other,
         }
     }
 }
@@ -126,6 +147,8 @@ pub enum Condition {
     InterruptedEtcdRestore(String),
     /// Nodes may run different versions.
     UnfinishedUpgrade,
+    /// The nodes do not match the plan yet. The text names the change.
+    UnfinishedChange(&'static str),
     /// The fault of a drill that was interrupted.
     ActiveFault {
         drill: String,
@@ -146,6 +169,7 @@ pub enum Condition {
 /// The table. A command that is not listed for a condition ignores it or repairs it first.
 fn refuses(condition: &Condition, command: Command) -> bool {
     use Command as C;
+    let command = command.equivalent();
     match condition {
         Condition::GoldenOnly => !matches!(command, C::Up | C::Fork | C::RestoreSnapshot | C::DownKeepGolden | C::Down),
         Condition::PartlyDeleted | Condition::InterruptedFork => command != C::Down,
@@ -168,6 +192,8 @@ fn refuses(condition: &Condition, command: Command) -> bool {
                 | C::LoadImage
                 | C::Down
         ),
+        // An upgrade replaces only the versions, so everything else must match the plan.
+        Condition::UnfinishedChange(_) => command == C::Upgrade,
         // `up`, `start`, `stop`, `node` and `drill` repair it first.
         Condition::ActiveFault { .. } => matches!(
             command,
@@ -246,6 +272,18 @@ impl ClusterState {
         Ok(ClusterState(all))
     }
 
+    /// Changes that `up` has to finish.
+    pub fn unfinished_changes(spec: &ClusterSpec, history: &History) -> ClusterState {
+        let journalled = history.pending().into_iter().filter_map(|record| match &record.entry {
+            Entry::Step { step: StepId::Node(NodeStep::Resize, _), .. } => Some("resizing the VMs"),
+            Entry::Step { step: StepId::Cluster(ClusterStep::ChangeSettings), .. } => Some("changing the settings"),
+            Entry::Step { step: StepId::Cluster(ClusterStep::RenewCertificates), .. } => Some("renewing the certificates"),
+            _ => None,
+        });
+        let nodes = spec.membership.is_changing().then_some("adding or removing nodes");
+        ClusterState(nodes.into_iter().chain(journalled).map(Condition::UnfinishedChange).collect())
+    }
+
     /// Condition of the machines together.
     pub fn machines(power: &Power) -> ClusterState {
         ClusterState(match power.summary() {
@@ -311,7 +349,8 @@ impl Condition {
             | Condition::InterruptedRestore(_)
             | Condition::InterruptedLabReset(_)
             | Condition::InterruptedEtcdRestore(_)
-            | Condition::UnfinishedUpgrade => Reason::Unfinished,
+            | Condition::UnfinishedUpgrade
+            | Condition::UnfinishedChange(_) => Reason::Unfinished,
             Condition::ActiveFault { .. } => Reason::ActiveFault,
             Condition::OpenLab(open) => open.reason(),
             Condition::Paused | Condition::Off | Condition::PartlyRunning(_) | Condition::StoppedNodes { .. } => {
@@ -334,6 +373,7 @@ impl Condition {
             Condition::InterruptedRestore(snapshot) | Condition::InterruptedLabReset(snapshot) => restore(snapshot, false),
             Condition::InterruptedEtcdRestore(snapshot) => restore(snapshot, true),
             Condition::UnfinishedUpgrade => format!("the upgrade of cluster {cluster} is not finished"),
+            Condition::UnfinishedChange(change) => format!("{change} of cluster {cluster} is not finished"),
             Condition::ActiveFault { drill, run } => format!("the fault of drill {drill} (run {run}) is still active"),
             Condition::OpenLab(open) => open.to_string(),
             Condition::Paused => are(&ClusterPower::Paused),
@@ -347,7 +387,7 @@ impl Condition {
 
     /// The hint: what to type to resolve it.
     pub fn solution(&self, command: Command, cluster: &str) -> Option<String> {
-        let changes_nodes = matches!(command, Command::AddNode | Command::RemoveNode);
+        let changes_nodes = matches!(command.equivalent(), Command::AddNode | Command::RemoveNode);
         Some(match self {
             Condition::GoldenOnly => {
                 format!("ktcw-vm up -c {cluster} restores it; ktcw-vm down -c {cluster} deletes the snapshot too")
@@ -360,6 +400,7 @@ impl Condition {
             }
             Condition::InterruptedLabReset(_) => format!("ktcw-vm lab reset -c {cluster} finishes it"),
             Condition::UnfinishedUpgrade => unfinished_upgrade_hint(cluster),
+            Condition::UnfinishedChange(_) => format!("ktcw-vm up -c {cluster} finishes it"),
             Condition::ActiveFault { .. } => format!("ktcw-vm drill repair -c {cluster}"),
             // A lab that is being closed can only be closed.
             Condition::OpenLab(open) if !changes_nodes || matches!(open, Refused::Closing(_)) => open.hint(cluster),
@@ -410,7 +451,7 @@ pub fn markdown() -> String {
 }
 
 /// One condition of each kind, with its name in the documentation.
-fn samples() -> [(&'static str, Condition); 14] {
+fn samples() -> [(&'static str, Condition); 15] {
     let one = || "one".to_owned();
     [
         ("deleted on some hosts", Condition::PartlyDeleted),
@@ -421,6 +462,7 @@ fn samples() -> [(&'static str, Condition); 14] {
         ("interrupted lab reset", Condition::InterruptedLabReset(one())),
         ("interrupted etcd restore", Condition::InterruptedEtcdRestore(one())),
         ("unfinished upgrade", Condition::UnfinishedUpgrade),
+        ("unfinished change", Condition::UnfinishedChange("changing the settings")),
         ("active fault", Condition::ActiveFault { drill: one(), run: one() }),
         ("open lab", Condition::OpenLab(Refused::Open(one()))),
         ("paused", Condition::Paused),

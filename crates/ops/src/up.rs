@@ -158,7 +158,7 @@ pub async fn create_or_update(
             resolve::same_kernel(old, spec)?;
         }
         if *old != draft {
-            preconditions::check(Command::AddNode, dir)?;
+            preconditions::check(Command::ChangeCluster, dir)?;
             if let Some(text) = saved::node_change_warning(dir, request.golden && request.verify)? {
                 events.send(Event::Note { text });
             }

@@ -5,6 +5,7 @@ use super::context::{DrillContext, explain};
 use super::watch::WatchdogLog;
 use crate::env::{Env, Stop};
 use crate::error::{Kind, OpError};
+use crate::hosts::adoptions::ensure_not_adopted;
 use crate::preconditions::{self, Command};
 use crate::session::Session;
 use jiff::Timestamp;
@@ -49,6 +50,7 @@ pub async fn run(env: &Env, request: &RunRequest, observer: &mut dyn RunObserver
     let (session, lock) = Session::open(env)?.lock(&format!("drill run {}", request.name), precheck)?;
     // The fault to repair may be a host without power.
     let host = env.connect_to_reachable(&session.dir)?;
+    ensure_not_adopted(&session.dir, &*host)?;
     let mut context = DrillContext::new(session, &lock, host, "drill run")?;
     context.repair_active_fault().await?;
     context.ensure_not_stopped().await?;
@@ -69,6 +71,7 @@ pub async fn repair(env: &Env) -> Result<Vec<String>, OpError> {
     let precheck = |session: &Session| preconditions::check(Command::RepairDrill, &session.dir);
     let (session, lock) = Session::open(env)?.lock(Command::RepairDrill.words(), precheck)?;
     let host = env.connect_to_reachable(&session.dir)?;
+    ensure_not_adopted(&session.dir, &*host)?;
     let context = DrillContext::new(session, &lock, host, Command::RepairDrill.words())?;
     context.ensure_not_stopped().await?;
     context.repair().await

@@ -130,7 +130,7 @@ async fn check(env: &Env, dir: &ClusterDir, request: &Evacuation) -> Result<usiz
         (Some(hint), true) => OpError { hint: Some(format!("{hint}; if that needs the lost host, then {delete}")), ..error },
         _ => error,
     };
-    preconditions::check(Command::RemoveNode, dir).map_err(or_delete)?;
+    preconditions::check(Command::DrainHost, dir).map_err(or_delete)?;
     let Some(placement) = &spec.placement else { return Ok(0) };
     let nodes: Vec<&NodeName> = request.hosts.iter().flat_map(|host| placement.nodes_on(host)).collect();
     let unallocated = place::unallocated(env, &env.fleet(placement)?).map_err(|error| match error.reason {

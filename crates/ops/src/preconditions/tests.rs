@@ -99,3 +99,22 @@ fn a_machine_that_the_user_stopped_is_not_a_fault() {
     insta::assert_snapshot!([paused, paused_and_off].join("\n"));
     assert_eq!(refused(&[Running, Running, ShutOff]), None);
 }
+
+#[test]
+fn an_upgrade_waits_for_an_unfinished_change() {
+    use ktcw_model::plan::{Accel, samples};
+    let (spec, place) = (samples::plan("lab", 3, 0, Accel::Tcg).spec, tempfile::tempdir().expect("a directory"));
+    let path = place.path().join("journal.jsonl");
+    let (journal, _) = ktcw_state::journal::Journal::open(&path, uuid::Uuid::nil(), "up").expect("opens");
+    let refusal = || {
+        let state = ClusterState::unfinished_changes(&spec, &ktcw_state::journal::read(&path).expect("reads"));
+        allowed(Command::Upgrade, &state, "lab").err().and_then(|error| error.reason)
+    };
+    let resize = NodeStep::Resize.of(&NodeName::controller(0));
+    for step in [resize, ClusterStep::ChangeSettings.into(), ClusterStep::RenewCertificates.into()] {
+        journal.begin(&step, None).expect("written");
+        assert_eq!(refusal(), Some(Reason::Unfinished), "{step}");
+        journal.done(&step, None).expect("written");
+        assert_eq!(refusal(), None, "{step}");
+    }
+}

@@ -1,11 +1,10 @@
 //! Turns a request into the steps and obstacles of an upgrade, or undoes the last upgrade with its snapshot.
 
-use crate::apply;
 use crate::context::{LockedCluster, or_interrupted};
 use crate::drill::context::DrillContext;
 use crate::env::Env;
 use crate::error::{Kind, OpError};
-use crate::preconditions::{self, Command};
+use crate::preconditions::{self, ClusterState, Command};
 use crate::reason::Reason;
 use crate::session::Session;
 use crate::snapshot::lookup::shown_time;
@@ -126,8 +125,8 @@ async fn inspect(
 
 /// `upgrade --back`: restores the snapshot that the last upgrade took. Asks first if that upgrade is finished, because it may be old.
 pub async fn restore_snapshot(env: &Env) -> Result<Restored, OpError> {
-    let cluster =
-        LockedCluster::new(env, "upgrade --back", |session| preconditions::check(Command::RestoreSnapshot, &session.dir))?;
+    let command = Command::UndoUpgrade;
+    let cluster = LockedCluster::new(env, command.words(), |session| preconditions::check(command, &session.dir))?;
     let Session { plan, dir, .. } = &cluster.session;
     let history = dir.history()?;
     let name = upgrade_to_undo(plan, &history)?.snapshot().map_err(OpError::failed)?;
@@ -180,13 +179,7 @@ fn check_settled(plan: &Plan, history: &History) -> Result<(), OpError> {
         None => "move its data to a new cluster with `snapshot export` and `snapshot import`, then upgrade that one",
     };
     check_same_program(plan, hint)?;
-    let changes_nodes = plan.spec.membership.is_changing() || !apply::nodes_being_resized(history).is_empty();
-    if changes_nodes || apply::settings_pending(history) || apply::certificates_pending(history) {
-        return Err(
-            OpError::failed("an earlier change of the cluster is not finished").hint(format!("ktcw-vm up -c {}", plan.cluster))
-        );
-    }
-    Ok(())
+    preconditions::allowed(Command::Upgrade, &ClusterState::unfinished_changes(&plan.spec, history), plan.cluster.as_str())
 }
 
 /// A change of versions plans the cluster again. Another version of ktcw-vm would also change other parts of the plan.
