@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 /// The time to restore from memory divided by the time of the first `up`. The goal of 1/20 is out of reach: memory is restored in
-/// seconds, but the emulated VMs must then answer SSH for their clocks and for `verify`, which is not skipped (ARCHITECTURE.md:
-/// "`down --keep-golden` leaves the machines defined"). We measured 0.17 to 0.26.
+/// seconds, but the emulated VMs must then answer SSH for their clocks and for `verify`, which is not skipped. We measured
+/// 0.17 to 0.26.
 const MAX_RESTORE_RATIO: f64 = 0.3;
 
 #[test]

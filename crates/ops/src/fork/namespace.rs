@@ -52,7 +52,7 @@ pub fn check_entered(entered: &Env, wanted: &Env) -> Result<(), OpError> {
     match fork.filter(|_| entered.cluster != wanted.cluster) {
         None => Ok(()),
         Some(fork) => {
-            Err(OpError::usage(format!("cluster {} is a fork, so the name in the config file is not enough", fork.cluster))
+            Err(OpError::usage(format!("cluster {} is a fork, so a config file cannot select the cluster", fork.cluster))
                 .reason(Reason::IsFork)
                 .hint(format!("add -c {}", wanted.cluster)))
         }

@@ -127,7 +127,9 @@ async fn check(env: &Env, dir: &ClusterDir, request: &Evacuation) -> Result<usiz
     let (cluster, spec) = (dir.name(), request.begun(env, dir)?);
     let delete = format!("to delete the cluster: ktcw-vm down -c {cluster}, then repeat this command");
     let or_delete = |error: OpError| match (&error.hint, request.lost) {
-        (Some(hint), true) => OpError { hint: Some(format!("{hint}; if that needs the lost host, then {delete}")), ..error },
+        (Some(hint), true) => {
+            OpError { hint: Some(format!("{hint}. That may not work without the lost host; {delete}")), ..error }
+        }
         _ => error,
     };
     preconditions::check(Command::DrainHost, dir).map_err(or_delete)?;
@@ -139,15 +141,15 @@ async fn check(env: &Env, dir: &ClusterDir, request: &Evacuation) -> Result<usiz
         }
         _ => error,
     })?;
-    let cannot_leave = |why: &dyn Display, reason| {
-        OpError::usage(format!("cluster {cluster} cannot leave {}: {why}", request.names())).reason(reason).left(UNCHANGED)
+    let cannot_move = |why: &dyn Display, reason| {
+        OpError::usage(format!("cannot move cluster {cluster} off {}: {why}", request.names())).reason(reason).left(UNCHANGED)
     };
     let end = spec.after_all_moves(&unallocated).map_err(|why| {
         let other_host = if why == EvacuationError::NoOtherHost { "name a new host with --to; " } else { "" };
-        cannot_leave(&why, Reason::NotRemovable).hint(format!("{other_host}{delete}"))
+        cannot_move(&why, Reason::NotRemovable).hint(format!("{other_host}{delete}"))
     })?;
     if dir.load_plan()?.is_none() {
-        return Err(cannot_leave(&"its creation has not begun", Reason::Unfinished).hint(delete));
+        return Err(cannot_move(&"`up` has not created it yet", Reason::Unfinished).hint(delete));
     }
     let session = Session::open(env)?;
     // A lost host is fenced off for good, so refuse while the cluster may still need its members for a quorum.
@@ -155,10 +157,10 @@ async fn check(env: &Env, dir: &ClusterDir, request: &Evacuation) -> Result<usiz
     let needed = quorum(session.plan.controllers().count());
     if answered.len() < needed {
         let why = format!("etcd needs {needed} members for any change, but has {}", answered.len());
-        return Err(cannot_leave(&why, Reason::NotRunning).hint(format!("ktcw-vm start -c {cluster}; {delete}")));
+        return Err(cannot_move(&why, Reason::NotRunning).hint(format!("ktcw-vm start -c {cluster}; {delete}")));
     }
     if !request.to.is_empty() && resolve::cached_files(&session.plan).is_none() {
-        return Err(cannot_leave(&"a new host needs its VM image, which this computer lacks", Reason::NotFound)
+        return Err(cannot_move(&"a new host needs its VM image, which this computer lacks", Reason::NotFound)
             .hint("ktcw-vm image build, with the version of ktcw-vm that created the cluster"));
     }
     if !request.allow_unsafe && nodes.iter().any(|node| node.role() == Role::Controller) {
@@ -224,7 +226,7 @@ pub async fn finish(env: &Env, request: &Evacuation, events: &Events) -> Result<
     moves(env, request, events).await.map_err(|error| {
         let again = format!("to continue, repeat `{}`", request.words());
         let hint = error.hint.as_ref().map_or_else(|| again.clone(), |hint| format!("{again}; {hint}"));
-        error.left(format!("Cluster {} has not left {} yet.", env.cluster, request.names())).hint(hint)
+        error.left(format!("Cluster {} still uses {}.", env.cluster, request.names())).hint(hint)
     })
 }
 
@@ -261,7 +263,7 @@ async fn moves(env: &Env, request: &Evacuation, events: &Events) -> Result<Outco
         };
         changed += outcome?.changed;
     }
-    Err(OpError::failed("the cluster's nodes keep changing"))
+    Err(OpError::failed(format!("could not move all nodes off {}", request.names())))
 }
 
 async fn update(

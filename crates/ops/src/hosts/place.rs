@@ -185,7 +185,9 @@ fn roomiest(env: &Env, candidates: &Fleet, spec: &ClusterSpec) -> Result<HostNam
         facts.members.iter().rev().max_by_key(|(name, member)| (member.libvirt.free_memory_mib >= need, unallocated.get(*name)));
     match best {
         Some((name, _)) => Ok(name.clone()),
-        None => Err(candidates.check_reachable().map_or_else(OpError::from, |()| OpError::host("no host has answered"))),
+        None => Err(candidates
+            .check_reachable()
+            .map_or_else(OpError::from, |()| OpError::host("no host has answered").hint("ktcw-vm host list"))),
     }
 }
 

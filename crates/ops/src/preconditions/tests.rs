@@ -112,9 +112,9 @@ fn an_upgrade_waits_for_an_unfinished_change() {
     };
     let resize = NodeStep::Resize.of(&NodeName::controller(0));
     for step in [resize, ClusterStep::ChangeSettings.into(), ClusterStep::RenewCertificates.into()] {
-        journal.begin(&step, None).expect("written");
+        journal.begin(step.clone(), None).expect("written");
         assert_eq!(refusal(), Some(Reason::Unfinished), "{step}");
-        journal.done(&step, None).expect("written");
+        journal.done(step.clone(), None).expect("written");
         assert_eq!(refusal(), None, "{step}");
     }
 }
