@@ -35,6 +35,11 @@ impl Lan {
         format!("qemu+ssh://root@10.99.0.1{}/system?keyfile={}/key", number(host), self.dir)
     }
 
+    /// A shell script that works like a smart plug: `plug nuc1 off`.
+    pub fn plug_script(&self) -> String {
+        format!("#!/bin/sh\nexec '{SCRIPT}' '{}' power-$2 ${{1#nuc}}", self.dir)
+    }
+
     /// `power-off`, `unplug` or another verb of the script.
     #[track_caller]
     pub fn act(&self, verb: &str, host: &str) {

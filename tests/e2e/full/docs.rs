@@ -2,6 +2,7 @@
 
 use crate::cluster::SIZE;
 use crate::evidence::Remove;
+use crate::lan::{Lan, host_command};
 use crate::rig::{Rig, command, command_with, image_programs, step};
 use crate::shop;
 use std::path::Path;
@@ -22,6 +23,9 @@ const GUIDE: [(&str, &str); 9] = [
 
 /// Pages that need nothing from the others.
 const STANDALONE: [(&str, &str); 3] = [("formats.md", "true"), ("forks.md", "true"), ("upgrades.md", "ktcw-vm down")];
+
+/// The page that needs simulated hosts.
+const HOSTS: (&str, &str) = ("hosts.md", "true");
 
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/");
 
@@ -78,28 +82,68 @@ impl Drop for Background {
 fn every_page_with_commands_is_tested() {
     for page in command("grep", &["-rl", "--include=*.md", r"^\$ ", DOCS]).exits(0).out.lines() {
         assert!(
-            GUIDE.iter().chain(&STANDALONE).any(|(name, _)| page == format!("{DOCS}{name}")),
-            "{page} is in neither GUIDE nor STANDALONE"
+            GUIDE.iter().chain(&STANDALONE).chain([&HOSTS]).any(|(name, _)| page == format!("{DOCS}{name}")),
+            "no test runs {page}"
         );
     }
 }
 
 #[test]
 fn the_commands_of_the_guide_succeed() {
-    run_pages(&SIZE, &GUIDE);
+    run_on_this_computer(&SIZE, &GUIDE);
 }
 
 #[test]
 fn the_commands_of_standalone_pages_succeed() {
-    run_pages(&["--etcd", "1", "--workers", "0"], &STANDALONE);
+    run_on_this_computer(&["--etcd", "1", "--workers", "0"], &STANDALONE);
+}
+
+#[test]
+fn the_commands_for_several_hosts_succeed() {
+    let (lan, clusters) = (Lan::of(4), ["ktcw", "pupil-07"].map(Rig::native));
+    let _guards = clusters.each_ref().map(Remove);
+    // The reader adds them.
+    lan.hosts.iter().for_each(|host| drop(host_command(&["remove", host]).exits(0)));
+    let plug = format!("cat >plug <<'END'\n{}\nEND\nchmod +x plug", lan.plug_script());
+    run_pages(&clusters[0], &[(HOSTS.0, &plug)], |line| on_simulated_hosts(&lan, line));
+}
+
+/// The commands to run for a line of hosts.md. They include what the page tells the reader to do by hand.
+fn on_simulated_hosts(lan: &Lan, line: String) -> Vec<String> {
+    let add = |host: &str| format!("ktcw-vm host add {host} '{}' --yes", lan.uri(host));
+    let lines = |lines: &[&str]| lines.iter().map(|line| (*line).to_owned()).collect();
+    match line.split(' ').skip(1).collect::<Vec<_>>()[..] {
+        ["host", "add", host, uri] if uri.starts_with("qemu+ssh:") => vec![add(host)],
+        ["host", "add", "nuc1", "--power-off", ..] => ["nuc1", "nuc2", "nuc3"].map(|host| line.replace("nuc1", host)).into(),
+        // Add-ons would only keep the processors busy.
+        ["plan" | "up", "--hosts", ..] => vec![format!("{line} --addons none \"$@\"")],
+        ["up", .., "whole"] => vec![format!("{line} --etcd 1 --workers 0 \"$@\"")],
+        ["drill", "run", "host-power-off"] => {
+            lines(&[&line, "plug nuc3 off", "timeout 120 sh -c 'until ktcw-vm kubectl get nodes; do sleep 5; done'"])
+        }
+        ["start"] => lines(&["plug nuc3 on", &line]),
+        // The page has removed nuc2 by now, so nuc2 replaces another host. Then the reader loses the computer.
+        ["host", "remove", "nuc2", "--lost", ..] => lines(&[
+            "plug nuc3 off",
+            &add("nuc2"),
+            &format!("{} --yes", line.replace("nuc2", "nuc3").replace("nuc4", "nuc2")),
+            "cp $XDG_STATE_HOME/ktcw-vm/recovery.key . && mv $XDG_STATE_HOME/ktcw-vm old-state",
+        ]),
+        ["host", "drain" | "remove", ..] | ["drill", .., "--for-real"] => vec![format!("{line} --yes")],
+        _ => vec![line],
+    }
 }
 
 /// `size`: the options of the default cluster.
-fn run_pages(size: &[&str], pages: &[(&str, &str)]) {
+fn run_on_this_computer(size: &[&str], pages: &[(&str, &str)]) {
     let clusters = ["ktcw", "small", "copy", "moved", "lab", "old"].map(Rig::native);
     let (_guards, rig) = (clusters.each_ref().map(Remove), &clusters[0]);
     rig.up_with_golden(size).exits(0);
+    run_pages(rig, pages, |line| vec![REPLACEMENTS.iter().fold(line, |line, (old, new)| line.replace(old, new))]);
+}
 
+/// `adapt` returns the commands to run for a line of a page. In them, `"$@"` is the accelerator and kernel of `rig`.
+fn run_pages(rig: &Rig, pages: &[(&str, &str)], adapt: impl Fn(String) -> Vec<String>) {
     let directory = tempfile::tempdir().expect("a directory");
     let (place, program) = (directory.path().display(), Path::new(env!("CARGO_BIN_EXE_ktcw-vm")));
     let path = format!("{place}:{}:{}:{}", program.with_file_name("").display(), image_programs(), env!("PATH"));
@@ -116,9 +160,8 @@ fn run_pages(size: &[&str], pages: &[(&str, &str)]) {
         let page = std::fs::read_to_string(format!("{DOCS}{name}")).expect("a page");
         write_files(&page, directory.path());
         let mut background = Vec::new();
-        for line in [preparation].into_iter().chain(page.lines().filter_map(|line| line.strip_prefix("$ "))) {
-            let line = line.split("  #").next().unwrap_or(line).trim().to_owned();
-            let mut line = REPLACEMENTS.iter().fold(line, |line, (old, new)| line.replace(old, new));
+        let lines = [preparation].into_iter().chain(page.lines().filter_map(|line| line.strip_prefix("$ ")));
+        for mut line in lines.flat_map(|line| adapt(line.split("  #").next().unwrap_or(line).trim().to_owned())) {
             if line.starts_with("ktcw-vm proxy") {
                 let proxy =
                     Command::new(program).args(line.split(' ').skip(1)).stdin(Stdio::null()).stdout(Stdio::null()).spawn();

@@ -58,11 +58,11 @@ impl StateCopy {
     /// The error's reason is `WrongPassphrase` for another key.
     pub fn decrypt(identity: &Identity, encrypted: &[u8]) -> Result<StateCopy, OpError> {
         let damaged = |why: &dyn std::fmt::Display| {
-            OpError::failed(format!("the cluster's state on the hosts is damaged: {why}")).reason(Reason::Damaged)
+            OpError::failed(format!("the cluster's stored state is damaged: {why}")).reason(Reason::Damaged)
         };
         let archive = age::decrypt(identity, encrypted).map_err(|error| match error {
             age::DecryptError::NoMatchingKeys => {
-                OpError::usage("the cluster's state on the hosts was encrypted with another recovery key")
+                OpError::usage("the cluster's stored state was encrypted with another recovery key")
                     .reason(Reason::WrongPassphrase)
             }
             error => damaged(&error),
