@@ -6,6 +6,7 @@ use super::{Machines, shell};
 use crate::model::clock::sleep;
 use crate::model::drill::Process;
 use crate::model::restore_limits::restore_timeout;
+use crate::model::script_actions::RESTART_ELECTIONS;
 use ktcw_clients::ssh::{put, quote};
 use ktcw_model::plan::{CertPlan, PkiItem};
 use ktcw_model::sanitize::one_line;
@@ -41,7 +42,7 @@ impl Machines {
     }
 
     /// Installs a server certificate that expires after a few seconds, waits until it has expired, and restarts etcd to close
-    /// existing connections.
+    /// existing connections. Returns when etcd serves again: a member that is still starting would be silent with any certificate.
     pub(super) async fn expire_cert(&self, node: &NodeName, seconds: u32) -> Result<(), String> {
         let (plan, stem) = self.server_cert(node)?;
         let (backup, quoted) = (shell::CERT_BACKUP, quote(stem));
@@ -54,7 +55,8 @@ impl Machines {
         let pair = self.keyring.issue(plan, (self.clock)(), lifetime).map_err(|error| error.to_string())?;
         self.put_cert(node, stem, &pair).await?;
         sleep(lifetime + Duration::from_secs(1)).await;
-        self.on(node, "systemctl stop etcd.service; systemctl start --no-block etcd.service\n".to_owned()).await.map(|_| ())
+        let deadline = Duration::from_millis(self.plan.timers.etcd_election_ms.into()) * RESTART_ELECTIONS;
+        self.within(deadline, node, "systemctl restart etcd.service\n".to_owned()).await.map(|_| ())
     }
 
     /// Needs no restart, because etcd reads its certificate for every connection.

@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
 
+/// Election timeouts that etcd gets to stop and to serve again: 40 s with KVM. On a busy host, the start alone takes 10 s.
+pub const RESTART_ELECTIONS: u32 = 40;
+
 /// One action on the cluster. All are idempotent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "act", rename_all = "kebab-case")]
@@ -226,7 +229,9 @@ impl Act {
             Act::Flap { times } => (election * 5 + Duration::from_secs(10)) * u32::from(*times),
             Act::AwaitHealthy => (election * 20).max(boot),
             Act::Rest { ms } => Duration::from_millis(u64::from(*ms)),
-            Act::ExpireCert { seconds, .. } => Duration::from_secs(u64::from(*seconds)) + request * 5,
+            Act::ExpireCert { seconds, .. } => {
+                Duration::from_secs(u64::from(*seconds)) + request * 5 + election * RESTART_ELECTIONS
+            }
             // A leader with open watches waits for them before it exits.
             Act::Down { graceful: true, .. } => request + Duration::from_secs(10),
             Act::Fill | Act::FreeSpace | Act::SaveSnapshot { .. } | Act::RestoreData { .. } | Act::Rejoin { .. } => {
