@@ -25,7 +25,7 @@ const GUIDE: [(&str, &str); 9] = [
 const STANDALONE: [(&str, &str); 3] = [("formats.md", "true"), ("forks.md", "true"), ("upgrades.md", "ktcw-vm down")];
 
 /// The page that needs simulated hosts.
-const HOSTS: (&str, &str) = ("hosts.md", "true");
+const HOSTS: &str = "hosts.md";
 
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/");
 
@@ -82,7 +82,7 @@ impl Drop for Background {
 fn every_page_with_commands_is_tested() {
     for page in command("grep", &["-rl", "--include=*.md", r"^\$ ", DOCS]).exits(0).out.lines() {
         assert!(
-            GUIDE.iter().chain(&STANDALONE).chain([&HOSTS]).any(|(name, _)| page == format!("{DOCS}{name}")),
+            GUIDE.iter().chain(&STANDALONE).map(|(name, _)| *name).chain([HOSTS]).any(|name| page == format!("{DOCS}{name}")),
             "no test runs {page}"
         );
     }
@@ -105,7 +105,7 @@ fn the_commands_for_several_hosts_succeed() {
     // The reader adds them.
     lan.hosts.iter().for_each(|host| drop(host_command(&["remove", host]).exits(0)));
     let plug = format!("cat >plug <<'END'\n{}\nEND\nchmod +x plug", lan.plug_script());
-    run_pages(&clusters[0], &[(HOSTS.0, &plug)], |line| on_simulated_hosts(&lan, line));
+    run_pages(&clusters[0], &[(HOSTS, &plug)], |line| on_simulated_hosts(&lan, line));
 }
 
 /// The commands to run for a line of hosts.md. They include what the page tells the reader to do by hand.

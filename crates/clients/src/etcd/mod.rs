@@ -70,8 +70,8 @@ impl Status {
     }
 }
 
-/// The leader among the members that claim to lead, each with its term. The highest term wins: a leader that was cut off or paused
-/// keeps its claim until it hears of the next election.
+/// Returns the member with the highest term. `claims` has the members that report being the leader, with their terms. There can be
+/// several, because an isolated or paused leader does not know yet that it was replaced.
 pub fn current_leader<T>(claims: impl IntoIterator<Item = (T, u64)>) -> Option<T> {
     claims.into_iter().max_by_key(|(_, term)| *term).map(|(member, _)| member)
 }
