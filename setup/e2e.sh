@@ -168,7 +168,10 @@ say "$suite: mode $mode ($reason)"
 # Without KVM, a cluster of five nodes takes half an hour to start. Tests that the caller selects are not skipped.
 if [ "$mode" = tcg ] && [ "$suite" = e2e ] && [ $# -eq 0 ]; then
   say "NOT TESTED: clusters of five nodes, drills, labs, several hosts and upgrades, because KVM does not work; make e2e-full includes them and takes hours"
-  filter+=(--skip cluster:: --skip down:: --skip hosts:: --skip upgrade::)
+  filter+=(--skip cluster:: --skip down:: --skip hosts:: --skip image_kernel:: --skip upgrade::)
+elif [ "$suite" = e2e ] && [ $# -eq 0 ]; then
+  # image_kernel:: covers what the tests with KVM do not.
+  filter+=(--skip without_kvm::)
 fi
 environment=(KTCW_E2E="$suite" KTCW_E2E_MODE="$mode" KTCW_E2E_ARTEFACTS="$artefacts" XDG_STATE_HOME="$work/state")
 if [ "$mode" = kvm-test-kernel ]; then environment+=(KTCW_E2E_KERNEL="$work/vmlinux"); fi
@@ -238,7 +241,7 @@ if only_crashes_failed; then
   mapfile -t crashed < <(sort -u "$artefacts/crashed.txt")
   say "repeating once, because a guest's test kernel crashed: ${crashed[*]}"
   # The shared cluster of the first run would take the processors.
-  private exec env XDG_STATE_HOME="$work/state" "$program" down -c ha3 --yes </dev/null
+  for shared in ha3 small; do private exec env XDG_STATE_HOME="$work/state" "$program" down -c "$shared" --yes </dev/null; done
   run_tests --exact "${crashed[@]}"
   [ "$status" -ne 0 ] || say "${#crashed[@]} passed when repeated"
 fi

@@ -2,8 +2,9 @@
 //! and selects tests by the names of their modules:
 //!
 //! - `smoke`: one machine, in `make test`.
-//! - `cluster`: one test per case on a shared cluster, in `make e2e`; `down` removes it, `without_kvm` and `bad_input` need none.
+//! - `cluster`: one test per case on a shared cluster, in `make e2e`; `down` removes it, `bad_input` needs none.
 //! - `hosts`: a cluster on three simulated hosts, in `make e2e`.
+//! - `image_kernel`: one emulated machine, in `make e2e`. `without_kvm` goes further, and runs only if KVM does not work.
 //! - `upgrade`: a cluster with older versions, in `make e2e`.
 //! - `full` and `cluster::full`: long runs and other clusters, only in `make e2e-full`, which runs everything else too.
 //! - `bench` and `emulated`: `make bench`; `soak`: `make soak`.
@@ -29,6 +30,8 @@ mod excuses;
 mod full;
 mod hosts;
 mod identities;
+mod image_archives;
+mod image_kernel;
 mod killed_drills;
 mod lab_runs;
 mod lan;

@@ -221,8 +221,13 @@ impl Rig {
         let begins = |record: &Record| {
             matches!(&record.entry, Entry::Step { step, phase: Phase::Begin, .. } if *step == wanted) && !earlier.contains(record)
         };
-        // A read may see a half-written record.
-        let has_begun = || journal::read(&self.dir().join("journal.jsonl")).is_ok_and(|now| now.records.iter().any(begins));
+        let (path, mut known_length) = (self.dir().join("journal.jsonl"), None);
+        // Parsing the journal at every poll would take a CPU from the VMs. A read may see a half-written record.
+        let mut has_begun = || {
+            let length = std::fs::metadata(&path).ok().map(|file| file.len());
+            std::mem::replace(&mut known_length, length) != length
+                && journal::read(&path).is_ok_and(|now| now.records.iter().any(begins))
+        };
         let mut child = self.spawn(words, Stdio::inherit());
         while !has_begun() {
             assert!(child.try_wait().expect("its state").is_none(), "{words:?} ended before the step {wanted}");

@@ -1,6 +1,5 @@
-//! One upgrade and the way back, on a cluster of its own. `full::upgrades` has the obstacles and interruptions.
+//! One upgrade and the way back, on a cluster of its own. `full::upgrades` has three controllers, obstacles and interruptions.
 
-use crate::cluster::SIZE;
 use crate::evidence::Remove;
 use crate::excuses::{Consoles, crashes_during, excuse, healthy};
 use crate::rig::{Ran, Rig, command, eventually, step};
@@ -46,9 +45,14 @@ spec: {type: LoadBalancer, selector: {app: web}, ports: [{port: 80, targetPort: 
 
 #[test]
 fn a_cluster_is_upgraded_under_load_and_goes_back() {
+    there_and_back(["--etcd", "1", "--workers", "2"]);
+}
+
+/// Upgrades a cluster of this size while a web server answers requests, then restores the old versions.
+pub fn there_and_back(size: [&str; 4]) {
     let rig = Rig::native("upgrade");
     let _guard = Remove(&rig);
-    rig.up(&[SIZE, OLD].concat()).exits(0);
+    rig.up(&[size, OLD].concat()).exits(0);
     create(&rig, WEB);
     rig.run(&["kubectl", "rollout", "status", "deployment/web", "--timeout=120s"]).exits(0);
     let url = rig.run(&["open", "web"]).exits(0).out;

@@ -1,8 +1,8 @@
 //! The cost of real workloads: the add-ons, loading an image, and installing a large operator.
 
 use super::{SIZE, judged, median, resident_gib};
-use crate::cluster::save_image_of;
 use crate::evidence::Remove;
+use crate::image_archives::save_image_of;
 use crate::rig::{Rig, command, step};
 use serde_json::{Map, json};
 use std::time::Duration;

@@ -5,34 +5,27 @@
 //! `cluster.unchanged()`, and the next case continues on the running VMs. After any other case, and after a failure, the VMs are
 //! first restored from the golden snapshot.
 //!
-//! `setup/e2e.sh` runs one test at a time.
+//! `setup/e2e.sh` runs one test at a time, in the order of their names. The cases in `with_one_controller` come last, and replace
+//! the cluster with a smaller one.
 
-mod addons;
-mod application;
-mod conformance;
 mod creation;
 mod drills;
-mod forks;
 mod full;
-mod images;
 mod labs;
 mod ports;
 mod power;
 mod repairs;
 mod secrets;
-mod services;
 mod settings;
 mod snapshots;
 mod tools;
-mod workloads;
+pub mod with_one_controller;
 
-pub use images::{save_image, save_image_of};
 pub use repairs::any_controller_may_lose_power;
-pub use snapshots::disks;
 
 use crate::evidence::save_evidence;
 use crate::excuses::{Consoles, healthy};
-use crate::rig::{Rig, libvirt_names, step};
+use crate::rig::{Rig, command, libvirt_names, step, virsh};
 use secrets::arguments_while;
 use std::collections::BTreeSet;
 use std::ops::Deref;
@@ -43,11 +36,19 @@ use std::time::{Duration, Instant};
 
 pub const NODES: [&str; 5] = ["controller-0", "controller-1", "controller-2", "worker-0", "worker-1"];
 pub const SIZE: [&str; 4] = ["--etcd", "3", "--workers", "2"];
+const HA: Shape = Shape { name: "ha3", size: SIZE };
 
 /// After this many failed attempts to create the cluster, the remaining cases fail immediately.
 const ATTEMPTS: usize = 2;
 
-static SHARED: Mutex<Shared> = Mutex::new(Shared { state: State::Absent, attempts: 0, creation: None });
+static SHARED: Mutex<Shared> = Mutex::new(Shared { shape: HA, state: State::Absent, attempts: 0, creation: None });
+
+/// A cluster's name, and the options of `up` that set its size.
+#[derive(Clone, Copy, PartialEq)]
+struct Shape {
+    name: &'static str,
+    size: [&'static str; 4],
+}
 
 #[derive(Clone, Copy, PartialEq)]
 enum State {
@@ -58,9 +59,17 @@ enum State {
 }
 
 struct Shared {
+    shape: Shape,
     state: State,
     attempts: usize,
     creation: Option<Creation>,
+}
+
+impl Shared {
+    fn remove(&mut self) {
+        Rig::native(self.shape.name).run(&["down", "--yes"]).exits(0);
+        self.state = State::Absent;
+    }
 }
 
 /// Facts about the `up` that created the cluster.
@@ -95,25 +104,12 @@ impl Deref for Cluster {
 /// Returns the cluster in the state of its golden snapshot, creating or restoring it if necessary.
 #[track_caller]
 pub fn ready() -> Cluster {
-    let shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut cluster = Cluster { rig: Rig::native("ha3"), case: Location::caller(), shared, earlier_crashes: 0 };
-    cluster.earlier_crashes = Consoles::of(&cluster).crashes();
-    if cluster.shared.state == State::Changed {
-        cluster.restore();
-    }
-    if cluster.shared.state == State::Absent {
-        cluster.create();
-    }
-    // Assume that the case changes the cluster, unless it calls `unchanged`.
-    cluster.shared.state = State::Changed;
-    cluster
+    Cluster::ready(HA)
 }
 
 /// Removes the cluster, for a case that needs the host to itself.
 pub fn remove() {
-    let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
-    Rig::native("ha3").run(&["down", "--yes"]).exits(0);
-    shared.state = State::Absent;
+    SHARED.lock().unwrap_or_else(PoisonError::into_inner).remove();
 }
 
 /// Deletes the host's copy of loaded images when a case ends. Otherwise every later restore would load them again.
@@ -127,6 +123,26 @@ impl Drop for LoadedImages<'_> {
 }
 
 impl Cluster {
+    #[track_caller]
+    fn ready(shape: Shape) -> Cluster {
+        let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
+        if shared.shape != shape {
+            shared.remove();
+            (shared.shape, shared.attempts) = (shape, 0);
+        }
+        let mut cluster = Cluster { rig: Rig::native(shape.name), case: Location::caller(), shared, earlier_crashes: 0 };
+        cluster.earlier_crashes = Consoles::of(&cluster).crashes();
+        if cluster.shared.state == State::Changed {
+            cluster.restore();
+        }
+        if cluster.shared.state == State::Absent {
+            cluster.create();
+        }
+        // Assume that the case changes the cluster, unless it calls `unchanged`.
+        cluster.shared.state = State::Changed;
+        cluster
+    }
+
     pub fn load_images(&self, archive: &str) -> LoadedImages<'_> {
         self.run(&["image", "load", archive]).exits(0);
         LoadedImages(self)
@@ -153,6 +169,16 @@ impl Cluster {
         self.shared.creation.clone().expect("the cluster was created")
     }
 
+    /// The disks of the cluster's machines.
+    pub fn disks(&self) -> Vec<String> {
+        let xml = virsh(&["pool-dumpxml", &format!("ktcw-{}", self.cluster)]).exits(0).out;
+        let pool = xml.split("<path>").nth(1).and_then(|rest| rest.split("</path>").next()).expect("a path");
+        let found = command("find", &[pool, "-name", "*.qcow2"]).exits(0).out;
+        let disks: Vec<String> = found.split_whitespace().map(str::to_owned).collect();
+        assert!(disks.len() >= self.plan()["nodes"].as_array().expect("nodes").len(), "{disks:?}");
+        disks
+    }
+
     /// Powers the machines off and restores their memory. This discards open labs, faults and other snapshots.
     fn restore(&mut self) {
         let begin = Instant::now();
@@ -168,7 +194,7 @@ impl Cluster {
         if down_ran.code != 0 {
             return step(&format!("no golden snapshot to restore, a new cluster is needed: {}", down_ran.err));
         }
-        self.rig.up_from_golden(&SIZE);
+        self.rig.up_from_golden(&self.shared.shape.size);
         self.shared.state = State::Golden;
         step(&format!("the golden snapshot was restored in {:.1} s", begin.elapsed().as_secs_f64()));
     }
@@ -178,9 +204,10 @@ impl Cluster {
         self.shared.attempts += 1;
         self.rig.run(&["down", "--yes"]).exits(0);
         let names_before = libvirt_names();
-        step("creating the shared cluster: up --etcd 3 --workers 2");
+        let size = self.shared.shape.size;
+        step(&format!("creating the shared cluster: up {}", size.join(" ")));
         let (up, arguments) =
-            arguments_while(|| self.rig.up_with_golden(&[&SIZE[..], &["--format", "json", "--timings"]].concat()));
+            arguments_while(|| self.rig.up_with_golden(&[&size[..], &["--format", "json", "--timings"]].concat()));
         let up = up.exits(0);
         let summary = up.last_event();
         let golden = summary["golden"]["kept_ms"].as_u64().expect("up has saved a golden snapshot");

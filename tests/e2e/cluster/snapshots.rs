@@ -74,7 +74,7 @@ fn a_restore_discards_later_writes() {
     cluster.run(&["snapshot", "list"]).exits(0).mentions("golden").mentions("before the lab");
     assert_eq!(current(&cluster), "one");
     cluster.run(&["snapshot", "delete", "one"]).exits(0);
-    for disk in disks() {
+    for disk in cluster.disks() {
         let kept = command("qemu-img", &["snapshot", "-l", "-U", &disk]).exits(0).out;
         assert!(!kept.contains("ktcw.one"), "{disk}: {kept}");
     }
@@ -100,14 +100,4 @@ fn a_snapshot_of_another_qemu_is_refused(cluster: &Cluster) {
     std::fs::write(&path, older).expect("written");
     cluster.refuses(&["snapshot", "restore", "one"], Reason::Incompatible).exits(69).mentions(&version);
     std::fs::write(&path, record).expect("put back");
-}
-
-/// The disks of the cluster's machines.
-pub fn disks() -> Vec<String> {
-    let xml = virsh(&["pool-dumpxml", "ktcw-ha3"]).exits(0).out;
-    let pool = xml.split("<path>").nth(1).and_then(|rest| rest.split("</path>").next()).expect("a path");
-    let found = command("find", &[pool, "-name", "*.qcow2"]).exits(0).out;
-    let disks: Vec<String> = found.split_whitespace().map(str::to_owned).collect();
-    assert!(disks.len() >= NODES.len(), "{disks:?}");
-    disks
 }

@@ -1,14 +1,20 @@
-//! Upgrades that are refused, interrupted, hit by power failures, or rolled back with their data.
+//! Upgrades of highly available clusters, and upgrades that are refused, interrupted, hit by power failures, or rolled back with their data.
 
+use crate::cluster::SIZE;
 use crate::evidence::Remove;
 use crate::excuses::healthy;
 use crate::rig::{Rig, command, eventually, virsh};
-use crate::upgrade::{OLD, create, kubectl, runs, upgrade};
+use crate::upgrade::{OLD, create, kubectl, runs, there_and_back, upgrade};
 use ktcw_ops::Reason;
 use serde_json::{Value, json};
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(180);
+
+#[test]
+fn three_controllers_are_upgraded_under_load_and_go_back() {
+    there_and_back(SIZE);
+}
 
 #[test]
 fn obstacles_are_listed_together_and_nothing_changes() {

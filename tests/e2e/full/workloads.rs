@@ -1,7 +1,7 @@
 //! Loaded images in new and restored VMs, autoscaling, and the proxy for image pulls.
 
-use crate::cluster::save_image;
 use crate::evidence::Remove;
+use crate::image_archives::save_image;
 use crate::rig::{Rig, eventually, step};
 use std::io::{BufRead as _, BufReader};
 use std::net::TcpListener;

@@ -1,7 +1,8 @@
 //! Changed settings reach every node of a running cluster without an outage.
 
+use crate::cluster::ready;
 use crate::cluster::settings::up;
-use crate::cluster::{ready, save_image};
+use crate::image_archives::save_image;
 use crate::rig::{command, eventually};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};

@@ -37,7 +37,7 @@ fn a_service_keeps_its_address_when_the_worker_that_has_it_loses_power() {
     let nodes = plan["nodes"].as_array().expect("nodes");
     let holder = nodes.iter().find(|node| neighbour.contains(node["mac"].as_str().expect("a MAC address")));
     let holder = holder.unwrap_or_else(|| panic!("{neighbour}"))["name"].as_str().expect("a name").to_owned();
-    virsh(&["destroy", &format!("ha3-{holder}")]).exits(0);
+    virsh(&["destroy", &format!("{}-{holder}", cluster.cluster)]).exits(0);
     // Until Kubernetes notices that the node is gone, half of the connections still go to its pod.
     let took = eventually("another worker has the address", Duration::from_secs(60), || answer(&url).is_some());
     step(&format!("{address} moved from {holder} within {:.1} s", took.as_secs_f64()));

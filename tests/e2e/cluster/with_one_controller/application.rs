@@ -18,7 +18,7 @@ fn a_replicated_database_loses_no_row() {
     let primary = cluster.run(&["kubectl", "get", "pod", "db-0", "-o", "jsonpath={.spec.nodeName}"]).exits(0).out;
     let begin = Instant::now();
     std::thread::scope(|scope| {
-        let power_cut = scope.spawn(|| virsh(&["destroy", &format!("ha3-{primary}")]).exits(0));
+        let power_cut = scope.spawn(|| virsh(&["destroy", &format!("{}-{primary}", cluster.cluster)]).exits(0));
         while !power_cut.is_finished() && shop.try_order() {}
     });
     shop.has_all_orders();
