@@ -7,6 +7,9 @@ use serde_json::{Value, json};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+/// The controller manager adds this taint to a cordoned node.
+const CORDON_TAINT: &str = "node.kubernetes.io/unschedulable";
+
 /// A pod that must leave a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObservedPod {
@@ -74,6 +77,9 @@ impl Api {
 
     /// Evicts these pods, as far as their PodDisruptionBudgets allow. Returns the remaining pods, each with the reason; empty if the
     /// node is drained.
+    ///
+    /// Evicts nothing until the controller manager has reacted to the cordon. After a restart it waits for its old lease to expire, and
+    /// until then evicted pods would stay in their Services and not be replaced.
     pub async fn evict(
         &self,
         address: Ipv4Addr,
@@ -81,9 +87,17 @@ impl Api {
         pods: Pods,
         deadline: Duration,
     ) -> Result<Vec<String>, ApiError> {
+        let mut found = self.pods_on(address, node, deadline).await?;
+        found.retain(|pod| pods == Pods::All || !pod.bare);
+        match self.get_json(address, &format!("/api/v1/nodes/{node}"), deadline).await {
+            Ok(object) if awaits_taint(&object) && !found.is_empty() => {
+                return Ok(vec![format!("waiting for the controller manager to add the taint {CORDON_TAINT}")]);
+            }
+            Ok(_) | Err(ApiError::Status { status: 404, .. }) => {}
+            Err(error) => return Err(error),
+        }
         let mut left = Vec::new();
-        let found = self.pods_on(address, node, deadline).await?;
-        for pod in found.into_iter().filter(|pod| pods == Pods::All || !pod.bare) {
+        for pod in found {
             let eviction = json!({
                 "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "namespace": pod.namespace, "name": pod.name },
             });
@@ -122,6 +136,12 @@ impl Api {
 /// API path of all pods on a node.
 pub(super) fn pods_path(node: &NodeName) -> String {
     format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}")
+}
+
+/// Whether the node is cordoned, but does not have the taint yet.
+fn awaits_taint(node: &Value) -> bool {
+    let spec = &node["spec"];
+    spec["unschedulable"] == true && !spec["taints"].as_array().into_iter().flatten().any(|taint| taint["key"] == CORDON_TAINT)
 }
 
 /// The nodes whose names this program uses. Fails if `list` is not a list.
@@ -169,6 +189,16 @@ mod tests {
         assert_eq!(known_nodes(&list), Ok(vec![NodeName::worker(0), NodeName::worker(12)]));
         assert_eq!(known_nodes(&json!({ "items": [] })), Ok(Vec::new()));
         assert!(known_nodes(&json!({ "kind": "Status" })).is_err());
+    }
+
+    #[test]
+    fn a_cordoned_node_waits_for_the_controller_managers_taint() {
+        let cordoned = |taint: &str| json!({ "spec": { "unschedulable": true, "taints": [{ "key": taint }] } });
+        assert!(awaits_taint(&json!({ "spec": { "unschedulable": true } })));
+        assert!(awaits_taint(&cordoned("dedicated")));
+        assert!(!awaits_taint(&cordoned("node.kubernetes.io/unschedulable")));
+        // Someone has uncordoned it, so no taint will come.
+        assert!(!awaits_taint(&json!({ "spec": {} })));
     }
 
     #[test]

@@ -38,7 +38,7 @@ pub fn ready_condition(object: &Value) -> Option<Condition> {
     find_ready(&conditions).cloned()
 }
 
-/// The `spec` of a lease for leader election. A leader releases its lease on shutdown: then it has no holder.
+/// The `spec` of a lease for leader election. It names a stopped leader until another takes over, unless that leader released it.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LeaseSpec {
