@@ -7,7 +7,8 @@ use crate::error::OpError;
 use crate::outcome::Outcome;
 use crate::preconditions::{self, Command};
 use crate::session::Session;
-use crate::{apply, resolve, verify};
+use crate::unfinished;
+use crate::{resolve, verify};
 use ktcw_health::{Check, Group, Report};
 use ktcw_model::event::{Events, Verdict};
 use ktcw_model::plan::{Ca, CertPlan, Plan};
@@ -78,7 +79,7 @@ pub async fn prepare_renewal(env: &Env, within: Option<u16>) -> Result<Option<Re
         Some(days) => rows.iter().any(|row| row.id == cert.id && row.days_left <= i64::from(days)),
     };
     let chosen: Vec<CertPlan> = plan.certs.iter().filter(soon).cloned().collect();
-    let open = apply::certificates_pending(&opened.session.dir.history()?);
+    let open = unfinished::certificates_pending(&opened.session.dir.history()?);
     Ok((!chosen.is_empty() || open).then_some(Renewal { opened, chosen, now }))
 }
 

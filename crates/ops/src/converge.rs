@@ -16,6 +16,7 @@ use crate::power::state::ClusterPower;
 use crate::power::{self, Machines};
 use crate::preconditions::{self, Command};
 use crate::snapshot::golden::{self, SaveOutcome};
+use crate::unfinished;
 use crate::{lab, resolve, snapshot, verify};
 use ktcw_clients::libvirt::{Host, blocking};
 use ktcw_clients::ssh::reseed::reseed;
@@ -58,8 +59,9 @@ pub async fn converge(env: &Env, request: ConvergeRequest, events: &Events) -> R
     // Only `start` gets here while a host is unreachable. It cannot finish a change that concerns every node.
     let mut outage = None;
     if let Some(fleet) = host.fleet().cloned() {
-        let is_changing =
-            dir.spec().membership.is_changing() || apply::settings_pending(&history) || apply::certificates_pending(&history);
+        let is_changing = dir.spec().membership.is_changing()
+            || unfinished::settings_pending(&history)
+            || unfinished::certificates_pending(&history);
         let needs_all = is_changing && only.is_none();
         if needs_all {
             // A host may also fail later.
@@ -91,7 +93,7 @@ pub async fn converge(env: &Env, request: ConvergeRequest, events: &Events) -> R
     }
     let goal = plans.last();
     let changes_settings = stored.as_ref().zip(goal).is_some_and(|(old, new)| old.spec.settings != new.spec.settings)
-        || apply::settings_pending(&history);
+        || unfinished::settings_pending(&history);
     let mut run = Run {
         env: env.clone(),
         journal: Arc::new(journal),
@@ -104,10 +106,10 @@ pub async fn converge(env: &Env, request: ConvergeRequest, events: &Events) -> R
         applied: apply::Applied::default(),
     };
     if let (Some(old), Some(new)) = (&stored, plans.last()) {
-        if run.changes_files(new) && !apply::settings_pending(&run.history) && !old.spec.membership.is_changing() {
+        if run.changes_files(new) && !unfinished::settings_pending(&run.history) && !old.spec.membership.is_changing() {
             edited_files::keep_copies(env, &dir, old, events).await?;
         }
-        apply::journal_new_nodes(&run.journal, &run.history, old, new)?;
+        unfinished::journal_new_nodes(&run.journal, &run.history, old, new)?;
         resize::journal_resized_nodes(&run.journal, std::iter::once(old).chain(&plans), new)?;
     }
     // Before the new settings are stored: afterwards, nothing else would show that nodes still have the old ones.
@@ -142,7 +144,7 @@ pub async fn converge(env: &Env, request: ConvergeRequest, events: &Events) -> R
             run.resize_nodes(&dir, &plan, &world, events).await?;
         }
         let history = dir.history()?;
-        let renewed = apply::certificates_pending(&history);
+        let renewed = unfinished::certificates_pending(&history);
         if renewed || changes_settings {
             env.systems.await_certificates(&plan, &world.keyring).await?;
         }
@@ -154,7 +156,7 @@ pub async fn converge(env: &Env, request: ConvergeRequest, events: &Events) -> R
             let files: Vec<&str> = plan.spec.settings.files.iter().map(|file| file.sha256.as_str()).collect();
             Keyring::prune_user_files(&dir.pki(), &files)?;
         }
-        apply::mark_nodes_added(&run.journal, &history)?;
+        unfinished::mark_nodes_added(&run.journal, &history)?;
         if history.is_unfinished(&ClusterStep::Clocks.into()) || history.is_unfinished(&ClusterStep::ResumeAfterSnapshot.into()) {
             // A restore may have been interrupted. The steps have corrected the clocks, but not reseeded the VMs.
             for node in plan.nodes.iter().filter(|_| !has_lost_host(&dir)) {

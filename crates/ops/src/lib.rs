@@ -47,6 +47,7 @@ pub mod support;
 pub mod tools;
 pub mod top;
 pub mod tour;
+pub mod unfinished;
 pub mod up;
 pub mod upgrade;
 pub mod verify;

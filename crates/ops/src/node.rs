@@ -11,13 +11,14 @@ use crate::node::loss::RemoveRequest;
 use crate::outcome::Outcome;
 use crate::preconditions::{self, Command};
 use crate::reason::Reason;
+use crate::resolve;
 use crate::session::Session;
 use crate::settings::SettingsFiles;
 use crate::snapshot::golden_record;
 use crate::snapshot::saved::node_change_warning;
+use crate::unfinished;
 use crate::up::{UpRequest, create_or_update};
 use crate::verify::members;
-use crate::{apply, resolve};
 use ktcw_clients::libvirt::Host;
 use ktcw_model::event::Events;
 use ktcw_model::plan::{Plan, plan};
@@ -57,9 +58,9 @@ pub(crate) fn request<'a>(dir: &ClusterDir, spec: &'a ClusterSpec, files: &'a Se
 /// otherwise another process could be adding those nodes right now.
 fn spec_with_more_nodes(dir: &ClusterDir, _held: &Lock, role: Role, count: u8) -> Result<ClusterSpec, OpError> {
     let mut spec = dir.spec().clone();
-    let unfinished = apply::nodes_being_added(&dir.history()?);
+    let being_added = unfinished::nodes_being_added(&dir.history()?);
     let existing = spec.nodes_of(role);
-    let begun = unfinished.iter().filter(|node| existing.contains(node)).count();
+    let begun = being_added.iter().filter(|node| existing.contains(node)).count();
     for _ in begun..count.into() {
         spec = spec.with_one_more(role).map_err(OpError::usage)?;
     }
@@ -215,7 +216,7 @@ mod tests {
         let (mut first, lock) = add().expect("free");
         let next = plan(&spec_with_more_nodes(&first, &lock, Role::Worker, 1).expect("room for it"), &old.resolved);
         let (journal, history) = first.journal(&lock, ktcw_state::random_id(), "node add").expect("opened");
-        apply::journal_new_nodes(&journal, &history, &old, &next).expect("written");
+        unfinished::journal_new_nodes(&journal, &history, &old, &next).expect("written");
         first.save_target(&lock, &next).expect("written");
         assert!(matches!(add(), Err(StoreError::Busy { .. })), "the first run holds the lock");
         drop(lock);
@@ -224,7 +225,7 @@ mod tests {
         let (again, lock) = add().expect("free");
         assert_eq!(workers(&spec_with_more_nodes(&again, &lock, Role::Worker, 1).expect("room")), 2);
         assert_eq!(workers(&spec_with_more_nodes(&again, &lock, Role::Worker, 2).expect("room")), 3);
-        apply::mark_nodes_added(&journal, &again.history().expect("readable")).expect("written");
+        unfinished::mark_nodes_added(&journal, &again.history().expect("readable")).expect("written");
         drop((journal, lock));
 
         let (second, lock) = add().expect("free");

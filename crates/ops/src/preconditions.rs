@@ -8,13 +8,14 @@ use crate::power::stopped_or_paused;
 use crate::preconditions;
 use crate::reason::Reason;
 use crate::snapshot::{OpenRestore, golden_record, open_restore};
+use crate::unfinished;
 use ktcw_clients::libvirt::DomainState;
 use ktcw_drill::inject;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::{ClusterSpec, NodeName};
-use ktcw_model::step::{ClusterStep, NodeStep, StepId};
+use ktcw_model::step::ClusterStep;
 use ktcw_state::ClusterDir;
-use ktcw_state::journal::{Entry, History};
+use ktcw_state::journal::History;
 
 /// Commands whose answer depends on the cluster's state. Commands that only read always run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -274,14 +275,15 @@ impl ClusterState {
 
     /// Changes that `up` has to finish.
     pub fn unfinished_changes(spec: &ClusterSpec, history: &History) -> ClusterState {
-        let journalled = history.pending().into_iter().filter_map(|record| match &record.entry {
-            Entry::Step { step: StepId::Node(NodeStep::Resize, _), .. } => Some("resizing the VMs"),
-            Entry::Step { step: StepId::Cluster(ClusterStep::ChangeSettings), .. } => Some("changing the settings"),
-            Entry::Step { step: StepId::Cluster(ClusterStep::RenewCertificates), .. } => Some("renewing the certificates"),
-            _ => None,
-        });
-        let nodes = spec.membership.is_changing().then_some("adding or removing nodes");
-        ClusterState(nodes.into_iter().chain(journalled).map(Condition::UnfinishedChange).collect())
+        let changes = [
+            (spec.membership.is_changing(), "adding or removing nodes"),
+            (!unfinished::nodes_being_resized(history).is_empty(), "resizing the VMs"),
+            (unfinished::settings_pending(history), "changing the settings"),
+            (unfinished::certificates_pending(history), "renewing the certificates"),
+        ];
+        ClusterState(
+            changes.into_iter().filter_map(|(is_open, what)| is_open.then_some(Condition::UnfinishedChange(what))).collect(),
+        )
     }
 
     /// Condition of the machines together.

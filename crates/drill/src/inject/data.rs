@@ -55,7 +55,7 @@ impl Machines {
         let pair = self.keyring.issue(plan, (self.clock)(), lifetime).map_err(|error| error.to_string())?;
         self.put_cert(node, stem, &pair).await?;
         sleep(lifetime + Duration::from_secs(1)).await;
-        let deadline = Duration::from_millis(self.plan.timers.etcd_election_ms.into()) * RESTART_ELECTIONS;
+        let deadline = self.plan.timers.etcd_election() * RESTART_ELECTIONS;
         self.within(deadline, node, "systemctl restart etcd.service\n".to_owned()).await.map(|_| ())
     }
 

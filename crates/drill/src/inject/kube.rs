@@ -55,7 +55,7 @@ impl ApiProbes {
 
     /// Timeout of a probe.
     fn timeout(&self) -> Duration {
-        Duration::from_millis(u64::from(self.plan.timers.etcd_election_ms)) * 2
+        self.plan.timers.etcd_election() * 2
     }
 
     fn address(&self, endpoint: &ApiEndpoint) -> Option<Ipv4Addr> {

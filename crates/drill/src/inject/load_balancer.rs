@@ -44,5 +44,5 @@ pub(super) async fn holder(plan: &Plan, address: Ipv4Addr) -> Option<NodeName> {
         stream.take(4096).read_to_string(&mut response).await.ok()?;
         NodeName::parse(response.lines().last()?).ok()
     };
-    tokio::time::timeout(Duration::from_millis(plan.timers.etcd_election_ms.into()), request).await.ok()?
+    tokio::time::timeout(plan.timers.etcd_election(), request).await.ok()?
 }

@@ -167,6 +167,11 @@ pub struct Timers {
 }
 
 impl Timers {
+    /// etcd's election timeout.
+    pub fn etcd_election(&self) -> Duration {
+        Duration::from_millis(self.etcd_election_ms.into())
+    }
+
     /// `up`: time from power-on until SSH answers.
     pub fn boot_deadline(&self) -> Duration {
         seconds(self.boot_deadline_s)

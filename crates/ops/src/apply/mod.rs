@@ -23,10 +23,7 @@ pub use inventory::{Inventory, ObservedLeavingNode, ObservedNode, observe};
 pub use membership_steps::{etcd_data_lost, seed_steps, steps_before_change};
 pub use remove::{Kept, Removed, remove, remove_from_member};
 pub use rollout_effects::ensure_registered;
-pub use run::{
-    Applied, ApplyError, Failure, certificates_pending, journal_new_nodes, mark_finished_steps, mark_nodes_added,
-    nodes_being_added, nodes_being_resized, reopen_later_renewal, run, settings_pending,
-};
+pub use run::{Applied, ApplyError, Failure, mark_finished_steps, run};
 pub use seeds::{seed_documents, update_seeds};
 pub use step::{only, steps};
 pub use world::World;

@@ -1,5 +1,4 @@
 //! Runs steps in parallel, each as soon as its dependencies are done. Journals each step before it starts.
-//! The functions at the end read and complete journal entries of earlier runs.
 
 use crate::apply::action::Step;
 use crate::apply::perform::perform;
@@ -177,75 +176,6 @@ pub fn mark_finished_steps(journal: &Journal, history: &History, steps: &[Step])
         {
             journal.done(step, node.as_ref())?;
         }
-    }
-    Ok(())
-}
-
-/// Whether renewed certificates may be missing on some nodes.
-pub fn certificates_pending(history: &History) -> bool {
-    is_pending(history, ClusterStep::RenewCertificates)
-}
-
-/// For VMs that continue from a snapshot `taken` at some time in `history`. If they lack certificates that were renewed later, reopens
-/// the renewal in `journal`, so that the next `up` installs them. Returns a message for the user in that case.
-pub fn reopen_later_renewal(
-    history: &History,
-    taken: jiff::Timestamp,
-    journal: &Journal,
-    cluster: &str,
-) -> Result<Option<String>, JournalError> {
-    let is_renewal = |entry: &Entry| matches!(entry, Entry::Step { step, .. } if *step == ClusterStep::RenewCertificates);
-    if !certificates_pending(history) && !history.records.iter().any(|record| record.at > taken && is_renewal(&record.entry)) {
-        return Ok(None);
-    }
-    journal.begin(ClusterStep::RenewCertificates, None)?;
-    Ok(Some(format!(
-        "the VMs have the certificates from before the last renewal; to install the new ones: ktcw-vm up -c {cluster}"
-    )))
-}
-
-/// Whether some nodes may still have files of earlier settings.
-pub fn settings_pending(history: &History) -> bool {
-    is_pending(history, ClusterStep::ChangeSettings)
-}
-
-fn is_pending(history: &History, wanted: ClusterStep) -> bool {
-    history.pending().iter().any(|record| matches!(&record.entry, Entry::Step { step, .. } if *step == wanted))
-}
-
-/// Nodes whose addition was begun but not completed.
-pub fn nodes_being_added(history: &History) -> Vec<NodeName> {
-    nodes_in(history, NodeStep::Add)
-}
-
-/// Nodes whose VM still has to be resized.
-pub fn nodes_being_resized(history: &History) -> Vec<NodeName> {
-    nodes_in(history, NodeStep::Resize)
-}
-
-/// Nodes with a step that was begun but not completed.
-fn nodes_in(history: &History, wanted: NodeStep) -> Vec<NodeName> {
-    let open = history.pending().into_iter().filter_map(|record| match &record.entry {
-        Entry::Step { step: StepId::Node(step, node), .. } if *step == wanted => Some(node.clone()),
-        _ => None,
-    });
-    open.collect()
-}
-
-/// Records new nodes in the journal before they are created, so that a repeated `node add` after a crash finishes them instead of
-/// adding more.
-pub fn journal_new_nodes(journal: &Journal, history: &History, old: &Plan, new: &Plan) -> Result<(), JournalError> {
-    let open = nodes_being_added(history);
-    for node in new.nodes.iter().filter(|node| old.node(&node.name).is_none() && !open.contains(&node.name)) {
-        journal.begin(NodeStep::Add.of(&node.name), Some(&node.name))?;
-    }
-    Ok(())
-}
-
-/// Records that the addition of all nodes is completed.
-pub fn mark_nodes_added(journal: &Journal, history: &History) -> Result<(), JournalError> {
-    for node in nodes_being_added(history) {
-        journal.done(NodeStep::Add.of(&node), Some(&node))?;
     }
     Ok(())
 }

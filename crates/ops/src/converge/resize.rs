@@ -6,6 +6,7 @@ use crate::error::OpError;
 use crate::power::{self, Machines};
 use crate::preflight::memory::resident_mib;
 use crate::preflight::{Refusal, Subject, hosts};
+use crate::unfinished;
 use crate::verify::members;
 use ktcw_clients::kube::Pods;
 use ktcw_clients::libvirt::{HostFacts, ObservedHost, blocking};
@@ -88,7 +89,7 @@ impl Run {
         world: &Arc<World>,
         events: &Events,
     ) -> Result<(), OpError> {
-        for name in apply::nodes_being_resized(&dir.history()?) {
+        for name in unfinished::nodes_being_resized(&dir.history()?) {
             let host = self.host.clone();
             let seen = blocking(move || host.observe()).await?;
             if let Some(node) = plan.node(&name).filter(|node| !has_size(node, plan, &seen)) {

@@ -7,6 +7,7 @@ use crate::error::{Kind, OpError};
 use crate::hosts::adoptions::ensure_not_adopted;
 use crate::hosts::state_copy;
 use crate::power::state::Power;
+use crate::unfinished;
 use crate::{network, resolve};
 use ktcw_clients::libvirt::route::RouteConflict;
 use ktcw_clients::libvirt::{DomainState, Host, HostError, blocking};
@@ -159,7 +160,8 @@ impl Run {
 
     /// Whether files on running nodes may have to change: a node joins or leaves, certificates were renewed, or settings changed.
     pub fn changes_files(&self, plan: &Plan) -> bool {
-        let changes = plan.spec.membership.is_changing() || self.changes_settings || apply::certificates_pending(&self.history);
+        let changes =
+            plan.spec.membership.is_changing() || self.changes_settings || unfinished::certificates_pending(&self.history);
         self.only.is_none() && changes
     }
 

@@ -1,12 +1,13 @@
 //! Copies the state directory and the VMs of a cluster. The journal marks the copy as incomplete until `create` has finished it.
 
-use crate::apply::{reopen_later_renewal, update_seeds};
+use crate::apply::update_seeds;
 use crate::context::LockedCluster;
 use crate::env::Env;
 use crate::error::OpError;
 use crate::power::Machines;
 use crate::session::Session;
 use crate::snapshot::{Name, Record};
+use crate::unfinished::reopen_later_renewal;
 use futures::future::join_all;
 use jiff::Timestamp;
 use ktcw_clients::libvirt::{blocking, ensure_pools_and_network};

@@ -103,6 +103,7 @@ fn a_machine_that_the_user_stopped_is_not_a_fault() {
 #[test]
 fn an_upgrade_waits_for_an_unfinished_change() {
     use ktcw_model::plan::{Accel, samples};
+    use ktcw_model::step::NodeStep;
     let (spec, place) = (samples::plan("lab", 3, 0, Accel::Tcg).spec, tempfile::tempdir().expect("a directory"));
     let path = place.path().join("journal.jsonl");
     let (journal, _) = ktcw_state::journal::Journal::open(&path, uuid::Uuid::nil(), "up").expect("opens");

@@ -13,6 +13,7 @@ use crate::snapshot::lookup::{context, named, shown_time};
 use crate::snapshot::post_resume::{PostResumeState, clock_sync_hint, sync_and_compare};
 use crate::snapshot::record::{Compatibility, Name, Record};
 use crate::snapshot::work;
+use crate::unfinished;
 use crate::upgrade::record::{Upgrade, abandon};
 use crate::{apply, container_images};
 use jiff::Timestamp;
@@ -110,7 +111,7 @@ pub async fn restore_record(opened: &LockedCluster, record: Record, verify: bool
             )),
         })?;
     let (back, resumed_at) = (begin.elapsed(), Timestamp::now());
-    if let Some(message) = apply::reopen_later_renewal(&history, record.taken, &journal, cluster.as_str())? {
+    if let Some(message) = unfinished::reopen_later_renewal(&history, record.taken, &journal, cluster.as_str())? {
         env.status(&message);
     }
     env.status(if verify { "syncing the clocks, then verifying" } else { "syncing the clocks" });

@@ -3,8 +3,8 @@
 //! node must leave no VM, disk, key or certificate.
 
 use super::killed::{TestHost, planned};
-use crate::apply;
 use crate::preconditions::Command;
+use crate::unfinished;
 use ktcw_model::spec::{ClusterSpec, NodeName, Role};
 use ktcw_state::crash::{for_each_point, summary, temp_dir};
 use ktcw_state::journal::History;
@@ -14,7 +14,7 @@ pub const VERBS: [&str; 5] = ["add worker", "remove worker", "add member", "remo
 /// The specification for `ktcw-vm node add --role …`. An unfinished addition counts.
 fn one_more(role: Role, kept: &ClusterSpec, history: &History) -> ClusterSpec {
     let there = kept.nodes_of(role);
-    if apply::nodes_being_added(history).iter().any(|node| there.contains(node)) {
+    if unfinished::nodes_being_added(history).iter().any(|node| there.contains(node)) {
         return kept.clone();
     }
     kept.with_one_more(role).expect("room")
@@ -86,7 +86,8 @@ fn a_crash_while_adding_a_worker_leaves_a_complete_worker_or_none() {
         assert!(cut.killed("add worker", point), "{about}");
         let again = cut.copied(&at.join("again"));
         // If it was killed after the last journal record, the addition was complete, and repeating it adds another worker.
-        let done = cut.dir().spec().workers == 2 && apply::nodes_being_added(&cut.dir().history().expect("readable")).is_empty();
+        let done =
+            cut.dir().spec().workers == 2 && unfinished::nodes_being_added(&cut.dir().history().expect("readable")).is_empty();
         go(&again, "add worker");
         assert_eq!(size(&again), (1, if done { 3 } else { 2 }), "{about}, and again");
         again.comes_up(&format!("{about}, again, up"));
