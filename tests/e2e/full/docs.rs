@@ -3,10 +3,11 @@
 use crate::cluster::SIZE;
 use crate::evidence::Remove;
 use crate::lan::{Lan, host_command};
-use crate::rig::{Rig, command, command_with, image_programs, step};
+use crate::rig::{FAILED_AS_IN_AN_OUTAGE, Rig, command, command_with, image_programs, step};
 use crate::shop;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::Ordering;
 
 /// The pages, each with a command that prepares for it. They run in this order, so each can use what earlier pages left.
 const GUIDE: [(&str, &str); 9] = [
@@ -177,5 +178,6 @@ fn run_pages(rig: &Rig, pages: &[(&str, &str)], adapt: impl Fn(String) -> Vec<St
             }
         }
     }
+    FAILED_AS_IN_AN_OUTAGE.store(!failed.is_empty(), Ordering::Relaxed);
     assert_eq!(failed, Vec::<String>::new());
 }
