@@ -89,8 +89,11 @@ impl Api {
     ) -> Result<Vec<String>, ApiError> {
         let mut found = self.pods_on(address, node, deadline).await?;
         found.retain(|pod| pods == Pods::All || !pod.bare);
+        if found.is_empty() {
+            return Ok(Vec::new());
+        }
         match self.get_json(address, &format!("/api/v1/nodes/{node}"), deadline).await {
-            Ok(object) if awaits_taint(&object) && !found.is_empty() => {
+            Ok(object) if awaits_taint(&object) => {
                 return Ok(vec![format!("waiting for the controller manager to add the taint {CORDON_TAINT}")]);
             }
             Ok(_) | Err(ApiError::Status { status: 404, .. }) => {}
