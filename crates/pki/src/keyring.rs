@@ -1,17 +1,17 @@
 //! The `pki/` directory of a cluster, which holds its keys and certificates. Creates missing files and never overwrites a key.
 //! CA keys are read from disk only for signing and not kept in memory.
 
+mod paths;
+
 use super::check::{self, Finding, Problem, Row};
 use super::kubeconfig::{self, Credentials, KubeconfigError, Names};
 use super::make::{self, Authority, KeyCert, Lifetimes};
-use super::tree::{self, Tree};
-use super::{Mismatch, PkiError};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use super::{Mismatch, PkiError, encryption, tree};
 use jiff::Timestamp;
 use ktcw_model::plan::{Ca, CertPlan, KubeconfigPlan, PkiItem};
 use ktcw_model::secret::Secret;
 use ktcw_state::files::{self, FileError, PUBLIC, SECRET, if_exists};
+use paths::{Paths, check_id};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -30,39 +30,6 @@ pub struct Ensured {
 pub struct Keyring {
     dir: PathBuf,
     items: BTreeMap<PkiItem, Secret>,
-}
-
-/// Paths of the files in the directory.
-struct Paths<'a>(&'a Path);
-
-impl Paths<'_> {
-    fn ca_cert(&self, ca: Ca) -> PathBuf {
-        self.0.join("ca").join(format!("{ca}.pem"))
-    }
-    fn ca_key(&self, ca: Ca) -> PathBuf {
-        self.0.join("ca").join(format!("{ca}-key.pem"))
-    }
-    fn cert(&self, id: &str) -> PathBuf {
-        self.0.join(format!("{id}.pem"))
-    }
-    fn key(&self, id: &str) -> PathBuf {
-        self.0.join(format!("{id}-key.pem"))
-    }
-    fn kubeconfig(&self, id: &str) -> PathBuf {
-        self.0.join(format!("{id}.kubeconfig"))
-    }
-    fn service_account(&self) -> PathBuf {
-        self.0.join("service-account-key.pem")
-    }
-    fn encryption(&self) -> PathBuf {
-        self.0.join("encryption-config.yaml")
-    }
-    fn user_file(&self, sha256: &str) -> PathBuf {
-        self.user_files().join(sha256)
-    }
-    fn user_files(&self) -> PathBuf {
-        self.0.join("files")
-    }
 }
 
 impl Keyring {
@@ -128,7 +95,7 @@ impl Keyring {
             keyring.insert(PkiItem::ServiceAccountKey, Some(key));
         }
         if let Some(config) = if_exists(files::read_secret(&paths.encryption()))? {
-            check_encryption(config.expose()).map_err(|what| PkiError::Unusable { path: paths.encryption(), what })?;
+            encryption::check(config.expose()).map_err(|what| PkiError::Unusable { path: paths.encryption(), what })?;
             keyring.insert(PkiItem::EncryptionConfig, Some(config));
         }
         for (sha256, content) in Keyring::user_files(dir)? {
@@ -416,7 +383,7 @@ impl Keyring {
             done.kept += 1;
             return Ok(());
         }
-        let config = encryption(&make::random()?)?;
+        let config = encryption::render(&make::random()?)?;
         files::write_atomic(&Paths(&self.dir).encryption(), config.expose().as_bytes(), SECRET)?;
         done.made.push(PkiItem::EncryptionConfig.to_string());
         self.insert(PkiItem::EncryptionConfig, Some(config));
@@ -487,56 +454,6 @@ fn ensure_key(path: &Path, what: &str, done: &mut Ensured) -> Result<Secret, Pki
     files::write_atomic(path, key.expose().as_bytes(), SECRET)?;
     done.made.push(what.to_owned());
     Ok(key)
-}
-
-/// Checks that an id is a safe file name and does not conflict with other files in the directory.
-fn check_id(id: &str) -> Result<(), PkiError> {
-    let invalid = |why: &str| Err(PkiError::Plan { id: id.chars().take(80).collect(), why: why.to_owned() });
-    let plain = id.starts_with(|c: char| c.is_ascii_lowercase())
-        && id.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '@');
-    if !plain {
-        return invalid("an id must start with a letter and contain only a-z, 0-9, '-' and '@'");
-    }
-    if id == "service-account" || id == "ca" || id.ends_with("-key") || id == "encryption-config" {
-        return invalid("this name is reserved in the key store");
-    }
-    Ok(())
-}
-
-/// Renders the API server's `EncryptionConfiguration`. It encrypts Secrets with `secretbox`; `identity` allows reading
-/// unencrypted ones.
-fn encryption(key: &[u8; 32]) -> Result<Secret, PkiError> {
-    let key = Tree::map([("name", Tree::text("key1")), ("secret", Tree::text(STANDARD.encode(key)))]);
-    let secretbox = Tree::map([("secretbox", Tree::map([("keys", Tree::List(vec![key]))]))]);
-    let identity = Tree::map([("identity", Tree::Map(Vec::new()))]);
-    let resource =
-        Tree::map([("resources", Tree::List(vec![Tree::text("secrets")])), ("providers", Tree::List(vec![secretbox, identity]))]);
-    let config = Tree::map([
-        ("apiVersion", Tree::text("apiserver.config.k8s.io/v1")),
-        ("kind", Tree::text("EncryptionConfiguration")),
-        ("resources", Tree::List(vec![resource])),
-    ]);
-    let failed = |reason| PkiError::Make { what: PkiItem::EncryptionConfig.to_string(), reason };
-    tree::write(&config).map(Secret::from).map_err(failed)
-}
-
-/// Checks that the configuration still has a 32-byte key. Without it the API server could not decrypt its Secrets.
-fn check_encryption(text: &str) -> Result<(), String> {
-    let config = tree::parse(text)?;
-    let first = |tree: &Tree| match tree {
-        Tree::List(items) => items.first().cloned(),
-        _ => None,
-    };
-    let secret = config
-        .get("resources")
-        .and_then(first)
-        .and_then(|resource| resource.get("providers").and_then(first))
-        .and_then(|provider| provider.get("secretbox")?.get("keys").and_then(first))
-        .and_then(|key| STANDARD.decode(key.get("secret")?.as_text()?).ok());
-    match secret {
-        Some(secret) if secret.len() == 32 => Ok(()),
-        _ => Err("no 32-byte secretbox key".to_owned()),
-    }
 }
 
 #[cfg(test)]

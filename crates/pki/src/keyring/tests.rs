@@ -1,4 +1,6 @@
 use super::*;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use jiff::SignedDuration;
 use ktcw_model::plan::{Accel, Content, Plan, Usage, samples};
 use ktcw_model::spec::NodeName;
