@@ -8,7 +8,11 @@ use crate::runs::{Steady, drill, results_dir, run_drill, run_with_retries};
 use ktcw_drill::judge::DrillOutcome;
 use ktcw_drill::model::catalogue::find;
 use ktcw_drill::model::drill::Drill;
+use ktcw_drill::run::admin::{await_healthy, list_alarms};
+use ktcw_model::event::Verdict;
+use ktcw_model::wait::{Readiness, until};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Drills that work on processes in a reasonable time. `caught` runs them again with the fault skipped.
 pub const PROCESSES: [&str; 6] = ["leader-kill", "leader-stop", "move-leader", "leader-pause", "follower-kill", "quorum-loss"];
@@ -55,6 +59,47 @@ fn network_drills_pass() {
 fn data_drills_and_restarts_pass() {
     // The second restore must create another new cluster.
     all_pass(&[&DATA[..], &["disaster-restore"]].concat());
+}
+
+/// No probe key changes while etcd is full, so the watches are quiet. The repair compacts the history, which must not end them.
+/// The test compacts at the start of the hold time too, because the repair is often over before a watch is reopened.
+#[test]
+fn quiet_watches_survive_a_compaction() {
+    let cluster = Arc::new(Cluster::start(3));
+    let native = Native::new(cluster.clone());
+    let etcd_cluster = cluster.etcd_cluster();
+    let full_quota = Drill { hold: "6 s".parse().expect("a bound"), ..drill("full-quota") };
+    let (record, judgement) = cluster.block_on(async {
+        await_healthy(&etcd_cluster, Duration::from_secs(30)).await.expect("healthy");
+        let (link, timeout) = (etcd_cluster.link(0).expect("a member"), Duration::from_secs(10));
+        let other_keys = ["/other/0", "/other/1"];
+        for key in other_keys {
+            link.ask(timeout, |mut client| async move { client.put(key, "", None).await }).await.expect("written");
+        }
+        let compact_when_full = async {
+            let is_full = || async {
+                match list_alarms(&etcd_cluster).await {
+                    Ok(alarms) if !alarms.is_empty() => Readiness::Ready(()),
+                    other => Readiness::NotYet(format!("{other:?}")),
+                }
+            };
+            until("full", Duration::from_secs(120), Duration::from_millis(100), |_| (), is_full).await.expect("an alarm");
+            // A full store still accepts deletions. They move the revision past the last change that the watches have seen.
+            let mut revision = 0;
+            for key in other_keys {
+                let deleted = link.ask(timeout, |mut client| async move { client.delete(key, None).await }).await;
+                revision = deleted.expect("deleted").header().expect("a header").revision();
+            }
+            link.ask(timeout, |mut client| async move { client.compact(revision, None).await }).await.expect("compacted");
+        };
+        tokio::join!(run_drill(&full_quota, &etcd_cluster, &native, &cluster), compact_when_full).0
+    });
+    let broken: Vec<_> = record.watches.iter().map(|watch| watch.broken.as_deref()).collect();
+    assert_eq!(broken, [None; 3]);
+    for id in ["I1", "I4", "I10"] {
+        let check = judgement.checks.iter().find(|check| check.id == id).expect("judged");
+        assert_eq!(check.verdict, Verdict::Pass, "{id}: {}", check.seen);
+    }
 }
 
 /// A drill file based on the printed definition of a built-in drill.

@@ -6,7 +6,7 @@ use crate::model::clock::{Clock, Gap, sleep};
 use crate::model::history::Member;
 use crate::model::record::{Sample, WatchLog};
 use crate::run::etcd::{EtcdCluster, puts};
-use etcd_client::WatchOptions;
+use etcd_client::{WatchOptions, WatchResponse, WatchStream};
 use ktcw_clients::etcd::link::{EtcdError, Link};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub const SLOWEST_PACE: Duration = Duration::from_secs(1);
 /// Interval of the timer that detects stalls of this process, and the delay that counts as a stall.
 const STALL_BEAT: Duration = Duration::from_millis(20);
 const STALL: Duration = Duration::from_millis(100);
-/// A watch that is silent for this long is reopened, as its connection may be dead.
+/// A watch that is silent for this long, even after a progress request, is reopened, as its connection may be dead.
 const WATCH_SILENCE: Duration = Duration::from_secs(2);
 
 /// Time between two status requests to one member. Longer on slow clusters: every request costs an emulated member CPU time.
@@ -142,7 +142,7 @@ async fn follow(link: &Link, prefix: &str, next: &mut i64, log: &Mutex<WatchLog>
     let mut stream = opened.unwrap_or(Err(EtcdError::Silent(WATCH_SILENCE)))?;
     lock(log).connections += 1;
     loop {
-        let message = tokio::time::timeout(WATCH_SILENCE, stream.message()).await;
+        let message = tokio::time::timeout(WATCH_SILENCE, next_message(&mut stream)).await;
         let Ok(message) = message else { return Err(EtcdError::Silent(WATCH_SILENCE)) };
         let Some(message) = message? else { return Ok(()) };
         link.record_response();
@@ -156,9 +156,28 @@ async fn follow(link: &Link, prefix: &str, next: &mut i64, log: &Mutex<WatchLog>
         let changes = puts(prefix, message.events());
         if let Some(last) = changes.last() {
             *next = last.revision + 1;
+        } else if let Some(revision) = progress(&message) {
+            *next = (*next).max(revision + 1);
         }
         lock(log).changes.extend(changes);
     }
+}
+
+/// Waits for a message, and requests a progress notification if the watch is quiet. Otherwise a quiet watch would be reopened at
+/// its last change, which a compaction may have removed in the meantime.
+async fn next_message(stream: &mut WatchStream) -> Result<Option<WatchResponse>, etcd_client::Error> {
+    if let Ok(message) = tokio::time::timeout(WATCH_SILENCE / 2, stream.message()).await {
+        return message;
+    }
+    stream.request_progress().await?;
+    stream.message().await
+}
+
+/// The revision of a progress notification: etcd has delivered all changes up to it. The confirmation of a new watch has no events
+/// either, but older changes may still follow it.
+fn progress(message: &WatchResponse) -> Option<i64> {
+    let is_notification = message.events().is_empty() && !message.created();
+    message.header().filter(|_| is_notification).map(|header| header.revision())
 }
 
 #[cfg(test)]
