@@ -8,8 +8,10 @@ use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-/// Maximum size of one file.
-const MAX_BYTES: u64 = 4 << 20;
+/// How much of a log or journal is included.
+const MAX_TAIL_BYTES: u64 = 4 << 20;
+/// Largest other file that is included. A drill that waits in vain for a recovery writes a report of 6 MB or more.
+const MAX_WHOLE_BYTES: u64 = 16 << 20;
 
 /// Entry that lists what was left out.
 const LEFT_OUT: &str = "left-out.txt";
@@ -21,13 +23,22 @@ drill watchdog, and reports. Events of a run are recorded only in the journal (c
 Keys (pki, ssh), snapshot records and copies of etcd's data are never included. Also left out:
 ";
 
-/// What to do with a file that is larger than `MAX_BYTES`.
+/// What to do with a file that is too large.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Oversize {
     /// Leave it out, because a part of it is useless.
     Omit,
     /// Include its end, which has the latest entries.
     KeepTail,
+}
+
+impl Oversize {
+    fn max_bytes(self) -> u64 {
+        match self {
+            Oversize::Omit => MAX_WHOLE_BYTES,
+            Oversize::KeepTail => MAX_TAIL_BYTES,
+        }
+    }
 }
 
 /// Whether a file may be included; `None`: no. `sub`: subdirectory, empty for the cluster directory itself.
@@ -67,7 +78,7 @@ pub fn of_directory(dir: &Path) -> Entries {
                     format!("left out: {of} bytes\n")
                 }
                 Ok(Part { text: Some(text), of }) => {
-                    if of > MAX_BYTES {
+                    if of > long.max_bytes() {
                         let _ = writeln!(left_out, "{entry}: all but the last {} of {of} bytes", text.len());
                     }
                     text
@@ -92,14 +103,14 @@ fn read(path: &Path, long: Oversize) -> io::Result<Part> {
     let flags = (nix::fcntl::OFlag::O_NOFOLLOW | nix::fcntl::OFlag::O_NONBLOCK).bits();
     let mut file = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
     let of = file.metadata()?.len();
-    let from = of.saturating_sub(MAX_BYTES);
+    let from = of.saturating_sub(long.max_bytes());
     if from > 0 && long == Oversize::Omit {
         return Ok(Part { text: None, of });
     }
     file.seek(SeekFrom::Start(from))?;
     let mut bytes = Vec::new();
     // `take`, because the file may be growing.
-    file.take(MAX_BYTES).read_to_end(&mut bytes)?;
+    file.take(long.max_bytes()).read_to_end(&mut bytes)?;
     let whole_lines = match from {
         0 => 0,
         // Drop a partial first line: the redactor might not recognize half a secret.
@@ -137,6 +148,18 @@ mod tests {
     }
 
     #[test]
+    fn the_long_report_of_a_failed_drill_is_included() {
+        let dir = tempfile::tempdir().expect("a directory");
+        std::fs::create_dir(dir.path().join("reports")).expect("made");
+        let report = "x".repeat(7 << 20);
+        std::fs::write(dir.path().join("reports/failed.json"), &report).expect("written");
+
+        let entries = of_directory(dir.path());
+        assert_eq!(entries["reports/failed.json"].len(), report.len());
+        assert_eq!(entries[LEFT_OUT], ABOUT);
+    }
+
+    #[test]
     fn a_large_journal_is_truncated_and_a_large_report_is_left_out() {
         let dir = tempfile::tempdir().expect("a directory");
         std::fs::create_dir(dir.path().join("reports")).expect("made");
@@ -149,7 +172,7 @@ mod tests {
 
         let entries = of_directory(dir.path());
         let kept = &entries["cluster/journal.jsonl"];
-        assert!(kept.len() as u64 <= MAX_BYTES && kept.len() as u64 + 2000 > MAX_BYTES, "{}", kept.len());
+        assert!(kept.len() as u64 <= MAX_TAIL_BYTES && kept.len() as u64 + 2000 > MAX_TAIL_BYTES, "{}", kept.len());
         assert!(kept.starts_with("{\"seq\":") && journal.ends_with(kept.as_str()), "whole lines, the last ones");
         assert_eq!(entries["cluster/drill-watch.log"], "", "one line that would have to be cut");
         // Sorted, because the order of a directory's files is arbitrary.
