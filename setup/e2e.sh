@@ -46,19 +46,30 @@ case ${KTCW_E2E_MODE:-} in
   *) die 2 "invalid KTCW_E2E_MODE '$KTCW_E2E_MODE'; use kvm, kvm-test-kernel or tcg" ;;
 esac
 
+# Whether `make e2e` is sure to run without KVM, and so to skip the tests that need further images. Building them takes long.
+emulates_e2e() {
+  [ "$suite" = e2e ] && [ $# -eq 0 ] || return 1
+  case ${KTCW_E2E_MODE:-} in
+    "") [ ! -e /dev/kvm ] ;;
+    *) [ "$KTCW_E2E_MODE" = tcg ] ;;
+  esac
+}
+
 # Build as the calling user, and before entering the namespace, which has no internet access.
 if [ "${KTCW_E2E_BUILT:-}" != 1 ]; then
   # This builds the program too.
   cargo test "${cargo_flags[@]}" --test e2e --test libvirt_real --no-run
   "$root/setup/images.sh" "$program"
-  # The versions that tests/e2e/upgrade.rs starts with.
-  case $suite in e2e | full | bench) "$root/setup/images.sh" "$program" --kubernetes 1.36 --etcd-version 3.6 ;; esac
-  case $suite in e2e | full)
-    KTCW_CONFORMANCE=$("$root/setup/test-images.sh" conformance)
-    KTCW_SHOP=$("$root/setup/test-images.sh" shop)
-    export KTCW_CONFORMANCE KTCW_SHOP
-    ;;
-  esac
+  if ! emulates_e2e "$@"; then
+    # The versions that tests/e2e/upgrade.rs starts with.
+    case $suite in e2e | full | bench) "$root/setup/images.sh" "$program" --kubernetes 1.36 --etcd-version 3.6 ;; esac
+    case $suite in e2e | full)
+      KTCW_CONFORMANCE=$("$root/setup/test-images.sh" conformance)
+      KTCW_SHOP=$("$root/setup/test-images.sh" shop)
+      export KTCW_CONFORMANCE KTCW_SHOP
+      ;;
+    esac
+  fi
   if [ "$suite" = bench ]; then
     KTCW_OLD_PROGRAM=$("$root/setup/baseline.sh")
     export KTCW_OLD_PROGRAM
