@@ -6,9 +6,9 @@ mode: nftables
 clusterCIDR: {{ pod_cidr }}
 detectLocalMode: ClusterCIDR
 metricsBindAddress: 127.0.0.1:10249
-# Nobody outside asks how it is, and it would be told in plain text.
+# The health endpoint has no TLS, and nothing outside the node needs it.
 healthzBindAddress: 127.0.0.1:10256
 conntrack:
-  # Leave the kernel's own table sizes alone.
+  # Keep the kernel's default size of the conntrack table.
   maxPerCore: 0
   min: 0

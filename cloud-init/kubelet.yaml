@@ -19,9 +19,9 @@ clusterDomain: cluster.local
 resolvConf: /etc/resolv.conf
 failSwapOn: false
 volumePluginDir: /var/lib/kubelet/volume-plugins
-# When the node shuts down, pods get their preStop hooks and their own grace period, up to this long; those of critical priority come last.
+# When the node shuts down, pods get their preStop hooks and their grace period, up to this limit. Critical pods stop last.
 shutdownGracePeriod: 1h
 shutdownGracePeriodCriticalPods: 2m
-# Small machines: log files and images must not fill the disk.
+# Disks are small, so limit the size of container logs.
 containerLogMaxSize: 5Mi
 containerLogMaxFiles: 2

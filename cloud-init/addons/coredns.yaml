@@ -1,4 +1,4 @@
-# Names for Services and pods: <service>.<namespace>.svc.cluster.local.
+# The cluster's DNS server. It resolves the names of Services and pods, such as <service>.<namespace>.svc.cluster.local.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

@@ -267,7 +267,7 @@ spec:
         - name: controller
           image: "{{ image metallb-controller }}"
           imagePullPolicy: Never
-          # Without the webhook, a wrong object is reported in the controller's log.
+          # The webhook is off, so the controller reports invalid objects in its log.
           args: [--webhook-mode=disabled, --port=0, --deployment=controller, --ml-secret-name=memberlist, --log-level=warn]
           env:
             - name: METALLB_NAMESPACE

@@ -103,7 +103,7 @@ spec:
             - --metric-resolution=15s
           ports:
             - {name: https, containerPort: 10250}
-          # Not /readyz: it fails until metrics were read twice, for half a minute.
+          # Not /readyz, which fails for half a minute, until the server has read the metrics twice.
           readinessProbe:
             httpGet: {path: /livez, port: https, scheme: HTTPS}
             periodSeconds: 2

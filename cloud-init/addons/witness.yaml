@@ -1,4 +1,4 @@
-# One small web server on every worker. `verify` asks them to reach each other: pod to pod, by Service, by name.
+# Runs a small web server on every worker. `verify` uses these pods to test pod-to-pod traffic, Services and DNS.
 apiVersion: v1
 kind: Namespace
 metadata:
