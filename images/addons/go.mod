@@ -1,5 +1,5 @@
-// Add-ons that work with the same versions of the Kubernetes libraries, as upstream builds them. There is no code of ours here, only the
-// pinned versions. With newer libraries metrics-server compiles, but does not start.
+// Pins the add-ons that work with the same versions of the Kubernetes libraries. They are built from unmodified upstream sources. With
+// newer libraries, metrics-server compiles but does not start.
 module addons
 
 go 1.26.6

@@ -1,31 +1,31 @@
 #!/bin/sh
-# Unpacks a Debian from a list of packages into a tar. Runs as root of its own
-# mount and PID namespace (and user namespace, when the caller is not root).
+# Installs a list of Debian packages into a tar archive. Runs as root in its own mount and PID namespaces, and in a user namespace if
+# the caller is not root.
 #
 #   debian.sh VARIANT PACKAGES MIRROR SUITE KEYRING OUT
 #
-# Writes OUT/rootfs.tar and OUT/packages.txt (what was resolved: name, version).
+# Writes OUT/rootfs.tar and OUT/packages.txt, which lists the name and version of each installed package.
 set -eu
 variant=$1 packages=$2 mirror=$3 suite=$4 keyring=$5 out=$6
 here=$(dirname "$0")
 
 include=$(sed 's/#.*//' "$packages" | tr -s ' \n' ',,' | sed 's/^,//; s/,$//')
-# The suite with its updates; security has an archive of its own, which not every
-# mirror carries: an image lives for days behind NAT, in a network of its own.
+# Uses the suite and its updates. Security updates are in a separate archive that not every mirror has. They are left out, because nodes
+# run only for days, in a private network behind NAT.
 cat > "$out/sources.list" <<LIST
 deb [signed-by=$keyring] $mirror $suite main
 deb [signed-by=$keyring] $mirror $suite-updates main
 LIST
 
-# A kernel wants to know what its initrd shall hold before it is installed.
+# The initrd is built when the kernel is installed, so it must be configured before that.
 set --
 case ,$include, in *,linux-image-*)
   set -- --essential-hook="sh '$here/initramfs.sh' \"\$1\"" ;;
 esac
 
-# Left out of the packages: documentation; scripts for another init, by which `systemctl enable` takes three seconds; the names of
-# hardware vendors, which no virtual machine has; podman's own tests; DHCP for containers, whose addresses are all planned; and
-# the Perl modules that keepalived's SNMP library brings (Debian's scripts go by those of perl-base, which stay).
+# Excludes documentation, SysV init scripts (they slow `systemctl enable` down to three seconds), the database of hardware vendors,
+# podman's test program, DHCP for containers, and the Perl modules that keepalived's SNMP library depends on. Debian's own scripts need
+# only perl-base, which stays.
 mmdebstrap --mode=root --variant="$variant" --format=tar --skip=check/qemu,output/dev \
   --include="$include" \
   --aptopt='Apt::Install-Recommends "false"' \

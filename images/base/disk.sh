@@ -1,12 +1,11 @@
 #!/bin/sh
-# Turns the unpacked Debian, our files, binaries and container images into the
-# disk every node starts from. Runs like debian.sh, in namespaces of its own: all
-# that is mounted here is gone when it ends, however it ends.
+# Builds the base disk of all nodes from the Debian archive, the overlay, the binaries and the container images. Like debian.sh, it runs
+# in its own namespaces, so its mounts disappear even if it is killed.
 #
 #   disk.sh WORK OUT ROOTFS.TAR
 #
-# WORK holds   archives/ (container images)  env; beside this script are overlay/ and units
-# OUT holds    bin/ and receives base.qcow2  vmlinuz  initrd.img
+# WORK contains archives/ (container images) and env. overlay/ and units are next to this script.
+# OUT contains bin/. The script adds base.qcow2, vmlinuz and initrd.img.
 set -eu
 work=$1 out=$2 tarball=$3
 here=$(dirname "$0")
@@ -21,7 +20,7 @@ say "unpacking Debian"
 mkdir -p "$root"
 tar -xpf "$tarball" -C "$root" --numeric-owner --xattrs --xattrs-include='*'
 
-say "laying our files over it"
+say "copying the overlay"
 ( cd "$here/overlay" && find . -type f ) | while read -r file; do
   mode=0644
   case $file in */bin/* | */sbin/*) mode=0755 ;; esac
@@ -35,13 +34,13 @@ for program in containerd containerd-shim-runc-v2 ctr; do
 done
 
 say "loading container images"
-# podman wants / to be a mount point; everything else is what programs expect.
+# podman requires / to be a mount point. The other mounts are the usual ones for a chroot.
 mkdir -p "$root/proc" "$root/sys" "$root/dev" "$root/run" "$root/tmp"
 mount --bind "$root" "$root"
 mount --rbind /proc "$root/proc"
 mount --rbind /sys "$root/sys"
 mount --rbind /dev "$root/dev"
-# podman keeps its locks here: ours must not be the builder's, nor stay behind.
+# podman keeps its locks here. They must be separate from the host's, and must not end up in the image.
 mount -t tmpfs tmpfs "$root/dev/shm"
 mount -t tmpfs tmpfs "$root/run"
 mount -t tmpfs tmpfs "$root/tmp"
@@ -54,7 +53,7 @@ for image in hyperkube etcd; do
 done
 
 in_guest sh -eu -s <<'GUEST'
-# A containerd with the guest's own directories, for as long as the loading takes.
+# Runs a temporary containerd on the guest's directories to import the images.
 cat > /tmp/build.toml <<TOML
 version = 3
 root = "/var/lib/containerd"
@@ -76,11 +75,12 @@ for archive in /tmp/archives/*.tar; do
   case $archive in */hyperkube.tar | */etcd.tar) continue ;; esac # in podman's store
   ctr --namespace k8s.io images import --local --snapshotter overlayfs --discard-unpacked-layers "$archive"
 done
-# kubelet's image garbage collection leaves a pinned image alone.
+# Pins the images, so that the kubelet's garbage collection does not delete them.
 for name in $(ctr --namespace k8s.io images list -q); do
   ctr --namespace k8s.io images label "$name" io.cri-containerd.image=managed io.cri-containerd.pinned=pinned > /dev/null
 done
-# The layers as they came, of which the unpacked ones are made, go with the next collection of garbage: now.
+# Deleting a lease with --sync runs the garbage collection now. It removes the original layers, which are no longer needed once
+# unpacked.
 ctr --namespace k8s.io leases create --id collect > /dev/null
 ctr --namespace k8s.io leases delete --sync collect > /dev/null
 kill "$pid"
@@ -89,20 +89,19 @@ trap - EXIT
 GUEST
 
 say "sharing files between images and guest"
-# kubectl is hyperkube, and etcdctl is etcd, by another name: hard links to the
-# files in podman's layers cost the disk nothing.
+# kubectl is the hyperkube binary and etcdctl is the etcd binary. Hard links to the files in podman's layers need no disk space.
 layers=$root/var/lib/containers/storage/overlay
 ln "$(ls "$layers"/*/diff/hyperkube)" "$root/usr/local/bin/kubectl"
 ln "$(ls "$layers"/*/diff/usr/local/bin/etcd)" "$root/usr/local/bin/etcdctl"
 ln -s etcdctl "$root/usr/local/bin/etcdutl"
-# So do the libraries and programs of hyperkube's Debian, which is the guest's own. dpkg and podman replace such files and never
-# write into them.
+# The hyperkube container and the guest share many Debian files. Linking them is safe, because dpkg and podman replace files instead of
+# modifying them.
 in_guest hardlink --quiet --respect-xattrs --minimum-size 16384 /usr /var/lib/containers/storage/overlay
 
-# Compiled here once, and never compared with their source again.
+# Compiles the Python files now, so that a boot neither compiles them nor compares them with their sources.
 in_guest python3 -m compileall -q --invalidation-mode unchecked-hash /usr/lib/ktcw
 
-say "choosing what starts"
+say "enabling and masking units"
 sed 's/#.*//' "$here/units" | while read -r verb unit; do
   [ -n "$verb" ] || continue
   if [ "$verb" = mask-generator ]; then
@@ -115,7 +114,7 @@ done
 chroot "$root" systemctl --quiet set-default multi-user.target
 
 say "cleaning up"
-# Lazily, each tree as a whole: without root the kernel does not let the mounts below /dev and /sys go one by one.
+# Unmounts each tree lazily and as a whole. In a user namespace, the kernel refuses to unmount single mounts below /dev and /sys.
 umount --lazy "$root/tmp" "$root/run" "$root/dev" "$root/sys" "$root/proc"
 rm -rf "$root"/var/lib/apt/lists/* "$root"/var/cache/apt/* "$root"/var/cache/debconf/*-old \
   "$root"/var/log/*.log "$root"/var/log/apt "$root"/var/lib/dpkg/*-old "$root"/var/lib/systemd/random-seed \
@@ -125,15 +124,15 @@ rm -rf "$root"/var/lib/apt/lists/* "$root"/var/cache/apt/* "$root"/var/cache/deb
 : > "$root/etc/resolv.conf"
 mkdir -p "$root/var/log/journal"
 
-say "taking the kernel out"
+say "extracting the kernel"
 cp "$root"/boot/vmlinuz-* "$out/vmlinuz"
 cp "$root"/boot/initrd.img-* "$out/initrd.img"
 chmod 0644 "$out/vmlinuz" "$out/initrd.img"
 rm -rf "${root:?}"/boot/* "$root/vmlinuz" "$root/initrd.img" "$root/vmlinuz.old" "$root/initrd.img.old"
 
-say "making the file system"
-# The file is new and sparse, so what was not written is zero: nothing is left for
-# the guest's first hours to initialise.
+say "creating the file system"
+# The file is new and sparse, so all unwritten blocks are zero. Telling mke2fs so saves the guest from initializing them in the
+# background.
 truncate -s "$DISK_SIZE" "$work/base.raw"
 mke2fs -q -F -t ext4 -L ktcw-root -m 1 -i 32768 -E assume_storage_prezeroed=1,root_owner=0:0 -d "$root" "$work/base.raw"
 

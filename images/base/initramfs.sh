@@ -1,6 +1,5 @@
 #!/bin/sh
-# Before the kernel is installed: what its initrd shall hold. The disk and the
-# network are virtio, the root file system is ext4, the power button is ACPI's.
+# Configures the initrd before the kernel is installed. It needs drivers for virtio disks and networks, ext4 and the ACPI power button.
 set -eu
 root=$1
 mkdir -p "$root/etc/initramfs-tools/conf.d"

@@ -1,13 +1,11 @@
-// CoreDNS with the plugins that clusters' Corefiles use. Left out are cloud
-// providers, databases, signing, tracing and DNS over HTTPS, gRPC or QUIC: they
-// are most of a full build's size.
+// CoreDNS with the plugins that clusters commonly use. Cloud providers, databases, signing, tracing and DNS over HTTPS, gRPC or QUIC
+// are left out, because they make up most of the size of a full build.
 package main
 
 import (
 	"github.com/coredns/coredns/coremain"
 
-	// The order in which plugins act on a request is CoreDNS's own list
-	// (core/dnsserver), whatever the order here.
+	// The order of these imports does not matter. CoreDNS defines the order of plugins in core/dnsserver.
 	_ "github.com/coredns/coredns/plugin/any"
 	_ "github.com/coredns/coredns/plugin/auto"
 	_ "github.com/coredns/coredns/plugin/autopath"

@@ -1,8 +1,6 @@
-// Etcd is the server and its two tools in one static binary: the name it is
-// called by (etcd, etcdctl, etcdutl) chooses which one it becomes.
+// Etcd combines etcd, etcdctl and etcdutl in one static binary. The name under which it is called selects the program.
 //
-// The three share nearly all of their code, so one binary is half the size of
-// three, in the container image, in the guest and in the host's cache.
+// The three share nearly all of their code, so one binary is half the size of three separate ones.
 package main
 
 import (
@@ -28,13 +26,12 @@ func main() {
 	case "etcd":
 		etcdmain.Main(os.Args)
 	default:
-		fmt.Fprintf(os.Stderr, "called as %q: link me as etcd, etcdctl or etcdutl\n", name)
+		fmt.Fprintf(os.Stderr, "unknown program name %q: call this binary as etcd, etcdctl or etcdutl\n", name)
 		os.Exit(2)
 	}
 }
 
-// utl is etcdutl's root command. Upstream builds it in a package main, which
-// cannot be imported; its subcommands can.
+// utl builds the root command of etcdutl. Upstream defines it in a main package, so only its subcommands can be imported.
 func utl() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "etcdutl",

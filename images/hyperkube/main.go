@@ -1,8 +1,7 @@
-// Hyperkube is every Kubernetes component in one static binary: the name it is
-// called by, or its first argument, chooses which one it becomes.
+// Hyperkube combines all Kubernetes components in one static binary. The name under which it is called, or its first argument, selects
+// the component.
 //
-// One binary is smaller than six (they share most of their code), is read from
-// disk once, and lets a node say with one version string what it runs.
+// The components share most of their code, so one binary is smaller than six and is read from disk only once.
 package main
 
 import (
@@ -12,7 +11,7 @@ import (
 	"os"
 	"path/filepath"
 
-	// CronJobs name time zones; the container has no zone files of its own.
+	// CronJobs can specify a time zone, and the container has no time zone files.
 	_ "time/tzdata"
 
 	"github.com/spf13/cobra"
@@ -21,9 +20,8 @@ import (
 	"k8s.io/kubectl/pkg/cmd"
 	"k8s.io/kubectl/pkg/cmd/util"
 
-	// What upstream's own main packages import for effect: kubectl's login
-	// plugins, the JSON log format, and the metrics of the Go client and of the
-	// build itself.
+	// Upstream's main packages import these for their side effects: kubectl's authentication plugins, the JSON log format, and the metrics
+	// of the Go client and of the build.
 	_ "k8s.io/client-go/plugin/pkg/client/auth"
 	_ "k8s.io/component-base/logs/json/register"
 	_ "k8s.io/component-base/metrics/prometheus/clientgo"
@@ -36,9 +34,8 @@ import (
 	kubelet "k8s.io/kubernetes/cmd/kubelet/app"
 )
 
-// components in the order in which they are listed. Each entry is a function,
-// because building a component's command registers its flags and metrics: only
-// the chosen one may do so.
+// components are in the order of the usage text. Each command is built on demand, because building it registers its flags and metrics
+// globally.
 var components = []struct {
 	name    string
 	command func() *cobra.Command
@@ -48,18 +45,17 @@ var components = []struct {
 	{"kube-proxy", proxy.NewProxyCommand},
 	{"kube-scheduler", func() *cobra.Command { return scheduler.NewSchedulerCommand() }},
 	{"kubectl", func() *cobra.Command { return cmd.NewDefaultKubectlCommand() }},
-	// The kubelet installs the signal handlers itself when it runs; they can be installed once.
+	// The kubelet installs its own signal handlers, and installing them twice is an error.
 	{"kubelet", func() *cobra.Command { return kubelet.NewKubeletCommand(context.Background()) }},
 	{"kinds", kindsCommand},
 }
 
 func main() {
-	// Called through a link named after a component: /usr/local/bin/kubelet.
+	// Called through a link that is named after a component, such as /usr/local/bin/kubectl.
 	if run, found := find(filepath.Base(os.Args[0])); found {
 		os.Exit(run())
 	}
-	// Called by its own name: hyperkube kubelet --flags. The component then
-	// sees itself as argv[0], so its usage and kubectl's plugin rules are right.
+	// Called as `hyperkube COMPONENT`. The component's name becomes argv[0], which its usage text and kubectl's plugin lookup depend on.
 	if len(os.Args) > 1 {
 		if run, found := find(os.Args[1]); found {
 			os.Args = os.Args[1:]
@@ -75,17 +71,17 @@ func main() {
 	os.Exit(2)
 }
 
-// find returns what runs the component of that name and yields its exit code.
+// find returns a function that runs the named component and returns its exit code.
 func find(name string) (run func() int, found bool) {
 	for _, component := range components {
 		if component.name != name {
 			continue
 		}
 		if name == "kubectl" {
-			// kubectl decides itself how its errors look and what it exits with.
+			// kubectl formats its own errors and chooses its own exit codes.
 			return func() int {
-				// Plugins and .kuberc files are read before flags are parsed, and log at -v too. As
-				// upstream does: a level that is not a number is reported when flags are parsed.
+				// Plugins and .kuberc files are read before flags are parsed, so the log level is set now. As in upstream's kubectl, an invalid
+				// level is reported later, when flags are parsed.
 				_, _ = logs.GlogSetter(cmd.GetLogVerbosity(os.Args))
 				if err := cli.RunNoErrOutput(component.command()); err != nil {
 					util.CheckErr(err)

@@ -1,4 +1,4 @@
-// MetalLB, as upstream builds it. It needs newer Kubernetes libraries than the other add-ons.
+// Pins MetalLB, which is built from unmodified upstream sources. It needs newer Kubernetes libraries than the other add-ons.
 module metallb
 
 go 1.26.6

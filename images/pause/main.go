@@ -1,5 +1,5 @@
-// Pause holds a pod's namespaces: it does nothing until told to stop, except to
-// reap the orphans that a pod with a shared PID namespace hands to its PID 1.
+// Pause keeps a pod's namespaces open until it is told to stop. In a pod with a shared PID namespace it is PID 1, so it also reaps
+// orphaned processes.
 package main
 
 import (
@@ -18,7 +18,7 @@ func main() {
 		fmt.Println("pause", version)
 		return
 	}
-	// There is one of these in every pod: ask for as little memory as Go can do with.
+	// Every pod runs this program, so it should use as little memory as possible.
 	debug.SetGCPercent(10)
 
 	signals := make(chan os.Signal, 16)
@@ -32,7 +32,7 @@ func main() {
 	}
 }
 
-// reap collects every child that has ended. One SIGCHLD may stand for several.
+// reap collects all children that have exited, because several of them may cause only one SIGCHLD.
 func reap() {
 	for {
 		pid, err := syscall.Wait4(-1, nil, syscall.WNOHANG, nil)

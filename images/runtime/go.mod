@@ -1,5 +1,4 @@
-// What runs pods on a worker: containerd, its shim and its command line, as
-// upstream builds them. There is no code of ours here, only the pinned versions.
+// Pins the container runtime of the workers: containerd, its shim and ctr. They are built from unmodified upstream sources.
 module runtime
 
 go 1.26.6

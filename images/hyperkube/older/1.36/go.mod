@@ -15,8 +15,8 @@ require (
 	k8s.io/kubernetes v1.36.3
 )
 
-// Kubernetes' own go.mod names its parts by path (./staging/src/…), which means
-// nothing outside its repository: here each is the module published beside it.
+// The go.mod of Kubernetes refers to its staging modules by relative path (./staging/src/…), which works only inside its repository.
+// These lines select the published modules instead.
 replace (
 	k8s.io/api => k8s.io/api v0.36.3
 	k8s.io/apiextensions-apiserver => k8s.io/apiextensions-apiserver v0.36.3

@@ -1,8 +1,7 @@
-"""Hides the real jsonschema from cloud-init at boot, and only then.
+"""Hides the real jsonschema from cloud-init during the boot.
 
-cloud-init checks its configuration against a schema when it can, and goes on when
-it cannot. A node's configuration was checked before it was written to its disk;
-`cloud-init schema`, typed by hand, does not see this file and checks it again.
+Without jsonschema, cloud-init skips the validation of its configuration, which ktcw-vm generates.
+`cloud-init schema` does not see this file, so users can still validate the configuration by hand.
 """
 
 raise ImportError("not imported at boot")

@@ -1,8 +1,7 @@
-"""Puts off importing the real requests until something is fetched.
+"""Delays the import of the real `requests` until cloud-init makes a request.
 
-A node's configuration is on a disk, so at boot nothing usually is. cloud-init
-imports requests all the same; what it touches before it fetches anything is a name
-for annotations and the module of exceptions.
+A node reads its configuration from a disk, so this usually never happens. Before its first request,
+cloud-init uses only `Response` (in type annotations) and the module `exceptions`.
 """
 
 import importlib
@@ -35,7 +34,7 @@ def _real():
         raise
     finally:
         sys.path[:] = path
-    # Whoever holds our modules finds the real classes in them from now on.
+    # Code that has already imported the stubs now finds the real classes in them.
     vars(exceptions).update(vars(real.exceptions))
     globals().update({key: value for key, value in vars(real).items() if not key.startswith("__")})
     return real

@@ -1,1 +1,1 @@
-"""Empty until the real requests is imported: nothing can be raised before."""
+"""Empty until the real `requests` is imported, because it cannot raise an exception before that."""
