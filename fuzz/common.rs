@@ -1,4 +1,4 @@
-//! What a fuzz target feeds: the parser of that name in `tests/hostile/targets.rs`, which the test suite feeds too.
+//! Passes a fuzz target's input to the parser of the same name in `tests/hostile/targets.rs`. The test suite calls the same parsers.
 
 #[path = "../tests/hostile/targets.rs"]
 mod targets;

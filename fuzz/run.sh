@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
-# Every fuzz target in turn, SECONDS_IN_ALL (300) shared out evenly: fuzz/run.sh [TARGET...]. What is found is kept in fuzz/artifacts
-# and reproduced with: fuzz/run.sh TARGET fuzz/artifacts/FILE. Needs a C++ compiler for libFuzzer itself; no nightly compiler and
-# no cargo-fuzz: the coverage that libFuzzer wants comes from flags that a stable rustc has.
+# Usage: fuzz/run.sh [TARGET…]
+# Runs the fuzz targets one after the other, for SECONDS_IN_ALL seconds in total (default: 300). Inputs that fail are saved in
+# fuzz/artifacts; to reproduce a failure, run `fuzz/run.sh TARGET fuzz/artifacts/FILE`. libFuzzer needs a C++ compiler. Neither nightly
+# Rust nor cargo-fuzz is needed, because stable rustc has the coverage flags.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 
 target_dir=${CARGO_TARGET_DIR:-$PWD/target}
 triple=$(rustc -vV | sed -n 's/^host: //p')
-# As cargo-fuzz has them, without a sanitizer: there is no unsafe code of ours to watch. With --target they are not applied to
+# The flags of cargo-fuzz, without a sanitizer, because the parsers have no unsafe code. With --target, cargo does not apply them to
 # build scripts.
 flags="--cfg fuzzing -Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4"
 flags+=" -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table"
@@ -23,7 +24,7 @@ names=("$@")
 each=$((${SECONDS_IN_ALL:-300} / ${#names[@]}))
 mkdir -p artifacts
 for name in "${names[@]}"; do
-  # New inputs go into a directory that is thrown away: the corpus in the repository stays as small as it is.
+  # New inputs go into a temporary directory, so that the corpus in the repository stays small.
   found=$(mktemp -d)
   trap 'rm -rf -- "$found"' EXIT
   echo "$name: $each s"

@@ -21,7 +21,7 @@ pub fn prune(env: &Env) -> Result<Pruned, OpError> {
     Ok(ktcw_image::prune(&ktcw_image::cache_dir(), true, &in_use)?)
 }
 
-/// A cluster, and the key of the image it was made with: its kubectl and etcdctl are in there.
+/// A cluster and the key of its VM image, which contains its kubectl and etcdctl.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct User {
     pub cluster: ClusterName,
@@ -74,7 +74,7 @@ fn user(cluster: ClusterName, opened: Result<ClusterDir, ktcw_state::StoreError>
     }
 }
 
-/// An event of a build as a line.
+/// Formats a build event as one line.
 pub fn line(event: &ImageEvent) -> String {
     match event {
         ImageEvent::Present { key } => format!("image {} exists", ktcw_image::short(key)),

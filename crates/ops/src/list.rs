@@ -25,7 +25,7 @@ pub struct Row {
     pub incomplete: bool,
     /// Running machines, when libvirt answers.
     pub running: Option<usize>,
-    /// All machines in one word, when libvirt answers.
+    /// The state of all VMs in one word, if libvirt answers.
     pub machines: Option<ClusterPower>,
     /// Why the state of the machines is not known.
     pub unknown: Option<String>,

@@ -17,7 +17,7 @@ pub async fn ssh(env: &Env, node: &NodeName, command: &[String]) -> Result<Exit,
     let guests = session.guests()?;
     let line = match command {
         [] => None,
-        // One word is a line for the node's shell, as with ssh; several are the words of one command.
+        // As with ssh, the node's shell interprets a single argument. Several arguments are quoted and form one command.
         [line] => Some(line.clone()),
         words => Some(words.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" ")),
     };

@@ -134,7 +134,7 @@ impl Poller {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Emulated machines are asked less often.
+    /// Emulated VMs are polled less often.
     fn every(&self) -> Duration {
         Duration::from_secs(if self.plan.timers.staged { 4 } else { 1 })
     }

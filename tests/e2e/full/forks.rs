@@ -30,7 +30,7 @@ fn a_fork_runs_beside_the_first_cluster() {
     put(rig, "lab", "of the first");
     assert_eq!((get(rig, "lab"), get(&fork, "lab")), ("of the first".into(), "of the fork".into()));
     all_differ([of_machines(rig, &CONTROLLERS), of_machines(&fork, &CONTROLLERS)].concat());
-    // Six emulated machines share what two cores can do.
+    // Six emulated VMs share two cores.
     let timeout = Duration::from_secs(if mode() == "tcg" { 600 } else { 120 });
     let both = std::thread::scope(|scope| {
         let await_healthy = |rig| scope.spawn(move || eventually("verify is green", timeout, || Rig::not_passing(rig).0 == 0));

@@ -161,7 +161,7 @@ pub struct Check {
     pub seconds: u16,
 }
 
-/// One step of the solution: why, and what to type.
+/// One step of the solution: an explanation and a command.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Solved {
@@ -384,7 +384,7 @@ fn step_problems(lab: &Lab, step: &Step) -> Vec<String> {
         return certificate_problem(lab, row).into_iter().collect();
     }
     match &step.drill {
-        // The name is judged as a lab's.
+        // A valid placeholder, because the lab's name is checked separately.
         Some(fault) => drill_problems(&Drill { name: "lab".to_owned(), ..as_drill(lab, fault.clone()) }),
         None => empty_selection_problem(lab, step.on).into_iter().collect(),
     }

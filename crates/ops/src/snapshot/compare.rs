@@ -15,7 +15,7 @@ pub struct Compared {
     pub message: String,
 }
 
-/// `now` was asked for the hash at the revision that `then` has.
+/// The hash in `now` must be taken at the revision of `then`.
 pub fn compare(
     then: &BTreeMap<NodeName, ObservedMember>,
     now: &BTreeMap<NodeName, Result<ObservedMember, String>>,

@@ -228,7 +228,7 @@ impl TokenContext {
     fn word(token: &str) -> TokenContext {
         match token {
             _ if is_jwt(token) => TokenContext::Jwt,
-            // `token=` ends with the sign itself.
+            // In `token=`, the separator is part of the word.
             _ if names_a_secret(token) && token.ends_with('=') => TokenContext::SecretValue,
             _ if names_a_secret(token) => TokenContext::SecretKeyword,
             _ => TokenContext::Nothing,
