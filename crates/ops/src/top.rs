@@ -198,8 +198,7 @@ impl Poller {
             if node.role != Role::Worker || !itself {
                 return;
             }
-            let path = format!("/api/v1/nodes/{}", node.name);
-            let answer = self.api.get_json(self.plan.network.vip, &path, self.timeout).await;
+            let answer = self.api.node(self.plan.network.vip, &node.name, self.timeout).await;
             let reading = answer.map_or(Reading::NoAnswer, |node| Reading::Value(is_ready(&node)));
             self.change(node, |seen| seen.ready = reading);
         };

@@ -1,6 +1,6 @@
 //! Cordons, drains and deletes a Kubernetes node. Respects PodDisruptionBudgets. Does not wait: callers repeat `evict`.
 
-use super::{Api, ApiError};
+use super::{Api, ApiError, node_path};
 use ktcw_model::spec::NodeName;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -43,7 +43,7 @@ impl std::fmt::Display for ObservedPod {
 impl Api {
     /// Whether the node is registered.
     pub async fn registered(&self, address: Ipv4Addr, node: &NodeName, deadline: Duration) -> Result<bool, ApiError> {
-        match self.get(address, &format!("/api/v1/nodes/{node}"), deadline).await {
+        match self.get(address, &node_path(node), deadline).await {
             Ok(_) => Ok(true),
             Err(ApiError::Status { status: 404, .. }) => Ok(false),
             Err(error) => Err(error),
@@ -60,7 +60,7 @@ impl Api {
     pub async fn cordon(&self, address: Ipv4Addr, node: &NodeName, cordoned: bool, deadline: Duration) -> Result<(), ApiError> {
         let request = self
             .client
-            .patch(format!("https://{address}:6443/api/v1/nodes/{node}"))
+            .patch(format!("https://{address}:6443{}", node_path(node)))
             .header("content-type", "application/merge-patch+json")
             .body(json!({ "spec": { "unschedulable": cordoned } }).to_string());
         match self.request(request, address, deadline).await {
@@ -92,7 +92,7 @@ impl Api {
         if found.is_empty() {
             return Ok(Vec::new());
         }
-        match self.get_json(address, &format!("/api/v1/nodes/{node}"), deadline).await {
+        match self.node(address, node, deadline).await {
             Ok(object) if awaits_taint(&object) => {
                 return Ok(vec![format!("waiting for the controller manager to add the taint {CORDON_TAINT}")]);
             }
@@ -123,7 +123,7 @@ impl Api {
     /// Deletes the node and its remaining pods (of DaemonSets): until Kubernetes garbage-collects them, Services would still send
     /// requests there. Succeeds if the node does not exist.
     pub async fn unregister(&self, address: Ipv4Addr, node: &NodeName, deadline: Duration) -> Result<(), ApiError> {
-        self.delete(address, &format!("/api/v1/nodes/{node}"), deadline).await?;
+        self.delete(address, &node_path(node), deadline).await?;
         let list = self.get_json(address, &pods_path(node), deadline).await?;
         for item in list.get("items").and_then(Value::as_array).into_iter().flatten() {
             let text = |pointer: &str| item.pointer(pointer).and_then(Value::as_str);

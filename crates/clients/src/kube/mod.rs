@@ -127,8 +127,14 @@ impl Api {
         self.get(address, "/readyz", deadline).await.map(|_| ())
     }
 
+    /// The Node object. Fails with status 404 if the node is not registered.
+    pub async fn node(&self, address: Ipv4Addr, node: &NodeName, deadline: Duration) -> Result<Value, ApiError> {
+        self.get_json(address, &node_path(node), deadline).await
+    }
+
+    /// Succeeds if the node's condition `Ready` is true.
     pub async fn node_ready(&self, address: Ipv4Addr, node: &NodeName, deadline: Duration) -> Result<(), ApiError> {
-        let object = self.get_json(address, &format!("/api/v1/nodes/{node}"), deadline).await?;
+        let object = self.node(address, node, deadline).await?;
         judge_node(&object).map_err(|what| ApiError::NotYet { what })
     }
 
@@ -253,6 +259,10 @@ fn error_message(body: &str) -> String {
         None => format!("failed checks: {}", failed.join(", ")),
     };
     one_line(&text)
+}
+
+fn node_path(node: &NodeName) -> String {
+    format!("/api/v1/nodes/{node}")
 }
 
 fn judge_node(object: &Value) -> Result<(), String> {

@@ -121,9 +121,8 @@ impl NodeUpgrader<'_> {
             }
         }
         self.replace_containers(step).await?;
-        let path = format!("/api/v1/nodes/{node}");
         let evidence =
-            self.await_version("kubelet", step, || api.get_json(vip, &path, timeout), "/status/nodeInfo/kubeletVersion").await?;
+            self.await_version("kubelet", step, || api.node(vip, node, timeout), "/status/nodeInfo/kubeletVersion").await?;
         wait(format!("Ready: {node}"), deadline, || api.node_ready(vip, node, timeout)).await?;
         cordon(was_cordoned).await?;
 
