@@ -4,7 +4,7 @@ kind: Namespace
 metadata:
   name: metallb-system
 ---
-# MetalLB watches all its kinds, so each must exist. It validates the objects itself.
+# MetalLB watches all of its custom resources, so every CRD must exist. It validates the objects itself.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:

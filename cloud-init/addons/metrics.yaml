@@ -103,7 +103,7 @@ spec:
             - --metric-resolution=15s
           ports:
             - {name: https, containerPort: 10250}
-          # Not /readyz, which fails for half a minute, until the server has read the metrics twice.
+          # Uses /livez, because /readyz fails until the server has scraped the metrics twice (about 30 s).
           readinessProbe:
             httpGet: {path: /livez, port: https, scheme: HTTPS}
             periodSeconds: 2

@@ -13,7 +13,7 @@ provisioner: rancher.io/local-path
 volumeBindingMode: WaitForFirstConsumer
 reclaimPolicy: Delete
 ---
-# The provisioner accepts any size. A claim that can never fit would fail much later, with a full disk.
+# Rejects claims that can never fit. The provisioner accepts any size, so they would otherwise fail much later, with a full disk.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:

@@ -1,5 +1,5 @@
-// Pins the add-ons that work with the same versions of the Kubernetes libraries. They are built from unmodified upstream sources. With
-// newer libraries, metrics-server compiles but does not start.
+// Pins the add-ons that can share one version of the Kubernetes libraries. They are built from unmodified upstream sources. With newer
+// libraries, metrics-server compiles but does not start.
 module addons
 
 go 1.26.6

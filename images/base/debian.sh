@@ -23,7 +23,7 @@ case ,$include, in *,linux-image-*)
   set -- --essential-hook="sh '$here/initramfs.sh' \"\$1\"" ;;
 esac
 
-# Excludes documentation, SysV init scripts (they slow `systemctl enable` down to three seconds), the database of hardware vendors,
+# Excludes documentation, SysV init scripts (they make `systemctl enable` take three seconds), the database of hardware vendors,
 # podman's test program, DHCP for containers, and the Perl modules that keepalived's SNMP library depends on. Debian's own scripts need
 # only perl-base, which stays.
 mmdebstrap --mode=root --variant="$variant" --format=tar --skip=check/qemu,output/dev \

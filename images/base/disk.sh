@@ -89,7 +89,7 @@ trap - EXIT
 GUEST
 
 say "sharing files between images and guest"
-# kubectl is the hyperkube binary and etcdctl is the etcd binary. Hard links to the files in podman's layers need no disk space.
+# kubectl and etcdctl are the hyperkube and etcd binaries under other names. Hard links into podman's layers need no disk space.
 layers=$root/var/lib/containers/storage/overlay
 ln "$(ls "$layers"/*/diff/hyperkube)" "$root/usr/local/bin/kubectl"
 ln "$(ls "$layers"/*/diff/usr/local/bin/etcd)" "$root/usr/local/bin/etcdctl"
@@ -131,8 +131,7 @@ chmod 0644 "$out/vmlinuz" "$out/initrd.img"
 rm -rf "${root:?}"/boot/* "$root/vmlinuz" "$root/initrd.img" "$root/vmlinuz.old" "$root/initrd.img.old"
 
 say "creating the file system"
-# The file is new and sparse, so all unwritten blocks are zero. Telling mke2fs so saves the guest from initializing them in the
-# background.
+# The file is new and sparse, so all unwritten blocks are zero. assume_storage_prezeroed saves the guest from zeroing them later.
 truncate -s "$DISK_SIZE" "$work/base.raw"
 mke2fs -q -F -t ext4 -L ktcw-root -m 1 -i 32768 -E assume_storage_prezeroed=1,root_owner=0:0 -d "$root" "$work/base.raw"
 

@@ -13,7 +13,7 @@ CONF
 printf '%s\n' virtio_pci virtio_blk virtio_net virtio_rng ext4 button > "$root/etc/initramfs-tools/modules"
 
 # The kernel generates the boot ID on first use. If the initrd's udev used it, all VMs that start from one memory image would share it.
-# These scripts run in alphabetical order.
+# init-top scripts run in alphabetical order, so boot-id runs before udev.
 install -D -m 0755 /dev/stdin "$root/etc/initramfs-tools/scripts/init-top/boot-id" <<'SCRIPT'
 #!/bin/sh
 [ "${1:-}" != prereqs ] && [ "${init:-}" = /usr/local/sbin/ktcw-memory-image ] || exit 0

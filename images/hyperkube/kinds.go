@@ -48,7 +48,7 @@ func kinds(release *version.Version) (all []kind) {
 	return all
 }
 
-// isRemoved applies the API server's own rule: alpha and beta types name the release that stops serving them.
+// isRemoved applies the API server's own rule: alpha and beta types declare the release in which they are no longer served.
 func isRemoved(object runtime.Object, release *version.Version) bool {
 	lifecycle, ok := object.(interface{ APILifecycleRemoved() (major, minor int) })
 	if !ok {

@@ -34,8 +34,8 @@ import (
 	kubelet "k8s.io/kubernetes/cmd/kubelet/app"
 )
 
-// components are in the order of the usage text. Each command is built on demand, because building it registers its flags and metrics
-// globally.
+// components lists the programs in the order of the usage text. Each command is built on demand, because building it registers its
+// flags and metrics globally.
 var components = []struct {
 	name    string
 	command func() *cobra.Command
@@ -45,7 +45,7 @@ var components = []struct {
 	{"kube-proxy", proxy.NewProxyCommand},
 	{"kube-scheduler", func() *cobra.Command { return scheduler.NewSchedulerCommand() }},
 	{"kubectl", func() *cobra.Command { return cmd.NewDefaultKubectlCommand() }},
-	// The kubelet installs its own signal handlers, and installing them twice is an error.
+	// Passes a plain context, because the kubelet installs the signal handlers itself, and they can be installed only once.
 	{"kubelet", func() *cobra.Command { return kubelet.NewKubeletCommand(context.Background()) }},
 	{"kinds", kindsCommand},
 }

@@ -17,7 +17,7 @@ pub async fn ssh(env: &Env, node: &NodeName, command: &[String]) -> Result<Exit,
     let guests = session.guests()?;
     let line = match command {
         [] => None,
-        // As with ssh, the node's shell interprets a single argument. Several arguments are quoted and form one command.
+        // A single argument is a shell command line, as with ssh. Several arguments are quoted, so that they form one command.
         [line] => Some(line.clone()),
         words => Some(words.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" ")),
     };

@@ -161,7 +161,7 @@ pub struct Check {
     pub seconds: u16,
 }
 
-/// One step of the solution: an explanation and a command.
+/// One step of the solution: an explanation and its commands.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Solved {

@@ -1,1 +1,1 @@
-"""Empty until the real `requests` is imported, because it cannot raise an exception before that."""
+"""Empty until the real `requests` is imported. None of its exceptions can be raised before then."""
