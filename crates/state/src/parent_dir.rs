@@ -27,10 +27,8 @@ pub(super) fn ensure_parent(parent: &Path) -> Result<(), FileError> {
 
 /// Creates a directory and its missing parents, and returns its path without symbolic links.
 pub(super) fn ensure_dir(dir: &Path) -> Result<PathBuf, FileError> {
-    let real = fs::canonicalize(dir);
-    let missing = real.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) && dir.symlink_metadata().is_err();
-    if !missing {
-        return real.map_err(io_error("resolve", dir));
+    if !is_missing(dir) {
+        return fs::canonicalize(dir).map_err(io_error("resolve", dir));
     }
     let within = ensure_dir(parent_of(dir))?;
     match DirBuilder::new().mode(0o700).create(dir) {
@@ -44,6 +42,12 @@ pub(super) fn ensure_dir(dir: &Path) -> Result<PathBuf, FileError> {
         Err(error) => return Err(io_error("create directory", dir)(error)),
     }
     fs::canonicalize(dir).map_err(io_error("resolve", dir))
+}
+
+/// Whether nothing exists at `path`, not even a dangling symbolic link. Call this before you resolve the path, not after that has
+/// failed: a file that another process creates in between would look like a dangling link.
+pub(super) fn is_missing(path: &Path) -> bool {
+    path.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
 }
 
 /// Gives a new file or directory the owner of its parent directory. Only root can do that; for other users this does nothing.

@@ -3,7 +3,7 @@
 
 use super::files::{FileError, FileKind, if_exists};
 use super::lock::{Holder, holder_is_dead, write_holder};
-use super::parent_dir::{ensure_dir, inherit_owner, parent_of};
+use super::parent_dir::{ensure_dir, inherit_owner, is_missing, parent_of};
 use super::{Class, StoreError, failpoint};
 use jiff::Timestamp;
 use ktcw_model::secret::Secret;
@@ -55,14 +55,10 @@ pub fn edit(path: &Path, change: impl FnOnce(&str) -> Result<Option<Secret>, Str
 
 /// The file's path without symbolic links. Creates missing parent directories.
 fn resolve(path: &Path) -> Result<PathBuf, FileError> {
-    match fs::canonicalize(path) {
-        Ok(real) => Ok(real),
-        Err(error) if error.kind() == io::ErrorKind::NotFound && path.symlink_metadata().is_err() => {
-            let dir = ensure_dir(parent_of(path))?;
-            Ok(dir.join(path.file_name().unwrap_or_default()))
-        }
-        Err(error) => Err(io("resolve", path)(error)),
+    if is_missing(path) {
+        return Ok(ensure_dir(parent_of(path))?.join(path.file_name().unwrap_or_default()));
     }
+    fs::canonicalize(path).map_err(io("resolve", path))
 }
 
 fn parent(path: &Path) -> &Path {
@@ -376,6 +372,21 @@ mod tests {
             }
         });
         assert_eq!((fs::read_to_string(&path).expect("read"), entries(dir.path())), ("x".repeat(40), 1));
+    }
+
+    /// The race lasts only microseconds, so the test repeats it.
+    #[test]
+    fn a_path_resolves_while_another_process_creates_it() {
+        let dir = crash::temp_dir();
+        for round in 0..100 {
+            let path = dir.path().join(format!("{round}/.kube/config"));
+            std::thread::scope(|scope| {
+                let creator = scope.spawn(|| fs::create_dir_all(parent(&path)).and_then(|()| fs::write(&path, "")));
+                for _ in (0..10_000).take_while(|_| !creator.is_finished()) {
+                    resolve(&path).expect("resolved");
+                }
+            });
+        }
     }
 
     /// The file has the old or the new content, the next edit succeeds, and no temporary file with keys remains.
