@@ -83,7 +83,9 @@ fn quiet_watches_survive_a_compaction() {
                     other => Readiness::NotYet(format!("{other:?}")),
                 }
             };
-            until("full", Duration::from_secs(120), Duration::from_millis(100), |_| (), is_full).await.expect("an alarm");
+            until("a full database", Duration::from_secs(120), Duration::from_millis(100), |_| (), is_full)
+                .await
+                .expect("an alarm");
             // A full store still accepts deletions. They move the revision past the last change that the watches have seen.
             let mut revision = 0;
             for key in other_keys {

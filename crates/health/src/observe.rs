@@ -297,7 +297,7 @@ impl Run<'_> {
                 }
             }
         };
-        until("leases renewed", timeout, pause, |_| (), probe).await.ok()
+        until("the leases to be renewed", timeout, pause, |_| (), probe).await.ok()
     }
 
     /// Reads the hash of all etcd members at their lowest common revision. Retries if they disagree.

@@ -14,7 +14,7 @@ pub enum Readiness<T> {
 }
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("not {what} after {} s; last seen: {last}", .after.as_secs())]
+#[error("timed out after {} s waiting for {what}; last status: {last}", .after.as_secs())]
 pub struct TimedOut {
     pub what: String,
     pub after: Duration,
@@ -23,6 +23,8 @@ pub struct TimedOut {
 
 /// Probes immediately and then at the interval `every`, until ready or until `deadline` (counted from now) has passed.
 /// Cancels a probe that is still running at the deadline. Calls `status` whenever the status changes.
+///
+/// `what` completes the words "waiting for" in the error, for example "worker-0 to be Ready".
 pub async fn until<T, F, Fut>(
     what: impl Display,
     deadline: Duration,
@@ -36,7 +38,7 @@ where
 {
     let start = Instant::now();
     let end = start + deadline;
-    let mut last = "nothing yet".to_owned();
+    let mut last = "unknown".to_owned();
     loop {
         match tokio::time::timeout_at(end, probe()).await {
             Ok(Readiness::Ready(value)) => return Ok(value),
@@ -46,7 +48,7 @@ where
                     last = now;
                 }
             }
-            Err(_) => last = format!("{last} (the last probe did not answer)"),
+            Err(_) => last = format!("{last} (the last check did not finish)"),
         }
         let next = Instant::now() + every;
         if next >= end {
@@ -65,7 +67,7 @@ mod tests {
         let mut statuses = Vec::new();
         let mut n = 0;
         let error = until(
-            "ready",
+            "a leader",
             Duration::from_secs(10),
             Duration::from_secs(1),
             |s| statuses.push(s.to_owned()),
@@ -91,7 +93,7 @@ mod tests {
     async fn a_ready_condition_returns_immediately() {
         let start = Instant::now();
         let value =
-            until("ready", Duration::from_secs(5), Duration::from_secs(1), |_| (), || async { Readiness::Ready(7) }).await;
+            until("a number", Duration::from_secs(5), Duration::from_secs(1), |_| (), || async { Readiness::Ready(7) }).await;
         assert_eq!((value, start.elapsed()), (Ok(7), Duration::ZERO));
     }
 }

@@ -43,7 +43,7 @@ impl Machines {
                 _ => Readiness::NotYet("it still answers".to_owned()),
             }
         };
-        until(format!("off: {host}"), OFF_TIMEOUT, Duration::from_millis(200), |_| (), is_off)
+        until(format!("host {host} to power off"), OFF_TIMEOUT, Duration::from_millis(200), |_| (), is_off)
             .await
             .map_err(|late| late.to_string())?;
         join_all(nodes.iter().map(|node| self.guest.forget(node))).await;
@@ -57,7 +57,7 @@ impl Machines {
             run_command("run the power-on command", member.entry.power_on.as_deref()).await?;
         }
         let is_on = || async { probe(&member).await.map_or_else(|(_, detail)| Readiness::NotYet(detail), Readiness::Ready) };
-        until(format!("booted: {host}"), BOOT_TIMEOUT, Duration::from_secs(1), |_| (), is_on)
+        until(format!("host {host} to boot"), BOOT_TIMEOUT, Duration::from_secs(1), |_| (), is_on)
             .await
             .map_err(|late| late.to_string())
     }

@@ -31,7 +31,7 @@ pub(super) async fn create(plan: &Plan, api: &Api) -> Result<Ipv4Addr, String> {
             None => Readiness::NotYet("it has no IP address".to_owned()),
         }
     };
-    let waited = until("ready: a service of type LoadBalancer", timeout * 2, Duration::from_millis(500), |_| (), probe);
+    let waited = until("a LoadBalancer service to be ready", timeout * 2, Duration::from_millis(500), |_| (), probe);
     waited.await.map_err(|error| error.to_string())
 }
 

@@ -215,7 +215,7 @@ impl Machines {
                 }
             }
         };
-        let asked = wait::until(format!("reachable: {}", node.name), boot, Duration::from_millis(500), |_| (), ask).await;
+        let asked = wait::until(format!("{} to be reachable", node.name), boot, Duration::from_millis(500), |_| (), ask).await;
         let mut all = match asked.map_err(|error| error.to_string())? {
             Ok(all) => all,
             Err(left) => return Ok(vec![left]),

@@ -155,7 +155,7 @@ async fn list_pods(kube: &dyn Kube, timeout: Duration) -> Result<Vec<ObservedPod
             Err(why) => Readiness::NotYet(why),
         }
     };
-    let listed = wait::until("able to list the pods", timeout, RETRY_INTERVAL, |_| (), attempt).await;
+    let listed = wait::until("the list of pods", timeout, RETRY_INTERVAL, |_| (), attempt).await;
     listed.map_err(|error| error.to_string())
 }
 

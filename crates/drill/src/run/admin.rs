@@ -60,7 +60,7 @@ pub async fn await_healthy(etcd_cluster: &EtcdCluster, deadline: Duration) -> Re
             Some(why) => Readiness::NotYet(why),
         }
     };
-    wait::until("one leader followed by all members", deadline, Duration::from_millis(100), |_| (), probe)
+    wait::until("all etcd members to follow one leader", deadline, Duration::from_millis(100), |_| (), probe)
         .await
         .map_err(|error| error.to_string())
 }
@@ -117,7 +117,7 @@ async fn remove_member(etcd_cluster: &EtcdCluster, node: &NodeName) -> Result<()
             Err::<(), String>(why) => Readiness::NotYet(why),
         }
     };
-    until("removed", recovery_timeout(etcd_cluster), probe).await
+    until("the etcd member to be removed", recovery_timeout(etcd_cluster), probe).await
 }
 
 async fn until<F, Fut>(what: &str, deadline: Duration, probe: F) -> Result<(), String>
@@ -137,7 +137,7 @@ async fn rejoin(etcd_cluster: &EtcdCluster, injector: &dyn Injector, node: &Node
             Ok(Some(now)) | Err(now) => Readiness::NotYet(now),
         }
     };
-    until("a voting member", recovery_timeout(etcd_cluster), probe).await
+    until("the etcd member to become a voting member", recovery_timeout(etcd_cluster), probe).await
 }
 
 /// Performs the next step and returns its name, or `None` when finished.
@@ -166,7 +166,7 @@ async fn rejoin_once(
             injector.perform(&Act::Wipe { node: node.clone() }).await.map_err(inject)?;
             injector.perform(&Act::StartJoining { node: node.clone() }).await.map_err(inject)?;
             let own = link(etcd_cluster, index(etcd_cluster, node)?)?;
-            let started = until("responding", recovery_timeout(etcd_cluster) / 2, || async {
+            let started = until("the new etcd member to respond", recovery_timeout(etcd_cluster) / 2, || async {
                 match own.status(etcd_cluster.ask_timeout()).await {
                     Ok(_) => Readiness::Ready(()),
                     Err(error) => Readiness::NotYet(error.to_string()),
@@ -218,7 +218,7 @@ async fn fill(etcd_cluster: &EtcdCluster) -> Result<(), String> {
             Readiness::NotYet(format!("{alarmed} members report it"))
         }
     };
-    until("every member reporting the NOSPACE alarm", recovery_timeout(etcd_cluster), probe).await
+    until("every etcd member to report the NOSPACE alarm", recovery_timeout(etcd_cluster), probe).await
 }
 
 /// Whether a member's status reports an alarm.
@@ -361,7 +361,7 @@ async fn flap(
                 _ => Readiness::NotYet("no leader".to_owned()),
             }
         };
-        until("led by another member", recovery_timeout(etcd_cluster), probe).await.map_err(&cluster)?;
+        until("another etcd member to become the leader", recovery_timeout(etcd_cluster), probe).await.map_err(&cluster)?;
         injector.perform(&Act::Start { node, process: Process::Etcd }).await?;
         await_healthy(etcd_cluster, recovery_timeout(etcd_cluster)).await.map_err(&cluster)?;
     }

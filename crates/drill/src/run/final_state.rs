@@ -48,7 +48,7 @@ async fn try_read_log(
         if behind == 0 { Readiness::Ready(()) } else { Readiness::NotYet(format!("{behind} watches are behind")) }
     };
     if !record.drill.expect.waive.iter().any(|id| id == "I10") {
-        let _ = wait::until("caught up", etcd_cluster.ask_timeout() * 2, Duration::from_millis(50), |_| (), caught_up).await;
+        let _ = wait::until("the watches", etcd_cluster.ask_timeout() * 2, Duration::from_millis(50), |_| (), caught_up).await;
     }
     if record.drill.load.keys == Keys::Append {
         return Ok(FinalLog { log: held, source: LogSource::Keys, revision });

@@ -93,7 +93,7 @@ pub async fn recheck(
                 let problem = etcd_problem(&seen).map(|problem| problem.to_string());
                 async move { problem.map_or_else(|| Readiness::Ready(seen.members), Readiness::NotYet) }
             };
-            let waited = wait::until("settled on one etcd leader", timeout, Duration::from_millis(50), |_| (), look);
+            let waited = wait::until("a single etcd leader", timeout, Duration::from_millis(50), |_| (), look);
             now.members = waited.await.map_err(|error| error.to_string())?;
         }
         (TargetRole::Lease(_) | TargetRole::VirtualAddress, Some(kube)) => {
@@ -103,7 +103,7 @@ pub async fn recheck(
                     Err(error) => Readiness::NotYet(error),
                 }
             };
-            let waited = wait::until("settled on one holder", timeout, Duration::from_secs(1), |_| (), look);
+            let waited = wait::until("the lease or virtual IP to have one holder", timeout, Duration::from_secs(1), |_| (), look);
             let seen = waited.await.map_err(|error| error.to_string())?;
             (now.lease_holders, now.vip_holder) = (seen.lease_holders, seen.vip_holder);
         }
@@ -143,7 +143,7 @@ async fn healthy_kubernetes(kube: &dyn Kube, timeout: Duration) -> Result<KubeVi
             Err(error) => Readiness::NotYet(error),
         }
     };
-    let waited = wait::until("ready (API servers and nodes)", timeout, Duration::from_secs(1), |_| (), look);
+    let waited = wait::until("all API servers and nodes to be ready", timeout, Duration::from_secs(1), |_| (), look);
     waited.await.map_err(|error| error.to_string())
 }
 

@@ -76,7 +76,7 @@ impl Phases<'_> {
                 Readiness::NotYet(format!("no successful write through {}", silent.join(", ")))
             }
         };
-        let ended = wait::until("every etcd member accepting writes", deadline, Duration::from_millis(50), |_| (), probe).await;
+        let ended = wait::until("every etcd member to accept writes", deadline, Duration::from_millis(50), |_| (), probe).await;
         ended.map_err(|error| error.to_string())
     }
 
@@ -108,7 +108,7 @@ impl Phases<'_> {
                 Some(pod) => Readiness::NotYet(format!("{} has not restarted yet", pod.name)),
             }
         };
-        let ended = wait::until("recovered: Kubernetes", deadline, Duration::from_millis(500), |_| (), probe).await;
+        let ended = wait::until("Kubernetes to recover", deadline, Duration::from_millis(500), |_| (), probe).await;
         Some(ended.map_err(|error| error.to_string()))
     }
 }

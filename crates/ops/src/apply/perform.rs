@@ -36,7 +36,7 @@ pub(super) async fn perform(plan: &Arc<Plan>, step: &Step, world: &Arc<World>, e
         (Action::AwaitVip, _) => {
             let vip = plan.network.vip;
             let deadline = plan.timers.apiserver_deadline();
-            wait(step, events, "ready: API on the virtual IP", deadline, || async move {
+            wait(step, events, "the API to be ready on the virtual IP", deadline, || async move {
                 seen(world.api.ready(vip, timeout(plan)).await)
             })
             .await
@@ -44,7 +44,7 @@ pub(super) async fn perform(plan: &Arc<Plan>, step: &Step, world: &Arc<World>, e
         (Action::AwaitLeaders, _) => {
             let vip = plan.network.vip;
             let deadline = plan.timers.apiserver_deadline();
-            wait(step, events, "elected: leaders of controller manager and scheduler", deadline, || async move {
+            wait(step, events, "the controller manager and scheduler to elect leaders", deadline, || async move {
                 seen(world.api.leaders_elected(vip, timeout(plan)).await)
             })
             .await
@@ -53,7 +53,7 @@ pub(super) async fn perform(plan: &Arc<Plan>, step: &Step, world: &Arc<World>, e
         (Action::AwaitWorkloads, _) => {
             let vip = plan.network.vip;
             let deadline = plan.timers.node_ready_deadline();
-            wait(step, events, "ready: add-ons", deadline, || async move {
+            wait(step, events, "the add-ons to be ready", deadline, || async move {
                 seen(world.api.workloads_ready(vip, plan, timeout(plan)).await)
             })
             .await
@@ -88,7 +88,7 @@ async fn on_node(
         Action::AwaitSsh => {
             let deadline = timers.boot_deadline();
             let wrong_key = WrongHostKey::default();
-            let answered = wait(step, events, format!("reachable over SSH: {}", node.name), deadline, || async {
+            let answered = wait(step, events, format!("{} to answer over SSH", node.name), deadline, || async {
                 match world.guest.run(&node.name, Cmd::new("true", timers.probe_deadline())).await {
                     Ok(output) if output.ok() => Readiness::Ready(()),
                     Ok(output) => Readiness::NotYet(output.stderr_text()),
@@ -115,7 +115,7 @@ async fn on_node(
         Action::AwaitApiserver => {
             let deadline = timers.apiserver_deadline();
             let ip = node.ip;
-            wait(step, events, format!("ready: API server on {}", node.name), deadline, || async move {
+            wait(step, events, format!("the API server on {} to be ready", node.name), deadline, || async move {
                 seen(world.api.ready(ip, timeout(plan)).await)
             })
             .await
@@ -124,7 +124,7 @@ async fn on_node(
         Action::AwaitNodeReady => {
             let deadline = timers.node_ready_deadline();
             let vip = plan.network.vip;
-            wait(step, events, format!("Ready: {}", node.name), deadline, || async {
+            wait(step, events, format!("{} to be Ready", node.name), deadline, || async {
                 seen(world.api.node_ready(vip, &node.name, timeout(plan)).await)
             })
             .await
@@ -139,7 +139,7 @@ async fn on_node(
         Action::AddMember => etcd_member::add(plan, node, world).await,
         Action::PromoteMember => {
             let deadline = timers.etcd_deadline();
-            wait(step, events, format!("promoted: etcd learner {}", node.name), deadline, || async {
+            wait(step, events, format!("etcd learner {} to be promoted", node.name), deadline, || async {
                 rollout_effects::to_readiness(etcd_member::promote(plan, node, world).await)
             })
             .await
@@ -156,7 +156,7 @@ async fn on_node(
                 let _ = world.guest.run(&node.name, Cmd::script(stop, timers.probe_deadline())).await;
             }
             let deadline = timers.etcd_deadline();
-            wait(step, events, format!("removed: etcd member {}", node.name), deadline, || async {
+            wait(step, events, format!("etcd member {} to be removed", node.name), deadline, || async {
                 rollout_effects::to_readiness(etcd_member::remove(plan, node, world).await)
             })
             .await
@@ -262,7 +262,7 @@ async fn set_clock(plan: &Plan, node: &NodePlan, world: &World) -> Result<bool, 
 
 async fn boot(plan: &Plan, node: &NodePlan, step: &Step, world: &World, events: &Events) -> Result<bool, StepError> {
     let probe = plan.timers.probe_deadline();
-    wait(step, events, format!("booted: {}", node.name), plan.timers.boot_deadline(), || async {
+    wait(step, events, format!("{} to boot", node.name), plan.timers.boot_deadline(), || async {
         match world.guest.run(&node.name, Cmd::script(INSPECT, probe)).await {
             Ok(output) if output.stdout_text().lines().nth(1) == Some("finished") => Readiness::Ready(()),
             Ok(_) => Readiness::NotYet("cloud-init is running".to_owned()),
@@ -312,7 +312,7 @@ async fn addons(plan: &Plan, world: &World, step: &Step, events: &Events) -> Res
     let vip = plan.network.vip;
     let deadline = plan.timers.apiserver_deadline();
     // A new API server rejects objects until it has created its default namespaces and roles, so retry.
-    wait(step, events, "accepted by the API: addons", deadline, || async {
+    wait(step, events, "the API to accept the add-ons", deadline, || async {
         let applying = plan.addons.iter().map(|addon| world.api.apply(vip, &addon.manifest, timeout(plan) * 2));
         seen(futures::future::join_all(applying).await.into_iter().collect())
     })

@@ -58,7 +58,7 @@ pub(super) async fn roll(
         run_ok(&*world.guest, &node.name, Cmd::script(script, deadline)).await?;
         await_unit("kube-apiserver.service", plan, node, world).await?;
         let (ip, ready) = (node.ip, plan.timers.apiserver_deadline());
-        wait(step, events, format!("ready: API server on {}", node.name), ready, || async move {
+        wait(step, events, format!("the API server on {} to be ready", node.name), ready, || async move {
             seen(world.api.ready(ip, timeout(plan)).await)
         })
         .await?;
@@ -72,7 +72,7 @@ pub(super) async fn roll(
     if node.control_plane {
         // Do not continue with the next node before leaders are elected.
         let (vip, ready) = (plan.network.vip, plan.timers.apiserver_deadline());
-        wait(step, events, "elected: leaders of controller manager and scheduler", ready, || async move {
+        wait(step, events, "the controller manager and scheduler to elect leaders", ready, || async move {
             seen(world.api.leaders_elected(vip, timeout(plan)).await)
         })
         .await?;
@@ -101,7 +101,7 @@ pub async fn ensure_registered(plan: &Plan, node: &NodePlan, api: &dyn ApiServer
         }
     };
     let answering = plan.timers.apiserver_deadline();
-    if until("ready: API", answering, Duration::from_secs(1), |_| (), registered).await? {
+    if until("the API", answering, Duration::from_secs(1), |_| (), registered).await? {
         return Ok(false);
     }
     let deadline = plan.timers.etcd_deadline() + Duration::from_secs(30);
@@ -138,7 +138,7 @@ pub(super) async fn drain(
         return Ok(true);
     }
     let deadline = plan.timers.node_ready_deadline();
-    let drained = wait(step, events, format!("drained: {}", node.name), deadline, || async {
+    let drained = wait(step, events, format!("{} to be drained", node.name), deadline, || async {
         match world.api.evict(vip, &node.name, pods, timeout).await {
             Ok(left) if left.is_empty() => Readiness::Ready(()),
             Ok(left) => Readiness::NotYet(left.join("; ")),

@@ -172,9 +172,7 @@ impl MemoryStart<'_> {
             }
         };
         let deadline = self.plan.timers.boot_deadline() / 4;
-        until("ready for the capture", deadline, Duration::from_millis(200), |_| (), is_ready)
-            .await
-            .map_err(OpError::failed)??;
+        until("the VM to boot", deadline, Duration::from_millis(200), |_| (), is_ready).await.map_err(OpError::failed)??;
         let image = image.clone();
         Ok(self.on_vm(node, move |vm| vm.capture(&image)).await?)
     }

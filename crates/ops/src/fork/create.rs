@@ -115,7 +115,7 @@ async fn lock_origin(env: &Env, snapshot: &Name) -> Result<LockedCluster, OpErro
         preconditions::check(Command::Fork, &session.dir).and_then(|()| check::has_machines(&session.dir, snapshot))
     };
     let locking = until(
-        "unlocked",
+        "the cluster's lock",
         LOCK_TIMEOUT,
         Duration::from_millis(250),
         |text| env.status(text),

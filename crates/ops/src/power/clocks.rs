@@ -108,7 +108,7 @@ async fn sync_clock(
     // Connections from before the pause are dead.
     guest.forget(node).await;
     let answers = until(
-        format!("reachable over SSH: {node}"),
+        format!("{node} to answer over SSH"),
         timeout,
         Duration::from_millis(250),
         |_| (),

@@ -58,7 +58,7 @@ pub async fn wait_until_pods_ended(machines: &Machines, guest: &dyn Guest, node:
             on_progress(&format!("{node}: waiting for pods to end: {pods}"));
         }
     };
-    let waited = until("pods ended", MAX_POD_SHUTDOWN, Duration::from_secs(1), report, || async {
+    let waited = until("the pods to end", MAX_POD_SHUTDOWN, Duration::from_secs(1), report, || async {
         let answer = match select(
             pin!(wait_until_off(machines, node, QUERY_TIMEOUT * 2)),
             pin!(guest.run(node, Cmd::new(list_running_pods(), QUERY_TIMEOUT))),
@@ -84,7 +84,7 @@ pub async fn wait_until_pods_ended(machines: &Machines, guest: &dyn Guest, node:
 /// Waits until a VM is off.
 pub(super) async fn wait_until_off(machines: &Machines, node: &NodeName, within: Duration) -> Result<(), TimedOut> {
     until(
-        format!("off: {node}"),
+        format!("{node} to power off"),
         within,
         Duration::from_millis(200),
         |_| (),

@@ -54,20 +54,20 @@ impl NodeUpgrader<'_> {
         if step.to.minor < self.plan.releases_of(node).etcd.minor {
             // An interrupted step may have stopped it.
             self.run(node, "systemctl start --no-block etcd").await?;
-            wait("downgraded: etcd's data", deadline, || etcd::lower_storage_version(context, node, step.to.minor)).await?;
+            wait("etcd to downgrade its data", deadline, || etcd::lower_storage_version(context, node, step.to.minor)).await?;
         }
         // The restart keeps the node's CPU busy, and its API server would stall for seconds.
         if context.kube.vip_holder().await.as_ref() == Some(node) {
             self.release_vip(node).await?;
         }
-        wait(format!("safe to stop: etcd on {node}"), deadline, || etcd::release(context, node)).await?;
+        wait(format!("etcd on {node} to be safe to stop"), deadline, || etcd::release(context, node)).await?;
         self.replace_containers(step).await?;
         await_healthy(&context.etcd_cluster, deadline).await.map_err(OpError::failed)?;
         if self.cluster.session.node(node)?.control_plane {
             self.run(node, "systemctl start keepalived").await?;
         }
         let oldest = self.plan.controllers().map(|member| self.plan.releases_of(&member.name).etcd.minor).min();
-        wait(format!("running: etcd {} on {node}", step.to), deadline, || async {
+        wait(format!("{node} to run etcd {}", step.to), deadline, || async {
             let now = etcd::versions(context, node).await?;
             let evidence = format!("etcd {}, storage version {}", now.server, now.storage.minor);
             if now.server == step.to && Some(now.storage.minor) == oldest { Ok(evidence) } else { Err(evidence) }
@@ -91,10 +91,12 @@ impl NodeUpgrader<'_> {
         let others: Vec<_> = self.plan.control_planes().filter(|other| other.name != *node).map(|other| other.ip).collect();
         if !others.is_empty() {
             let ready = |address| api.ready(address, timers.probe_deadline());
-            wait("ready: the other API servers", timers.apiserver_deadline(), || try_join_all(others.iter().copied().map(ready)))
-                .await?;
+            wait("the other API servers to be ready", timers.apiserver_deadline(), || {
+                try_join_all(others.iter().copied().map(ready))
+            })
+            .await?;
             self.run(node, "systemctl stop keepalived").await?;
-            wait("moved: the virtual IP", timers.apiserver_deadline(), || ready(self.plan.network.vip)).await?;
+            wait("the virtual IP to move", timers.apiserver_deadline(), || ready(self.plan.network.vip)).await?;
         }
         Ok(())
     }
@@ -104,10 +106,11 @@ impl NodeUpgrader<'_> {
         let (api, vip) = (&context.kube.fresh, context.plan.network.vip);
         let (timeout, deadline) = (context.plan.timers.probe_deadline(), context.plan.timers.node_ready_deadline());
         let ready_pods = || async { context.kube.pods().await.map(|pods| pods.iter().filter(|pod| !pod.ailing).count()) };
-        let cordon = |cordoned| wait(format!("updated: node {node}"), deadline, move || api.cordon(vip, node, cordoned, timeout));
+        let cordon =
+            |cordoned| wait(format!("the API to update node {node}"), deadline, move || api.cordon(vip, node, cordoned, timeout));
         let was_cordoned = self.upgrade.cordoned.contains(node);
 
-        let ready_before = wait("listed: pods", deadline, ready_pods).await?;
+        let ready_before = wait("the list of pods", deadline, ready_pods).await?;
         // The plan changes after the drain. So either that is done, or a rollback finds the node unchanged.
         if self.plan.releases_of(node).kubernetes != step.to && self.upgrade.drains(&self.plan, node) {
             context.env.status("      draining");
@@ -116,18 +119,18 @@ impl NodeUpgrader<'_> {
                 let left = api.evict(vip, node, Pods::Managed, timeout).await.map_err(|error| error.to_string())?;
                 if left.is_empty() { Ok(()) } else { Err(left.join("; ")) }
             };
-            if let Err(error) = wait(format!("drained: {node}"), deadline, drain).await {
+            if let Err(error) = wait(format!("{node} to be drained"), deadline, drain).await {
                 return cordon(was_cordoned).await.and(Err(error));
             }
         }
         self.replace_containers(step).await?;
         let evidence =
             self.await_version("kubelet", step, || api.node(vip, node, timeout), "/status/nodeInfo/kubeletVersion").await?;
-        wait(format!("Ready: {node}"), deadline, || api.node_ready(vip, node, timeout)).await?;
+        wait(format!("{node} to be Ready"), deadline, || api.node_ready(vip, node, timeout)).await?;
         cordon(was_cordoned).await?;
 
         // Otherwise the next drain could evict the last ready replica of a workload without a disruption budget.
-        let replaced = wait("ready: the evicted pods", timeout * 3, || async {
+        let replaced = wait("the evicted pods to be replaced", timeout * 3, || async {
             let ready = ready_pods().await?;
             if ready >= ready_before { Ok(()) } else { Err(format!("{ready} of {ready_before} pods are ready")) }
         });
@@ -195,7 +198,7 @@ impl NodeUpgrader<'_> {
         let (machines, timers) = (&self.context.machines, &self.plan.timers);
         machines.perform(&Act::PowerOn { node: node.clone() }).await.map_err(OpError::failed)?;
         let booted = || run_ok(&*machines.guest, node, Cmd::new("test -e /run/cloud-init/result.json", timers.probe_deadline()));
-        wait(format!("booted: {node}"), timers.boot_deadline(), booted).await?;
+        wait(format!("{node} to boot"), timers.boot_deadline(), booted).await?;
         machines.perform(&Act::SetClock { node: node.clone() }).await.map_err(OpError::failed)
     }
 
@@ -205,7 +208,7 @@ impl NodeUpgrader<'_> {
         F: Future<Output = Result<serde_json::Value, E>>,
         E: Display,
     {
-        wait(format!("running: {server} {} on {}", step.to, step.node), self.plan.timers.node_ready_deadline(), || async {
+        wait(format!("{} to run {server} {}", step.node, step.to), self.plan.timers.node_ready_deadline(), || async {
             let object = get().await.map_err(|error| error.to_string())?;
             let version = object.pointer(field).and_then(|version| version.as_str()).unwrap_or_default();
             let evidence = format!("{server} {version}");

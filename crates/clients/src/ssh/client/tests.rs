@@ -160,7 +160,7 @@ async fn a_hanging_command_times_out_and_frees_its_channel() {
     let error = guests.run(&node(), Cmd::new("hang", Duration::from_millis(300))).await.expect_err("a timeout");
     assert!(matches!(&error, GuestError::Deadline { after, .. } if *after == Duration::from_millis(300)), "{error}");
     let closed = ktcw_model::wait::until(
-        "closed",
+        "the connection to close",
         Duration::from_secs(30),
         Duration::from_millis(10),
         |_| (),
