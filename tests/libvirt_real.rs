@@ -8,9 +8,12 @@
 #![expect(clippy::expect_used, clippy::print_stdout, reason = "tests panic on failure and print measurements")]
 #![expect(clippy::disallowed_methods, reason = "tests sleep while they wait")]
 
+#[path = "fixtures/echo_guest.rs"]
+mod echo_guest;
 #[path = "fixtures/host_plan.rs"]
 mod host_plan;
 
+use echo_guest::initrd;
 use host_plan::{network, storage};
 use ktcw_clients::libvirt::client::LibvirtHost;
 use ktcw_clients::libvirt::{Console, DomainState, Done, Host, HostError, Owner, UPLOAD_TAKEN_OVER, VolumeFormat};
@@ -23,47 +26,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Barrier};
 use std::time::{Duration, Instant};
 
-/// An init program that prints `guest-up` and then echoes its input.
-///
-/// `write(1, text, 9); for (;;) if ((n = read(0, sp, 64)) > 0) write(1, sp, n);`
-const GUEST: &[u8] = &[
-    0xb8, 1, 0, 0, 0, 0xbf, 1, 0, 0, 0, // mov eax, 1; mov edi, 1
-    0x48, 0x8d, 0x35, 0x30, 0, 0, 0, // lea rsi, [rip + text]
-    0xba, 9, 0, 0, 0, 0x0f, 0x05, // mov edx, 9; syscall
-    0x48, 0x83, 0xec, 0x40, // sub rsp, 64
-    0x31, 0xc0, 0x31, 0xff, 0x48, 0x89, 0xe6, // again: xor eax, eax; xor edi, edi; mov rsi, rsp
-    0xba, 0x40, 0, 0, 0, 0x0f, 0x05, // mov edx, 64; syscall
-    0x85, 0xc0, 0x7e, 0xee, // test eax, eax; jle again
-    0x89, 0xc2, 0xb8, 1, 0, 0, 0, 0xbf, 1, 0, 0, 0, // mov edx, eax; mov eax, 1; mov edi, 1
-    0x48, 0x89, 0xe6, 0x0f, 0x05, 0xeb, 0xdb, // mov rsi, rsp; syscall; jmp again
-    b'g', b'u', b'e', b's', b't', b'-', b'u', b'p', b'\n',
-];
-
 /// The volume names of the uploaded image: base disk, kernel and initrd.
 const VOLUMES: [&str; 3] = ["base.qcow2", "kernel", "initrd"];
-
-/// A cpio archive with that program as `/init`, in an ELF file with one segment.
-fn initrd() -> Vec<u8> {
-    let load: u64 = 0x40_0000;
-    let size = 120 + GUEST.len() as u64;
-    let mut elf = b"\x7fELF\x02\x01\x01\0\0\0\0\0\0\0\0\0\x02\0\x3e\0\x01\0\0\0".to_vec();
-    [load + 120, 64, 0].iter().for_each(|word| elf.extend(word.to_le_bytes()));
-    elf.extend([0, 0, 0, 0, 64, 0, 56, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 5, 0, 0, 0]);
-    [0, load, load, size, size, 0x1000].iter().for_each(|word| elf.extend(word.to_le_bytes()));
-    elf.extend(GUEST);
-    let mut out = Vec::new();
-    for (name, mode, data) in [("init", 0o100_755, &elf[..]), ("TRAILER!!!", 0, &[])] {
-        out.extend(b"070701");
-        [0, mode, 0, 0, 1, 0, data.len(), 0, 0, 0, 0, name.len() + 1, 0]
-            .iter()
-            .for_each(|n| out.extend(format!("{n:08x}").bytes()));
-        out.extend(name.bytes().chain([0]));
-        out.resize(out.len().next_multiple_of(4), 0);
-        out.extend(data);
-        out.resize(out.len().next_multiple_of(4), 0);
-    }
-    out
-}
 
 /// The private libvirtd. It is stopped and removed when the test ends, even if the test fails.
 struct Private {
