@@ -84,13 +84,17 @@ start() {
         mkdir "$state/run"
         remove_stale_bridges
         # Make all mounts private except /run/netns: network namespaces that are created inside (for forks) must be visible outside.
+        # The check skips the mounts below /run/netns, because other processes may add one at any time.
         # shellcheck disable=SC2016
         nsenter --net="/run/netns/$namespace" unshare --mount --propagation unchanged -- bash -euc '
             state=$1
             while read -r _ _ _ _ at _; do
                 [ "$at" = /run/netns ] || mount --make-private "$(printf %b "$at")" || true
             done <<<"$(</proc/self/mountinfo)"
-            if grep " shared:" /proc/self/mountinfo | grep -v " /run/netns "; then echo "could not make these mounts private" >&2; exit 1; fi
+            if grep " shared:" /proc/self/mountinfo | grep -v " /run/netns[ /]"; then
+                echo "could not make these mounts private" >&2
+                exit 1
+            fi
             mount -t sysfs sysfs /sys # show the interfaces of this namespace in /sys/class/net, as `ip netns exec` does
             for pair in run:/run/libvirt etc/libvirt:/etc/libvirt lib:/var/lib/libvirt log:/var/log/libvirt cache:/var/cache/libvirt; do
                 mkdir -p "${pair#*:}"

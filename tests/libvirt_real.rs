@@ -447,3 +447,20 @@ fn clusters_are_created_concurrently_on_a_freshly_started_daemon() {
         });
     }
 }
+
+/// A new network namespace appears as a shared mount in the daemon's mount namespace, also while that is being set up.
+#[test]
+#[ignore = "needs root and libvirtd; run with `cargo test --test libvirt_real -- --ignored`"]
+fn the_daemon_starts_while_other_network_namespaces_are_created() {
+    let netns = |verb, name: &str| Command::new("ip").args(["netns", verb, name]).status().expect("ip").success();
+    let starting = std::thread::spawn(Private::start);
+    let created: Vec<_> = (0..100)
+        .take_while(|_| !starting.is_finished())
+        .map(|number| format!("ktcw-other-{}-{number}", std::process::id()))
+        .filter(|name| netns("add", name))
+        .collect();
+    let started = starting.join();
+    let deleted = created.iter().filter(|name| netns("delete", name)).count();
+    assert!(started.is_ok(), "the daemon did not start");
+    assert!(deleted > 0 && deleted == created.len(), "deleted {deleted} of {} namespaces", created.len());
+}
