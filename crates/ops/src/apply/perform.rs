@@ -2,7 +2,7 @@
 
 use crate::apply::action::{Action, Step};
 use crate::apply::inventory::{INSPECT, cloud_init_errors};
-use crate::apply::world::{StepError, World, seen, timeout, wait};
+use crate::apply::world::{StepError, World, await_apiserver, await_leaders, seen, timeout, wait};
 use crate::apply::{etcd_member, rollout_effects};
 use crate::{container_images, versions};
 use ktcw_clients::libvirt::{Done, HostError, Progress, VolumeFormat, blocking, ensure_disks};
@@ -41,14 +41,7 @@ pub(super) async fn perform(plan: &Arc<Plan>, step: &Step, world: &Arc<World>, e
             })
             .await
         }
-        (Action::AwaitLeaders, _) => {
-            let vip = plan.network.vip;
-            let deadline = plan.timers.apiserver_deadline();
-            wait(step, events, "the controller manager and scheduler to elect leaders", deadline, || async move {
-                seen(world.api.leaders_elected(vip, timeout(plan)).await)
-            })
-            .await
-        }
+        (Action::AwaitLeaders, _) => await_leaders(plan, step, world, events).await,
         (Action::Addons, _) => addons(plan, world, step, events).await,
         (Action::AwaitWorkloads, _) => {
             let vip = plan.network.vip;
@@ -112,14 +105,7 @@ async fn on_node(
             let (images, dir) = (&world.images, &world.image_dir);
             Ok(container_images::load_missing(&*world.guest, &node.name, images, dir, timers.probe_deadline()).await?)
         }
-        Action::AwaitApiserver => {
-            let deadline = timers.apiserver_deadline();
-            let ip = node.ip;
-            wait(step, events, format!("the API server on {} to be ready", node.name), deadline, || async move {
-                seen(world.api.ready(ip, timeout(plan)).await)
-            })
-            .await
-        }
+        Action::AwaitApiserver => await_apiserver(plan, node, step, world, events).await,
         Action::Register => rollout_effects::ensure_registered(plan, node, &*world.api, &*world.guest).await,
         Action::AwaitNodeReady => {
             let deadline = timers.node_ready_deadline();

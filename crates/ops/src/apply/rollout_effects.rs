@@ -2,7 +2,7 @@
 
 use crate::apply::action::Step;
 use crate::apply::file_rollout as files;
-use crate::apply::world::{StepError, World, seen, timeout, wait};
+use crate::apply::world::{StepError, World, await_apiserver, await_leaders, timeout, wait};
 use ktcw_clients::kube::{ApiServers, Pods};
 use ktcw_clients::libvirt::xml::console_volume;
 use ktcw_clients::libvirt::{Done, HostError};
@@ -57,11 +57,7 @@ pub(super) async fn roll(
     if let Some(script) = files::restart_apiserver(&restarts, others) {
         run_ok(&*world.guest, &node.name, Cmd::script(script, deadline)).await?;
         await_unit("kube-apiserver.service", plan, node, world).await?;
-        let (ip, ready) = (node.ip, plan.timers.apiserver_deadline());
-        wait(step, events, format!("the API server on {} to be ready", node.name), ready, || async move {
-            seen(world.api.ready(ip, timeout(plan)).await)
-        })
-        .await?;
+        await_apiserver(plan, node, step, world, events).await?;
     }
     run_ok(&*world.guest, &node.name, Cmd::script(files::restart_others(&restarts, node.control_plane), deadline)).await?;
     for unit in restarts.iter().filter_map(|line| line.strip_prefix("restart ")).filter(|unit| *unit != "kube-apiserver.service")
@@ -71,11 +67,7 @@ pub(super) async fn roll(
     run_ok(&*world.guest, &node.name, Cmd::script(files::forget_restarts(), plan.timers.probe_deadline())).await?;
     if node.control_plane {
         // Do not continue with the next node before leaders are elected.
-        let (vip, ready) = (plan.network.vip, plan.timers.apiserver_deadline());
-        wait(step, events, "the controller manager and scheduler to elect leaders", ready, || async move {
-            seen(world.api.leaders_elected(vip, timeout(plan)).await)
-        })
-        .await?;
+        await_leaders(plan, step, world, events).await?;
     }
     Ok(true)
 }

@@ -126,6 +126,24 @@ where
     Ok(true)
 }
 
+/// Waits until the node's own API server is ready.
+pub(super) async fn await_apiserver(
+    plan: &Plan,
+    node: &NodePlan,
+    step: &Step,
+    world: &World,
+    events: &Events,
+) -> Result<bool, StepError> {
+    let probe = || async { seen(world.api.ready(node.ip, timeout(plan)).await) };
+    wait(step, events, format!("the API server on {} to be ready", node.name), plan.timers.apiserver_deadline(), probe).await
+}
+
+/// Waits until the leases of the controller manager and the scheduler name a holder.
+pub(super) async fn await_leaders(plan: &Plan, step: &Step, world: &World, events: &Events) -> Result<bool, StepError> {
+    let probe = || async { seen(world.api.leaders_elected(plan.network.vip, timeout(plan)).await) };
+    wait(step, events, "the controller manager and scheduler to elect leaders", plan.timers.apiserver_deadline(), probe).await
+}
+
 pub(super) fn seen(result: Result<(), ApiError>) -> Readiness<()> {
     match result {
         Ok(()) => Readiness::Ready(()),
