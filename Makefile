@@ -69,20 +69,20 @@ images: build ## build the VM image
 ##@ Checks
 
 .PHONY: test
-test: ## run all quick tests, including one with a VM
-	@setup/install.sh build run test $(if $(KTCW_NO_BROWSER),,browser) $(if $(CI),ci)
+test: ## run the quick tests, which need no VM image
+	@setup/install.sh build run test $(if $(CI),ci)
 	cargo test --locked --workspace -- --show-output --test-threads=$$(($$(nproc) * 2)) # many tests only wait
-	@setup/e2e.sh smoke
+	@setup/go.sh test
+
+.PHONY: e2e
+e2e: ## test an emulated cluster, KVM, and drills on etcd processes
+	@setup/install.sh build run test $(if $(KTCW_NO_BROWSER),,browser) $(if $(CI),ci)
+	@setup/e2e.sh e2e
 	@setup/native.sh test
 	@setup/go.sh vet
 
-.PHONY: e2e
-e2e: ## run the end-to-end tests
-	@setup/install.sh build run test e2e $(if $(CI),ci)
-	@setup/e2e.sh e2e
-
 .PHONY: e2e-full
-e2e-full: ## run all end-to-end tests (hours)
+e2e-full: ## run all tests with VMs (hours)
 	@setup/install.sh build run test e2e $(if $(CI),ci)
 	@setup/e2e.sh full
 	@setup/rebuild.sh

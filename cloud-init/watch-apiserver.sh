@@ -3,8 +3,8 @@
 # in a row. A single curl process makes all checks, each on a new connection. One process per check would need ten times the CPU time.
 ready=/run/apiserver-ready
 now='' written='' missed=0
-# `read` exits with a code above 128 on a timeout, which a clock change can also cause. That counts as a failed check.
-while read -r -t {{ timers.vip_check_s + 2 * timers.vip_timeout_s }} status || (($? > 128)); do
+# curl limits the time of each check. A timeout of `read` would follow the wall clock, which may jump.
+while read -r status; do
     if [[ $status == 200 ]]; then now=1 missed=0; elif ((++missed > 1)); then now=0; fi
     if [[ $now != "$written" ]]; then echo "$now" >"$ready"; fi
     written=$now

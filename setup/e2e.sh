@@ -1,18 +1,18 @@
 #!/usr/bin/env bash
-# Usage: setup/e2e.sh smoke|e2e|full|bench|soak [libtest arguments…]
+# Usage: setup/e2e.sh e2e|full|bench|soak [libtest arguments…]
 # Runs tests with VMs, in a private libvirt and state directory. Needs root or sudo. Sets these variables for `tests/e2e`:
 #
-#   setup/e2e.sh e2e cluster::power            runs the tests of one file
-#   setup/e2e.sh e2e cluster::power::top       runs the tests whose names start with this
+#   setup/e2e.sh full cluster::power           runs the tests of one file
+#   setup/e2e.sh full cluster::power::top      runs the tests whose names start with this
 #
 # A suite is a selection of the modules that tests/e2e/main.rs lists.
 #
-#   KTCW_E2E            the suite: `smoke`, `e2e`, `full`, `bench` or `soak`
+#   KTCW_E2E            the suite: `e2e`, `full`, `bench` or `soak`
 #   KTCW_E2E_MODE       `kvm`, `kvm-test-kernel` (the image's kernel does not boot with KVM, the test kernel does) or `tcg`
 #   KTCW_E2E_KERNEL     the unpacked test kernel, in mode kvm-test-kernel only
 #   KTCW_E2E_ARTEFACTS  a directory that is kept if a test fails; results to keep in any case go to `bench` next to it
-#   KTCW_CONFORMANCE, KTCW_SHOP   the directories of setup/test-images.sh, in the suites `e2e` and `full`
-#   KTCW_OLD_PROGRAM    the program of setup/baseline.sh, in the suite `bench`
+#   KTCW_CONFORMANCE, KTCW_SHOP   the directories of setup/test-images.sh, in the suite `full`
+#   KTCW_OLD_PROGRAM, KTCW_UNDILATED_PROGRAM   programs of setup/baseline.sh, in the suite `bench`
 #   XDG_STATE_HOME      an empty directory
 #
 # Variables for the caller: KTCW_E2E_MODE (default: detected), KTCW_TEST_KERNEL (default: ../shared/kernel/vmlinux.zst, if it exists) and
@@ -27,13 +27,14 @@ suite=${1:-}
 # With --workspace, dependencies get the same features as in `make test`, so nothing is compiled twice.
 profile=debug cargo_flags=(--locked --workspace)
 case $suite in
-  smoke) deadline=1500 filter=(smoke::) ;;
-  e2e) deadline=4600 filter=(--skip smoke:: --skip bench:: --skip soak:: --skip emulated:: --skip full::) ;;
-  full) deadline=28800 filter=(--skip smoke:: --skip bench:: --skip soak::) ;;
-  bench) deadline=14400 filter=(bench:: emulated::) profile=release cargo_flags+=(--release) ;;
+  e2e) deadline=3600 filter=(bad_input:: kernel_crashes:: kvm::) ;;
+  full) deadline=28800 filter=(--skip bench:: --skip soak:: --skip emulated::) ;;
+  bench) deadline=14400 filter=(bench::) profile=release cargo_flags+=(--release) ;;
   soak) deadline=$((${KTCW_SOAK_SECONDS:-3600} + 3600)) filter=(soak::) ;;
-  *) die 2 "usage: setup/e2e.sh smoke|e2e|full|bench|soak [libtest arguments…]" ;;
+  *) die 2 "usage: setup/e2e.sh e2e|full|bench|soak [libtest arguments…]" ;;
 esac
+# A name from the caller replaces the selection.
+case ${1:--} in -*) ;; *) filter=() ;; esac
 deadline=${KTCW_E2E_DEADLINE:-$deadline}
 program=$target/$profile/ktcw-vm
 # The same as in tests/e2e/rig.rs, which explains them.
@@ -46,33 +47,22 @@ case ${KTCW_E2E_MODE:-} in
   *) die 2 "invalid KTCW_E2E_MODE '$KTCW_E2E_MODE'; use kvm, kvm-test-kernel or tcg" ;;
 esac
 
-# Whether `make e2e` is sure to run without KVM, and so to skip the tests that need further images. Building them takes long.
-emulates_e2e() {
-  [ "$suite" = e2e ] && [ $# -eq 0 ] || return 1
-  case ${KTCW_E2E_MODE:-} in
-    "") [ ! -e /dev/kvm ] ;;
-    *) [ "$KTCW_E2E_MODE" = tcg ] ;;
-  esac
-}
-
 # Build as the calling user, and before entering the namespace, which has no internet access.
 if [ "${KTCW_E2E_BUILT:-}" != 1 ]; then
   # This builds the program too.
   cargo test "${cargo_flags[@]}" --test e2e --test libvirt_real --no-run
   "$root/setup/images.sh" "$program"
-  if ! emulates_e2e "$@"; then
-    # The versions that tests/e2e/upgrade.rs starts with.
-    case $suite in e2e | full | bench) "$root/setup/images.sh" "$program" --kubernetes 1.36 --etcd-version 3.6 ;; esac
-    case $suite in e2e | full)
-      KTCW_CONFORMANCE=$("$root/setup/test-images.sh" conformance)
-      KTCW_SHOP=$("$root/setup/test-images.sh" shop)
-      export KTCW_CONFORMANCE KTCW_SHOP
-      ;;
-    esac
+  # The versions that tests/e2e/upgrade.rs starts with.
+  case $suite in full | bench) "$root/setup/images.sh" "$program" --kubernetes 1.36 --etcd-version 3.6 ;; esac
+  if [ "$suite" = full ]; then
+    KTCW_CONFORMANCE=$("$root/setup/test-images.sh" conformance)
+    KTCW_SHOP=$("$root/setup/test-images.sh" shop)
+    export KTCW_CONFORMANCE KTCW_SHOP
   fi
   if [ "$suite" = bench ]; then
-    KTCW_OLD_PROGRAM=$("$root/setup/baseline.sh")
-    export KTCW_OLD_PROGRAM
+    KTCW_OLD_PROGRAM=$("$root/setup/baseline.sh" e3c7842)
+    KTCW_UNDILATED_PROGRAM=$("$root/setup/baseline.sh" b74a4dd)
+    export KTCW_OLD_PROGRAM KTCW_UNDILATED_PROGRAM
   fi
   if [ "$EUID" -ne 0 ]; then
     KTCW_E2E_BUILT=1 as_root "$root/setup/e2e.sh" "$suite" "$@"
@@ -114,7 +104,7 @@ finish() {
   [ "$status" -eq 0 ] || keep_evidence
   "$root/setup/test-hosts.sh" "$work/hosts" remove 8>&- || say "the simulated hosts in $work/hosts were not removed"
   private stop || say "the private libvirt of $namespace did not stop"
-  rm -rf -- "${work:?}/lv" "${work:?}/state" "${work:?}/door" "${work:?}/vmlinux" "${work:?}"/{tests.log,libvirt_real.log,times,output}
+  rm -rf -- "${work:?}/lv" "${work:?}/state" "${work:?}/door" "${work:?}/vmlinux" "${work:?}"/{tests.log,times,output}
   # After sudo, give the files back to the caller, so that `make clean` works.
   if [ -n "${SUDO_UID:-}" ]; then chown -R "$SUDO_UID:${SUDO_GID:-$SUDO_UID}" "$work" "$artefacts" "$target/bench" 2>/dev/null || true; fi
   exit "$status"
@@ -126,7 +116,7 @@ sweep() {
   if [ -e "$work/lv" ] && [ -s "$work/namespace" ]; then
     "$root/setup/libvirt-private.sh" "$(cat "$work/namespace")" "$work/lv" stop 8>&- || true
   fi
-  rm -rf -- "${work:?}/lv" "${work:?}/state" "${work:?}/doctor.log" "${work:?}"/{tests.log,libvirt_real.log,times,output} "${artefacts:?}"
+  rm -rf -- "${work:?}/lv" "${work:?}/state" "${work:?}/doctor.log" "${work:?}"/{tests.log,times,output} "${artefacts:?}"
 }
 
 unpack_kernel() {
@@ -176,39 +166,36 @@ private start
 
 choose_mode
 say "$suite: mode $mode ($reason)"
-# Without KVM, a cluster of five nodes takes half an hour to start. Tests that the caller selects are not skipped.
-if [ "$mode" = tcg ] && [ "$suite" = e2e ] && [ $# -eq 0 ]; then
-  say "NOT TESTED: clusters of five nodes, drills, labs, several hosts and upgrades, because KVM does not work; make e2e-full includes them and takes hours"
-  filter+=(--skip cluster:: --skip down:: --skip hosts:: --skip image_kernel:: --skip upgrade::)
-elif [ "$suite" = e2e ] && [ $# -eq 0 ]; then
-  # image_kernel:: covers what the tests with KVM do not.
-  filter+=(--skip without_kvm::)
+if [ "$mode" = tcg ]; then
+  filter+=(--skip kvm::)
+  # Most of these tests wait in cluster time.
+  [ "$suite" != full ] || deadline=${KTCW_E2E_DEADLINE:-$((deadline * 8))}
 fi
 environment=(KTCW_E2E="$suite" KTCW_E2E_MODE="$mode" KTCW_E2E_ARTEFACTS="$artefacts" XDG_STATE_HOME="$work/state")
 if [ "$mode" = kvm-test-kernel ]; then environment+=(KTCW_E2E_KERNEL="$work/vmlinux"); fi
 
 mkdir -p "$artefacts"
-# Tests `make up` and `make down`, and the libvirt client with another private libvirtd, which it kills. Both wait most of the time, so
-# they run side by side. If one fails, the other tests still run. Skipped when the caller selects tests.
+# Tests the libvirt client with another private libvirtd, which it kills, and then `make up` with the tests on its cluster. If one fails,
+# the other tests still run. Skipped when the caller selects tests.
 failed=
-case $suite:$# in e2e:0 | full:0)
-  began=$SECONDS
-  stock=$(find "$cache/images" -maxdepth 2 -name vmlinuz -print -quit)
-  kernels=("KTCW_TEST_KERNEL_TCG=$stock")
-  up_flags="--accel ${mode%-test-kernel} --no-golden"
-  if [ "$mode" = kvm-test-kernel ]; then
-    kernels+=("KTCW_TEST_KERNEL=$work/vmlinux")
-    up_flags+=" --kernel $work/vmlinux --kernel-args '$test_kernel_args'"
-  fi
-  env "${kernels[@]}" timeout --kill-after=30 600 \
-    cargo test "${cargo_flags[@]}" --offline --test libvirt_real -- --ignored --nocapture </dev/null >"$work/libvirt_real.log" 2>&1 8>&- &
+part() {
+  local name=$1 began=$SECONDS
+  shift
+  timeout --kill-after=150 "$@" </dev/null 8>&- &
   tests=$!
-  KTCW_PROGRAM=$program timeout --kill-after=60 1200 "$root/setup/front-door.sh" "$work/door" "$up_flags" </dev/null 8>&- ||
-    failed+=" setup/front-door.sh"
-  wait "$tests" || failed+=" tests/libvirt_real.rs"
+  wait "$tests" || failed+=" $name"
   tests=
-  cat "$work/libvirt_real.log"
-  echo "$((SECONDS - began)) setup/front-door.sh and tests/libvirt_real.rs" >>"$work/times"
+  echo "$((SECONDS - began)) $name" >>"$work/times"
+}
+case $suite:$# in e2e:0 | full:0)
+  kernels=("KTCW_TEST_KERNEL_TCG=$(find "$cache/images" -maxdepth 2 -name vmlinuz -print -quit)")
+  if [ "$mode" = kvm-test-kernel ]; then kernels+=("KTCW_TEST_KERNEL=$work/vmlinux"); fi
+  part tests/libvirt_real.rs 600 env "${kernels[@]}" cargo test "${cargo_flags[@]}" --offline --test libvirt_real -- --ignored --nocapture
+  # Elsewhere, `make up` must find out by itself that KVM does not work.
+  up_flags=
+  if [ "$mode" = kvm ] || [ -n "${KTCW_E2E_MODE:-}" ]; then up_flags="--accel tcg"; fi
+  part setup/front-door.sh "$deadline" env "${environment[@]}" KTCW_E2E_MODE=tcg KTCW_PROGRAM="$program" ARGS="$up_flags" \
+    "$root/setup/front-door.sh" "$work/door" cargo test "${cargo_flags[@]}" --offline --test e2e -- --nocapture --test-threads=1 emulated::
   ;;
 esac
 

@@ -1,18 +1,19 @@
 #!/usr/bin/env bash
-# Usage: setup/front-door.sh DIR [OPTIONS of `ktcw-vm up`, in one argument]
-# Tests `make up`, `make verify` and `make down` with a cluster of one node, and that `make down` leaves nothing behind.
+# Usage: setup/front-door.sh DIR COMMAND…
+# Tests `make up`, `make verify` and `make down` as the README shows them, and that `make down` leaves nothing behind.
+# Runs COMMAND while the cluster exists. The variable ARGS has further options for `make up`.
 # Uses the program KTCW_PROGRAM, new directories in DIR and a private libvirt.
 set -euo pipefail
 # shellcheck source=setup/env.sh
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 cd "$root"
 
-dir=${1:?usage: setup/front-door.sh DIR [OPTIONS]}
+dir=${1:?usage: setup/front-door.sh DIR COMMAND…}
 shift
 [ ! -e "$dir" ] || die 2 "$dir already exists"
 mkdir -p "$dir"
 export KTCW_NETNS=ktcw-door-$$ KTCW_LIBVIRT_DIR=$dir/libvirt XDG_STATE_HOME=$dir/state KUBECONFIG=$dir/kubeconfig
-unset KTCW_CLUSTER KTCW_CONNECT KTCW_STATE_DIR MAKEFLAGS
+unset KTCW_CLUSTER KTCW_CONNECT KTCW_STATE_DIR MAKEFLAGS SIZE VERSIONS
 
 private() { setup/libvirt-private.sh "$KTCW_NETNS" "$KTCW_LIBVIRT_DIR" "$@"; }
 
@@ -20,6 +21,7 @@ finish() {
   local status=$?
   trap - EXIT
   if [ -e "/run/netns/$KTCW_NETNS" ]; then
+    [ -z "${KTCW_E2E_ARTEFACTS:-}" ] || timeout 120 bin/ktcw-vm support bundle "$KTCW_E2E_ARTEFACTS/front-door.tar.gz" || true
     timeout 120 bin/ktcw-vm down --yes || true
     private stop || say "the private libvirt of $KTCW_NETNS did not stop"
   fi
@@ -32,10 +34,11 @@ trap finish EXIT
 if [ -d /run/systemd/system ] || setup/libvirt.sh where >/dev/null 2>&1; then private start; fi
 
 # Invalid settings must be rejected before the image build, which would create its cache directory.
-if KTCW_CACHE_DIR=$dir/no-image make up SIZE="--etcd 2" ARGS="$*"; then die 1 "make up accepted an even number of etcd members"; fi
+if KTCW_CACHE_DIR=$dir/no-image make up SIZE="--etcd 2"; then die 1 "make up accepted an even number of etcd members"; fi
 [ ! -e "$dir/no-image" ] || die 1 "make up started an image build despite invalid settings"
 
-make up SIZE="--etcd 1 --workers 0" ARGS="$*"
+make up
+unset ARGS
 [ -e "/run/netns/$KTCW_NETNS" ] || die 1 "make up did not use the private libvirt"
 make verify
 # The same environment as `make shell`.
@@ -51,6 +54,7 @@ eval "$(grep -o 'curl --cacert .*' "$dir/proxy.log") --silent --show-error --max
 kill "$proxy"
 wait "$proxy" || true
 grep -q '"code": 403' "$dir/proxy.answer" || die 1 "unexpected answer from the proxy: $(cat "$dir/proxy.answer")"
+setup/libvirt.sh exec "$@"
 make down
 [ ! -e "/run/netns/$KTCW_NETNS" ] || die 1 "make down left namespace $KTCW_NETNS"
 [ ! -e "$KTCW_LIBVIRT_DIR" ] || die 1 "make down left $(find "$KTCW_LIBVIRT_DIR" | head -n 5 | paste -sd ' ')"

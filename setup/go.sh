@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Usage: setup/go.sh vet|fmt
+# Usage: setup/go.sh vet|test|fmt
 # Checks the Go programs in images/ and tests/conformance/.
 set -euo pipefail
 # shellcheck source=setup/env.sh
@@ -18,9 +18,13 @@ case ${1:-} in
     done
     go -C "$root/tests/conformance" test -trimpath .
     ;;
+  test)
+    use_image_go_settings
+    go -C "$root/images/clock" test -trimpath .
+    ;;
   fmt)
     unformatted=$(gofmt -l "$root/images" "$root/tests/conformance")
     [ -z "$unformatted" ] || die 1 "run gofmt -w on: $unformatted"
     ;;
-  *) die 2 "usage: setup/go.sh vet|fmt" ;;
+  *) die 2 "usage: setup/go.sh vet|test|fmt" ;;
 esac

@@ -21,6 +21,7 @@ run   cmd:libvirtd,virtqemud                libvirt-daemon-system
 run   driver:qemu                           libvirt-daemon-driver-qemu
 run   driver:network                        libvirt-daemon-system
 run   driver:storage                        libvirt-daemon-system
+run   lib:faketime/libfaketimeMT.so.1       libfaketime
 run   cmd:virtlogd                          libvirt-daemon-system
 run   cmd:virsh                             libvirt-clients
 run   cmd:dnsmasq                           dnsmasq-base
@@ -69,6 +70,7 @@ present() {
     pc:*) command -v pkg-config >/dev/null && pkg-config --exists "$what" ;;
     include:*) compgen -G "/usr/include/$what" >/dev/null || compgen -G "/usr/local/include/$what" >/dev/null ||
       compgen -G "/usr/include/*-linux-gnu*/$what" >/dev/null ;;
+    lib:*) compgen -G "/usr/lib*/$what" >/dev/null || compgen -G "/usr/lib/*-linux-gnu*/$what" >/dev/null ;;
     driver:*) compgen -G "/usr/lib*/libvirt/connection-driver/libvirt_driver_$what.so" >/dev/null ||
       compgen -G "/usr/lib/*-linux-gnu*/libvirt/connection-driver/libvirt_driver_$what.so" >/dev/null ;;
     # Only the system's Python finds packaged modules, and it may not be the first on the PATH.

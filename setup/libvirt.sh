@@ -75,7 +75,7 @@ join_kvm() {
   if [ -z "$group" ] || is_member "$group"; then return; fi
   say "adding $(id -un) to group $group, which has access to $kvm"
   (as_root usermod --append --groups "$group" "$(id -un)") ||
-    say "that failed. VMs will run 10-15 times slower, without KVM, until root runs: usermod --append --groups $group $(id -un)"
+    say "that failed. VMs will run several times slower, without KVM, until root runs: usermod --append --groups $group $(id -un)"
 }
 
 start_system() {

@@ -23,8 +23,9 @@ if [ ! -x "$binary" ]; then
   fresh=$dir.$$
   trap 'rm -rf -- "$fresh"' EXIT
   case $name in
-    # Build in / so that this project's settings do not apply.
-    cargo-deny | mdbook) (cd / && CARGO_TARGET_DIR="$fresh/target" cargo install --quiet --locked --version "$version" --root "$fresh" "$name") >&2 ;;
+    # Build in / so that this project's settings do not apply. Optimising takes far longer than these tools run.
+    cargo-deny | mdbook) (cd / && CARGO_TARGET_DIR="$fresh/target" CARGO_PROFILE_DEV_DEBUG=0 \
+      cargo install --debug --quiet --locked --version "$version" --root "$fresh" "$name") >&2 ;;
     govulncheck) (cd / && GOFLAGS='' GOBIN="$fresh/bin" go install "golang.org/x/vuln/cmd/$name@v$version") >&2 ;;
   esac
   rm -rf -- "$fresh/target" "$dir"

@@ -1,7 +1,8 @@
 //! Shows progress events: as progress bars on a terminal, otherwise as log lines or JSON lines.
 
-use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
+use indicatif::{MultiProgress, ProgressBar, ProgressState, ProgressStyle};
 use ktcw_model::event::{Event, Stage, Verdict};
+use ktcw_model::host_time;
 use ktcw_model::spec::NodeName;
 use ktcw_model::timings::Timings;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,16 +35,24 @@ impl Mode {
 /// Shows events until the channel closes. Returns how long each step took.
 pub fn show(mode: Mode, mut events: UnboundedReceiver<Event>) -> JoinHandle<Timings> {
     tokio::spawn(async move {
-        let begin = Instant::now();
+        let begin = host_time::now();
         let mut timings = Timings::default();
         let mut bars = (mode == Mode::Bars).then(Bars::new);
+        let mut expected_end = None;
         while let Some(event) = events.recv().await {
             timings.record(&event, begin.elapsed());
+            if let Event::Estimate { remaining } = event {
+                expected_end = Some(begin.elapsed() + remaining);
+            }
             match (mode, &mut bars) {
                 (Mode::Json, _) => write_line(&mut std::io::stdout(), &json(&event, begin.elapsed())),
+                _ if is_detail(&event) && !tracing::enabled!(tracing::Level::DEBUG) => {}
                 (Mode::Bars, Some(bars)) => bars.take(&event),
                 (Mode::Lines, _) => {
-                    if let Some(line) = line(&event) {
+                    if let Some(mut line) = line(&event) {
+                        if let (Event::StageStarted { .. }, Some(end)) = (&event, expected_end) {
+                            line.push_str(&format!(" ({})", time_left(end.saturating_sub(begin.elapsed()))));
+                        }
                         write_line(&mut std::io::stderr(), &format!("{:>7.1}s  {line}", begin.elapsed().as_secs_f64()));
                     }
                 }
@@ -57,6 +66,18 @@ pub fn show(mode: Mode, mut events: UnboundedReceiver<Event>) -> JoinHandle<Timi
     })
 }
 
+/// Whether only `-v` shows an event. Checks fail while a cluster starts; the command prints their final results.
+fn is_detail(event: &Event) -> bool {
+    matches!(event, Event::StepDetail { .. } | Event::Checked { .. })
+}
+
+fn time_left(remaining: Duration) -> String {
+    match remaining.as_secs().div_ceil(60) {
+        0 => "taking longer than estimated".to_owned(),
+        minutes => format!("about {minutes} min left"),
+    }
+}
+
 /// Ignores write errors: a closed pipe must not stop the operation.
 fn write_line(to: &mut dyn Write, text: &str) {
     let _ = writeln!(to, "{text}");
@@ -67,7 +88,7 @@ fn write_line(to: &mut dyn Write, text: &str) {
 fn json(event: &Event, at: Duration) -> String {
     let mut value = serde_json::to_value(event).unwrap_or_default();
     if let Some(object) = value.as_object_mut() {
-        for field in ["elapsed"] {
+        for field in ["elapsed", "remaining"] {
             if let Some(elapsed) = object.remove(field) {
                 let seconds = elapsed.get("secs").and_then(serde_json::Value::as_u64).unwrap_or(0);
                 let nanos = elapsed.get("nanos").and_then(serde_json::Value::as_u64).unwrap_or(0);
@@ -89,8 +110,10 @@ fn line(event: &Event) -> Option<String> {
             let changed = if *changed { "" } else { ", nothing changed" };
             format!("── {stage}: {:.1} s{changed}", elapsed.as_secs_f64())
         }
-        Event::StepStarted { .. } => return None,
-        Event::StepStatus { node, status, .. } => format!("{:<14} … {status}", name(node)),
+        Event::StepStarted { .. } | Event::Estimate { .. } => return None,
+        Event::StepStatus { node, status, .. } | Event::StepDetail { node, detail: status, .. } => {
+            format!("{:<14} … {status}", name(node))
+        }
         Event::StepFinished { node, step, elapsed, changed: true, .. } => {
             format!("{:<14} ✓ {step} ({:.1} s)", name(node), elapsed.as_secs_f64())
         }
@@ -105,6 +128,7 @@ fn line(event: &Event) -> Option<String> {
 }
 
 const BUSY: &str = "{spinner:.cyan} {prefix:<14} {elapsed:>5} {wide_msg}";
+const TOTAL: &str = "  {elapsed_precise} elapsed, {left}";
 const IDLE: &str = "  {prefix:<14}       {wide_msg}";
 
 fn style(template: &str) -> ProgressStyle {
@@ -119,11 +143,13 @@ struct Bars {
     all: MultiProgress,
     bars: BTreeMap<Option<NodeName>, (ProgressBar, Running)>,
     stages: BTreeSet<Stage>,
+    /// The last line, with the elapsed time and the estimate.
+    total: ProgressBar,
 }
 
 impl Bars {
     fn new() -> Bars {
-        Bars { all: MultiProgress::new(), bars: BTreeMap::new(), stages: BTreeSet::new() }
+        Bars { all: MultiProgress::new(), bars: BTreeMap::new(), stages: BTreeSet::new(), total: ProgressBar::hidden() }
     }
 
     /// Bars are sorted by node, after the one of the cluster.
@@ -150,12 +176,12 @@ impl Bars {
             }
             Event::StepStarted { node, what, step, .. } => {
                 let (bar, running) = self.bar(node);
-                running.push((step.clone(), Instant::now()));
+                running.push((step.clone(), host_time::now()));
                 bar.set_style(style(BUSY));
                 bar.reset_elapsed();
                 bar.set_message(what.clone());
             }
-            Event::StepStatus { node, status, step, .. } => {
+            Event::StepStatus { node, status, step, .. } | Event::StepDetail { node, detail: status, step } => {
                 self.bar(node).0.set_message(format!("{step}: {status}"));
             }
             Event::StepFinished { node, step, .. } => {
@@ -179,6 +205,14 @@ impl Bars {
                     let _ = self.all.println(text);
                 }
             }
+            &Event::Estimate { remaining } => {
+                let left = move |state: &ProgressState, out: &mut dyn std::fmt::Write| {
+                    let _ = out.write_str(&time_left(remaining.saturating_sub(state.elapsed())));
+                };
+                self.total.finish_and_clear();
+                self.total = self.all.add(ProgressBar::new_spinner().with_style(style(TOTAL).with_key("left", left)));
+                self.total.enable_steady_tick(Duration::from_secs(1));
+            }
             Event::Note { text } => {
                 let _ = self.all.println(text);
             }
@@ -186,6 +220,7 @@ impl Bars {
     }
 
     fn finish(self) {
+        self.total.finish_and_clear();
         for (bar, _) in self.bars.values() {
             bar.finish_and_clear();
         }

@@ -233,6 +233,7 @@ fn add_snapshots(dir: &ClusterDir) {
         image_key,
         kernel_sha256: text("3"),
         qemu_version,
+        time_dilation: Default::default(),
         qemu_of_hosts: Default::default(),
         nodes: BTreeSet::new(),
         versions: Default::default(),
@@ -312,6 +313,7 @@ fn with_a_lab_that_is_open() {
     let lock = dir.lock("lab start").expect("the lock is free");
     let text = |text: &str| text.to_owned();
     let compatibility = Compatibility {
+        time_dilation: Default::default(),
         qemu_of_hosts: Default::default(),
         versions: Default::default(),
         plan_sha256: text("1"),

@@ -2,6 +2,7 @@
 
 use ktcw_clients::libvirt::Owner;
 use ktcw_clients::libvirt::xml::{Layout, domain_xml};
+use ktcw_model::dilation::Dilation;
 use ktcw_model::plan::user_data::preview;
 use ktcw_model::plan::{Accel, Content, CpuModel, Plan, plan, samples};
 use ktcw_model::spec::{NodeName, RawSpec, validate};
@@ -10,7 +11,11 @@ use ktcw_ops::apply::{Inventory, steps};
 use std::collections::BTreeSet;
 
 fn sample(etcd: u64, workers: u64, accel: Accel) -> Plan {
-    samples::plan("ktcw", etcd, workers, accel)
+    let mut resolved = samples::resolved(accel.clone());
+    if accel == Accel::Tcg {
+        resolved.dilation = Dilation::at_least(8.0);
+    }
+    plan(&samples::plan("ktcw", etcd, workers, accel).spec, &resolved)
 }
 
 fn kvm() -> Accel {
@@ -45,24 +50,24 @@ fn every_text_file_of_a_controller_and_a_worker() {
     }
 }
 
-/// Counts the etcd members in the `--etcd-servers` flag of an API server's unit.
 #[test]
-fn emulated_api_servers_ask_their_own_member() {
-    let etcd_server_count = |etcd, control_planes, accel| {
-        let raw = RawSpec { etcd: Some(etcd), control_planes: Some(control_planes), workers: Some(0), ..RawSpec::default() };
-        let plan = plan(&validate(&raw).expect("valid"), &samples::resolved(accel));
-        let node = &plan.nodes[0];
-        let unit =
-            node.files.iter().find(|file| file.path.ends_with("kube-apiserver.container")).expect("the unit is in the plan");
+fn api_servers_use_only_their_own_etcd_member() {
+    for node in sample(3, 0, kvm()).nodes {
+        let unit = node.files.iter().find(|file| file.path.ends_with("kube-apiserver.container")).expect("a unit");
         let Content::Text { text } = &unit.content else { panic!("a unit must be a text file") };
-        let (_, after) = text.split_once("--etcd-servers=").expect("the flag is set");
-        after.split_whitespace().next().expect("a value").split(',').count()
-    };
-    assert_eq!((etcd_server_count(3, 3, kvm()), etcd_server_count(3, 1, kvm())), (3, 3));
-    assert_eq!(
-        (etcd_server_count(3, 3, Accel::Tcg), etcd_server_count(3, 1, Accel::Tcg), etcd_server_count(1, 1, Accel::Tcg)),
-        (1, 1, 1)
-    );
+        assert!(text.contains(&format!("--etcd-servers=https://{}:2379 ", node.ip)), "{text}");
+    }
+}
+
+/// Snapshots record a digest of the stored plan, and a specification leaves out settings that had their defaults.
+#[test]
+fn a_plan_from_before_time_dilation_is_read_and_written_unchanged() {
+    let stored = serde_json::to_string(&samples::plan("ktcw", 1, 1, Accel::Tcg)).expect("JSON");
+    let stored = stored.replace(r#""probe_deadline_s":30"#, r#""probe_deadline_s":180,"staged":true"#);
+    assert!(stored.contains("staged") && !stored.contains(r#"dilation":"#) && !stored.contains(r#""settings":"#));
+    let read: Plan = serde_json::from_str(&stored).expect("a plan");
+    assert_eq!((read.resolved.dilation.factor(), read.spec.settings.addons.len()), (1, 4));
+    assert_eq!(serde_json::to_string(&read).expect("JSON"), stored);
 }
 
 #[test]

@@ -52,6 +52,7 @@ fn lab(name: &str, accel: Accel) -> Lab {
             uuid: identity::uuid(&cluster, "controller-0"),
             memory_mib: 1024,
             cpus: 1,
+            dilation: Default::default(),
             translations_mib: (accel == Accel::Tcg).then_some(320),
             accel,
             cmdline: "root=/dev/vda rw console=ttyS0 net.ifnames=0 quiet".into(),

@@ -155,6 +155,7 @@ fn full_vm_lifecycle_on_a_real_libvirt() {
         uuid: identity::uuid(&cluster, "controller-0"),
         memory_mib: 512,
         cpus: 1,
+        dilation: Default::default(),
         translations_mib: (accel == Accel::Tcg).then_some(320),
         accel,
         cmdline: "console=ttyS0 quiet".into(),

@@ -190,7 +190,7 @@ async fn a_shell_opens_and_reports_the_time_when_sessions_are_exhausted() {
     guests.run(&node(), ignores_sigterm).await.expect_err("a timeout");
     let mut shell = guests.shell(&node(), Duration::from_secs(30)).await.expect("a shell");
     let seen = clock::read_from_shell(&mut shell, &jiff::Timestamp::now).await.expect("a time").expect("a time");
-    assert!(seen.ahead_s.abs() <= seen.uncertain_s + clock::TOLERANCE_S, "{seen:?}");
+    assert!(seen.ahead_s.abs() <= seen.uncertain_s + clock::tolerance_s(), "{seen:?}");
 }
 
 #[tokio::test]

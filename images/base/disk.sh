@@ -29,7 +29,7 @@ say "copying the overlay"
   install -m "$mode" "$here/overlay/$file" "$root/$file"
 done
 sed -i "s|@PAUSE_IMAGE@|$PAUSE_IMAGE|" "$root/etc/containerd/config.toml"
-for program in containerd containerd-shim-runc-v2 ctr; do
+for program in containerd containerd-shim-runc-v2 ctr ktcw-clock; do
   install -m 0755 "$out/bin/$program" "$root/usr/local/bin/$program"
 done
 

@@ -3,13 +3,13 @@
 use super::args::{ForkArgs, Format, Global, RunArgs};
 use super::{exit, render};
 use ktcw_model::event::Verdict;
+use ktcw_model::host_time;
 use ktcw_ops::OpError;
 use ktcw_ops::fork::create::{self, Forked, Options};
 use ktcw_ops::fork::run::RunRequest;
 use ktcw_ops::snapshot::lookup::millis;
 use serde_json::json;
 use std::os::unix::process::ExitStatusExt as _;
-use std::time::Instant;
 
 pub async fn fork(global: &Global, args: &ForkArgs) -> Result<u8, OpError> {
     let (env, snapshot) = (global.env()?, &args.name);
@@ -25,7 +25,7 @@ pub async fn fork(global: &Global, args: &ForkArgs) -> Result<u8, OpError> {
         .for_each(|name| render::status(&format!("keeping the existing fork {name}; to check it: ktcw-vm verify -c {name}")));
     let options = Options { boot: args.boot, verify: !args.no_verify, pause: args.paused, share_memory: !args.no_ksm };
     for (done, name) in names.iter().enumerate() {
-        let began = Instant::now();
+        let began = host_time::now();
         let Forked { from_memory, report } = create::fork(&env, snapshot, name, options).await.map_err(|error| match done {
             0 => error,
             _ => error.left(format!("The forks before {name} are complete. The same command creates the others.")),

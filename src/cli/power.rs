@@ -3,16 +3,16 @@
 use super::args::{Format, Global, Pause, Resume, Stop};
 use super::{exit, render};
 use ktcw_model::event::Verdict;
+use ktcw_model::host_time;
 use ktcw_model::plural::counted;
 use ktcw_ops::power::clocks::{clocks_lines, micros};
 use ktcw_ops::power::{Shift, StopMethod, Stopped};
 use ktcw_ops::snapshot::post_resume::clock_sync_hint;
 use ktcw_ops::{OpError, pause as ops, stop as stopping};
 use serde_json::json;
-use std::time::Instant;
 
 pub async fn stop(global: &Global, args: &Stop) -> Result<u8, OpError> {
-    let (begin, env) = (Instant::now(), global.env()?);
+    let (begin, env) = (host_time::now(), global.env()?);
     let stopped = stopping::stop(&env, args.node.as_ref(), args.force).await?;
     match global.format {
         Format::Json => {

@@ -86,7 +86,7 @@ mod tests {
             return;
         }
         nix::sys::signal::kill(nix::unistd::Pid::this(), nix::sys::signal::Signal::SIGHUP).expect("sent");
-        let received = tokio::time::timeout(std::time::Duration::from_secs(10), receiver.wait_for(|yes| *yes)).await;
+        let received = ktcw_model::host_time::timeout(std::time::Duration::from_secs(10), receiver.wait_for(|yes| *yes)).await;
         assert!(received.expect("received in time").is_ok());
     }
 }

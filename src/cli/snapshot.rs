@@ -5,6 +5,7 @@ mod list;
 use super::args::{Format, Global, SnapshotCommand, SnapshotSave};
 use super::{backup, exit, fork, render};
 use ktcw_model::event::Verdict;
+use ktcw_model::host_time;
 use ktcw_ops::power::clocks::micros;
 use ktcw_ops::snapshot::etcd::{self, EtcdSnapshot};
 use ktcw_ops::snapshot::lookup::millis;
@@ -15,7 +16,6 @@ use ktcw_ops::snapshot::saved::delete;
 use ktcw_ops::snapshot::saved::of_etcd;
 use ktcw_ops::{Env, OpError};
 use serde_json::json;
-use std::time::Instant;
 
 pub async fn run(global: &Global, command: &SnapshotCommand) -> Result<u8, OpError> {
     let env = global.env()?;
@@ -84,7 +84,7 @@ pub fn print_restored(global: &Global, env: &Env, restored: &Restored) {
 }
 
 async fn save_etcd(global: &Global, env: &Env, args: &SnapshotSave) -> Result<u8, OpError> {
-    let (begin, cluster) = (Instant::now(), &env.cluster);
+    let (begin, cluster) = (host_time::now(), &env.cluster);
     let record = etcd::save(env, &args.name, args.note.as_ref()).await?;
     render::print_line(&match global.format {
         Format::Json => json!({ "cluster": cluster, "etcd_snapshot": record }).to_string(),
@@ -100,7 +100,7 @@ async fn save_etcd(global: &Global, env: &Env, args: &SnapshotSave) -> Result<u8
 }
 
 async fn restore_etcd(global: &Global, env: &Env, snapshot: &EtcdSnapshot, verify: bool) -> Result<u8, OpError> {
-    let (begin, cluster) = (Instant::now(), &env.cluster);
+    let (begin, cluster) = (host_time::now(), &env.cluster);
     let report = etcd::restore(env, snapshot, verify).await?;
     match global.format {
         Format::Json => {

@@ -28,6 +28,9 @@ pub fn spec_of(global: &Global, args: &SpecArgs) -> Result<RequestedSpec, OpErro
     if let Ok(name) = ClusterName::parse(raw.cluster.as_deref().unwrap_or("ktcw"))
         && let Some(dir) = existing(&global.env_of(name)?)?
     {
+        // Naming the factor that `up` has chosen is not a change, which would invalidate the snapshots.
+        let chosen = || Some(u64::from(dir.load_plan().ok()??.resolved.dilation.factor()));
+        raw.time_dilation.take_if(|wanted| Some(*wanted) == chosen());
         raw = raw.or(RawSpec::from(dir.spec()));
         cluster = Some(dir);
     }

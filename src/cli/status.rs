@@ -73,6 +73,10 @@ fn text(status: &Status) -> String {
             format!("versions: the change to {target} is not finished\n  {}\n", unfinished_upgrade_hint(&status.cluster))
         }
     });
+    if !status.time_dilation.is_none() {
+        let factor = status.time_dilation;
+        out.push_str(&format!("time dilation: {factor} (the VMs are emulated; one second in the cluster takes {factor} s)\n"));
+    }
     for (lease, holder) in &status.leases {
         out.push_str(&format!("{lease}: {}\n", holder_name(holder.as_deref(), "no answer")));
     }
@@ -126,6 +130,7 @@ mod tests {
             addons: [("metrics".to_owned(), Some(false)), ("storage".to_owned(), Some(true))].into(),
             detour: None,
             versions: ktcw_image::release::defaults(),
+            time_dilation: 8.try_into().expect("a factor"),
             upgrading_to: None,
             interrupted_stops: vec![NodeName::worker(0)],
             unreachable_hosts: Default::default(),

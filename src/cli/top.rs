@@ -5,6 +5,7 @@ use super::{exit, render, signals};
 use crate::top::screen::{Input, Screen};
 use crate::top::{frame, full_height, plain};
 use jiff::Timestamp;
+use ktcw_model::host_time;
 use ktcw_ops::OpError;
 use ktcw_ops::top::{Poller, State, watch};
 use std::io::IsTerminal;
@@ -46,7 +47,7 @@ pub async fn run(global: &Global, args: &Top) -> Result<u8, OpError> {
 async fn run_live(poller: &Poller) -> Result<u8, OpError> {
     let mut stop = signals::interrupted();
     let mut screen = Screen::open().map_err(OpError::failed)?;
-    let mut tick = tokio::time::interval(Duration::from_secs(1));
+    let mut tick = host_time::interval(Duration::from_secs(1));
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut last = poller.state();
     loop {

@@ -4,6 +4,7 @@
 use super::args::{Format, Global, Tour};
 use super::columns::paragraph;
 use super::{exit, render};
+use ktcw_model::cluster_time;
 use ktcw_ops::tour::{Guide, Step, TourProgress, begin, kept, steps};
 use ktcw_ops::{OpError, Reason};
 use std::ffi::OsString;
@@ -110,8 +111,9 @@ fn ask() -> Result<Answer, OpError> {
 
 /// Runs a command and prints its output as it arrives. Returns what was wrong, if anything.
 async fn run_command(command: &str, step: &Step, environment: &[(OsString, OsString)]) -> Result<Option<String>, OpError> {
+    let seconds = cluster_time::to_host(Duration::from_secs(step.seconds.into())).as_secs();
     let mut child = tokio::process::Command::new("timeout")
-        .args(["-k", "2", &step.seconds.to_string(), "bash", "-c", command])
+        .args(["-k", "2", &seconds.to_string(), "bash", "-c", command])
         .envs(environment.iter().map(|(name, value)| (name, value)))
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -129,16 +131,16 @@ async fn run_command(command: &str, step: &Step, environment: &[(OsString, OsStr
         }
     };
     let within = Duration::from_secs(u64::from(step.seconds) + 10);
-    let late = tokio::time::timeout(within, reading).await.is_err();
-    let ended = tokio::time::timeout(Duration::from_secs(10), child.wait()).await;
+    let late = cluster_time::timeout(within, reading).await.is_err();
+    let ended = cluster_time::timeout(Duration::from_secs(10), child.wait()).await;
     let code = ended.ok().and_then(Result::ok).and_then(|status| status.code());
     let shown = String::from_utf8_lossy(&output);
     if !shown.is_empty() && !shown.ends_with('\n') {
         render::print_line("");
     }
     Ok(match code {
-        _ if late => Some(format!("the command did not finish within {} s", step.seconds)),
-        Some(124) => Some(format!("the command did not finish within {} s", step.seconds)),
+        _ if late => Some(format!("the command did not finish within {seconds} s")),
+        Some(124) => Some(format!("the command did not finish within {seconds} s")),
         Some(0) if shown.contains(&step.shows) => None,
         Some(0) => Some(format!("the output does not contain {:?}", step.shows)),
         Some(code) => Some(format!("the command failed with exit code {code}")),

@@ -5,6 +5,7 @@ use super::spec::{RequestedSpec, spec_of};
 use super::{down, exit, render};
 use crate::progress;
 use ktcw_model::event::{Events, Verdict};
+use ktcw_model::host_time;
 use ktcw_model::plural::counted;
 use ktcw_model::spec::ClusterName;
 use ktcw_ops::hosts::state_copy;
@@ -14,7 +15,6 @@ use ktcw_ops::preconditions::Command;
 use ktcw_ops::up::UpRequest;
 use ktcw_ops::up::create_or_update;
 use ktcw_ops::{OpError, start};
-use std::time::Instant;
 
 pub async fn run(global: &Global, up: &Up) -> Result<u8, OpError> {
     let RequestedSpec { spec, existing, files } = spec_of(global, &up.spec)?;
@@ -61,7 +61,7 @@ pub async fn shown<F: Future<Output = Result<Outcome, OpError>>>(
     timings: bool,
     work: impl FnOnce(Events) -> F,
 ) -> Result<u8, OpError> {
-    let begin = Instant::now();
+    let begin = host_time::now();
     let (events, receiver) = Events::channel();
     let shown = progress::show(progress::Mode::choose(global.format == Format::Json), receiver);
     let result = work(events).await;

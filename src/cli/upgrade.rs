@@ -5,6 +5,7 @@ use super::{exit, render, snapshot};
 use ktcw_drill::judge::DrillOutcome;
 use ktcw_drill::report::{Report, text};
 use ktcw_model::event::Verdict;
+use ktcw_model::host_time;
 use ktcw_model::version::Product;
 use ktcw_ops::drill::run::RunObserver;
 use ktcw_ops::preconditions::unfinished_upgrade_hint;
@@ -14,7 +15,7 @@ use serde_json::json;
 use std::time::Instant;
 
 pub async fn run(global: &Global, args: &UpgradeArgs) -> Result<u8, OpError> {
-    let (env, begin) = (global.env()?, Instant::now());
+    let (env, begin) = (global.env()?, host_time::now());
     if args.back && !args.keep_data {
         if args.check || args.cut_power || args.stop_after.is_some() {
             return Err(OpError::usage("with --back, the options --check, --cut-power and --stop-after need --keep-data"));

@@ -327,6 +327,7 @@ impl Cluster {
             environment: Environment {
                 cluster: self.name.clone(),
                 acceleration: "processes".to_owned(),
+                time_dilation: Default::default(),
                 kubernetes: String::new(),
                 timing: Timing { boot_ms: 30_000, ..Timing::native() },
                 host_load: load(),

@@ -3,6 +3,7 @@
 //! benchmark, but only after everything has been measured.
 
 mod bare_qemu;
+mod emulation;
 mod from_memory;
 mod hosts;
 mod upgrade;
@@ -183,16 +184,24 @@ fn resident_gib() -> f64 {
     qemu_memory_gib("bench-", &["Rss:"], 5)
 }
 
+/// The process IDs of the `count` VMs whose names start with `prefix`.
+fn qemu_processes(prefix: &str, count: usize) -> Vec<u32> {
+    let all = std::fs::read_dir("/proc").expect("/proc").flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let vms: Vec<u32> = all
+        .filter(|pid| read_proc(*pid, "comm").starts_with("qemu-system"))
+        .filter(|pid| read_proc(*pid, "cmdline").contains(&format!("guest={prefix}")))
+        .collect();
+    assert_eq!(vms.len(), count, "VMs named {prefix}…");
+    vms
+}
+
+fn read_proc(pid: u32, file: &str) -> String {
+    std::fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default()
+}
+
 /// The sum of these fields of `smaps_rollup` for the `count` VMs whose names start with `prefix`.
 fn qemu_memory_gib(prefix: &str, fields: &[&str], count: usize) -> f64 {
-    let read = |process: &std::fs::DirEntry, file| std::fs::read_to_string(process.path().join(file)).unwrap_or_default();
-    let processes = std::fs::read_dir("/proc").expect("/proc").flatten();
-    let machines: Vec<String> = processes
-        .filter(|process| read(process, "comm").starts_with("qemu-system"))
-        .filter(|process| read(process, "cmdline").contains(&format!("guest={prefix}")))
-        .map(|process| read(&process, "smaps_rollup"))
-        .collect();
-    assert_eq!(machines.len(), count, "VMs named {prefix}…");
+    let machines: Vec<String> = qemu_processes(prefix, count).into_iter().map(|pid| read_proc(pid, "smaps_rollup")).collect();
     let kib = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
         [field, kib, "kB"] if fields.contains(&field) => kib.parse().expect("a number"),
         _ => 0.0,

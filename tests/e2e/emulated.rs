@@ -1,82 +1,93 @@
-//! Tests for hosts without KVM. One starts the usual cluster with staggered controllers and checks that `up` and `verify` finish
-//! in time. The other runs three etcd members and one API server, at their own pace, through an election, a loss of quorum and a
-//! restore from memory. `make e2e-full` and `make bench` run them; the figures and the drill table are saved in `target/bench`.
+//! What every user without KVM gets: three controllers and two workers under time dilation, with the image's own kernel.
+//! In `make e2e`, `setup/front-door.sh` creates the cluster with `make up`. Each test starts from its golden snapshot.
 
-use crate::bench::{SIZE, back_from_memory, judged, measured_up, median, seconds};
-use crate::drill_runs::drilled;
-use crate::evidence::Remove;
-use crate::excuses::healthy;
-use crate::rig::{Rig, keep, step};
-use serde_json::{Value, json};
+use crate::cluster::{NODES, SIZE};
+use crate::drill_runs::{in_figures, passing_report};
+use crate::rig::{Rig, clocks_are_right, eventually, step, timeout_flag, virsh};
+use crate::writer::{get, put};
 use std::time::Duration;
 
-/// The time to restore from memory divided by the time of the first `up`. The goal of 1/20 is out of reach: memory is restored in
-/// seconds, but the emulated VMs must then answer SSH for their clocks and for `verify`, which is not skipped. We measured
-/// 0.17 to 0.26.
-const MAX_RESTORE_RATIO: f64 = 0.3;
+/// A web server that serves a file from its volume, and appends a line to it at each start.
+const APPLICATION: &str = r#"
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: web}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: web, labels: {app: web}}
+spec:
+  volumes: [{name: data, persistentVolumeClaim: {claimName: web}}]
+  containers:
+    - name: web
+      image: localhost/ktcw/pause:1.0
+      command: [sh, -c, "echo started >>/data/index.html; busybox sync; exec httpd -f -p 8080 -h /data"]
+      volumeMounts: [{name: data, mountPath: /data}]
+---
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}
+"#;
 
-#[test]
-fn three_and_two_without_kvm() {
-    let rig = Rig::emulated("slow");
-    let _guard = Remove(&rig);
-    // Allow an hour. The target is a tenth of that, but a slow host's time is worth knowing too.
-    let up = measured_up(&rig, Duration::from_secs(3600));
-    step(&format!("up took {:.0} s, Ready after {:.0} s", up.whole_s, up.ready_s));
-    keep("emulation-timings.json", &up.timings.to_string());
-    first_api_server_starts_alone(&up.timings);
-
-    healthy(&rig);
-    let verify: Vec<f64> = (0..3).map(|_| rig.run(&["verify"]).exits(0).took.as_secs_f64()).collect();
-    step(&format!("verify took {verify:.1?} s"));
-    let back = back_from_memory(&rig, &SIZE);
-    step(&format!("restored from its golden snapshot in {back:.0} s"));
-
-    rig.run(&["down", "--yes"]).exits(0);
-    judged(
-        "emulation",
-        json!({ "up_s": up.whole_s, "timings": up.timings, "verify_s": verify, "golden_up_s": back }),
-        &[
-            ("3 + 2 Ready under TCG", up.ready_s, 600.0, " s"),
-            ("verify of a healthy 3 + 2 under TCG", median(&verify), 15.0, " s"),
-            ("up from the golden snapshot / cold up, under TCG", back / up.whole_s, MAX_RESTORE_RATIO, ""),
-        ],
-    );
-}
-
-/// etcd cannot be measured when three API servers already use all the CPUs.
-pub const MEMBERS: [&str; 6] = ["--etcd", "3", "--control-planes", "1", "--workers", "0"];
-
-#[test]
-fn three_members_without_kvm() {
-    let rig = Rig::emulated("members");
-    let _guard = Remove(&rig);
-    let up = rig.up(&MEMBERS).exits(0).took.as_secs_f64();
-    healthy(&rig);
-    let back = back_from_memory(&rig, &MEMBERS);
-    step(&format!("up took {up:.0} s, the restore of its golden snapshot {back:.0} s: {:.1} times as fast", up / back));
-
-    let rows: Vec<String> = ["leader-kill", "quorum-loss"].iter().map(|name| drilled(&rig, name, &[])).collect();
-    rows.iter().for_each(|row| step(row));
-    keep("drills-tcg.txt", &rows.join("\n"));
-    let report: Value = rig.run(&["drill", "report", "last", "--format", "json"]).exits(0).json();
-    assert_eq!(report["record"]["environment"]["acceleration"], "tcg");
-    rig.run(&["down", "--yes"]).exits(0);
-    let figure = ("up from the golden snapshot / cold up, three members", back / up, MAX_RESTORE_RATIO, "");
-    judged("emulation-members", json!({ "up_s": up, "golden_up_s": back }), &[figure]);
-}
-
-/// The first API server starts alone, the others when it is ready: together they would starve each other.
-fn first_api_server_starts_alone(timings: &Value) {
-    let (_, ready) = span(timings, "apiserver ready controller-0");
-    for other in ["controller-1", "controller-2"] {
-        let (began, _) = span(timings, &format!("apiserver {other}"));
-        assert!(began >= ready, "{other} began at {began:.1} s, controller-0 was ready at {ready:.1} s");
+/// Restores and verifies the golden snapshot, and checks that the restore discards a later write and corrects the clocks.
+fn from_golden() -> Rig {
+    let rig = Rig::emulated("ktcw");
+    if !rig.dir().exists() {
+        rig.up_with_golden(&SIZE).exits(0);
     }
+    assert!(rig.dilation() > 1 && rig.plan()["resolved"]["kernel"].is_null());
+    put(&rig, "after-the-snapshot", "written");
+    let restored = rig.run(&["snapshot", "restore", "golden"]).exits(0);
+    step(&format!("restored and verified in {:.0} s", restored.took.as_secs_f64()));
+    assert_eq!(get(&rig, "after-the-snapshot"), "");
+    clocks_are_right(&rig, &NODES);
+    rig
 }
 
-/// A step's start and end, in seconds since the run began.
-fn span(timings: &Value, step: &str) -> (f64, f64) {
-    let row = timings.as_array().expect("rows").iter().find(|row| row["step"] == step);
-    let row = row.unwrap_or_else(|| panic!("{step} is not in {timings}"));
-    (seconds(&row["began"]), seconds(&row["began"]) + seconds(&row["took"]))
+#[test]
+fn a_killed_leader_is_replaced_in_cluster_time() {
+    let rig = from_golden();
+    assert_eq!(rig.status()["time_dilation"], rig.dilation());
+    let report = passing_report(&rig, "leader-kill", &[]);
+    let figures = &report["judgement"]["figures"];
+    step(&in_figures("leader-kill", figures));
+    assert_eq!(report["record"]["environment"]["time_dilation"], rig.dilation());
+    // The election timeout is one second, so this fails if the VMs' clocks are faster than the report assumes.
+    let election_us = figures["time_to_new_leader_us"].as_u64().expect("an election");
+    assert!(election_us > 500_000, "{figures}");
+}
+
+#[test]
+fn a_pod_behind_a_service_keeps_its_volume_after_a_power_cut() {
+    let rig = from_golden();
+    let kubectl = |words: &[&str]| rig.run(&[&["kubectl"], words].concat()).exits(0).out;
+    let manifest = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&manifest, APPLICATION).expect("written");
+    kubectl(&["create", "--validate=false", "-f", &manifest.path().to_string_lossy()]);
+    kubectl(&["wait", "--for=condition=Ready", "pod/web", &timeout_flag(90)]);
+    let server = kubectl(&["get", "pod/web", "-o", "jsonpath={.spec.nodeName}"]);
+    let client = if server == "worker-0" { "worker-1" } else { "worker-0" };
+    let address = kubectl(&["get", "service/web", "-o", "jsonpath={.spec.clusterIP}"]);
+    let starts =
+        || rig.run(&["ssh", client, "--", &format!("curl --silent --max-time 2 {address}")]).out.matches("started").count();
+    eventually("the Service answers", Duration::from_secs(30), || starts() == 1);
+
+    step(&format!("{server} loses power"));
+    virsh(&["destroy", &format!("ktcw-{server}")]).exits(0);
+    assert_eq!(starts(), 0);
+    rig.run(&["start"]).exits(0);
+    eventually("the volume has both starts", Duration::from_secs(90), || starts() == 2);
+
+    step(&format!("{client} reboots, and corrects its clock without the host"));
+    let boot_id = || rig.run(&["ssh", client, "--", "cat /proc/sys/kernel/random/boot_id"]);
+    let before = boot_id().exits(0).out;
+    virsh(&["reset", &format!("ktcw-{client}")]).exits(0);
+    eventually("it has rebooted", Duration::from_secs(90), || {
+        let now = boot_id();
+        now.code == 0 && now.out != before
+    });
+    clocks_are_right(&rig, &NODES);
+    assert_eq!(rig.on(client, "swapon --show=name --noheadings"), "/dev/zram0");
 }

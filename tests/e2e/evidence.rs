@@ -1,6 +1,6 @@
 //! What a failed test leaves behind: the findings of `verify`, a support bundle, and whether `setup/e2e.sh` may repeat the test.
 
-use crate::excuses::count_crashes;
+use crate::kernel_crashes::count_crashes;
 use crate::rig::{FAILED_AS_IN_AN_OUTAGE, Rig, artefacts, command, mode, step};
 use std::io::Write as _;
 use std::sync::atomic::Ordering;

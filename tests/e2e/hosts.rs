@@ -1,8 +1,8 @@
 //! One cluster on three simulated hosts, from `host add` to `down`, and the obstacles that `up` finds on hosts.
 
-use crate::drill_runs::{in_figures, report_of_try};
+use crate::drill_runs::{in_figures, passing_report};
 use crate::evidence::Remove;
-use crate::excuses::healthy;
+use crate::kernel_crashes::healthy;
 use crate::lan::{Lan, THREE, full_size_packets_pass, host_command, placement};
 use crate::rig::{JSON, Rig, command, keep, step};
 use crate::writer::{all_kept, written_every};
@@ -75,14 +75,14 @@ fn a_power_cut_costs_no_more_than_that_of_the_leader(lan: &Lan, rig: &Rig) {
             .collect::<Vec<_>>()
     };
     let row = |name, report: &Value| in_figures(name, &report["judgement"]["figures"]) + "\n";
-    let vm = report_of_try(rig, "leader-power-off", &[]);
+    let vm = passing_report(rig, "leader-power-off", &[]);
     let mut table = row("leader-power-off", &vm);
     // Each member waits for a random time between one and two election timeouts, so equal faults differ by up to one. A split vote
     // costs a second election, so the drill gets a second run.
     let election = Duration::from_millis(rig.plan()["timers"]["etcd_election_ms"].as_u64().expect("a timeout"));
     let is_as_fast = (0..2).any(|_| {
         let before = libvirts();
-        let host = report_of_try(rig, "host-power-off", &["--for-real", "--yes"]);
+        let host = passing_report(rig, "host-power-off", &["--for-real", "--yes"]);
         assert!(libvirts() != before, "no host has rebooted");
         assert_eq!(host["judgement"]["figures"]["lost_acknowledged_writes"], 0);
         table += &row("host-power-off", &host);

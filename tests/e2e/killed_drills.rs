@@ -2,7 +2,7 @@
 //! repaired and must leave no trace. `make e2e` runs one case, `make e2e-full` all of them. `tests/drills_native` covers the
 //! faults that need only processes, a hundred times faster.
 
-use crate::excuses::healthy;
+use crate::kernel_crashes::healthy;
 use crate::rig::{Rig, step};
 use crate::running_drill::{RunningDrill, residue};
 use ktcw_drill::model::catalogue::built_in;

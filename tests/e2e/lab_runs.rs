@@ -1,6 +1,6 @@
 //! Solves a lab as a user would: starts it, checks it, runs the commands of its solution, checks it again, resets it.
 
-use crate::excuses::healthy;
+use crate::kernel_crashes::healthy;
 use crate::rig::{Ran, Rig, command, eventually, step};
 use ktcw_ops::Reason;
 use serde_json::Value;

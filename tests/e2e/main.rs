@@ -1,13 +1,10 @@
 //! The VM suite: the real program and real machines. `setup/e2e.sh` starts it in a network namespace with a libvirt of its own,
 //! and selects tests by the names of their modules:
 //!
-//! - `smoke`: one machine, in `make test`.
-//! - `cluster`: one test per case on a shared cluster, in `make e2e`; `down` removes it, `bad_input` needs none.
-//! - `hosts`: a cluster on three simulated hosts, in `make e2e`.
-//! - `image_kernel`: one emulated machine, in `make e2e`. `without_kvm` goes further, and runs only if KVM does not work.
-//! - `upgrade`: a cluster with older versions, in `make e2e`.
-//! - `full` and `cluster::full`: long runs and other clusters, only in `make e2e-full`, which runs everything else too.
-//! - `bench` and `emulated`: `make bench`; `soak`: `make soak`.
+//! - `emulated`: the cluster that `make up` creates without KVM. `kvm`: one VM with KVM. `bad_input` needs no VM. All are in `make e2e`.
+//! - `make e2e-full` adds `cluster` (cases on a shared cluster, which `down` removes), `hosts` (three simulated hosts), `upgrade` (older
+//!   versions) and `full` (long runs and other clusters).
+//! - `bench`: `make bench`; `soak`: `make soak`.
 //!
 //! All other modules are helpers.
 
@@ -26,21 +23,19 @@ mod down;
 mod drill_runs;
 mod emulated;
 mod evidence;
-mod excuses;
 mod full;
 mod hosts;
 mod identities;
 mod image_archives;
-mod image_kernel;
+mod kernel_crashes;
 mod killed_drills;
+mod kvm;
 mod lab_runs;
 mod lan;
 mod random;
 mod rig;
 mod running_drill;
 mod shop;
-mod smoke;
 mod soak;
 mod upgrade;
-mod without_kvm;
 mod writer;

@@ -6,12 +6,13 @@ use ktcw_state::journal::{self, Entry, Phase, Record};
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::ExitStatusExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 pub const JSON: [&str; 2] = ["--format", "json"];
+pub const ALL_ADDONS: &str = "--addons=storage,metrics,network-policies,load-balancer";
 
 /// Set if the test has failed because a command failed or a wait timed out, which the crash of a VM would explain. Any other failure,
 /// such as a lost write or a missing refusal, leaves it unset.
@@ -35,7 +36,7 @@ impl Ran {
     /// The run must have ended with `code`.
     #[track_caller]
     pub fn exits(self, code: i32) -> Ran {
-        // A drill also fails for a violated invariant; `excuses` decides about drills.
+        // A drill also fails for a violated invariant; `kernel_crashes` decides about drills.
         if code == 0 && self.code != 0 && !self.what.starts_with("ktcw-vm drill ") {
             FAILED_AS_IN_AN_OUTAGE.store(true, Ordering::Relaxed);
         }
@@ -303,25 +304,19 @@ impl Rig {
         (ran.code, bad.map(|c| format!("{} {} {}", text(c, "id"), text(c, "node"), text(c, "verdict"))).collect())
     }
 
-    /// Asserts that `verify` passes in one of three runs. When five VMs share less than two cores, one of the hundred checks
-    /// occasionally times out, whereas a real fault fails every run. Prints the runs that did not pass.
+    /// Asserts that `verify` passes.
     #[track_caller]
     pub fn verifies(&self) {
-        for run in 1..=3 {
-            let (code, bad) = self.not_passing();
-            if code == 0 {
-                return;
-            }
-            step(&format!("run {run} of verify ended with {code}: {bad:?}"));
-        }
-        FAILED_AS_IN_AN_OUTAGE.store(true, Ordering::Relaxed);
-        panic!("verify of {} was not green in any of three runs", self.cluster);
+        self.run(&["verify"]).exits(0);
     }
 
     /// Directory of the cluster.
     pub fn dir(&self) -> PathBuf {
-        let state = std::env::var_os("XDG_STATE_HOME").expect("set by setup/e2e.sh");
-        PathBuf::from(state).join("ktcw-vm").join(self.cluster)
+        state_dir().join(self.cluster)
+    }
+
+    pub fn dilation(&self) -> u64 {
+        dilation_of(&self.dir()).unwrap_or(1)
     }
 
     pub fn plan(&self) -> Value {
@@ -335,14 +330,35 @@ impl Rig {
     }
 }
 
-/// Asserts that each node's clock is within a second of the host's.
+fn state_dir() -> PathBuf {
+    PathBuf::from(std::env::var_os("XDG_STATE_HOME").expect("set by setup/e2e.sh")).join("ktcw-vm")
+}
+
+fn dilation_of(cluster_dir: &Path) -> Option<u64> {
+    let stored: Value = serde_json::from_slice(&std::fs::read(cluster_dir.join("plan.json")).ok()?).ok()?;
+    stored["plan"]["resolved"]["dilation"].as_u64()
+}
+
+/// Converts cluster time, for the slowest cluster that exists.
+pub fn host_time(cluster_time: Duration) -> Duration {
+    let clusters = std::fs::read_dir(state_dir()).into_iter().flatten().flatten();
+    cluster_time * clusters.filter_map(|cluster| dilation_of(&cluster.path())).max().unwrap_or(1) as u32
+}
+
+/// kubectl's `--timeout`, for seconds of cluster time.
+pub fn timeout_flag(seconds: u64) -> String {
+    format!("--timeout={}s", host_time(Duration::from_secs(seconds)).as_secs())
+}
+
+/// Asserts that each node's clock is within a second of the host's, or within three under dilation.
 #[track_caller]
 pub fn clocks_are_right(rig: &Rig, nodes: &[&str]) {
     let now = || std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970").as_secs_f64();
+    let limit = if rig.dilation() == 1 { 1.0 } else { 3.0 };
     for node in nodes {
         let before = now();
         let there: f64 = rig.on(node, "date +%s.%N").parse().expect("a time");
-        assert!(before - 1.0 < there && there < now() + 1.0, "{node}: {there} is not within 1 s of {before}");
+        assert!(before - limit < there && there < now() + limit, "{node}: {there} is not within {limit} s of {before}");
     }
 }
 
@@ -397,7 +413,7 @@ pub fn step(text: &str) {
     eprintln!("   {text}");
 }
 
-/// Polls until the condition holds and returns how long that took. Panics on timeout.
+/// Polls until the condition holds and returns how long that took. Panics after `within`, which is cluster time.
 #[track_caller]
 pub fn eventually(what: &str, within: Duration, mut holds: impl FnMut() -> bool) -> Duration {
     let begin = Instant::now();
@@ -405,10 +421,10 @@ pub fn eventually(what: &str, within: Duration, mut holds: impl FnMut() -> bool)
         if holds() {
             return begin.elapsed();
         }
-        if begin.elapsed() >= within {
+        if begin.elapsed() >= host_time(within) {
             FAILED_AS_IN_AN_OUTAGE.store(true, Ordering::Relaxed);
             panic!("timed out after {within:?} waiting for: {what}");
         }
-        std::thread::sleep(Duration::from_millis(200));
+        std::thread::sleep(host_time(Duration::from_millis(200)));
     }
 }

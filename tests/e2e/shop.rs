@@ -1,6 +1,6 @@
 //! A client of the application in `tests/shop`: a web front end and a replicated PostgreSQL database.
 
-use crate::rig::{Rig, command, eventually, step, test_images};
+use crate::rig::{Rig, command, eventually, step, test_images, timeout_flag};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ impl Shop {
     /// Deploys the application, whose image must be loaded.
     pub fn deploy(rig: &Rig) -> Shop {
         rig.run(&["kubectl", "apply", "-f", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/shop/shop.yaml")]).exits(0);
-        rig.run(&["kubectl", "rollout", "status", "statefulset/db", "--timeout=240s"]).exits(0);
+        rig.run(&["kubectl", "rollout", "status", "statefulset/db", &timeout_flag(240)]).exits(0);
         Shop { url: rig.run(&["open", "web"]).exits(0).out.trim().to_owned(), ..Shop::default() }
     }
 

@@ -5,7 +5,7 @@
 
 use crate::drill_runs::drilled;
 use crate::evidence::Remove;
-use crate::excuses::{healthy, slow};
+use crate::kernel_crashes::healthy;
 use crate::rig::{Rig, command, keep, libvirt_names, mode, step, virsh};
 use crate::running_drill::{CONTROLLERS, residue};
 use crate::writer::{Acknowledged, lost, there, up_to_a_moment, written_every};
@@ -110,8 +110,7 @@ fn an_hour_of_everything_loses_and_leaks_nothing() {
     let before = libvirt_names();
     let rig = Rig::native("soak");
     let _guard = Remove(&rig);
-    let up = rig.up(&["--etcd", "3", "--workers", "1"]).exits(0);
-    slow(up.took, Duration::from_secs(40));
+    rig.up(&["--etcd", "3", "--workers", "1"]).exits(0);
     healthy(&rig);
     let first = Sizes::now(&rig);
 
@@ -149,8 +148,7 @@ fn perform(rig: &Rig, act: Act, model: &mut Model, draw: &mut StdRng) -> String 
     match act {
         Act::Drill => {
             let name = DRILLS.choose(draw).expect("not empty");
-            // Timings are checked only when nothing else runs; invariants are always checked.
-            model.write(rig, || step(&drilled(rig, name, &["full_membership=180 s"])));
+            model.write(rig, || step(&drilled(rig, name)));
             format!("drill {name}")
         }
         Act::Save => {

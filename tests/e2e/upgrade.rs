@@ -1,8 +1,8 @@
 //! One upgrade and the way back, on a cluster of its own. `full::upgrades` has three controllers, obstacles and interruptions.
 
 use crate::evidence::Remove;
-use crate::excuses::{Consoles, crashes_during, excuse, healthy};
-use crate::rig::{Ran, Rig, command, eventually, step};
+use crate::kernel_crashes::{Consoles, crashes_during, excuse, healthy};
+use crate::rig::{ALL_ADDONS, Ran, Rig, command, eventually, step, timeout_flag};
 use jiff::Timestamp;
 use ktcw_model::step::ClusterStep;
 use ktcw_ops::Reason;
@@ -52,9 +52,9 @@ fn a_cluster_is_upgraded_under_load_and_goes_back() {
 pub fn there_and_back(size: [&str; 4]) {
     let rig = Rig::native("upgrade");
     let _guard = Remove(&rig);
-    rig.up(&[size, OLD].concat()).exits(0);
+    rig.up(&[&size[..], &OLD, &[ALL_ADDONS]].concat()).exits(0);
     create(&rig, WEB);
-    rig.run(&["kubectl", "rollout", "status", "deployment/web", "--timeout=120s"]).exits(0);
+    rig.run(&["kubectl", "rollout", "status", "deployment/web", &timeout_flag(120)]).exits(0);
     let url = rig.run(&["open", "web"]).exits(0).out;
     let answers = || command("curl", &["--silent", "--fail", "--max-time", "10", url.trim()]).code == 0;
     eventually("the web server answers", Duration::from_secs(60), answers);

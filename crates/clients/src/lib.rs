@@ -4,6 +4,7 @@
 #![cfg_attr(test, expect(clippy::disallowed_methods, reason = "tests start processes, sleep and read the clock"))]
 
 pub mod etcd;
+pub mod faketime;
 pub mod hosts;
 pub mod ksm;
 pub mod kube;

@@ -81,4 +81,11 @@
     </console>
     <controller type='usb' model='none'/>
   </devices>
+{%- if !environment.is_empty() %}
+  <qemu:commandline xmlns:qemu='http://libvirt.org/schemas/domain/qemu/1.0'>
+{%- for (name, value) in environment %}
+    <qemu:env name='{{ name }}' value='{{ value }}'/>
+{%- endfor %}
+  </qemu:commandline>
+{%- endif %}
 </domain>

@@ -246,8 +246,7 @@ fn v1_fault_proven(record: &Record) -> Check {
 /// If ktcw-vm itself was paused for longer, its measurements are useless.
 const MAX_STALL: Duration = Duration::from_millis(500);
 
-/// Longest time that a write may take before the fault, in election timeouts. Emulated clusters need a third of one; half of one
-/// means that the cluster is not healthy.
+/// Longest time that a write may take before the fault, in election timeouts. A slower cluster is not healthy.
 pub(super) const SLOWEST_WRITE: f64 = 0.5;
 
 /// Share of the scheduled writes that must be sent. With fewer, gaps may be caused by the host instead of the cluster, and limits

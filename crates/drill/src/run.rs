@@ -23,7 +23,7 @@ mod settle;
 pub mod telemetry;
 pub mod upgrade;
 
-use crate::model::clock::{At, human, sleep};
+use crate::model::clock::{At, human};
 use crate::model::drill::{Drill, Fault};
 use crate::model::history::Restored;
 use crate::model::injector::{FaultLog, InjectError, Injector, Proof};
@@ -43,13 +43,15 @@ use crate::run::telemetry::Telemetry;
 use futures::FutureExt;
 use futures::future::join_all;
 use ktcw_clients::etcd::link::EtcdError;
+use ktcw_model::cluster_time;
+use ktcw_model::cluster_time::sleep;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 /// How long to retry a check that a fault took effect.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long after the planned repair the timers inside the targets fire: the longer of this and `DEAD_MAN_ELECTIONS` election
-/// timeouts. Emulated machines have long election timeouts and need the time for the checks before the repair.
+/// timeouts.
 const DEAD_MAN_MARGIN: Duration = Duration::from_secs(30);
 const DEAD_MAN_ELECTIONS: u32 = 30;
 
@@ -161,7 +163,9 @@ impl Phases<'_> {
         self.record.marks.injected = self.clock.now();
         self.check_claims(&script, false).await;
         self.record.marks.proven = self.clock.now();
-        self.report_stage(Stage::Hold(hold), &format!("{HOLDING} {}", human(hold)));
+        let real = self.etcd_cluster.environment.time_dilation.to_host(hold);
+        let in_cluster = if real == hold { String::new() } else { format!(" ({} of cluster time)", human(hold)) };
+        self.report_stage(Stage::Hold(real), &format!("{HOLDING} {}{in_cluster}", human(real)));
         sleep(hold).await;
         self.check_claims(&script, true).await;
         Ok(())
@@ -184,8 +188,7 @@ impl Phases<'_> {
         let link = self.etcd_cluster.link(0).ok_or("there is no member")?;
         let (revision, _) = read_prefix(&link, &self.prefix, self.etcd_cluster.ask_timeout()).await.map_err(ask)?;
         let drill = &self.record.drill;
-        let emulated = self.etcd_cluster.environment.acceleration == "tcg";
-        let interval = load::pace(Duration::from_millis(u64::from(drill.load.interval_ms)), median, emulated);
+        let interval = load::pace(Duration::from_millis(u64::from(drill.load.interval_ms)), median);
         let election = self.etcd_cluster.environment.timing.election();
         let plan = load::Plan {
             prefix: self.prefix.clone(),
@@ -225,7 +228,7 @@ impl Phases<'_> {
         let timeout = if still { Duration::from_millis(300) } else { PROOF_TIMEOUT };
         let claims: Vec<_> = script.claims.iter().filter(|claim| !claim.observed()).collect();
         let looks = claims.iter().map(|claim| async {
-            let start = tokio::time::Instant::now();
+            let start = cluster_time::Instant::now();
             loop {
                 let proof = self.injector.prove(claim).await;
                 let proof = proof.unwrap_or_else(|error| Proof { held: false, evidence: error.to_string() });

@@ -27,7 +27,7 @@ struct Lease {
 pub struct ObservedLease {
     pub via: NodeName,
     pub spec: LeaseSpec,
-    /// Seconds since the last renewal, by that node's clock.
+    /// Seconds of cluster time since the last renewal, by that node's clock.
     pub age_s: f64,
 }
 
@@ -37,10 +37,10 @@ pub fn leases<'a>(
     seen: &'a Observed,
     name: &'a str,
 ) -> impl Iterator<Item = (&'a NodeName, Result<ObservedLease, String>)> {
-    plan.control_planes().map(move |node| (&node.name, lease(seen, &node.name, name)))
+    plan.control_planes().map(move |node| (&node.name, lease(plan, seen, &node.name, name)))
 }
 
-fn lease(seen: &Observed, via: &NodeName, name: &str) -> Result<ObservedLease, String> {
+fn lease(plan: &Plan, seen: &Observed, via: &NodeName, name: &str) -> Result<ObservedLease, String> {
     let node = seen.nodes.get(via).ok_or("the node was not checked")?;
     let after_resume = seen.resumed.as_ref().and_then(|resumed| resumed.leases.as_ref()).filter(|(node, ..)| node == via);
     let (asked, replies) = match after_resume {
@@ -50,7 +50,8 @@ fn lease(seen: &Observed, via: &NodeName, name: &str) -> Result<ObservedLease, S
     let spec = spec(replies, name)?;
     // `asked` is from before the request, so the age may be too low by the duration of the request.
     let by_host_clock = asked.duration_since(spec.renew_time).as_secs_f64();
-    Ok(ObservedLease { via: via.clone(), age_s: by_host_clock + node.clock.as_ref().map_err(Clone::clone)?.ahead_s, spec })
+    let by_node_clock = by_host_clock + node.clock.as_ref().map_err(Clone::clone)?.ahead_s;
+    Ok(ObservedLease { via: via.clone(), age_s: plan.resolved.dilation.to_cluster_s(by_node_clock), spec })
 }
 
 fn spec(replies: &Replies, name: &str) -> Result<LeaseSpec, String> {

@@ -3,10 +3,10 @@
 use super::https::{Endpoint, MAX_BYTES, message};
 use futures::StreamExt as _;
 use hyper::header::{HeaderValue, SEC_WEBSOCKET_PROTOCOL};
+use ktcw_model::cluster_time::timeout;
 use serde::Deserialize;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{Error, Message};

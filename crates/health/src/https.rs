@@ -10,6 +10,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{CONTENT_TYPE, HOST, USER_AGENT};
 use hyper_util::rt::TokioIo;
 use ktcw_clients::ssh::{Guest, GuestError, Tunnel};
+use ktcw_model::cluster_time::{Instant, timeout, timeout_at};
 use ktcw_model::plan::Ca;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::secret::Secret;
@@ -24,7 +25,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 

@@ -29,6 +29,7 @@ pub use observe::{Observed, Since, observe};
 pub use report::{Check, Group, Report};
 
 use ktcw_clients::ssh::Guest;
+use ktcw_model::cluster_time;
 use ktcw_model::event::{Event, Events, Verdict};
 use ktcw_model::plan::Plan;
 
@@ -43,9 +44,13 @@ pub async fn verify(
     trust: certs::Trust<'_>,
     on: &Events,
 ) -> Report {
-    let start = tokio::time::Instant::now();
+    let start = cluster_time::Instant::now();
     let seen = observe(plan, guest, web, clock, since).await;
-    let report = Report { cluster: plan.cluster.to_string(), checks: judge(plan, &seen, trust), elapsed: start.elapsed() };
+    let report = Report {
+        cluster: plan.cluster.to_string(),
+        checks: judge(plan, &seen, trust),
+        elapsed: cluster_time::to_host(start.elapsed()),
+    };
     for check in &report.checks {
         let evidence = match check.verdict {
             Verdict::Pass => check.summary.clone(),

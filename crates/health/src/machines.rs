@@ -41,7 +41,8 @@ pub fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
         let stopped = units.clone().is_ok_and(time_daemon_stopped);
         checks.push(clock(plan, node, &node_seen.clock, stopped).into_check(Group::Machines, "clock.offset", name));
         if let Some(restored) = seen.restored {
-            let finding = probe.clone().and_then(|probe| reseeded(probe, node_seen.asked.duration_since(restored).as_secs_f64()));
+            let ago_s = plan.resolved.dilation.to_cluster_s(node_seen.asked.duration_since(restored).as_secs_f64());
+            let finding = probe.clone().and_then(|probe| reseeded(probe, ago_s));
             let finding = finding.unwrap_or_else(unknown).hint(hint(plan, "resume"));
             checks.push(finding.into_check(Group::Machines, "random.reseeded", name));
         }
@@ -152,7 +153,7 @@ fn uptime(probe: &Sections) -> Result<f64, String> {
 }
 
 /// VMs restored from the same memory image produce the same random numbers until their kernels reseed.
-/// `ago_s`: seconds since the restore.
+/// `ago_s`: seconds of cluster time since the restore.
 fn reseeded(probe: &Sections, ago_s: f64) -> Result<Finding, String> {
     let up_s = uptime(probe)?;
     let restored_s = up_s - ago_s;
@@ -307,14 +308,14 @@ pub(super) fn clock(plan: &Plan, node: &NodePlan, seen: &Result<ClockOffset, Str
         Err(why) => Finding::unknown(why.clone()),
         Ok(ClockOffset { ahead_s, uncertain_s }) => {
             let side = if *ahead_s < 0.0 { "behind" } else { "ahead of" };
-            let off = ahead_s.abs();
+            let (off, limit_s) = (ahead_s.abs(), CLOCK_LIMIT_S + plan.resolved.dilation.wall_clock_error_s());
             let what = format!("{off:.3} s {side} the host (± {uncertain_s:.3} s)");
-            if off + uncertain_s <= CLOCK_LIMIT_S {
+            if off + uncertain_s <= limit_s {
                 Finding::pass(what)
-            } else if off - uncertain_s > CLOCK_LIMIT_S {
-                Finding::fail(format!("{what}; the limit is {CLOCK_LIMIT_S} s"))
+            } else if off - uncertain_s > limit_s {
+                Finding::fail(format!("{what}; the limit is {limit_s} s"))
             } else {
-                Finding::unknown(format!("{what}: too imprecise to compare with the limit of {CLOCK_LIMIT_S} s"))
+                Finding::unknown(format!("{what}: too imprecise to compare with the limit of {limit_s} s"))
             }
         }
     };

@@ -12,6 +12,7 @@ use jiff::Timestamp;
 use ktcw_clients::ssh::clock::{self, Clock, ClockOffset};
 use ktcw_clients::ssh::systemd::Units;
 use ktcw_clients::ssh::{Guest, GuestError, Tunnel};
+use ktcw_model::cluster_time;
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
@@ -204,7 +205,7 @@ impl Run<'_> {
             shell.shutdown().await?;
             (&mut shell).take(MAX_BYTES).read_to_end(&mut output).await
         };
-        let ended = tokio::time::timeout(Deadlines::of(self.plan).script, asking).await;
+        let ended = cluster_time::timeout(Deadlines::of(self.plan).script, asking).await;
         match ended {
             Ok(Err(error)) if output.is_empty() => Err(error.to_string()),
             _ => Ok(Sections::parse(&output, self.token, output.len() as u64 == MAX_BYTES)),
@@ -251,12 +252,12 @@ impl Run<'_> {
         while all.len() < self.plan.control_planes().count() && (usable == 0 || usable < self.plan.workers().count()) {
             let next = match until {
                 None => from.recv().await,
-                Some(until) => tokio::time::timeout_at(until, from.recv()).await.ok().flatten(),
+                Some(until) => cluster_time::timeout_at(until, from.recv()).await.ok().flatten(),
             };
             let Some((node, answer)) = next else { break };
             if workers::usable(&answer) {
                 usable += 1;
-                until.get_or_insert_with(|| tokio::time::Instant::now() + grace);
+                until.get_or_insert_with(|| cluster_time::Instant::now() + grace);
             }
             all.insert(node, answer);
         }
@@ -318,8 +319,7 @@ impl Run<'_> {
             if agree || rounds.len() == ROUNDS {
                 break;
             }
-            #[expect(clippy::disallowed_methods, reason = "a pause between two measurements, not waiting for a condition")]
-            tokio::time::sleep(pause).await;
+            cluster_time::sleep(pause).await;
         }
         rounds
     }
@@ -339,7 +339,7 @@ pub(super) async fn observe_clock(
     now: Clock<'_>,
 ) -> Result<ClockOffset, String> {
     let deadline = Duration::from_secs(plan.timers.probe_deadline_s.into());
-    match tokio::time::timeout(deadline, clock::read_from_shell(shell, now)).await {
+    match cluster_time::timeout(deadline, clock::read_from_shell(shell, now)).await {
         Ok(seen) => seen.map_err(|error| format!("the SSH shell closed: {error}"))?,
         Err(_) => Err(format!("no answer from the SSH shell within {} s", deadline.as_secs())),
     }

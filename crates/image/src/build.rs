@@ -2,11 +2,12 @@
 //! container images and the disk. Each stage except the last two is cached under its own key, so that a change rebuilds only what
 //! depends on it.
 
+use ktcw_model::host_time;
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ktcw_model::version::{Product, Version};
 use serde_json::json;
@@ -55,7 +56,7 @@ pub fn build(opts: &BuildOptions, on: &mut dyn FnMut(ImageEvent)) -> Result<Imag
     let inputs = Inputs::embedded(go, opts.suite);
     let keys = inputs.keys();
     let names = step_names(&inputs);
-    let started = Instant::now();
+    let started = host_time::now();
     on(ImageEvent::Plan { key: keys.image.clone(), steps: names.clone() });
     let mut run = Run { cache: &cache, inputs: &inputs, keys: &keys, names, next: 0, force: opts.force, mirror, on };
     let stages = run.stages()?;
@@ -135,7 +136,7 @@ fn step_names(inputs: &Inputs) -> Vec<String> {
         "etcd" => versions.etcd.clone(),
         "pause" => versions.pause.clone(),
         "metallb" => versions.addons["metallb-controller"].clone(),
-        "addons" => String::new(),
+        "addons" | "clock" => String::new(),
         _ => versions.containerd.clone(),
     };
     let title = |module: &'static str| match module {
@@ -217,7 +218,7 @@ impl Run<'_> {
         self.next += 1;
         let step = self.names.get(index).cloned().unwrap_or_default();
         (self.on)(ImageEvent::Started { index, step: step.clone() });
-        let started = Instant::now();
+        let started = host_time::now();
         let (dir, cached) = work(self, &step)?;
         let elapsed = if cached { Duration::ZERO } else { started.elapsed() };
         (self.on)(ImageEvent::Finished { step, cached, bytes: cache::disk_bytes(&dir), elapsed });

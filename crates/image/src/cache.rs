@@ -8,12 +8,13 @@
 //!       logs/NAME.log      output of the tools of the last build
 //! ```
 
+use ktcw_model::host_time;
 use serde::Serialize;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nix::fcntl::{Flock, FlockArg};
 
@@ -239,7 +240,7 @@ impl Cache {
         let path = root.join("lock");
         let mut file =
             File::options().create(true).truncate(false).write(true).open(&path).map_err(ImageError::io("opening", &path))?;
-        let started = Instant::now();
+        let started = host_time::now();
         let lock = loop {
             match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
                 Ok(lock) => break lock,

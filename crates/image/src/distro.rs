@@ -49,6 +49,7 @@ const PACKAGES: &[(&str, [&str; 5])] = &[
     ("libvirtd",           ["libvirt-daemon-system",  "libvirt-daemon-kvm", "libvirt-daemon-kvm", "libvirt",                "libvirt-daemon-qemu"]),
     ("qemu-system-x86_64", ["qemu-system-x86",        "qemu-kvm",           "qemu-kvm",           "qemu-system-x86",        "qemu-x86"]),
     ("qemu-img",           ["qemu-utils",             "qemu-img",           "qemu-img",           "qemu-img",               "qemu-img"]),
+    ("libfaketime",        ["libfaketime",            "libfaketime",        "",                   "libfaketime",            ""]),
     ("dnsmasq",            ["dnsmasq-base",           "dnsmasq",            "dnsmasq",            "dnsmasq",                "dnsmasq"]),
     ("iptables",           ["iptables",               "iptables-nft",       "iptables-nft",       "iptables",               "iptables"]),
     ("ip",                 ["iproute2",               "iproute",            "iproute",            "iproute2",               "iproute2"]),

@@ -110,6 +110,7 @@ impl Inputs {
             addons::go_module("addons"),
             addons::go_module("metallb"),
             self.module_of(Product::Etcd),
+            GoModule { name: "clock", targets: vec![program("ktcw-clock")], variables: vec![] },
             GoModule { name: "pause", targets: vec![program("pause")], variables: vec![format!("main.version={PAUSE_VERSION}")] },
         ]
     }

@@ -102,6 +102,16 @@ pub enum Event {
         verdict: Verdict,
         evidence: String,
     },
+    /// Why a waiting step is not done yet. It may be an error that is normal during a boot, so only `-v` and JSON show it.
+    StepDetail {
+        step: String,
+        node: Option<NodeName>,
+        detail: String,
+    },
+    /// How much more real time the operation is expected to take.
+    Estimate {
+        remaining: Duration,
+    },
     Note {
         text: String,
     },

@@ -41,7 +41,7 @@ mod tests {
         for name in ["exact", "link"] {
             assert_eq!(read_text(&at(name), 2048).expect(name).len(), 2048);
         }
-        let begin = std::time::Instant::now();
+        let begin = crate::host_time::now();
         for (path, kind) in [
             (at("longer"), io::ErrorKind::FileTooLarge),
             (at("pipe"), io::ErrorKind::InvalidInput),

@@ -1,9 +1,10 @@
 //! Polls a condition until it holds or a deadline passes. The timeout error includes the last status.
 
+use crate::cluster_time;
+use crate::cluster_time::Instant;
 use std::fmt::Display;
 use std::future::Future;
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// Result of a probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,7 +15,7 @@ pub enum Readiness<T> {
 }
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("timed out after {} s waiting for {what}; last status: {last}", .after.as_secs())]
+#[error("timed out after {} waiting for {what}; last status: {last}", cluster_time::describe(*.after))]
 pub struct TimedOut {
     pub what: String,
     pub after: Duration,
@@ -22,7 +23,7 @@ pub struct TimedOut {
 }
 
 /// Probes immediately and then at the interval `every`, until ready or until `deadline` (counted from now) has passed.
-/// Cancels a probe that is still running at the deadline. Calls `status` whenever the status changes.
+/// Both are cluster time. Cancels a probe that is still running at the deadline. Calls `status` whenever the status changes.
 ///
 /// `what` completes the words "waiting for" in the error, for example "worker-0 to be Ready".
 pub async fn until<T, F, Fut>(
@@ -40,7 +41,7 @@ where
     let end = start + deadline;
     let mut last = "unknown".to_owned();
     loop {
-        match tokio::time::timeout_at(end, probe()).await {
+        match cluster_time::timeout_at(end, probe()).await {
             Ok(Readiness::Ready(value)) => return Ok(value),
             Ok(Readiness::NotYet(now)) => {
                 if now != last {
@@ -54,7 +55,7 @@ where
         if next >= end {
             return Err(TimedOut { what: what.to_string(), after: start.elapsed(), last });
         }
-        tokio::time::sleep_until(next).await;
+        cluster_time::sleep_until(next).await;
     }
 }
 

@@ -32,7 +32,7 @@ pub struct LoadedArchive {
     pub images: Vec<ArchivedImage>,
 }
 
-/// Time for importing an archive on a node. An emulated node needs minutes for a large one.
+/// Time for importing an archive on a node.
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
 /// Label of an image on a worker: the archive that it was loaded from.

@@ -22,6 +22,7 @@ use ktcw_clients::libvirt::{Host, blocking};
 use ktcw_clients::ssh::reseed::reseed;
 use ktcw_health::Since;
 use ktcw_model::event::{Event, Events, Stage, Verdict};
+use ktcw_model::host_time;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
 use ktcw_model::step::ClusterStep;
@@ -29,7 +30,6 @@ use ktcw_pki::Keyring;
 use ktcw_state::{ClusterDir, Lock};
 use run::{Run, or_stop};
 use std::sync::Arc;
-use std::time::Instant;
 
 /// The plans to apply to a locked cluster.
 pub struct ConvergeRequest {
@@ -187,7 +187,7 @@ pub async fn converge(env: &Env, request: ConvergeRequest, events: &Events) -> R
     let passed = report.as_ref().is_some_and(|report| report.verdict() == Verdict::Pass);
     let mut saved_golden = None;
     if golden && passed {
-        let began = Instant::now();
+        let began = host_time::now();
         let stage = StageTimer::begin(events, Stage::Golden);
         let on_progress = |text: &str| events.send(Event::Note { text: text.to_owned() });
         let context = snapshot::SnapshotContext {

@@ -137,6 +137,7 @@ fn libvirt(
     let (mut resolved, mut refusals) = resolve::draft(spec, &facts, &seen, image);
     // Already reported by `accel`.
     refusals.retain(|refusal| ![Subject::Kvm, Subject::Qemu].contains(&refusal.about));
+    resolved.dilation = resolve::dilation::assume(spec, &accel);
     resolved.accel = accel;
     let plan = plan(spec, &resolved);
     let base_mib = resolve::base_mib(image);
@@ -260,6 +261,8 @@ fn accel(
                 // Matters only if KVM turns out not to work.
                 findings.push(Finding::note("emulation", refusal.to_string(), newer_qemu(family)));
             }
+            findings
+                .extend(preflight::no_faketime(facts).map(|refusal| Finding::note("emulation", refusal.message, refusal.hint)));
             kvm
         }
     };
@@ -279,7 +282,7 @@ fn judge_kvm(choice: AccelChoice, verdict: &Verdict, listed: bool) -> (Accel, Fi
         }
         (Ok(accel), Verdict::Boots(cpu)) => (accel, booted(*cpu)),
         (Ok(Accel::Tcg), Verdict::Unusable(why) | Verdict::Unverified(why) | Verdict::Forbidden(why)) => {
-            let solution = format!("{toward_kvm}; until then guests use emulation (TCG), which is 10-15 times slower");
+            let solution = format!("{toward_kvm}; until then guests use emulation (TCG), with slower clocks");
             (Accel::Tcg, Finding::note("kvm", format!("not usable: {why}"), solution))
         }
         (Ok(accel), Verdict::Unusable(why) | Verdict::Unverified(why) | Verdict::Forbidden(why)) => {

@@ -187,7 +187,7 @@ pub fn unpooled_api(plan: &Plan, keyring: &Keyring) -> Result<Api, OpError> {
     Ok(Api::unpooled(ca.expose(), &identity, handshake(plan))?)
 }
 
-/// Timeout for a TLS handshake. An emulated server needs several seconds.
+/// Timeout for a TLS handshake.
 fn handshake(plan: &Plan) -> Duration {
     Duration::from_secs(u64::from(plan.timers.vip_timeout_s))
 }

@@ -12,7 +12,7 @@ use crate::outcome::Outcome;
 use crate::preconditions::{self, Command};
 use crate::reason::Reason;
 use crate::resolve;
-use crate::session::Session;
+use crate::session::{MIGRATE, Session, check_same_program};
 use crate::settings::SettingsFiles;
 use crate::snapshot::golden_record;
 use crate::snapshot::saved::node_change_warning;
@@ -128,6 +128,7 @@ fn is_leaving(dir: &ClusterDir, node: &NodeName) -> bool {
 /// The spec without the node, or an error that says why it cannot be removed. Finishes an interrupted removal of this node. If
 /// the node is still joining, it is removed right away; any other membership change is completed first.
 fn spec_without(session: &Session, args: &RemoveRequest) -> Result<ClusterSpec, OpError> {
+    check_same_program(&session.plan, MIGRATE)?;
     let (stored, node) = (session.dir.spec(), &args.node);
     if let Some(leaving) = stored.membership.leaving.as_ref().filter(|leaving| leaving.node == *node) {
         let mut again = stored.clone();

@@ -8,6 +8,7 @@ use crate::session::Session;
 use ktcw_clients::kube::ApiError;
 use ktcw_clients::netns;
 use ktcw_clients::ssh::quote;
+use ktcw_model::cluster_time;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
 use ktcw_model::wait::{Readiness, until};
@@ -110,7 +111,7 @@ pub async fn open(env: &Env, namespace: &str, name: &str, port: Option<u16>) -> 
     let at = SocketAddr::from((target.address, target.port));
     if target.direct && netns::runs_in_caller_network() {
         let connect = || async move {
-            match tokio::time::timeout(Duration::from_secs(2), TcpStream::connect(at)).await {
+            match cluster_time::timeout(Duration::from_secs(2), TcpStream::connect(at)).await {
                 Ok(Ok(_)) => Readiness::Ready(()),
                 Ok(Err(error)) => Readiness::NotYet(error.to_string()),
                 Err(_) => Readiness::NotYet("no answer".to_owned()),

@@ -9,8 +9,10 @@ use crate::error::OpError;
 use crate::preflight::memory::Measured;
 use crate::reason::Reason;
 use crate::snapshot::{SpaceEstimate, at_most};
+use ktcw_clients::faketime;
 use ktcw_clients::libvirt::client::is_local;
 use ktcw_clients::libvirt::{HostFacts, ObservedHost, ObservedPool, Owner};
+use ktcw_image::distro;
 use ktcw_model::plan::{Accel, DiskKind, NodePlan, Plan};
 use refusal::owned;
 pub use refusal::{Refusal, Subject};
@@ -70,6 +72,7 @@ fn all_refusals(
     let mut refusals = Vec::new();
     refusals.extend(remote_libvirt(facts).filter(|_| plan.spec.placement.is_none()));
     refusals.extend(no_bridges(facts));
+    refusals.extend(no_faketime(facts).filter(|_| plan.nodes.iter().any(|node| !node.domain.dilation.is_none())));
     refusals.extend(memory::refusal(plan, facts, seen, mark, measured, only));
     refusals.extend(disk);
     refusals.extend(names(plan, seen, mark));
@@ -92,6 +95,18 @@ fn no_bridges(facts: &HostFacts) -> Option<Refusal> {
         about: Subject::Libvirt,
         message: format!("{} is a user session, which cannot create the bridge that the VMs need", facts.uri),
         hint: "use --connect qemu:///system; `make setup` gives you access".to_owned(),
+    })
+}
+
+/// Matters only for VMs with time dilation.
+pub fn no_faketime(facts: &HostFacts) -> Option<Refusal> {
+    (!facts.faketime).then(|| Refusal {
+        about: Subject::Programs,
+        message: format!(
+            "without KVM, the VMs need libfaketime to slow their clocks, but {} cannot be loaded",
+            faketime::LIBRARY
+        ),
+        hint: if is_local(&facts.uri) { distro::current() } else { distro::Family::Other }.install(&["libfaketime"]),
     })
 }
 

@@ -8,6 +8,7 @@ use crate::session::Session;
 use ktcw_clients::netns;
 use ktcw_clients::ssh::client::SshGuests;
 use ktcw_clients::ssh::quote;
+use ktcw_model::cluster_time;
 use ktcw_model::plan::{Ca, PkiItem};
 use ktcw_model::spec::NodeName;
 use ktcw_state::files;
@@ -97,7 +98,8 @@ fn first_request(at: SocketAddr, ca: &Path, us: u32, typed_by: Option<u32>) -> S
 
 async fn forward(client: TcpStream, target: &Target, guests: &Arc<SshGuests>) -> Result<(), String> {
     let Target { address, port, direct, via } = target;
-    if *direct && let Ok(Ok(server)) = tokio::time::timeout(Duration::from_secs(3), TcpStream::connect((*address, *port))).await {
+    if *direct && let Ok(Ok(server)) = cluster_time::timeout(Duration::from_secs(3), TcpStream::connect((*address, *port))).await
+    {
         return pump(client, server).await;
     }
     let mut reasons = Vec::new();

@@ -13,6 +13,7 @@ use ktcw_model::plan::{Accel, CpuModel, ImageRef, Plan, Resolved, StoragePlan, V
 use ktcw_model::spec::{AccelChoice, ClusterSpec};
 use std::path::PathBuf;
 
+pub mod dilation;
 mod kernel;
 
 pub use kernel::{file_digest, kernel_problems, kernel_ref, same_kernel};
@@ -215,7 +216,7 @@ pub fn kvm_hint(verdict: &Verdict, listed: bool) -> &'static str {
 
 /// Note for the user if guests will not run as requested, or if that is uncertain.
 fn accel_note(choice: AccelChoice, verdict: &Verdict) -> Option<String> {
-    let slow = "guests run under TCG (emulation, 10-15 times slower)";
+    let slow = "KVM is not usable, so the VMs are emulated (TCG)";
     match (choice, verdict) {
         (AccelChoice::Tcg, _) | (_, Verdict::Boots(_)) | (AccelChoice::Kvm, Verdict::Unusable(_)) => None,
         (AccelChoice::Kvm, Verdict::Unverified(why) | Verdict::Forbidden(why)) => {
@@ -280,7 +281,7 @@ pub fn draft(spec: &ClusterSpec, facts: &HostFacts, seen: &ObservedHost, image: 
         Ipv4Net::new_assert(std::net::Ipv4Addr::new(192, 0, 2, 0), 24)
     });
     let image = image.and_then(|image| image_ref(image).ok()).unwrap_or_else(unknown_image);
-    (Resolved { subnet, accel, image, kernel: None, fork_of: None }, refusals)
+    (Resolved { subnet, dilation: dilation::assume(spec, &accel), accel, image, kernel: None, fork_of: None }, refusals)
 }
 
 /// Approximate size of an image that is not built yet.
@@ -306,7 +307,8 @@ pub fn resolve_new(
         events.send(Event::Note { text });
     }
     let accel = accel(spec, facts, &files, events)?;
-    Ok(Resolved { subnet, accel, image: image_ref(image)?, kernel, fork_of: None })
+    let dilation = dilation::choose(spec, &accel, facts, events)?;
+    Ok(Resolved { subnet, accel, dilation, image: image_ref(image)?, kernel, fork_of: None })
 }
 
 /// Values for `plan`, which changes nothing. Values that only `up` can determine are estimated, with a note for each.
@@ -344,7 +346,13 @@ pub fn estimate(spec: &ClusterSpec, host: Option<(&HostFacts, &[ObservedNetwork]
         }
         _ => untested_kvm(spec.accel, &mut notes),
     };
-    Ok((Resolved { subnet, accel, image, kernel: kernel_ref(spec)?, fork_of: None }, notes))
+    if accel == Accel::Tcg && spec.time_dilation.is_none() {
+        notes.push("`up` measures the speed of the host, and may choose another time dilation".to_owned());
+    }
+    Ok((
+        Resolved { subnet, dilation: dilation::assume(spec, &accel), accel, image, kernel: kernel_ref(spec)?, fork_of: None },
+        notes,
+    ))
 }
 
 /// Ranges for pods and services, which must not overlap the subnet of the VMs.

@@ -6,6 +6,7 @@ use crate::reason::Reason;
 use ktcw_clients::kube::Api;
 use ktcw_clients::libvirt::Owner;
 use ktcw_clients::ssh::client::SshGuests;
+use ktcw_model::cluster_time;
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::spec::NodeName;
 use ktcw_pki::Keyring;
@@ -21,7 +22,7 @@ pub struct Session {
 }
 
 impl Session {
-    /// Opens the cluster of `env`. Fails if it has no plan yet.
+    /// Opens the cluster of `env`, and sets the cluster clock. Fails if it has no plan yet.
     pub fn open(env: &Env) -> Result<Session, OpError> {
         let name = &env.cluster;
         let dir = ClusterDir::open(&env.state_dir, name)?;
@@ -29,6 +30,7 @@ impl Session {
             let message = format!("cluster {name} is incomplete: it has no plan yet");
             return Err(OpError::failed(message).hint(format!("ktcw-vm up -c {name}")));
         };
+        cluster_time::set_dilation(plan.resolved.dilation);
         let names: Vec<NodeName> = plan.nodes.iter().map(|node| node.name.clone()).collect();
         let ssh = dir.ssh(&names)?;
         let keyring = Keyring::load(&dir.pki(), &plan.certs, &plan.kubeconfigs)?;
@@ -69,6 +71,21 @@ impl Session {
         })
     }
 }
+
+/// For operations that plan the cluster again. Refuses a plan from another version of ktcw-vm, because the new plan would not match the
+/// VMs and their files.
+pub fn check_same_program(plan: &Plan, hint: &str) -> Result<(), OpError> {
+    if ktcw_model::plan::plan(&plan.spec, &plan.resolved) == *plan {
+        return Ok(());
+    }
+    Err(OpError::failed("another version of ktcw-vm created this cluster")
+        .reason(Reason::Incompatible)
+        .left("No changes were made.")
+        .hint(hint))
+}
+
+/// A hint for `check_same_program`.
+pub const MIGRATE: &str = "to move it to this version: ktcw-vm snapshot export, then ktcw-vm snapshot import";
 
 #[cfg(test)]
 mod tests {

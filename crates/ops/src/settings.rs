@@ -395,6 +395,6 @@ mod tests {
     #[test]
     fn a_new_cluster_without_settings_has_no_files() {
         let mut spec = validate(&RawSpec::default()).expect("valid");
-        assert!(read_files(&RawSpec::default(), &mut spec).expect("read").contents.is_empty() && spec.settings.is_default());
+        assert!(read_files(&RawSpec::default(), &mut spec).expect("read").contents.is_empty() && spec.settings.files.is_empty());
     }
 }

@@ -18,6 +18,9 @@ pub use ktcw_clients::libvirt::DomainState;
 pub use ktcw_clients::libvirt::route::RouteConflict;
 use ktcw_clients::libvirt::{Outage, blocking};
 use ktcw_clients::ssh::{Cmd, Guest};
+use ktcw_model::cluster_time;
+use ktcw_model::cluster_time::Instant;
+use ktcw_model::dilation::Dilation;
 use ktcw_model::plan::{ELECTIONS, NodePlan, addons, lease_holder};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::{HostName, NodeName, Role};
@@ -27,7 +30,6 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 #[derive(Debug, Serialize)]
 pub struct Status {
@@ -37,6 +39,8 @@ pub struct Status {
     pub versions: Releases,
     /// The target of an unfinished upgrade.
     pub upgrading_to: Option<Releases>,
+    /// How many times slower than the host's the clocks of the VMs run.
+    pub time_dilation: Dilation,
     /// `running`, `paused`, `off`, or the number of each.
     pub machines: ClusterPower,
     /// Shut down to its golden snapshot.
@@ -126,7 +130,7 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
     let host = env.connect_to_reachable(&session.dir)?;
     let detour = network::route_of(Some(host.uri().to_owned()), plan.clone()).await;
     let (guests, api) = (session.guests()?, session.api()?);
-    let timeout = QUERY_TIMEOUT * if plan.timers.staged { 3 } else { 1 };
+    let timeout = QUERY_TIMEOUT;
 
     // Do not wait for machines that are off or paused. Other hosts may take seconds to time out, so their VMs are asked meanwhile.
     let (known, power) = watch::channel(None::<Power>);
@@ -193,6 +197,7 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
         addons: addons.into_iter().collect(),
         detour,
         versions: plan.releases(),
+        time_dilation: plan.resolved.dilation,
         upgrading_to: Upgrade::unfinished(&history).map(|upgrade| upgrade.target()),
         interrupted_stops: power::interrupted_stops(&history),
         unreachable_hosts: seen.unreachable,
@@ -220,7 +225,7 @@ impl Asker {
             answer = &mut question, if self.asks_early => return Some(answer),
         };
         match power.has_unknown() {
-            true => tokio::time::timeout_at(self.began + TIMEOUT_IN_AN_OUTAGE, question).await.ok(),
+            true => cluster_time::timeout_at(self.began + TIMEOUT_IN_AN_OUTAGE, question).await.ok(),
             false => Some(question.await),
         }
     }

@@ -9,6 +9,8 @@ use crate::power::state::ClusterPower;
 use crate::reason::Reason;
 use crate::session::Session;
 use ktcw_clients::netns;
+use ktcw_model::cluster_time;
+use ktcw_model::host_time;
 use ktcw_model::plan::{Ca, PkiItem, Plan};
 use ktcw_model::secret::Secret;
 use ktcw_model::version::Product;
@@ -43,6 +45,15 @@ pub async fn etcdctl(session: &Session, args: &[String]) -> Result<Command, OpEr
     if !given("--endpoints") {
         command.env("ETCDCTL_ENDPOINTS", session.plan.etcd_endpoints().join(","));
     }
+    // etcdctl's default timeouts, in cluster time.
+    for (flag, variable, seconds) in
+        [("--dial-timeout", "ETCDCTL_DIAL_TIMEOUT", 2), ("--command-timeout", "ETCDCTL_COMMAND_TIMEOUT", 5)]
+    {
+        // `snapshot save` has no timeout unless one is set.
+        if !given(flag) && !given("snapshot") && var(variable).is_none() {
+            command.env(variable, format!("{}s", cluster_time::to_host(Duration::from_secs(seconds)).as_secs()));
+        }
+    }
     let admin = || "etcd-admin".to_owned();
     for (flag, variable, item) in [
         ("--cacert", "ETCDCTL_CACERT", PkiItem::CaCert { ca: Ca::Etcd }),
@@ -67,7 +78,7 @@ async fn note_if_stopped(session: &Session) {
     }
     let Ok(host) = env.connect_to(&session.dir) else { return };
     let machines = Machines { plan: session.plan.clone(), host, mark: session.mark() };
-    let Ok(Ok(power)) = tokio::time::timeout(LIBVIRT, machines.power()).await else { return };
+    let Ok(Ok(power)) = host_time::timeout(LIBVIRT, machines.power()).await else { return };
     if let (whole @ (ClusterPower::Paused | ClusterPower::Off), Some(verb)) = (power.summary(), power.summary().command_to_run())
     {
         let name = &session.plan.cluster;
@@ -107,6 +118,7 @@ pub fn environment(session: &Session) -> Result<Vec<(OsString, OsString)>, OpErr
         ("ETCDCTL_CERT".into(), pki_path(session, &PkiItem::Cert { id: admin() })?.into()),
         ("ETCDCTL_KEY".into(), pki_path(session, &PkiItem::Key { id: admin() })?.into()),
         ("KTCW_CLUSTER".into(), session.plan.cluster.as_str().into()),
+        ("KTCW_TIME_DILATION".into(), session.plan.resolved.dilation.to_string().into()),
         ("KTCW_STATE_DIR".into(), session.env.state_dir.clone().into()),
     ];
     all.extend(no_proxy_variables(&session.plan, var));

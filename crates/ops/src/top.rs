@@ -18,15 +18,19 @@ use ktcw_clients::ssh::{Cmd, Guest};
 use ktcw_drill::inject::etcd_cluster::etcd_cluster;
 use ktcw_drill::inject::log;
 use ktcw_drill::run::etcd::EtcdCluster;
+use ktcw_model::cluster_time;
+use ktcw_model::cluster_time::Instant;
 use ktcw_model::plan::{ELECTIONS, NodePlan, Plan, lease_holder};
 use ktcw_model::spec::Role;
 use ktcw_state::ClusterDir;
 pub use state::{Etcd, Node, Reading, State};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub mod state;
 
@@ -52,7 +56,7 @@ pub fn watch(poller: &Arc<Poller>) -> JoinSet<()> {
         let poller = poller.clone();
         tasks.spawn(async move {
             let Some(node) = poller.plan.nodes.get(index) else { return };
-            let mut tick = pace(poller.every());
+            let mut tick = pace(POLL_INTERVAL);
             for round in 0_u64.. {
                 tick.tick().await;
                 poller.node(node, round % ROUNDS_PER_SSH_POLL == 0).await;
@@ -69,7 +73,7 @@ pub fn watch(poller: &Arc<Poller>) -> JoinSet<()> {
         }
     });
     tasks.spawn(async move {
-        let mut tick = pace(leases.every() * 2);
+        let mut tick = pace(POLL_INTERVAL * 2);
         loop {
             tick.tick().await;
             leases.leases().await;
@@ -79,7 +83,7 @@ pub fn watch(poller: &Arc<Poller>) -> JoinSet<()> {
 }
 
 fn pace(every: Duration) -> tokio::time::Interval {
-    let mut tick = tokio::time::interval(every);
+    let mut tick = cluster_time::interval(every);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     tick
 }
@@ -120,7 +124,7 @@ impl Poller {
             open: vec![],
             events: VecDeque::new(),
         };
-        let timeout = Duration::from_secs(if plan.timers.staged { 15 } else { 8 });
+        let timeout = Duration::from_secs(8);
         let (links, guests, api, dir) = (links.collect(), session.guests()?, session.api()?, session.dir.clone());
         Ok(Poller { plan, host, guests, api, links, dir, timeout, seen: Mutex::new(seen) })
     }
@@ -132,11 +136,6 @@ impl Poller {
     /// Ignores poisoning, because a panic cannot leave the state inconsistent.
     fn seen(&self) -> MutexGuard<'_, State> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Emulated VMs are polled less often.
-    fn every(&self) -> Duration {
-        Duration::from_secs(if self.plan.timers.staged { 4 } else { 1 })
     }
 
     fn change(&self, node: &NodePlan, change: impl FnOnce(&mut Node)) {
@@ -160,7 +159,7 @@ impl Poller {
     async fn machines(&self) {
         let host = self.host.clone();
         // If libvirt hangs, the states are unknown.
-        let asked = tokio::time::timeout(self.timeout * 2, blocking(move || host.observe())).await;
+        let asked = cluster_time::timeout(self.timeout * 2, blocking(move || host.observe())).await;
         let power = asked.ok().and_then(Result::ok).map(|seen| Power::of(&self.plan, &seen));
         let mut seen = self.seen();
         for (node, shown) in self.plan.nodes.iter().zip(&mut seen.nodes) {

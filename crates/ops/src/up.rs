@@ -17,6 +17,7 @@ use crate::settings::{self, SettingsFiles};
 use crate::snapshot::{etcd, golden, golden_record, saved};
 use crate::{down, network, preflight, resolve, snapshot, versions};
 use ktcw_clients::libvirt::{Host, blocking};
+use ktcw_model::cluster_time;
 use ktcw_model::event::{Event, Events, Stage};
 use ktcw_model::plan::{Plan, plan};
 use ktcw_model::spec::ClusterSpec;
@@ -93,6 +94,7 @@ pub async fn create_or_update(
         Some(old) => (resolve::recorded(old), Vec::new()),
         None => resolve::draft(spec, &facts, &seen, found_image),
     };
+    cluster_time::set_dilation(draft.dilation);
     let base_mib = resolve::base_mib(found_image);
     let draft = plan(spec, &draft);
     if let (Some(dir), Some(held), Some(old)) = (&existing, &lock, &old)
@@ -273,6 +275,7 @@ pub async fn apply_checked_plan(
     events: &Events,
 ) -> Result<Outcome, OpError> {
     let CheckedPlan { existing, was_planned, bootstrap_etcd, plan, host, files } = checked;
+    cluster_time::set_dilation(plan.resolved.dilation);
     let (verify, golden, command) = (request.verify, request.golden, request.command);
     let (mut dir, lock) = match existing {
         Some(existing) => existing,

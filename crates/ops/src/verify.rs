@@ -16,7 +16,9 @@ use ktcw_clients::ssh::Guest;
 use ktcw_health::certs::{Problem, Trust};
 use ktcw_health::machines::FREE_DISK_SPACE;
 use ktcw_health::{Check, Group, Identity, ObservedMember, Report, Since, Tunnels};
+use ktcw_model::cluster_time;
 use ktcw_model::event::{Event, Events, Verdict};
+use ktcw_model::host_time;
 use ktcw_model::plan::{Ca, CertPlan, Plan};
 use ktcw_model::spec::{ClusterName, NodeName};
 use ktcw_model::wait::{Readiness, until};
@@ -25,12 +27,12 @@ use ktcw_state::journal::History;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Checks the cluster from inside every node.
 pub async fn verify(env: &Env) -> Result<Report, OpError> {
     let session = Session::open(env)?;
-    let begin = Instant::now();
+    let begin = host_time::now();
     let cluster = &session.plan.cluster;
     let mut checks: Vec<Check> = interrupted_restore_check(&session)?.into_iter().collect();
     checks.extend(interrupted_stop_checks(&session.dir.history()?, cluster));
@@ -227,7 +229,9 @@ pub async fn await_healthy(
     let timeout = Duration::from_secs(u64::from(plan.timers.probe_deadline_s * 2).max(120));
     let last = RefCell::new(None);
     let message = |status: &str| {
-        events.send(Event::Note { text: format!("not yet: {status}; retrying for up to {} s", timeout.as_secs()) });
+        events.send(Event::Note {
+            text: format!("not yet: {status}; retrying for up to {} s", cluster_time::to_host(timeout).as_secs()),
+        });
     };
     let asked = until("all checks to pass", timeout, Duration::from_secs(1), message, || async {
         let report = run_checks_since(plan, keyring, guests, since, events).await;

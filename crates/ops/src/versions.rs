@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Time for loading a container image. An emulated node needs minutes.
+/// Time for loading a container image.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
 /// Sets the versions that `raw` asks for. An existing cluster must already have them.

@@ -104,7 +104,7 @@ pub struct SpecArgs {
     /// Size of each root disk [default: 10]
     #[arg(long, value_name = "GIB", value_parser = setting("root-disk"), allow_negative_numbers = true)]
     pub root_disk: Option<u64>,
-    /// Optional add-ons: storage, metrics, network-policies, load-balancer, or none [default: all]
+    /// Optional add-ons: storage, metrics, network-policies, load-balancer, or none [default: storage]
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     pub addons: Option<Vec<String>>,
     /// Additional name or address of the API server (can be repeated)
@@ -123,6 +123,9 @@ pub struct HostArgs {
     /// Accelerator; auto uses KVM if a test VM boots with it [default: auto]
     #[arg(long, value_enum)]
     pub accel: Option<AccelChoice>,
+    /// Without KVM, run the VMs' clocks N times slower, 1 to 32 [default: chosen for this host]
+    #[arg(long, value_name = "N", value_parser = setting("time-dilation"), allow_negative_numbers = true)]
+    pub time_dilation: Option<u64>,
     /// Custom kernel for the VMs (ELF vmlinux or bzImage)
     #[arg(long, value_name = "PATH")]
     pub kernel: Option<PathBuf>,
@@ -141,6 +144,7 @@ impl HostArgs {
         RawSpec {
             subnet: self.subnet.clone(),
             accel: self.accel,
+            time_dilation: self.time_dilation,
             kernel: self.kernel.as_deref().map(absolute),
             initrd: self.initrd.as_deref().map(absolute),
             kernel_args: self.kernel_args.clone(),

@@ -3,7 +3,7 @@
 use super::{SIZE, judged, median, resident_gib};
 use crate::evidence::Remove;
 use crate::image_archives::save_image_of;
-use crate::rig::{Rig, command, step};
+use crate::rig::{ALL_ADDONS, Rig, command, step};
 use serde_json::{Map, json};
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ fn workloads_meet_their_targets() {
     let _guard = Remove(&rig);
     let (bare_s, bare_gib) = up_and_idle(&rig, &["--addons", "none", "--controller-mem", "1280"]);
     rig.run(&["down", "--yes"]).exits(0);
-    let (default_s, default_gib) = up_and_idle(&rig, &[]);
+    let (default_s, default_gib) = up_and_idle(&rig, &[ALL_ADDONS]);
     let loads: Vec<(f64, f64)> = (0..3).map(|_| load_image(&rig)).collect();
     let (operator_s, unanswered) = install_operator(&rig);
     let ratios: Vec<f64> = loads.iter().map(|(load, plain)| load / plain).collect();

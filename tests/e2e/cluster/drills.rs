@@ -2,17 +2,13 @@
 //! processes in `tests/drills_native`, and on VMs in `full`.
 
 use super::ready;
-use crate::drill_runs::tried;
-use crate::excuses::{healthy, slow};
+use crate::drill_runs::drilled;
+use crate::kernel_crashes::healthy;
 use crate::killed_drills::{Next, killed_and_repaired};
 use crate::rig::{keep, step};
 use crate::running_drill::{RunningDrill, residue};
 use ktcw_drill::run::options::HOLDING;
 use ktcw_ops::Reason;
-use std::time::Duration;
-
-/// How long `up` takes when VMs run at native speed.
-const NATIVE_UP_TIME: Duration = Duration::from_secs(45);
 
 #[test]
 fn refused_drills_inject_nothing() {
@@ -43,11 +39,7 @@ fn a_running_drill_excludes_others_and_ctrl_c_repairs() {
 #[test]
 fn another_leader_is_elected_and_no_write_is_lost() {
     let cluster = ready();
-    // The catalogue's time limits assume that a process starts quickly, so slow hosts get looser ones. On every host the fault
-    // must take effect and no write may be lost.
-    let slow = slow(cluster.creation().took, NATIVE_UP_TIME);
-    let limits: &[&str] = if slow { &["full_membership=90 s", "write_gap=20 s", "new_leader=20 s"] } else { &[] };
-    let row = tried(&cluster, "leader-kill", limits);
+    let row = drilled(&cluster, "leader-kill");
     step(&row);
     keep("drills.txt", &row);
     assert_eq!(residue(&cluster), Vec::<String>::new());

@@ -24,7 +24,7 @@ pub mod with_one_controller;
 pub use repairs::any_controller_may_lose_power;
 
 use crate::evidence::save_evidence;
-use crate::excuses::{Consoles, healthy};
+use crate::kernel_crashes::{Consoles, healthy};
 use crate::rig::{Rig, command, libvirt_names, step, virsh};
 use secrets::arguments_while;
 use std::collections::BTreeSet;
@@ -36,18 +36,18 @@ use std::time::{Duration, Instant};
 
 pub const NODES: [&str; 5] = ["controller-0", "controller-1", "controller-2", "worker-0", "worker-1"];
 pub const SIZE: [&str; 4] = ["--etcd", "3", "--workers", "2"];
-const HA: Shape = Shape { name: "ha3", size: SIZE };
+const HA: Shape = Shape { name: "ha3", size: &SIZE };
 
 /// After this many failed attempts to create the cluster, the remaining cases fail immediately.
 const ATTEMPTS: usize = 2;
 
 static SHARED: Mutex<Shared> = Mutex::new(Shared { shape: HA, state: State::Absent, attempts: 0, creation: None });
 
-/// A cluster's name, and the options of `up` that set its size.
+/// A cluster's name, and the options of `up` that set its size and add-ons.
 #[derive(Clone, Copy, PartialEq)]
 struct Shape {
     name: &'static str,
-    size: [&'static str; 4],
+    size: &'static [&'static str],
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -105,11 +105,6 @@ impl Deref for Cluster {
 #[track_caller]
 pub fn ready() -> Cluster {
     Cluster::ready(HA)
-}
-
-/// Removes the cluster, for a case that needs the host to itself.
-pub fn remove() {
-    SHARED.lock().unwrap_or_else(PoisonError::into_inner).remove();
 }
 
 /// Deletes the host's copy of loaded images when a case ends. Otherwise every later restore would load them again.
@@ -194,7 +189,7 @@ impl Cluster {
         if down_ran.code != 0 {
             return step(&format!("no golden snapshot to restore, a new cluster is needed: {}", down_ran.err));
         }
-        self.rig.up_from_golden(&self.shared.shape.size);
+        self.rig.up_from_golden(self.shared.shape.size);
         self.shared.state = State::Golden;
         step(&format!("the golden snapshot was restored in {:.1} s", begin.elapsed().as_secs_f64()));
     }
@@ -206,8 +201,7 @@ impl Cluster {
         let names_before = libvirt_names();
         let size = self.shared.shape.size;
         step(&format!("creating the shared cluster: up {}", size.join(" ")));
-        let (up, arguments) =
-            arguments_while(|| self.rig.up_with_golden(&[&size[..], &["--format", "json", "--timings"]].concat()));
+        let (up, arguments) = arguments_while(|| self.rig.up_with_golden(&[size, &["--format", "json", "--timings"]].concat()));
         let up = up.exits(0);
         let summary = up.last_event();
         let golden = summary["golden"]["kept_ms"].as_u64().expect("up has saved a golden snapshot");

@@ -1,13 +1,13 @@
 //! Failures outside of drills: `verify` reports them, the API stays reachable, and `up` repairs them.
 
 use super::{NODES, SIZE, ready};
-use crate::rig::{Rig, artefacts, command, eventually, mode, step, virsh};
+use crate::rig::{Rig, artefacts, command, eventually, host_time, step, virsh};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// With KVM the API must answer again within ten seconds after a controller lost power, also on a slow host.
+/// The API must answer again within ten seconds of cluster time after a controller lost power, also on a slow host.
 fn longest_outage() -> Duration {
-    Duration::from_secs(if mode() == "tcg" { 120 } else { 10 })
+    host_time(Duration::from_secs(10))
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Snapshots of all VMs: a restore discards what was written after the save.
 
 use super::{Cluster, NODES, SIZE, ready};
-use crate::excuses::healthy;
+use crate::kernel_crashes::healthy;
 use crate::random::{drawn_since_restore, have_nothing_in_common, start_drawing};
 use crate::rig::{JSON, clocks_are_right, command, step, virsh};
 use crate::writer::{get, put};

@@ -1,7 +1,7 @@
 //! A backup outlives its cluster. The import has only the file, and uses another name and subnet, as on another host.
 
 use crate::evidence::Remove;
-use crate::rig::{Rig, step};
+use crate::rig::{ALL_ADDONS, Rig, step};
 use crate::shop::{self, Shop};
 use ktcw_ops::Reason;
 
@@ -9,7 +9,7 @@ use ktcw_ops::Reason;
 fn an_application_moves_to_a_new_cluster() {
     let (old, new) = (Rig::native("old"), Rig::native("new"));
     let _guards = (Remove(&old), Remove(&new));
-    old.up(&["--etcd", "1", "--workers", "2"]).exits(0);
+    old.up(&["--etcd", "1", "--workers", "2", ALL_ADDONS]).exits(0);
     old.run(&["image", "load", &shop::archive()]).exits(0);
     old.run(&["kubectl", "create", "secret", "generic", "pin", "--from-literal=pin=123"]).exits(0);
     let mut shop = Shop::deploy(&old);

@@ -3,11 +3,12 @@
 use crate::cluster::SIZE;
 use crate::evidence::Remove;
 use crate::lan::{Lan, host_command};
-use crate::rig::{FAILED_AS_IN_AN_OUTAGE, Rig, command, command_with, image_programs, step};
+use crate::rig::{FAILED_AS_IN_AN_OUTAGE, Rig, command, command_with, host_time, image_programs, step};
 use crate::shop;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// The pages, each with a command that prepares for it. They run in this order, so each can use what earlier pages left.
 const GUIDE: [(&str, &str); 9] = [
@@ -39,7 +40,7 @@ const REPLACEMENTS: [(&str, &str); 15] = [
     ("--count 10", "--count 2"),
     // There is no internet, and no second computer.
     ("--image nginx:1.29", "--image hello:1"),
-    ("web --type LoadBalancer --port 80", "web --type LoadBalancer --port 80 --target-port 8080"),
+    ("web --type NodePort --port 80", "web --type NodePort --port 80 --target-port 8080"),
     ("--server https://lab.example:6443", "--server https://127.0.0.1:6443 --tls-server-name lab.example"),
     // There is no terminal.
     ("ktcw-vm down", "ktcw-vm down --yes"),
@@ -150,8 +151,9 @@ fn run_pages(rig: &Rig, pages: &[(&str, &str)], adapt: impl Fn(String) -> Vec<St
     let path = format!("{place}:{}:{}:{}", program.with_file_name("").display(), image_programs(), env!("PATH"));
     let environment = [("PATH", path), ("KUBECONFIG", format!("{place}/config")), ("ARCHIVE", shop::archive())];
     let shell = |line: &str| {
+        let limit = host_time(Duration::from_secs(1200)).as_secs().to_string();
         let script = format!("set -eo pipefail; cd {place}; {line}");
-        let words = ["1200", "bash", "-c", &script, "bash"].into_iter().chain(rig.accel().iter().map(String::as_str));
+        let words = [limit.as_str(), "bash", "-c", &script, "bash"].into_iter().chain(rig.accel().iter().map(String::as_str));
         command_with("timeout", &words.collect::<Vec<_>>(), &environment)
     };
     shell(READER_FILES).exits(0);

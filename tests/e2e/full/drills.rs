@@ -1,12 +1,11 @@
 //! Runs every drill in the catalogue, kills the program during every kind of fault, and checks that faults end even after the
 //! program was killed. The tables are saved in `target/bench`.
 
-use crate::drill_runs::{REPEATS, drilled, in_figures};
-use crate::emulated::MEMBERS;
+use crate::drill_runs::{drilled, in_figures};
 use crate::evidence::Remove;
-use crate::excuses::{caused_by_the_host, crashed_in, crashes_during, excuse, healthy, only_late, reasons};
+use crate::kernel_crashes::{crashed_in, crashes_during, excuse, healthy};
 use crate::killed_drills::{ALL, killed_and_repaired, kinds_without_a_row};
-use crate::rig::{Rig, eventually, keep, libvirt_names, mode, step, virsh};
+use crate::rig::{ALL_ADDONS, Rig, eventually, keep, libvirt_names, step, virsh};
 use crate::running_drill::{CONTROLLERS, RunningDrill, on, residue};
 use ktcw_drill::run::options::HOLDING;
 use serde_json::{Deserializer, Value, json};
@@ -16,29 +15,17 @@ use std::time::Duration;
 /// skewed clock and an expired certificate.
 const UNDONE_BY_TIMERS: [&str; 7] =
     ["leader-stop", "leader-pause", "isolate-leader", "slow-link", "stalled-disk", "clock-skew", "cert-expiry"];
-/// Faults inside the guests that `down` must cope with: a frozen disk and nftables rules. `undone_by_the_host` has the others.
+/// Faults inside the guests that `down` must cope with: a frozen disk and nftables rules. `UNDONE_BY_THE_HOST` has the others.
 const GUEST_FAULTS: [&str; 2] = ["stalled-disk", "isolate-leader"];
-/// leader-power-off for clusters in which no other API server can take over.
-const MEMBER_POWER_OFF: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/member-power-off.toml");
-
-/// The flags for three etcd members. Under emulation they have one API server, because three would use all the CPUs.
-fn three_members() -> &'static [&'static str] {
-    if mode() == "tcg" { &MEMBERS } else { &["--etcd", "3", "--workers", "0"] }
-}
-
-/// Drills that suspend or power off a VM, which only the host can undo. They work on a `three_members` cluster.
-fn undone_by_the_host() -> [&'static str; 2] {
-    ["leader-freeze", if mode() == "tcg" { MEMBER_POWER_OFF } else { "leader-power-off" }]
-}
-
-/// How long `up` takes for three controllers and two workers at native speed.
-const NATIVE_UP_TIME: Duration = Duration::from_secs(45);
+/// Drills that suspend or power off a VM, which only the host can undo.
+const UNDONE_BY_THE_HOST: [&str; 2] = ["leader-freeze", "leader-power-off"];
+const THREE_MEMBERS: &[&str] = &["--etcd", "3", "--workers", "0"];
 
 #[test]
 fn every_drill_of_the_catalogue_passes() {
     let rig = Rig::native("catalogue");
     let _guard = Remove(&rig);
-    let slow_host = rig.up(&["--etcd", "3", "--workers", "2"]).exits(0).took > NATIVE_UP_TIME * 3 / 2;
+    rig.up(&["--etcd", "3", "--workers", "2", ALL_ADDONS]).exits(0);
     healthy(&rig);
     let (ran, crashes) = crashes_during(&rig, || rig.run(&["drill", "run", "all", "--seed", "11", "--format", "json"]));
     keep("drill-run-all.json", &ran.out);
@@ -64,7 +51,6 @@ fn every_drill_of_the_catalogue_passes() {
         // A crash excuses only the run in which it happened.
         match excuse(run, crashed_in(run, &runs[i + 1..], &crashes)) {
             Some(_) => again.push(name),
-            None if slow_host && only_late(run) => again.push(name),
             None => failed.push(name),
         }
     }
@@ -72,7 +58,7 @@ fn every_drill_of_the_catalogue_passes() {
     assert_eq!(failed, Vec::<&str>::new(), "{table}\n{}", ran.err);
     let catalogue = ktcw_drill::model::catalogue::built_in().expect("the catalogue");
     assert_eq!(runs.len(), catalogue.len(), "every drill must run: {table}\n{}", ran.err);
-    again.iter().for_each(|name| step(&format!("retried: {}", drilled(&rig, name, &[]))));
+    again.iter().for_each(|name| step(&format!("retried: {}", drilled(&rig, name))));
     assert_eq!(rig.repair(), Vec::<String>::new());
     assert_eq!(residue(&rig), Vec::<String>::new());
     rig.verifies();
@@ -83,7 +69,7 @@ fn a_drill_killed_during_any_fault_is_fully_repaired() {
     assert_eq!(kinds_without_a_row().into_iter().collect::<Vec<_>>(), Vec::<String>::new(), "fault kinds without a row");
     let rig = Rig::native("crashes");
     let _guard = Remove(&rig);
-    rig.up(&["--etcd", "3", "--workers", "2"]).exits(0);
+    rig.up(&["--etcd", "3", "--workers", "2", ALL_ADDONS]).exits(0);
     let first = std::env::var("KTCW_E2E_ROW").map_or(1, |row| row.parse::<usize>().expect("KTCW_E2E_ROW is a row's number"));
     step(&format!("rows {first} to {} (KTCW_E2E_ROW sets the first row)", ALL.len()));
     ALL.iter().skip(first - 1).for_each(|row| killed_and_repaired(&rig, *row));
@@ -95,7 +81,7 @@ fn a_drill_killed_during_any_fault_is_fully_repaired() {
 fn guest_timers_repair_a_killed_drill() {
     let rig = Rig::native("timers");
     let _guard = Remove(&rig);
-    rig.up(three_members()).exits(0);
+    rig.up(THREE_MEMBERS).exits(0);
     for name in UNDONE_BY_TIMERS {
         healthy(&rig);
         RunningDrill::at(&rig, name, HOLDING, 1).end("KILL");
@@ -114,10 +100,10 @@ fn guest_timers_repair_a_killed_drill() {
 fn the_watchdog_repairs_a_killed_drill() {
     let rig = Rig::native("watched");
     let _guard = Remove(&rig);
-    rig.up(three_members()).exits(0);
-    // A VM that was powered off must boot before its fault counts as repaired, which takes minutes under emulation.
-    let timeout = Duration::from_secs(if mode() == "tcg" { 900 } else { 120 });
-    for name in undone_by_the_host() {
+    rig.up(THREE_MEMBERS).exits(0);
+    // A VM that was powered off must boot before its fault counts as repaired.
+    let timeout = Duration::from_secs(120);
+    for name in UNDONE_BY_THE_HOST {
         healthy(&rig);
         RunningDrill::at(&rig, name, HOLDING, 1).end("KILL");
         let running = || virsh(&["list", "--state-running", "--name"]).exits(0).out.split_whitespace().count();
@@ -142,10 +128,10 @@ fn the_watchdog_repairs_a_killed_drill() {
 #[test]
 fn down_removes_a_cluster_with_an_active_fault() {
     let before = libvirt_names();
-    for name in undone_by_the_host().into_iter().chain(GUEST_FAULTS) {
+    for name in UNDONE_BY_THE_HOST.into_iter().chain(GUEST_FAULTS) {
         let rig = Rig::native("downed");
         let _guard = Remove(&rig);
-        rig.up(three_members()).exits(0);
+        rig.up(THREE_MEMBERS).exits(0);
         healthy(&rig);
         RunningDrill::at(&rig, name, HOLDING, 1).end("KILL");
         let down = rig.run(&["down", "--yes"]).exits(0);
@@ -159,7 +145,7 @@ fn down_removes_a_cluster_with_an_active_fault() {
 fn leader_kill_passes_five_times_and_its_reports_are_valid() {
     let rig = Rig::native("series");
     let _guard = Remove(&rig);
-    rig.up(three_members()).exits(0);
+    rig.up(THREE_MEMBERS).exits(0);
     healthy(&rig);
     let ran = rig.run(&["drill", "run", "leader-kill", "--repeat", "5", "--seed", "7", "--format", "json"]);
     keep("leader-kill-vm.json", &ran.out);
@@ -167,13 +153,8 @@ fn leader_kill_passes_five_times_and_its_reports_are_valid() {
     let runs = series["runs"].as_array().expect("runs");
     assert_eq!(runs.len(), 5);
     step(&format!("write gap, µs: {}", series["series"][0]["write_gap"]));
-    for run in runs.iter().filter(|run| run["result"] != "pass") {
-        let reasons = reasons(run);
-        assert!(run["result"] == "invalid" && caused_by_the_host(&reasons), "{run}");
-        step(&format!("{reasons:?}: retrying"));
-        step(&drilled(&rig, "leader-kill", &[]));
-    }
-    assert_eq!(ran.code, if series["series"][0]["passed"] == 5 { 0 } else { 4 });
+    assert_eq!(series["series"][0]["passed"], 5, "{series}");
+    ran.exits(0);
 
     let name = series["runs"][4]["run"].as_str().expect("a name").to_owned();
     rig.run(&["drill", "report", &name]).exits(0).mentions("leader-kill");
@@ -194,9 +175,7 @@ fn leader_kill_passes_five_times_and_its_reports_are_valid() {
     assert_eq!(wrong, Vec::<String>::new());
 
     step("a time limit that no run can meet fails the drill");
-    let gated = || rig.run(&["drill", "run", "leader-kill", "--gate", "write_gap=1 ms"]);
-    let ran = (0..=REPEATS).map(|_| gated()).find(|ran| ran.code != 4).expect("a conclusive run");
-    ran.exits(3);
+    rig.run(&["drill", "run", "leader-kill", "--gate", "write_gap=1 ms"]).exits(3);
     a_drill_from_a_file(&rig);
 }
 
@@ -206,7 +185,7 @@ fn a_drill_from_a_file(rig: &Rig) {
     let own = rig.run(&["drill", "list", "move-leader", "--toml"]).exits(0).out;
     let file = tempfile::Builder::new().suffix(".toml").tempfile().expect("a file");
     std::fs::write(file.path(), own).expect("written");
-    step(&drilled(rig, file.path().to_str().expect("a path"), &[]));
+    step(&drilled(rig, file.path().to_str().expect("a path")));
     let report = rig.run_json(&["drill", "report", "my-move-leader"]).exits(0).mentions("my-move-leader").json();
     assert_eq!(report["judgement"]["result"], "pass");
 }

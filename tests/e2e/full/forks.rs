@@ -1,10 +1,10 @@
 //! Forks beside their original and without it, many at once, and killed.
 
 use crate::evidence::Remove;
-use crate::excuses::healthy;
 use crate::identities::{all_differ, lease_holders, of_machines};
+use crate::kernel_crashes::healthy;
 use crate::random::{drawn_since_restore, have_nothing_in_common, start_drawing};
-use crate::rig::{Rig, command, eventually, libvirt_names, mode, program, step, virsh};
+use crate::rig::{Rig, command, eventually, libvirt_names, program, step, virsh};
 use crate::running_drill::CONTROLLERS;
 use crate::writer::{get, put};
 use ktcw_ops::Reason;
@@ -30,8 +30,7 @@ fn a_fork_runs_beside_the_first_cluster() {
     put(rig, "lab", "of the first");
     assert_eq!((get(rig, "lab"), get(&fork, "lab")), ("of the first".into(), "of the fork".into()));
     all_differ([of_machines(rig, &CONTROLLERS), of_machines(&fork, &CONTROLLERS)].concat());
-    // Six emulated VMs share two cores.
-    let timeout = Duration::from_secs(if mode() == "tcg" { 600 } else { 120 });
+    let timeout = Duration::from_secs(120);
     let both = std::thread::scope(|scope| {
         let await_healthy = |rig| scope.spawn(move || eventually("verify is green", timeout, || Rig::not_passing(rig).0 == 0));
         [await_healthy(rig), await_healthy(&fork)].map(|thread| thread.join().expect("it becomes healthy"))

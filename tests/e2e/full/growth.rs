@@ -1,7 +1,7 @@
 //! Adds and removes workers and etcd members in a running cluster, and renews its certificates while a client writes.
 
 use crate::evidence::Remove;
-use crate::rig::{Rig, eventually, libvirt_names, mode, step};
+use crate::rig::{Rig, eventually, host_time, libvirt_names, step};
 use crate::writer::{all_kept, all_there, api_written_while, there_in, written_while};
 use ktcw_ops::Reason;
 use serde_json::Value;
@@ -64,11 +64,11 @@ fn while_writing_to_etcd(rig: &Rig, prefix: &str, work: impl FnOnce()) {
 
 /// The same through the API's virtual IP, for work that restarts API servers. The API may be down for less than 50 s, the node
 /// monitor grace period, after which Kubernetes would mark every worker NotReady. With three API servers the address moves within
-/// seconds. A single one is down while it restarts, which takes about two minutes under emulation.
+/// seconds. A single one is down while it restarts.
 fn while_writing_to_the_api(rig: &Rig, config_map: &str, work: impl FnOnce()) {
     let ((), written) = api_written_while(rig, config_map, work);
     all_there(&written.acknowledged, &there_in(rig, config_map));
-    let bound = Duration::from_secs(if mode() == "tcg" { 300 } else { 50 });
+    let bound = host_time(Duration::from_secs(50));
     step(&format!("the longest gap between acknowledged API writes was {:.1} s", written.silence.as_secs_f64()));
     assert!(written.silence < bound, "the API was down for {:?}; the limit is {bound:?}", written.silence);
     rig.run(&["kubectl", "delete", "configmap", config_map]).exits(0);

@@ -1,8 +1,8 @@
 //! More on simulated hosts: the other drills, snapshots, the loss of this computer or of a host, encryption, and whole clusters.
 
-use crate::drill_runs::tried;
+use crate::drill_runs::drilled;
 use crate::evidence::Remove;
-use crate::excuses::healthy;
+use crate::kernel_crashes::healthy;
 use crate::lan::{Lan, THREE, full_size_packets_pass, host_command, placement};
 use crate::rig::{JSON, Rig, command, eventually, program, step};
 use crate::writer::{get, put};
@@ -19,7 +19,7 @@ fn every_drill_for_hosts_passes() {
     let _guard = Remove(&rig);
     rig.up(&SMALL).exits(0);
     for name in ["host-power-off", "host-isolated", "host-partition", "host-slow-link"] {
-        step(&tried(&rig, name, &[]));
+        step(&drilled(&rig, name));
     }
     rig.verifies();
 }

@@ -1,7 +1,7 @@
 //! Starts, solves and resets every lab, and checks that the next command completes a killed `lab start` or `lab reset`.
 
 use crate::evidence::Remove;
-use crate::excuses::healthy;
+use crate::kernel_crashes::healthy;
 use crate::lab_runs::solved;
 use crate::rig::{Rig, eventually, keep, step};
 use ktcw_model::step::{ClusterStep, NamedStep};

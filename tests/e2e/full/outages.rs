@@ -2,7 +2,7 @@
 
 use crate::cluster::{NODES, SIZE, any_controller_may_lose_power};
 use crate::evidence::Remove;
-use crate::excuses::healthy;
+use crate::kernel_crashes::healthy;
 use crate::rig::{Ran, Rig, clocks_are_right, eventually, step, virsh};
 use crate::writer::{get, put};
 use ktcw_ops::Reason;

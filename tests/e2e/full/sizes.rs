@@ -1,7 +1,7 @@
 //! Clusters of other sizes.
 
 use crate::evidence::Remove;
-use crate::excuses::Consoles;
+use crate::kernel_crashes::Consoles;
 use crate::rig::{Rig, eventually, step, virsh};
 use ktcw_ops::Reason;
 use std::time::Duration;

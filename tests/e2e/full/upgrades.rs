@@ -2,8 +2,8 @@
 
 use crate::cluster::SIZE;
 use crate::evidence::Remove;
-use crate::excuses::healthy;
-use crate::rig::{Rig, command, eventually, virsh};
+use crate::kernel_crashes::healthy;
+use crate::rig::{Rig, command, eventually, timeout_flag, virsh};
 use crate::upgrade::{OLD, create, kubectl, runs, there_and_back, upgrade};
 use ktcw_ops::Reason;
 use serde_json::{Value, json};
@@ -129,6 +129,6 @@ fn old_controllers_delete_objects_of_a_new_kind(rig: &Rig) {
     assert_eq!(stored().split_whitespace().count(), 2);
     kubectl(rig, &["delete", "configmap/owner", "namespace/doomed", "--ignore-not-found", "--wait=false"]);
     eventually("both objects are deleted from etcd", TIMEOUT, || stored().trim().is_empty());
-    kubectl(rig, &["wait", "--for=delete", "namespace/doomed", "--timeout=180s"]);
+    kubectl(rig, &["wait", "--for=delete", "namespace/doomed", &timeout_flag(180)]);
     rig.on(new, "systemctl start kube-controller-manager");
 }

@@ -2,7 +2,7 @@
 
 use crate::evidence::Remove;
 use crate::image_archives::save_image;
-use crate::rig::{Rig, eventually, step};
+use crate::rig::{ALL_ADDONS, Rig, eventually, step};
 use std::io::{BufRead as _, BufReader};
 use std::net::TcpListener;
 use std::time::Duration;
@@ -14,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 fn images_reach_every_new_vm_and_autoscaling_and_the_pull_proxy_work() {
     let clusters = ["work", "copy"].map(Rig::native);
     let (_guards, [rig, copy]) = (clusters.each_ref().map(Remove), &clusters);
-    rig.up_with_golden(&SIZE).exits(0);
+    rig.up_with_golden(&[&SIZE[..], &[ALL_ADDONS]].concat()).exits(0);
     let place = tempfile::tempdir().expect("a directory");
     rig.run(&["image", "load", &save_image(place.path(), "hello:1", "amd64").to_string_lossy()]).exits(0);
     let has_image = |rig: &Rig, node| rig.on(node, "ctr -n k8s.io images list -q").contains("/hello:1");
@@ -24,7 +24,7 @@ fn images_reach_every_new_vm_and_autoscaling_and_the_pull_proxy_work() {
     assert!(has_image(copy, "worker-0"));
     copy.run(&["down", "--yes"]).exits(0);
     rig.run(&["down", "--yes", "--keep-golden"]).exits(0);
-    rig.up_from_golden(&SIZE);
+    rig.up_from_golden(&[&SIZE[..], &[ALL_ADDONS]].concat());
     assert!(has_image(rig, "worker-0"));
     rig.run(&["node", "add"]).exits(0);
     assert!(has_image(rig, "worker-1"));

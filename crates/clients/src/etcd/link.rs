@@ -4,8 +4,10 @@
 
 use super::{Hash, Id, Member, Status};
 use etcd_client::{Certificate, Client, ConnectOptions, GetOptions, Identity, TlsOptions};
+use ktcw_model::cluster_time;
+use ktcw_model::cluster_time::Instant;
 use ktcw_model::secret::Secret;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::Mutex;
 
 /// Client certificate, key and CA certificate, in PEM.
@@ -90,7 +92,7 @@ impl Link {
 
     /// Prepares a connection, which opens with the first request.
     async fn connect(&self) -> Result<Client, EtcdError> {
-        let mut options = ConnectOptions::new().with_connect_timeout(self.connect_timeout);
+        let mut options = ConnectOptions::new().with_connect_timeout(cluster_time::to_host(self.connect_timeout));
         if let Some(tls) = &self.tls {
             // The whole program uses rustls with ring. Installing it twice is harmless.
             let _ = rustls::crypto::ring::default_provider().install_default();
@@ -114,7 +116,7 @@ impl Link {
             }
             Ok(answer?)
         };
-        tokio::time::timeout(deadline, asked).await.unwrap_or(Err(EtcdError::Silent(deadline)))
+        cluster_time::timeout(deadline, asked).await.unwrap_or(Err(EtcdError::Silent(deadline)))
     }
 
     pub async fn status(&self, deadline: Duration) -> Result<Status, EtcdError> {

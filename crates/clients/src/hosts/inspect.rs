@@ -1,6 +1,7 @@
 //! Facts about a host that libvirt does not report: its programs, clock, routes and packet filter.
 
 use super::Shell;
+use crate::faketime;
 use crate::libvirt::firewall::Rules;
 use crate::libvirt::subnet::parse_routes;
 use crate::libvirt::{HostError, HostRoute, client};
@@ -18,6 +19,8 @@ pub struct SystemFacts {
     pub cpuinfo: String,
     /// Programs that a host may need and that are not installed.
     pub missing: Vec<String>,
+    /// libfaketime works.
+    pub faketime: bool,
     /// Milliseconds by which its clock is at least ahead of this computer's; negative if it is behind.
     pub clock_ahead_ms: i64,
     /// Free MiB in the directory of the storage pools.
@@ -29,7 +32,12 @@ pub struct SystemFacts {
 }
 
 pub fn inspect(shell: &Shell) -> Result<SystemFacts, HostError> {
-    let script = format!("{}inspect {}", include_str!("inspect.sh"), quote(&client::system_pool_root().to_string_lossy()));
+    let script = format!(
+        "{}inspect {} {}",
+        include_str!("inspect.sh"),
+        quote(&client::system_pool_root().to_string_lossy()),
+        quote(&faketime::test_command())
+    );
     let before = Timestamp::now().as_millisecond();
     let text = shell.run("inspect the system", &script)?;
     Ok(parse(&text, before, Timestamp::now().as_millisecond()))
@@ -47,6 +55,7 @@ fn parse(text: &str, before: i64, after: i64) -> SystemFacts {
         os_release: section("os-release").to_owned(),
         cpuinfo: section("cpuinfo").to_owned(),
         missing: section("missing").lines().map(str::to_owned).collect(),
+        faketime: section("faketime") == "works",
         clock_ahead_ms: section("time").parse().map_or(0, |time: i64| time.saturating_sub(time.clamp(before, after.max(before)))),
         free_disk_mib: section("free-disk").split_whitespace().last().and_then(|mib| mib.parse().ok()),
         routes: parse_routes(section("routes")),

@@ -1,5 +1,6 @@
 # shellcheck shell=bash
 # Prints facts about a host, each after a line "@@ NAME". Changes nothing. $1: the directory of the storage pools.
+# $2: a command that tests libfaketime.
 section() { printf '\n@@ %s\n' "$1"; }
 optional() {
   section "$1"
@@ -14,6 +15,7 @@ inspect() {
   optional os-release cat /etc/os-release
   optional cpuinfo sed '/^$/q' /proc/cpuinfo
   optional routes cat /proc/net/route
+  optional faketime sh -c "$2 && echo works"
   section missing
   for program in virsh qemu-img dnsmasq ip bridge nft ping wg; do command -v "$program" >/dev/null || echo "$program"; done
   PATH=$PATH:/usr/libexec command -v qemu-system-x86_64 qemu-kvm >/dev/null || echo qemu-system-x86_64

@@ -5,12 +5,14 @@ pub mod links;
 pub mod overlay;
 mod resume_guard;
 mod shell;
+mod speed;
 mod ssh;
 pub mod stored_state;
 
 pub use inspect::{SystemFacts, inspect};
 pub use resume_guard::ResumeGuard;
 pub use shell::Shell;
+pub use speed::Cpus;
 pub use ssh::{Cause, HostKey, SshUri};
 
 use crate::libvirt::HostError;

@@ -16,6 +16,7 @@ pub use served::{is_certificate, served_certificate};
 pub use servers::ApiServers;
 
 use futures::future::try_join_all;
+use ktcw_model::cluster_time;
 use ktcw_model::plan::{AddonPlan, ELECTIONS, Plan, Workload};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::secret::Secret;
@@ -70,8 +71,8 @@ impl Api {
             .add_root_certificate(ca)
             .identity(identity)
             .tls_info(true)
-            .connect_timeout(handshake)
-            .pool_idle_timeout(Duration::from_secs(5))
+            .connect_timeout(cluster_time::to_host(handshake))
+            .pool_idle_timeout(cluster_time::to_host(Duration::from_secs(5)))
             .pool_max_idle_per_host(idle_connections)
             .build()
             .map_err(invalid("the TLS configuration"))?;
@@ -80,7 +81,7 @@ impl Api {
 
     async fn request(&self, request: reqwest::RequestBuilder, address: Ipv4Addr, deadline: Duration) -> Result<String, ApiError> {
         let no_answer = |error: reqwest::Error| ApiError::NoAnswer { address, reason: error_chain(&error) };
-        let response = request.timeout(deadline).send().await.map_err(no_answer)?;
+        let response = request.timeout(cluster_time::to_host(deadline)).send().await.map_err(no_answer)?;
         let status = response.status();
         let body = read_body(response, address).await?;
         if status.is_success() {
@@ -114,9 +115,9 @@ impl Api {
         let broken = |error: reqwest::Error| ApiError::NoAnswer { address, reason: error_chain(&error) };
         let silent = |_| ApiError::NoAnswer { address, reason: "the watch timed out".to_owned() };
         let request = self.client.get(format!("https://{address}:6443{path}")).send();
-        let response = tokio::time::timeout(max_silence, request).await.map_err(silent)?;
+        let response = cluster_time::timeout(max_silence, request).await.map_err(silent)?;
         let mut response = response.and_then(reqwest::Response::error_for_status).map_err(broken)?;
-        while let Some(data) = tokio::time::timeout(max_silence, response.chunk()).await.map_err(silent)?.map_err(broken)? {
+        while let Some(data) = cluster_time::timeout(max_silence, response.chunk()).await.map_err(silent)?.map_err(broken)? {
             on_data(&data);
         }
         Ok(())

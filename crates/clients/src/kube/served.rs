@@ -1,6 +1,7 @@
 //! Reads the certificate that a server currently uses from a TLS handshake.
 
 use super::{Api, ApiError, error_chain};
+use ktcw_model::cluster_time;
 use ktcw_model::secret::Secret;
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -16,7 +17,12 @@ pub async fn served_certificate(
     // An existing connection would still have the old certificate.
     let client = Api::unpooled(ca, identity, deadline)?.client;
     let no_answer = |error: reqwest::Error| ApiError::NoAnswer { address, reason: error_chain(&error) };
-    let response = client.get(format!("https://{address}:{port}/healthz")).timeout(deadline).send().await.map_err(no_answer)?;
+    let response = client
+        .get(format!("https://{address}:{port}/healthz"))
+        .timeout(cluster_time::to_host(deadline))
+        .send()
+        .await
+        .map_err(no_answer)?;
     let certificate = response.extensions().get::<reqwest::tls::TlsInfo>().and_then(|info| info.peer_certificate());
     let none = || ApiError::Invalid { what: format!("the handshake with {address}:{port}"), reason: "no certificate".to_owned() };
     certificate.map(<[u8]>::to_vec).ok_or_else(none)

@@ -20,6 +20,7 @@ use super::{
     watch::{self, tracked_call},
     xml::{self, Layout},
 };
+use crate::faketime;
 use crate::netns::{Namespace, NetnsError};
 pub use address::check as check_address;
 use connection::Connections;
@@ -92,6 +93,13 @@ impl LibvirtHost {
 
     fn pool_root(&self) -> PathBuf {
         self.pool_root.clone().unwrap_or_else(|| pools::default_root(self.uri()))
+    }
+
+    /// After every call that may have started a QEMU process.
+    fn tune_qemu(&self, domain: &DomainPlan) {
+        if self.is_local() && !domain.dilation.is_none() {
+            let _ = faketime::reduce_wakeups(domain);
+        }
     }
 }
 
@@ -239,7 +247,7 @@ impl Host for LibvirtHost {
     }
 
     fn ensure_running(&self, domain: &DomainPlan, mark: &Owner) -> Result<Done, HostError> {
-        self.call("ensure running", |conn| domains::ensure_running(conn, domain, mark))
+        self.call("ensure running", |conn| domains::ensure_running(conn, domain, mark)).inspect(|_| self.tune_qemu(domain))
     }
 
     fn power_off(&self, domain: &DomainPlan, mark: &Owner) -> Result<Done, HostError> {
@@ -271,7 +279,7 @@ impl Host for LibvirtHost {
     }
 
     fn revert(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
-        self.long_call("revert", |conn| snapshots::revert(conn, domain, name, mark))
+        self.long_call("revert", |conn| snapshots::revert(conn, domain, name, mark)).inspect(|_| self.tune_qemu(domain))
     }
 
     fn remove_snapshot(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {

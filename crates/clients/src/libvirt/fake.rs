@@ -149,6 +149,7 @@ impl FakeHost {
             qemu_version: "10.0.2".to_owned(),
             emulator: "/usr/bin/qemu-system-x86_64".to_owned(),
             kvm_listed: true,
+            faketime: true,
             bridges: true,
             memory_mib: 16 << 10,
             free_memory_mib: 12 << 10,

@@ -11,6 +11,7 @@ mod tests;
 use super::{Host, HostError, HostFacts, ObservedHost, ObservedPool};
 use crate::hosts::links::{self, Endpoint};
 use crate::hosts::{self, Cause, HostEntry, Shell, SystemFacts, in_parallel};
+use ktcw_model::host_time;
 use ktcw_model::plan::IMAGE_POOL;
 use ktcw_model::spec::HostName;
 use std::collections::BTreeMap;
@@ -112,13 +113,13 @@ impl Member {
                 self.system.get_or_init(|| inspected)
             }
         };
-        let libvirt = HostFacts { uri: self.entry.uri.to_string(), ..libvirt };
+        let libvirt = HostFacts { uri: self.entry.uri.to_string(), faketime: system.faketime, ..libvirt };
         Ok(MemberFacts { libvirt, system: system.clone(), endpoint: self.endpoint() })
     }
 }
 
 fn failed_link(error: &HostError) -> Link {
-    error.outage().map_or(Link::Closed, |outage| Link::Failed(outage, Instant::now()))
+    error.outage().map_or(Link::Closed, |outage| Link::Failed(outage, host_time::now()))
 }
 
 /// The results of the hosts that answered, and the outages of the others.
@@ -210,6 +211,7 @@ fn merge_facts(label: &str, members: BTreeMap<HostName, MemberFacts>) -> HostFac
         qemu_version: oldest(|facts| &facts.qemu_version).unwrap_or_default(),
         emulator: String::new(),
         kvm_listed: all().all(|facts| facts.kvm_listed),
+        faketime: all().all(|facts| facts.faketime),
         bridges: all().all(|facts| facts.bridges),
         memory_mib: all().map(|facts| facts.memory_mib).sum(),
         free_memory_mib: all().map(|facts| facts.free_memory_mib).sum(),

@@ -145,6 +145,8 @@ pub struct HostFacts {
     pub emulator: String,
     /// libvirt lists KVM for x86_64. That does not prove that KVM works.
     pub kvm_listed: bool,
+    /// libfaketime works, which time dilation needs.
+    pub faketime: bool,
     /// Whether libvirt may create bridges. An unprivileged session libvirt may not.
     pub bridges: bool,
     pub memory_mib: u64,

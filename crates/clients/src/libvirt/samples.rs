@@ -36,6 +36,7 @@ pub fn controller(accel: Accel) -> DomainPlan {
         uuid: identity::uuid(&cluster, "controller-0"),
         memory_mib: 1536,
         cpus: 2,
+        dilation: Default::default(),
         translations_mib: (accel == Accel::Tcg).then_some(1024),
         accel,
         cmdline: "root=/dev/vda rw console=ttyS0 quiet".into(),

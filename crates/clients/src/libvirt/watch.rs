@@ -4,6 +4,7 @@
 
 use super::HostError;
 use super::errors::TIMED_OUT;
+use ktcw_model::host_time;
 use std::cell::RefCell;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -35,7 +36,7 @@ thread_local! {
 pub fn tracked_call<T>(name: &'static str, uri: &str, timeout: Duration, work: impl FnOnce() -> T) -> T {
     let Some(slot) = CURRENT_CALL.with_borrow(Clone::clone) else { return work() };
     let set = |call| *slot.lock().unwrap_or_else(PoisonError::into_inner) = call;
-    set(Some(Call { name, uri: uri.to_owned(), began: Instant::now(), timeout }));
+    set(Some(Call { name, uri: uri.to_owned(), began: host_time::now(), timeout }));
     let result = work();
     set(None);
     result
@@ -56,7 +57,7 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, HostEr
         result
     });
     loop {
-        match tokio::time::timeout(POLL_INTERVAL, &mut task).await {
+        match host_time::timeout(POLL_INTERVAL, &mut task).await {
             Ok(Ok(result)) => return result,
             Ok(Err(error)) => {
                 let reason = error.to_string();

@@ -5,6 +5,7 @@ mod parse;
 pub use parse::{DomainXml, EmulatorXml, NetworkXml, PoolXml, VolumeXml, domain, emulator, kvm_listed, network, pool, volume};
 
 use super::{HostError, Owner, VolumeFormat};
+use crate::faketime;
 use askama::Template;
 use ktcw_model::plan::{Accel, CpuModel, DiskKind, DomainPlan, NetworkPlan, StoragePlan};
 use ktcw_model::spec::NodeName;
@@ -15,8 +16,8 @@ use uuid::Uuid;
 /// Namespace of our element in libvirt's `<metadata>`.
 pub const NAMESPACE: &str = "https://ktcw-vm.invalid/ns/1";
 
-/// CPU model under TCG, without AVX: against `max`, guests boot as fast, and SFTP was 1.7 times as fast (measured once).
-const TCG_CPU: &str = "Nehalem";
+/// CPU model under TCG: the first with AES instructions, which make TLS ten times as fast. With `max`, guests boot no faster.
+const TCG_CPU: &str = "Westmere";
 
 /// Storage paths on libvirt's machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,6 +80,8 @@ struct DomainTemplate<'a> {
     cpu: Cpu,
     disks: Vec<Disk<'a>>,
     console_log: String,
+    /// Environment variables of QEMU.
+    environment: Vec<(&'static str, String)>,
 }
 
 #[derive(Template)]
@@ -167,6 +170,7 @@ pub fn domain_xml(
             cpu,
             disks: plan.disks.iter().enumerate().map(|(i, disk)| Disk::new(i, disk, layout)).collect(),
             console_log: layout.console_log(&plan.name),
+            environment: faketime::environment(plan.dilation),
         }
         .render()
     })

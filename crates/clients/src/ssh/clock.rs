@@ -3,6 +3,7 @@
 
 use super::{Guest, GuestError, Tunnel};
 use jiff::Timestamp;
+use ktcw_model::cluster_time;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
 use std::io;
@@ -18,8 +19,10 @@ pub const TIME_COMMAND: &str = "echo ${EPOCHREALTIME}000";
 /// Output of `shift_command` on success.
 const MOVED: &str = "moved";
 
-/// Smaller offsets, in seconds, are not corrected.
-pub const TOLERANCE_S: f64 = 0.05;
+/// Smaller offsets, in seconds, are not corrected. A dilated clock is up to half a step ahead or behind.
+pub fn tolerance_s() -> f64 {
+    0.05 + cluster_time::dilation().wall_clock_step_s() / 2.0
+}
 /// If half the round trip is shorter than this, in seconds, the measurement is not repeated.
 pub const SHORT_ROUND_TRIP_S: f64 = 0.25;
 
@@ -51,7 +54,7 @@ pub async fn read(
     with_shell(guest, node, deadline, async |shell| read_from_shell(shell, clock).await).await
 }
 
-/// Sets a node's clock to the local time, if its offset is larger than the uncertainty of the measurement plus `TOLERANCE_S`. The
+/// Sets a node's clock to the local time, if its offset is larger than the uncertainty of the measurement plus `tolerance_s()`. The
 /// inner error describes an invalid answer, or why the node's clock could not be set.
 pub async fn correct(
     guest: &dyn Guest,
@@ -76,7 +79,7 @@ async fn with_shell<T>(
 ) -> Result<T, GuestError> {
     let command = TIME_COMMAND.to_owned();
     let mut shell = guest.shell(node, deadline).await?;
-    match tokio::time::timeout(deadline, work(&mut shell)).await {
+    match cluster_time::timeout(deadline, work(&mut shell)).await {
         Ok(Ok(result)) => Ok(result),
         Ok(Err(error)) => Err(GuestError::Lost { node: node.clone(), command, reason: error.to_string() }),
         Err(_) => Err(GuestError::Deadline { node: node.clone(), command, after: deadline }),
@@ -94,7 +97,7 @@ async fn correct_from_shell(
             Err(reason) => return Ok(Err(reason)),
         };
         // After a long round trip the first correction is imprecise, so a second one is allowed.
-        if moves == 2 || seen.ahead_s.abs() <= seen.uncertain_s + TOLERANCE_S {
+        if moves == 2 || seen.ahead_s.abs() <= seen.uncertain_s + tolerance_s() {
             return Ok(Ok(Corrected { moved_s, seen }));
         }
         if let Err(reason) = shift_by(shell, -seen.ahead_s).await? {

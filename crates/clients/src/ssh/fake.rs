@@ -4,6 +4,7 @@ use super::systemd::Units;
 use super::{Cmd, Exit, Guest, GuestError, Output, Tunnel};
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use ktcw_model::cluster_time;
 use ktcw_model::spec::NodeName;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -183,7 +184,7 @@ impl Guest for FakeGuests {
                 }
                 Reply::Error(error) => Err(error),
                 Reply::Hang => {
-                    let _ = tokio::time::timeout(cmd.deadline, std::future::pending::<()>()).await;
+                    let _ = cluster_time::timeout(cmd.deadline, std::future::pending::<()>()).await;
                     Err(GuestError::Deadline { node: node.clone(), command: cmd.line, after: cmd.deadline })
                 }
             }

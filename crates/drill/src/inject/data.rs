@@ -3,11 +3,12 @@
 //! Keys and snapshots are sent through stdin, and their files on the node are private from the start.
 
 use super::{Machines, shell};
-use crate::model::clock::sleep;
 use crate::model::drill::Process;
 use crate::model::restore_limits::restore_timeout;
 use crate::model::script_actions::RESTART_ELECTIONS;
 use ktcw_clients::ssh::{put, quote};
+use ktcw_model::cluster_time;
+use ktcw_model::cluster_time::sleep;
 use ktcw_model::plan::{CertPlan, PkiItem};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
@@ -54,7 +55,8 @@ impl Machines {
         let lifetime = Duration::from_secs(u64::from(seconds));
         let pair = self.keyring.issue(plan, (self.clock)(), lifetime).map_err(|error| error.to_string())?;
         self.put_cert(node, stem, &pair).await?;
-        sleep(lifetime + Duration::from_secs(1)).await;
+        let margin = Duration::from_secs_f64(1.0 + self.plan.resolved.dilation.wall_clock_error_s());
+        sleep(cluster_time::from_host(lifetime + margin)).await;
         let deadline = self.plan.timers.etcd_election() * RESTART_ELECTIONS;
         self.within(deadline, node, "systemctl restart etcd.service\n".to_owned()).await.map(|_| ())
     }

@@ -30,6 +30,7 @@ pub fn etcd_cluster(plan: &Plan, keyring: &Keyring, host_load: f64, host_cpus: u
         environment: Environment {
             cluster: plan.cluster.to_string(),
             acceleration: acceleration.to_owned(),
+            time_dilation: plan.resolved.dilation,
             kubernetes: format!("v{}", plan.releases().kubernetes),
             timing: timing(plan),
             host_load,

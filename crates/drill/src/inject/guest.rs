@@ -1,6 +1,6 @@
 //! Acts performed inside a guest, and the guest's clock.
 
-use super::probe::CLOCK_OFF_S;
+use super::probe::clock_limit_s;
 use super::{Machines, shell};
 use crate::model::drill::Ports;
 use crate::model::packets::{networks_of, ruleset, ruleset_for_all_ports};
@@ -60,14 +60,14 @@ impl Machines {
         for _ in 0..4 {
             let seen = self.clock_of(node).await?;
             off = seen.ahead_s - wanted_s;
-            if off.abs() > clock::TOLERANCE_S {
+            if off.abs() > clock::tolerance_s() {
                 clock::shift(&*self.guest, node, -off, self.deadline()).await.map_err(|error| error.to_string())??;
             } else if seen.uncertain_s < clock::SHORT_ROUND_TRIP_S {
                 return Ok(());
             }
         }
         // On a busy host the clock cannot be measured more precisely. Accept what `leftovers` accepts.
-        if off.abs() < CLOCK_OFF_S {
+        if off.abs() < clock_limit_s() {
             Ok(())
         } else {
             Err(format!("{node}: could not set the clock, which is off by {off:+.2} s"))

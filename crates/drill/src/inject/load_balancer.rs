@@ -1,6 +1,7 @@
 //! A temporary service of type LoadBalancer, for drills that watch its address move between workers.
 
 use ktcw_clients::kube::Api;
+use ktcw_model::cluster_time;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
 use ktcw_model::wait::{Readiness, until};
@@ -44,5 +45,5 @@ pub(super) async fn holder(plan: &Plan, address: Ipv4Addr) -> Option<NodeName> {
         stream.take(4096).read_to_string(&mut response).await.ok()?;
         NodeName::parse(response.lines().last()?).ok()
     };
-    tokio::time::timeout(plan.timers.etcd_election(), request).await.ok()?
+    cluster_time::timeout(plan.timers.etcd_election(), request).await.ok()?
 }

@@ -3,6 +3,7 @@
 use super::Machines;
 use crate::model::script_actions::Act;
 use ktcw_clients::libvirt::{CALL_TIMEOUT, DomainState, Done, Host, HostError, Owner, blocking, ensure_pools_and_network};
+use ktcw_model::host_time;
 use ktcw_model::plan::{DomainPlan, Plan};
 use ktcw_model::spec::NodeName;
 use std::collections::BTreeMap;
@@ -66,7 +67,7 @@ impl Machines {
     /// background: without the lock, the repair would find the machine running, and it would go off afterwards.
     async fn lock_domain(&self, node: &NodeName) -> Result<OwnedMutexGuard<()>, String> {
         let lock = self.domain_locks.lock().unwrap_or_else(PoisonError::into_inner).entry(node.clone()).or_default().clone();
-        let waited = tokio::time::timeout(CALL_TIMEOUT, lock.lock_owned()).await;
+        let waited = host_time::timeout(CALL_TIMEOUT, lock.lock_owned()).await;
         waited.map_err(|_| format!("{node}: an earlier call to libvirt has not ended within {} s", CALL_TIMEOUT.as_secs()))
     }
 

@@ -11,6 +11,7 @@ use futures::future::join_all;
 use ktcw_clients::libvirt::DomainState;
 use ktcw_clients::ssh::Cmd;
 use ktcw_clients::ssh::clock::{self, ClockOffset};
+use ktcw_model::cluster_time;
 use ktcw_model::plan::NodePlan;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::{NodeName, Role};
@@ -20,7 +21,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 /// A clock this far off counts as a leftover. Smaller offsets are normal after a boot from a hardware clock with whole seconds.
-pub(super) const CLOCK_OFF_S: f64 = 0.75;
+pub(super) fn clock_limit_s() -> f64 {
+    0.75 + cluster_time::dilation().wall_clock_error_s()
+}
 
 /// How many failed attempts to reach a machine there are between two checks of its libvirt state.
 const STATE_CHECK_INTERVAL: u32 = 6;
@@ -167,10 +170,10 @@ enum ClockProblem {
 fn clock_problem(seen: ClockOffset, booted: bool) -> Option<ClockProblem> {
     let ClockOffset { ahead_s, uncertain_s } = seen;
     let off = |limit: f64| ahead_s.abs() - uncertain_s > limit;
-    if off(if booted { clock::TOLERANCE_S } else { CLOCK_OFF_S }) {
+    if off(if booted { clock::tolerance_s() } else { clock_limit_s() }) {
         return Some(ClockProblem::Off { ahead_s });
     }
-    let right = ahead_s.abs() <= clock::TOLERANCE_S && uncertain_s < clock::SHORT_ROUND_TRIP_S;
+    let right = ahead_s.abs() <= clock::tolerance_s() && uncertain_s < clock::SHORT_ROUND_TRIP_S;
     (booted && !right).then_some(ClockProblem::NotSet)
 }
 

@@ -4,6 +4,7 @@ use crate::model::drill::Process;
 use crate::model::packets::TABLE;
 use crate::model::script_actions::Act;
 use ktcw_clients::ssh::quote;
+use ktcw_model::cluster_time;
 use ktcw_model::spec::NodeName;
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -191,8 +192,9 @@ pub fn unstall_disk() -> String {
 /// which restores the time from before the first change.
 pub fn before_skew() -> String {
     // Relative to the boot time clock, which never changes. So it is safe to run the script twice, or without a change.
-    let offset = "import time as t; print(\"%.6f\" % (t.clock_gettime(t.CLOCK_REALTIME) - t.clock_gettime(t.CLOCK_BOOTTIME)))";
-    let set = "import time as t; t.clock_settime(t.CLOCK_REALTIME, t.clock_gettime(t.CLOCK_BOOTTIME) + ($offset))";
+    let uptime = format!("{} * t.clock_gettime(t.CLOCK_BOOTTIME)", cluster_time::dilation());
+    let offset = format!("import time as t; print(\"%.6f\" % (t.clock_gettime(t.CLOCK_REALTIME) - {uptime}))");
+    let set = format!("import time as t; t.clock_settime(t.CLOCK_REALTIME, {uptime} + ($offset))");
     format!(
         "mkdir -p -m 0700 {STATE_DIR}\nif [ ! -e {UNSKEW_SCRIPT} ]; then\noffset=$(python3 -S -c '{offset}')\n\
          echo \"python3 -S -c '{set}'\" >{UNSKEW_SCRIPT}.new\nmv {UNSKEW_SCRIPT}.new {UNSKEW_SCRIPT}\nfi\n\

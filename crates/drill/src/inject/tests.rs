@@ -75,6 +75,7 @@ fn etcd_cluster(plan: &Plan) -> EtcdCluster {
     let environment = Environment {
         cluster: plan.cluster.to_string(),
         acceleration: "kvm".to_owned(),
+        time_dilation: Default::default(),
         kubernetes: "v1".to_owned(),
         timing: Timing::native(),
         host_load: 0.0,

@@ -1,10 +1,11 @@
-//! The clock for all measurements of a run: microseconds since its start, from the host's monotonic clock.
+//! The clock for all measurements of a run: microseconds of cluster time since its start.
 //! Wall clocks are not used, because drills change the clocks of nodes, and the host's clock may be set during a run.
 
+use ktcw_model::cluster_time::Instant;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// A moment of a run, in microseconds since its start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, JsonSchema)]
@@ -55,12 +56,6 @@ impl Clock {
     pub fn now(&self) -> At {
         At::after(self.0.elapsed())
     }
-}
-
-/// Sleeps for a fixed time, such as the duration of a fault. To wait for a condition, use `wait::until`.
-#[expect(clippy::disallowed_methods, reason = "faults and loads last for a fixed time")]
-pub async fn sleep(duration: Duration) {
-    tokio::time::sleep(duration).await;
 }
 
 /// Formats a duration: `12 ms`, `1.24 s`, `2 min 05 s`.

@@ -6,6 +6,7 @@ use crate::model::script_actions::{Act, Claim};
 use crate::model::time_bounds::Timing;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use ktcw_model::dilation::Dilation;
 use ktcw_model::spec::NodeName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -132,11 +133,24 @@ pub struct Environment {
     pub cluster: String,
     /// `processes`, `kvm` or `tcg`.
     pub acceleration: String,
+    /// All durations in the report are cluster time. On the host, they took this many times as long.
+    #[serde(default)]
+    pub time_dilation: Dilation,
     pub kubernetes: String,
     pub timing: Timing,
     /// One-minute load average of the host at the start.
     pub host_load: f64,
     pub host_cpus: usize,
+}
+
+impl Environment {
+    /// `kvm`, or `tcg, time dilation 8 (durations are cluster time)`.
+    pub fn describe_acceleration(&self) -> String {
+        match self.time_dilation {
+            Dilation::NONE => self.acceleration.clone(),
+            factor => format!("{}, time dilation {factor} (durations are cluster time)", self.acceleration),
+        }
+    }
 }
 
 /// A fault log in memory, for tests and for clusters that end with the process.

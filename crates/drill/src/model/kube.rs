@@ -4,6 +4,7 @@
 use crate::model::clock::{At, Clock, micros};
 use crate::model::target::WorkerView;
 use futures::future::BoxFuture;
+use ktcw_model::cluster_time;
 use ktcw_model::spec::NodeName;
 use ktcw_model::wait::{self, Readiness};
 use schemars::JsonSchema;
@@ -136,7 +137,7 @@ pub fn probe_interval(planned: Duration, median: Duration) -> Duration {
 async fn median_response_time(kube: &dyn Kube, endpoint: &ApiEndpoint, write: bool) -> Duration {
     let mut times = Vec::new();
     for _ in 0..5 {
-        let start = std::time::Instant::now();
+        let start = cluster_time::Instant::now();
         let answered = kube.probe(endpoint, true, write).await.is_ok();
         times.push(if answered { start.elapsed() } else { Duration::from_millis(500) });
     }
@@ -266,7 +267,7 @@ async fn probes(
     record: Arc<Mutex<KubeRecord>>,
     (beats, stopped): (watch::Receiver<u32>, watch::Receiver<bool>),
 ) {
-    let mut tick = tokio::time::interval(every);
+    let mut tick = cluster_time::interval(every);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut requests = JoinSet::new();
     while !*stopped.borrow() {
@@ -290,7 +291,7 @@ async fn probes(
 }
 
 async fn samples(kube: Arc<dyn Kube>, clock: Clock, record: Arc<Mutex<KubeRecord>>, stopped: watch::Receiver<bool>) {
-    let mut tick = tokio::time::interval(Duration::from_secs(1));
+    let mut tick = cluster_time::interval(Duration::from_secs(1));
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while !*stopped.borrow() {
         tick.tick().await;

@@ -67,6 +67,7 @@ pub fn leader_kill() -> Record {
         environment: Environment {
             cluster: "lab".to_owned(),
             acceleration: "kvm".to_owned(),
+            time_dilation: Default::default(),
             kubernetes: "v1.36.3".to_owned(),
             timing,
             host_load: 0.5,

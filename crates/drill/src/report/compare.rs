@@ -52,6 +52,7 @@ fn differences(a: &Report, b: &Report) -> Vec<String> {
             left.environment.timing.election_ms.to_string(),
             right.environment.timing.election_ms.to_string(),
         ),
+        ("time dilation", left.environment.time_dilation.to_string(), right.environment.time_dilation.to_string()),
         ("numbers of members", left.members.len().to_string(), right.members.len().to_string()),
     ];
     pairs.into_iter().filter(|(_, a, b)| a != b).map(|(what, a, b)| format!("{what}: {a} and {b}")).collect()

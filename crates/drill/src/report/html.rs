@@ -59,7 +59,7 @@ pub fn html(report: &Report) -> Result<String, ReportError> {
                 or_none(&record.ktcw_vm)
             ),
         ),
-        ("acceleration", environment.acceleration.clone()),
+        ("acceleration", environment.describe_acceleration()),
         (
             "timers",
             format!(

@@ -26,7 +26,7 @@ pub fn text(report: &Report, all: bool) -> String {
         "  cluster   {} · etcd {} · {} · election {} · host load {:.1} on {} CPUs",
         environment.cluster,
         judgement.etcd_version,
-        environment.acceleration,
+        environment.describe_acceleration(),
         human(timing.election()),
         environment.host_load,
         environment.host_cpus

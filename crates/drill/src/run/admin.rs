@@ -1,7 +1,6 @@
 //! Performs acts on etcd itself, such as moving the leader or replacing a member. Passes acts on machines and processes to the
 //! injector.
 
-use crate::model::clock::sleep;
 use crate::model::drill::Process;
 use crate::model::injector::{InjectError, Injector};
 use crate::model::script_actions::Act;
@@ -10,6 +9,8 @@ use crate::run::etcd::{EtcdCluster, disagreement, statuses};
 use etcd_client::{AlarmAction, AlarmType, DeleteOptions, MemberAddOptions};
 use ktcw_clients::etcd::link::{EtcdError, Link};
 use ktcw_clients::etcd::{Id, Member};
+use ktcw_model::cluster_time;
+use ktcw_model::cluster_time::sleep;
 use ktcw_model::spec::NodeName;
 use ktcw_model::wait::{self, Readiness};
 use std::path::{Path, PathBuf};
@@ -326,7 +327,7 @@ where
         out.flush().await.map_err(io_error)?;
         out.sync_all().await.map_err(io_error)
     };
-    let filled = tokio::time::timeout(deadline, work).await;
+    let filled = cluster_time::timeout(deadline, work).await;
     let filled = filled.unwrap_or_else(|_| Err(format!("timed out after {} s", deadline.as_secs())));
     let made = match filled {
         Ok(()) => tokio::fs::rename(&partial, path).await.map_err(io_error),

@@ -4,11 +4,12 @@
 
 use crate::judge::SLOWEST_WRITE;
 use crate::judge::windows::percentile;
-use crate::model::clock::{human, sleep};
+use crate::model::clock::human;
 use crate::model::record::{Baseline, MIN_BASELINE_WRITES};
 use crate::run::load;
 use crate::run::options::Stage;
 use crate::run::phases::Phases;
+use ktcw_model::cluster_time::sleep;
 use std::time::Duration;
 
 /// Highest latency used for the limits of the checks, as a fraction of the election timeout.

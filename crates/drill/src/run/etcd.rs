@@ -7,6 +7,7 @@ use etcd_client::{EventType, GetOptions, WatchOptions};
 use futures::future::join_all;
 use ktcw_clients::etcd::link::{EtcdError, Link, Tls};
 use ktcw_clients::etcd::{Id, Status};
+use ktcw_model::cluster_time;
 use ktcw_model::spec::NodeName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -140,7 +141,7 @@ pub async fn replay(link: &Link, prefix: &str, from: i64, to: i64, deadline: Dur
         }
         Ok(true)
     };
-    let complete = tokio::time::timeout(deadline, work).await.unwrap_or(Err(EtcdError::Silent(deadline)))?;
+    let complete = cluster_time::timeout(deadline, work).await.unwrap_or(Err(EtcdError::Silent(deadline)))?;
     Ok(if complete { Replay::Complete(changes) } else { Replay::Compacted })
 }
 

@@ -1,7 +1,6 @@
 //! Fakes for tests of complete runs: gRPC servers that answer like etcd members, machines that record what is done to them, and
 //! an API server. They have no Raft and store nothing.
 
-use crate::model::clock::sleep;
 use crate::model::injector::{Environment, InjectError, Injector, Leftover, Proof};
 use crate::model::kube::{ApiEndpoint, Kube, KubeSample, KubeView, ObservedPod};
 use crate::model::script_actions::{Act, Claim};
@@ -14,6 +13,8 @@ use futures::future::BoxFuture;
 use h2::RecvStream;
 use h2::server::{self, SendResponse};
 use http::{HeaderMap, Request, Response};
+use ktcw_model::cluster_time;
+use ktcw_model::cluster_time::sleep;
 use ktcw_model::spec::NodeName;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -139,6 +140,7 @@ pub fn etcd_cluster(members: &[SocketAddr]) -> EtcdCluster {
         environment: Environment {
             cluster: "lab".to_owned(),
             acceleration: "processes".to_owned(),
+            time_dilation: Default::default(),
             kubernetes: String::new(),
             timing: Timing::native(),
             host_load: 0.0,
@@ -232,7 +234,7 @@ pub struct Kubernetes {
 
 impl Kube for Kubernetes {
     fn view(&self) -> BoxFuture<'_, Result<KubeView, String>> {
-        tokio::time::sleep(self.late).map(|()| Ok(self.view.clone())).boxed()
+        cluster_time::sleep(self.late).map(|()| Ok(self.view.clone())).boxed()
     }
     fn endpoints(&self) -> Vec<ApiEndpoint> {
         vec![]

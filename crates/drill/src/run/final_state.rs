@@ -1,6 +1,5 @@
 //! Reads the state of the cluster after the load has ended (log, hashes, member lists, alarms), and deletes the keys of the run.
 
-use crate::model::clock::sleep;
 use crate::model::drill::Keys;
 use crate::model::history::Change;
 use crate::model::injector::Injector;
@@ -10,6 +9,7 @@ use crate::run::etcd::{self, EtcdCluster, Replay, read_prefix, statuses};
 use crate::run::telemetry::Telemetry;
 use futures::future::join_all;
 use ktcw_clients::etcd::link::{EtcdError, Link};
+use ktcw_model::cluster_time::sleep;
 use ktcw_model::wait::{self, Readiness};
 use std::sync::Arc;
 use std::time::Duration;

@@ -8,6 +8,7 @@ use crate::model::history::{Answer, Code, Kind, Member, Op, Outcome, Session, cl
 use crate::run::etcd::EtcdCluster;
 use etcd_client::GetOptions;
 use ktcw_clients::etcd::link::{EtcdError, Link};
+use ktcw_model::cluster_time;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -172,7 +173,7 @@ impl Load {
     pub async fn finish(mut self, clock: Clock, grace: Duration) -> Vec<Op> {
         let _ = self.stop.send(true);
         let all = async { while self.tasks.join_next().await.is_some() {} };
-        let _ = tokio::time::timeout(grace, all).await;
+        let _ = cluster_time::timeout(grace, all).await;
         self.tasks.abort_all();
         self.recorder.recorded(clock.now())
     }
@@ -191,7 +192,7 @@ async fn session_loop(
         Session::Reader(_) | Session::Serial(_) => interval * READ_EVERY,
     };
     let every = |beat: Duration, first: Duration| {
-        let mut tick = tokio::time::interval_at(tokio::time::Instant::now() + first, beat);
+        let mut tick = cluster_time::interval_at(cluster_time::Instant::now() + first, beat);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         tick
     };
@@ -255,7 +256,7 @@ async fn request(shared: Arc<Shared>, session: Session, member: Member, link: Ar
     let result = if session == Session::Failover {
         tokio::pin!(asked);
         let failover_after = Duration::from_micros(shared.failover_after.load(Ordering::Relaxed));
-        match tokio::time::timeout(failover_after, &mut asked).await {
+        match cluster_time::timeout(failover_after, &mut asked).await {
             Ok(result) => {
                 if result.is_err() {
                     fail_over(&shared, member);
@@ -334,7 +335,7 @@ pub async fn measure(etcd_cluster: &EtcdCluster, key: &str) -> Result<Duration, 
     let link = etcd_cluster.link(0).ok_or_else(|| EtcdError::Other("there is no member".to_owned()))?;
     let mut taken = Vec::new();
     for i in 0..6u8 {
-        let start = std::time::Instant::now();
+        let start = cluster_time::Instant::now();
         link.ask(etcd_cluster.ask_timeout() * 5, |mut client| async move { client.put(key, [b'0' + i], None).await }).await?;
         taken.push(start.elapsed());
     }
@@ -344,11 +345,10 @@ pub async fn measure(etcd_cluster: &EtcdCluster, key: &str) -> Result<Duration, 
     Ok(taken.get(taken.len() / 2).copied().unwrap_or_default())
 }
 
-/// The write interval for a cluster: the wanted one, but long enough that a client has only a few open requests at a time. Under
-/// emulation a write needs CPU time for its whole duration, so it gets a longer interval.
-pub fn pace(wanted: Duration, median: Duration, emulated: bool) -> Duration {
-    let beats = if emulated { 8 } else { 2 };
-    wanted.max(median * beats).min(Duration::from_secs(2)).max(wanted)
+/// The write interval for a cluster: the wanted one, but long enough that the four clients of three members take turns. A higher
+/// load keeps etcd busy all the time, and etcd has priority over an API server that restarts on the same node.
+pub fn pace(wanted: Duration, median: Duration) -> Duration {
+    wanted.max(median * 4).min(Duration::from_secs(2)).max(wanted)
 }
 
 /// Number of writes begun in a period, how many of them succeeded, and their latencies. Open writes count with their duration so
@@ -385,11 +385,9 @@ mod tests {
     #[test]
     fn the_write_interval_grows_with_latency_but_never_shrinks() {
         let ms = Duration::from_millis;
-        assert_eq!(pace(ms(25), ms(2), false), ms(25));
-        assert_eq!(pace(ms(25), ms(40), false), ms(80));
-        assert_eq!(pace(ms(25), ms(1700), false), ms(2000));
-        assert_eq!(pace(ms(25), ms(60), true), ms(480));
-        assert_eq!(pace(ms(25), ms(1700), true), ms(2000));
+        assert_eq!(pace(ms(25), ms(2)), ms(25));
+        assert_eq!(pace(ms(25), ms(40)), ms(160));
+        assert_eq!(pace(ms(25), ms(1700)), ms(2000));
     }
 
     #[test]

@@ -6,6 +6,7 @@
 use crate::model::clock::human;
 use crate::run::load;
 use crate::run::phases::Phases;
+use ktcw_model::cluster_time;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -34,7 +35,7 @@ impl Phases<'_> {
 async fn call_while_waiting<T>(interval: Duration, work: impl Future<Output = T>, mut late: impl FnMut()) -> T {
     let mut work = pin!(work);
     loop {
-        match tokio::time::timeout(interval, &mut work).await {
+        match cluster_time::timeout(interval, &mut work).await {
             Ok(done) => return done,
             Err(_) => late(),
         }
@@ -44,7 +45,7 @@ async fn call_while_waiting<T>(interval: Duration, work: impl Future<Output = T>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::clock::sleep;
+    use ktcw_model::cluster_time::sleep;
 
     #[tokio::test(start_paused = true)]
     async fn the_callback_runs_once_per_interval_while_waiting() {

@@ -2,13 +2,13 @@
 //!
 //! Idempotent. It does not need the process that injected the fault.
 
-use crate::model::clock::sleep;
 use crate::model::injector::{FaultLog, InjectError, Injector, Leftover, Pending};
 use crate::model::script_actions::Act;
 use crate::run::admin::{FILL_KEYS, await_healthy, perform, recovery_timeout};
 use crate::run::etcd::EtcdCluster;
 use crate::run::final_state::{PROBE_KEYS, WARM_KEYS, delete_keys};
 use crate::run::options::RunError;
+use ktcw_model::cluster_time::sleep;
 use std::time::Duration;
 
 /// How often to look for leftovers and undo them before reporting a failure.

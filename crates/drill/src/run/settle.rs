@@ -2,12 +2,13 @@
 //!
 //! A timeout is recorded and does not end the run: a cluster that does not recover is a result of the drill.
 
-use crate::model::clock::{At, sleep};
+use crate::model::clock::At;
 use crate::model::drill::PodExpectation;
 use crate::model::kube::ObservedPod;
 use crate::run::admin::{await_healthy, recovery_timeout};
 use crate::run::etcd::EtcdCluster;
 use crate::run::phases::Phases;
+use ktcw_model::cluster_time::sleep;
 use ktcw_model::wait::{self, Readiness};
 use std::time::Duration;
 

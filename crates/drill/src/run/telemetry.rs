@@ -2,12 +2,14 @@
 //!
 //! Uses its own connections, separate from the load.
 
-use crate::model::clock::{Clock, Gap, sleep};
+use crate::model::clock::{Clock, Gap};
 use crate::model::history::Member;
 use crate::model::record::{Sample, WatchLog};
 use crate::run::etcd::{EtcdCluster, puts};
 use etcd_client::{WatchOptions, WatchResponse, WatchStream};
 use ktcw_clients::etcd::link::{EtcdError, Link};
+use ktcw_model::cluster_time;
+use ktcw_model::cluster_time::sleep;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -102,7 +104,7 @@ async fn sample_loop(
     samples: Arc<Mutex<Vec<Sample>>>,
     stopped: watch::Receiver<bool>,
 ) {
-    let mut tick = tokio::time::interval(every);
+    let mut tick = cluster_time::interval(every);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut questions = JoinSet::new();
     while !*stopped.borrow() {
@@ -138,11 +140,11 @@ async fn watch_loop(link: Arc<Link>, prefix: String, from: i64, log: Arc<Mutex<W
 async fn follow(link: &Link, prefix: &str, next: &mut i64, log: &Mutex<WatchLog>) -> Result<(), EtcdError> {
     let options = WatchOptions::new().with_prefix().with_start_revision(*next);
     let opening = async { Ok::<_, EtcdError>(link.client().await?.watch(prefix, Some(options)).await?) };
-    let opened = tokio::time::timeout(WATCH_SILENCE, opening).await;
+    let opened = cluster_time::timeout(WATCH_SILENCE, opening).await;
     let mut stream = opened.unwrap_or(Err(EtcdError::Silent(WATCH_SILENCE)))?;
     lock(log).connections += 1;
     loop {
-        let message = tokio::time::timeout(WATCH_SILENCE, next_message(&mut stream)).await;
+        let message = cluster_time::timeout(WATCH_SILENCE, next_message(&mut stream)).await;
         let Ok(message) = message else { return Err(EtcdError::Silent(WATCH_SILENCE)) };
         let Some(message) = message? else { return Ok(()) };
         link.record_response();
@@ -166,7 +168,7 @@ async fn follow(link: &Link, prefix: &str, next: &mut i64, log: &Mutex<WatchLog>
 /// Waits for a message, and requests a progress notification if the watch is quiet. Otherwise a quiet watch would be reopened at
 /// its last change, which a compaction may have removed in the meantime.
 async fn next_message(stream: &mut WatchStream) -> Result<Option<WatchResponse>, etcd_client::Error> {
-    if let Ok(message) = tokio::time::timeout(WATCH_SILENCE / 2, stream.message()).await {
+    if let Ok(message) = cluster_time::timeout(WATCH_SILENCE / 2, stream.message()).await {
         return message;
     }
     stream.request_progress().await?;

@@ -72,6 +72,7 @@ fn etcd_cluster() -> EtcdCluster {
     let environment = Environment {
         cluster: "lab".to_owned(),
         acceleration: "kvm".to_owned(),
+        time_dilation: Default::default(),
         kubernetes: "v1".to_owned(),
         timing: Timing::native(),
         host_load: 0.0,

@@ -1,6 +1,6 @@
 //! Measures an upgrade. The caller performs the steps, and there is nothing to repair afterwards.
 
-use crate::model::clock::{At, Clock, Gap, sleep};
+use crate::model::clock::{At, Clock, Gap};
 use crate::model::drill::Drill;
 use crate::model::injector::{Injector, MemoryLog};
 use crate::model::kube::{Kube, KubeLoad};
@@ -11,6 +11,7 @@ use crate::run::options::{Options, RunError};
 use crate::run::phases::Phases;
 use crate::run::precheck::precheck;
 use crate::run::repair::leftovers;
+use ktcw_model::cluster_time::sleep;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};

@@ -3,6 +3,7 @@
 use super::init::READY_LINE;
 use ktcw_clients::hosts::Shell;
 use ktcw_clients::ssh::quote;
+use ktcw_model::host_time;
 use ktcw_model::plan::CpuModel;
 use std::io::{BufRead, BufReader, Read};
 use std::os::unix::process::CommandExt;
@@ -55,7 +56,7 @@ enum Line {
 
 impl Attempt<'_> {
     pub fn run(&self, cpu: CpuModel) -> Outcome {
-        let start = Instant::now();
+        let start = host_time::now();
         let mut emulator = match self.command(cpu).spawn() {
             Ok(child) => Emulator(child),
             Err(error) => return Outcome::NoKvm { why: format!("failed to run {}: {error}", self.emulator.display()) },

@@ -9,6 +9,7 @@ fn facts(uri: &str, kvm_listed: bool, emulator: &Path) -> HostFacts {
         qemu_version: "10.0.2".to_owned(),
         emulator: emulator.display().to_string(),
         kvm_listed,
+        faketime: true,
         bridges: true,
         memory_mib: 1,
         free_memory_mib: 1,

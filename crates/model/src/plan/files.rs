@@ -58,7 +58,6 @@ struct Etcd<'a> {
 #[template(path = "kube-apiserver.container", escape = "none")]
 struct Apiserver<'a> {
     ip: Ipv4Addr,
-    etcd_servers: String,
     service_cidr: Ipv4Net,
     args: String,
     timers: &'a Timers,
@@ -219,7 +218,7 @@ fn controller(facts: &Facts, node: &NodeName, ip: Ipv4Addr, control_plane: bool,
     };
     let endpoints = join(members().map(|(ip, _)| format!("https://{ip}:2379")));
     files.extend([
-        text("/etc/environment", 0o644, Environment { endpoints: endpoints.clone(), control_plane }),
+        text("/etc/environment", 0o644, Environment { endpoints, control_plane }),
         plain("/etc/systemd/system/ktcw-etcd-disk.service", include_str!("../../../../cloud-init/etcd-disk.service")),
         plain("/etc/systemd/system/var-lib-etcd.mount", include_str!("../../../../cloud-init/var-lib-etcd.mount")),
         text(&format!("{QUADLETS}/etcd.container"), 0o644, etcd),
@@ -228,10 +227,6 @@ fn controller(facts: &Facts, node: &NodeName, ip: Ipv4Addr, control_plane: bool,
         return;
     }
     let others: Vec<_> = spec.control_plane_nodes().into_iter().filter(|other| other != node).collect();
-    // An API server keeps about 200 connections to each etcd member. Under emulation TLS handshakes time out, and the retries
-    // keep members too busy for anything else. So each API server uses only the member on its own node, as with kubeadm, and
-    // fails with it.
-    let etcd_servers = if facts.timers.staged { format!("https://{ip}:2379") } else { endpoints };
     let network = &spec.network;
     files.extend([
         text(
@@ -239,7 +234,6 @@ fn controller(facts: &Facts, node: &NodeName, ip: Ipv4Addr, control_plane: bool,
             0o644,
             Apiserver {
                 ip,
-                etcd_servers,
                 service_cidr: network.service_cidr,
                 args: args(spec, Component::Apiserver),
                 timers: facts.timers,
@@ -357,11 +351,12 @@ fn render(template: impl Template) -> String {
 
 #[cfg(test)]
 mod tests {
-    use crate::plan::{Content, samples};
+    use crate::dilation::Dilation;
+    use crate::plan::{Accel, Content, Resolved, plan, samples};
     use std::process::Command;
 
     /// Runs the script that watches the API server with a fake `curl`. Returns everything it wrote: 1 for ready, 0 for not ready.
-    fn watch_with_curl(curl_script: &str, timeout_s: &str) -> String {
+    fn watch_with_curl(curl_script: &str) -> String {
         let plan = samples::plan("ktcw", 3, 0, samples::kvm());
         let files = plan.nodes.iter().flat_map(|node| &node.files);
         let script =
@@ -374,9 +369,9 @@ mod tests {
         std::fs::write(&curl, format!("#!/bin/sh\n{curl_script}\n")).expect("written");
         Command::new("chmod").arg("+x").arg(&curl).status().expect("chmod");
         let script = script.expect("a script").replace("/run/apiserver-ready", &output.display().to_string());
-        assert!(script.contains(" -t 18 ") && script.contains(">\"$ready\""), "{script}");
+        assert!(script.contains(">\"$ready\""), "{script}");
         // The script overwrites its file, because keepalived needs only the last value. Here it appends.
-        let script = script.replace(" -t 18 ", &format!(" -t {timeout_s} ")).replace(">\"$ready\"", ">>\"$ready\"");
+        let script = script.replace(">\"$ready\"", ">>\"$ready\"");
         let path = format!("{}:/usr/bin:/bin", dir.path().display());
         let status = Command::new("bash").args(["-c", &script]).env("PATH", path).status().expect("bash");
         assert_eq!(status.code(), Some(1), "systemd must restart it");
@@ -385,14 +380,13 @@ mod tests {
 
     #[test]
     fn an_api_server_is_ready_after_one_success_and_not_ready_after_two_failures() {
-        assert_eq!(watch_with_curl("printf '%s\\n' 000 200 500 200 000 503 >&2", "18"), "1\n0\n");
+        assert_eq!(watch_with_curl("printf '%s\\n' 000 200 500 200 000 503 >&2"), "1\n0\n");
     }
 
-    /// Setting the clock can end every timeout at once. If the script exited then, all controllers would give up the VIP
-    /// together.
     #[test]
-    fn a_timeout_counts_as_one_failure_and_does_not_end_the_script() {
-        let output = watch_with_curl("echo 200 >&2; sleep 2; echo 200 >&2", "0.1");
-        assert!(output.ends_with("1\n0\n1\n"), "{output}");
+    fn dilated_nodes_have_the_same_files_as_nodes_with_kvm() {
+        let kvm = samples::plan("ktcw", 3, 2, samples::kvm());
+        let dilated = plan(&kvm.spec, &Resolved { dilation: Dilation::MAX, ..samples::resolved(Accel::Tcg) });
+        assert!(kvm.nodes.iter().map(|node| &node.files).eq(dilated.nodes.iter().map(|node| &node.files)));
     }
 }

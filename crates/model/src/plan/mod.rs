@@ -22,6 +22,7 @@ pub use overlay::OverlayPlan;
 pub use storage::{IMAGE_POOL, POOL_PREFIX, StoragePlan, is_disk, is_image};
 pub use units::{ELECTIONS, lease_holder};
 
+use crate::dilation::Dilation;
 use crate::spec::{ClusterName, ClusterSpec, HostName, Leaving, NodeName, Role};
 use crate::version::{Releases, VersionSpec};
 use serde::{Deserialize, Serialize};
@@ -36,6 +37,8 @@ pub struct Resolved {
     /// The machine network. It overlaps neither the host's routes nor other libvirt networks.
     pub subnet: ipnet::Ipv4Net,
     pub accel: Accel,
+    #[serde(default, skip_serializing_if = "Dilation::is_none")]
+    pub dilation: Dilation,
     pub image: ImageRef,
     /// Set by `--kernel`.
     pub kernel: Option<KernelRef>,
@@ -139,7 +142,7 @@ pub struct Plan {
     pub addons: Vec<AddonPlan>,
 }
 
-/// Timeouts and intervals. They are longer under TCG, which is an order of magnitude slower.
+/// Timeouts and intervals, in cluster time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timers {
     pub etcd_heartbeat_ms: u32,
@@ -162,8 +165,9 @@ pub struct Timers {
     pub node_ready_deadline_s: u32,
     /// Timeout of one probe by `verify`, in seconds.
     pub probe_deadline_s: u32,
-    /// Start control planes one after the other (TCG) instead of all at once.
-    pub staged: bool,
+    /// Fields that only older versions use. They are kept because snapshots record a digest of the stored plan.
+    #[serde(flatten)]
+    retired: serde_json::Map<String, serde_json::Value>,
 }
 
 impl Timers {
@@ -248,6 +252,8 @@ pub struct DomainPlan {
     pub memory_mib: u32,
     pub cpus: u8,
     pub accel: Accel,
+    #[serde(default, skip_serializing_if = "Dilation::is_none")]
+    pub dilation: Dilation,
     /// Size of QEMU's cache of translated code (`tb-size`) under TCG, MiB. `None` under KVM.
     #[serde(default)]
     pub translations_mib: Option<u32>,
@@ -332,7 +338,7 @@ impl Plan {
 /// Creates the plan. The same input always gives the same plan, byte for byte.
 pub fn plan(spec: &ClusterSpec, resolved: &Resolved) -> Plan {
     let addresses = AddressPlan::new(resolved.subnet, &spec.network);
-    let timers = units::timers(&resolved.accel);
+    let timers = units::timers();
     // A fork's machines keep the names and certificates of the original cluster.
     let guest_spec = ClusterSpec { name: resolved.fork_of.as_ref().unwrap_or(&spec.name).clone(), ..spec.clone() };
     let (certs, kubeconfigs) = certs::expand(&guest_spec, &addresses);
@@ -415,6 +421,7 @@ fn node(facts: &files::Facts, resolved: &Resolved, cluster: &ClusterName, name: 
             memory_mib: spec.machines.memory_mib(role),
             cpus: spec.machines.cpus,
             accel: resolved.accel.clone(),
+            dilation: resolved.dilation,
             translations_mib: translations_mib(&resolved.accel, control_plane),
             cmdline: cmdline(resolved),
             disks,
@@ -450,6 +457,10 @@ fn translations_mib(accel: &Accel, control_plane: bool) -> Option<u32> {
 /// - `highres=off`: Go's scheduler often sleeps for microseconds. Timers with a resolution of 4 ms combine these into fewer
 ///   interrupts.
 /// - `init_on_alloc=0`: do not clear memory twice.
+///
+/// Under dilation:
+/// - `no_timer_check`: Linux would wait too briefly for the first timer interrupts, and conclude that the timer is not connected.
+/// - `ktcw.time_dilation`: for `ktcw-clock`, which keeps the wall clock at real time.
 fn cmdline(resolved: &Resolved) -> String {
     let mut line = "root=/dev/vda rw console=ttyS0 net.ifnames=0 mitigations=off quiet".to_owned();
     line.push_str(match resolved.accel {
@@ -458,6 +469,9 @@ fn cmdline(resolved: &Resolved) -> String {
         Accel::Kvm { .. } => " clocksource=kvm-clock",
         Accel::Tcg => " tsc=reliable highres=off init_on_alloc=0",
     });
+    if !resolved.dilation.is_none() {
+        line.push_str(&format!(" no_timer_check ktcw.time_dilation={}", resolved.dilation));
+    }
     if let Some(args) = resolved.kernel.as_ref().and_then(|kernel| kernel.args.as_ref()) {
         line.push(' ');
         line.push_str(args);

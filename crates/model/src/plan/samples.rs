@@ -3,6 +3,7 @@
 #![expect(clippy::expect_used, reason = "used only by tests")]
 
 use super::{Accel, CpuModel, ImageRef, Plan, Resolved, Versions};
+use crate::dilation::Dilation;
 use crate::spec::{ClusterSpec, HostName, Placement, RawSpec, validate};
 
 pub fn image() -> ImageRef {
@@ -34,13 +35,18 @@ pub fn image() -> ImageRef {
 
 pub fn resolved(accel: Accel) -> Resolved {
     let subnet = "192.168.77.0/24".parse().expect("net");
-    Resolved { subnet, accel, image: image(), kernel: None, fork_of: None }
+    Resolved { subnet, accel, dilation: Dilation::NONE, image: image(), kernel: None, fork_of: None }
 }
 
-/// A plan with defaults except for the name, the number of nodes and the accelerator.
+pub fn with_all_addons(mut spec: ClusterSpec) -> ClusterSpec {
+    spec.settings.addons = super::addons::optional().map(|addon| addon.name.to_owned()).collect();
+    spec
+}
+
+/// A plan with all add-ons, and otherwise with defaults except for the name, the number of nodes and the accelerator.
 pub fn plan(cluster: &str, etcd: u64, workers: u64, accel: Accel) -> Plan {
     let raw = RawSpec { cluster: Some(cluster.into()), etcd: Some(etcd), workers: Some(workers), ..RawSpec::default() };
-    super::plan(&validate(&raw).expect("valid"), &resolved(accel))
+    super::plan(&with_all_addons(validate(&raw).expect("valid")), &resolved(accel))
 }
 
 /// KVM with the CPU model that the probe tries first.

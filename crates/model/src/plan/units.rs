@@ -1,6 +1,6 @@
-//! systemd units for each role, and timeouts for each accelerator.
+//! systemd units for each role, and their timeouts.
 
-use super::{Accel, Timers};
+use super::Timers;
 use crate::spec::Role;
 
 /// Components that use leader election. Their leases in `kube-system` have the same names.
@@ -28,42 +28,23 @@ pub fn of_role(role: Role, control_plane: bool) -> Vec<String> {
     names.iter().map(|&name| name.to_owned()).collect()
 }
 
-/// With KVM mostly the defaults of etcd and Kubernetes. Emulation (TCG) is 10–15 times slower and needs longer times.
-pub fn timers(accel: &Accel) -> Timers {
-    match accel {
-        Accel::Kvm { .. } => Timers {
-            etcd_heartbeat_ms: 100,
-            etcd_election_ms: 1000,
-            lease_duration_s: 15,
-            renew_deadline_s: 10,
-            retry_period_s: 2,
-            etcd_check_s: 2,
-            vip_interval_s: 1,
-            vip_check_s: 2,
-            vip_timeout_s: 8,
-            boot_deadline_s: 300,
-            etcd_deadline_s: 240,
-            apiserver_deadline_s: 300,
-            node_ready_deadline_s: 300,
-            probe_deadline_s: 30,
-            staged: false,
-        },
-        Accel::Tcg => Timers {
-            etcd_heartbeat_ms: 1000,
-            etcd_election_ms: 10000,
-            lease_duration_s: 60,
-            renew_deadline_s: 45,
-            retry_period_s: 5,
-            etcd_check_s: 20,
-            vip_interval_s: 5,
-            vip_check_s: 15,
-            vip_timeout_s: 30,
-            boot_deadline_s: 900,
-            etcd_deadline_s: 600,
-            apiserver_deadline_s: 900,
-            node_ready_deadline_s: 900,
-            probe_deadline_s: 180,
-            staged: true,
-        },
+/// Mostly the defaults of etcd and Kubernetes.
+pub fn timers() -> Timers {
+    Timers {
+        etcd_heartbeat_ms: 100,
+        etcd_election_ms: 1000,
+        lease_duration_s: 15,
+        renew_deadline_s: 10,
+        retry_period_s: 2,
+        etcd_check_s: 2,
+        vip_interval_s: 1,
+        vip_check_s: 2,
+        vip_timeout_s: 8,
+        boot_deadline_s: 300,
+        etcd_deadline_s: 240,
+        apiserver_deadline_s: 300,
+        node_ready_deadline_s: 300,
+        probe_deadline_s: 30,
+        retired: serde_json::Map::new(),
     }
 }

@@ -1,6 +1,6 @@
 //! The cloud-init documents of a node for the NoCloud data source: meta-data, user-data and network-config.
 
-use super::{Accel, Content, DiskKind, DiskPlan, FilePlan, NetworkPlan, NodePlan, PkiItem};
+use super::{Content, DiskKind, DiskPlan, FilePlan, NetworkPlan, NodePlan, PkiItem};
 use crate::secret::Secret;
 use crate::spec::{BASE_DISK_GIB, NodeName};
 use base64::Engine as _;
@@ -114,10 +114,6 @@ struct MetaData<'a> {
     system_uuid: uuid::Uuid,
 }
 
-/// Gives sshd priority on the CPU. An emulated CPU needs a second for a login, and several after a restore, so a busy node would
-/// be unreachable. A drop-in file would take effect only at the second boot, because systemd loads sshd's unit before cloud-init
-/// writes files.
-const PRIORITIZE_SSH: &[&str] = &["systemctl", "set-property", "ssh.service", "CPUWeight=10000"];
 /// Grows the root file system. cloud-init's own modules for this are disabled, because the disk has no partition.
 const GROW_ROOT: &[&str] = &["resize2fs", "/dev/vda"];
 
@@ -171,10 +167,7 @@ impl<'a> UserData<'a> {
             ssh_keys: HostKeys { ed25519_private: &ssh.host_private, ed25519_public: &ssh.host_public },
             growpart: Growpart { mode: "off" },
             resize_rootfs: false,
-            bootcmd: [(has_larger_root(node), GROW_ROOT), (node.domain.accel == Accel::Tcg, PRIORITIZE_SSH)]
-                .into_iter()
-                .filter_map(|(wanted, command)| wanted.then_some(command))
-                .collect(),
+            bootcmd: has_larger_root(node).then_some(GROW_ROOT).into_iter().collect(),
             write_files,
         }
     }

@@ -19,6 +19,7 @@ pub use schema::schema;
 pub use settings::{Component, Settings, UserFile};
 pub use validate::{Problem, accepted, validate, validate_existing};
 
+use crate::dilation::Dilation;
 use crate::version::VersionSpec;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
@@ -44,6 +45,9 @@ pub struct ClusterSpec {
     pub network: NetworkSpec,
     pub machines: MachineSpec,
     pub accel: AccelChoice,
+    /// For emulated VMs. `None`: choose one that suits the host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_dilation: Option<Dilation>,
     /// Guest kernel to boot instead of the image's.
     pub kernel: Option<KernelSpec>,
     /// Settings that `up` can also change on a running cluster.

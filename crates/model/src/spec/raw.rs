@@ -45,6 +45,8 @@ pub struct RawSpec {
     pub root_disk: Option<u64>,
     /// `auto` (default), `kvm` or `tcg`.
     pub accel: Option<AccelChoice>,
+    /// Without KVM, run the clocks of the VMs this many times slower, 1 to 32. Default: chosen for the host and the cluster.
+    pub time_dilation: Option<u64>,
     /// Boot this kernel (ELF vmlinux or bzImage) instead of the image's own.
     pub kernel: Option<PathBuf>,
     /// Initial ramdisk for `kernel`. Default: none.
@@ -59,7 +61,7 @@ pub struct RawSpec {
     pub encrypt: Option<bool>,
     /// Accept that the loss of one host or zone costs etcd its quorum. Default false.
     pub allow_unsafe_placement: Option<bool>,
-    /// Optional add-ons: `storage`, `metrics`, `network-policies`, `load-balancer`, or `none`. Default: all.
+    /// Optional add-ons: `storage`, `metrics`, `network-policies`, `load-balancer`, or `none`. Default: `storage`.
     pub addons: Option<Vec<String>>,
     /// Additional DNS names and IPv4 addresses in the API server's certificate.
     pub api_name: Option<Vec<String>>,
@@ -102,6 +104,7 @@ impl RawSpec {
             etcd_disk: self.etcd_disk.or(other.etcd_disk),
             root_disk: self.root_disk.or(other.root_disk),
             accel: self.accel.or(other.accel),
+            time_dilation: self.time_dilation.or(other.time_dilation),
             kernel: self.kernel.or(other.kernel),
             initrd: self.initrd.or(other.initrd),
             kernel_args: self.kernel_args.or(other.kernel_args),
@@ -151,6 +154,7 @@ impl From<&ClusterSpec> for RawSpec {
             network,
             machines,
             accel,
+            time_dilation,
             kernel,
             membership: _,
             placement: _,
@@ -173,6 +177,7 @@ impl From<&ClusterSpec> for RawSpec {
             etcd_disk: Some(machines.etcd_disk_gib.into()),
             root_disk: Some(machines.root_disk_gib.into()),
             accel: Some(*accel),
+            time_dilation: time_dilation.map(|dilation| dilation.factor().into()),
             kernel: kernel.as_ref().map(|kernel| kernel.path.clone()),
             initrd: kernel.as_ref().and_then(|kernel| kernel.initrd.clone()),
             kernel_args: kernel.as_ref().and_then(|kernel| kernel.args.clone()),

@@ -1,7 +1,7 @@
 //! The JSON schema of `cluster.toml`, for editors. It uses the limits from `validate`.
 //! JSON Schema cannot express that address ranges overlap or have host bits set; only `validate` finds those problems.
 
-use super::validate::{Bound, CONTROLLER_MEMORY, CPUS, ETCD_DISK, ROOT_DISK, WORKER_MEMORY};
+use super::validate::{Bound, CONTROLLER_MEMORY, CPUS, ETCD_DISK, ROOT_DISK, TIME_DILATION, WORKER_MEMORY};
 use super::{MAX_ETCD, MAX_WORKERS, RawSpec};
 use crate::plan::addons;
 use serde_json::{Map, Value, json};
@@ -49,6 +49,7 @@ fn constraints(key: &str) -> Map<String, Value> {
         "cpus" => within(&CPUS),
         "etcd-disk" => within(&ETCD_DISK),
         "root-disk" => within(&ROOT_DISK),
+        "time-dilation" => within(&TIME_DILATION),
         "addons" => {
             let names: Vec<&str> = addons::optional().map(|addon| addon.name).chain(["none"]).collect();
             json!({ "items": { "enum": names } })
@@ -74,6 +75,10 @@ fn relations() -> Map<String, Value> {
             "then": at_most(etcd),
         }));
     }
+    all.push(json!({
+        "if": { "required": ["accel"], "properties": { "accel": { "const": "kvm" } } },
+        "then": { "properties": { "time-dilation": { "maximum": 1 } } },
+    }));
     let relations = json!({
         "allOf": all,
         "dependentRequired": { "initrd": ["kernel"], "kernel-args": ["kernel"] },
@@ -139,6 +144,8 @@ mod tests {
         "etcd-disk = 64",
         "root-disk = 10",
         "root-disk = 512",
+        "time-dilation = 1",
+        "time-dilation = 32",
         "accel = \"auto\"",
         "accel = \"kvm\"",
         "accel = \"tcg\"",
@@ -214,6 +221,9 @@ mod tests {
         "accel = \"fast\"",
         "accel = \"KVM\"",
         "accel = true",
+        "time-dilation = 0",
+        "time-dilation = 33",
+        "time-dilation = 2\naccel = \"kvm\"",
         "initrd = \"initrd.img\"",
         "kernel-args = \"quiet\"",
         "kernel = \"k\"\nkernel-args = \"a\\nb\"",
@@ -269,7 +279,7 @@ mod tests {
         let schema = schema().to_value();
         assert_eq!(schema["additionalProperties"], false);
         let properties = schema["properties"].as_object().expect("properties");
-        assert_eq!(properties.len(), 31);
+        assert_eq!(properties.len(), 32);
         for (key, property) in properties {
             assert!(property["description"].is_string(), "{key}");
             assert!(!property.to_string().contains("null"), "{key}: {property}");

@@ -24,14 +24,20 @@ pub struct Settings {
     pub files: Vec<UserFile>,
 }
 
+/// The values of settings that a stored specification leaves out. Existing clusters depend on them, so they must never change.
 impl Default for Settings {
     fn default() -> Settings {
-        let addons = addons::optional().filter(|addon| addon.default).map(|addon| addon.name.to_owned()).collect();
+        let addons = ["storage", "metrics", "network-policies", "load-balancer"].map(str::to_owned).into();
         Settings { addons, api_names: Vec::new(), args: BTreeMap::new(), files: Vec::new() }
     }
 }
 
 impl Settings {
+    pub(super) fn of_new_cluster() -> Settings {
+        let addons = addons::optional().filter(|addon| addon.default).map(|addon| addon.name.to_owned()).collect();
+        Settings { addons, ..Settings::default() }
+    }
+
     pub fn is_default(&self) -> bool {
         *self == Settings::default()
     }

@@ -6,6 +6,7 @@ use super::{
     AccelChoice, BASE_DISK_GIB, ClusterName, ClusterSpec, KernelSpec, MAX_ETCD, MAX_WORKERS, MachineSpec, Membership,
     NetworkSpec, RawSpec,
 };
+use crate::dilation::Dilation;
 use ipnet::Ipv4Net;
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -50,7 +51,8 @@ pub(super) const WORKER_MEMORY: Bound = bound("worker-mem", 1024, 512, 65536, " 
 pub(super) const CPUS: Bound = bound("cpus", 1, 1, 16, "");
 pub(super) const ETCD_DISK: Bound = bound("etcd-disk", 2, 1, 64, " GiB");
 pub(super) const ROOT_DISK: Bound = bound("root-disk", BASE_DISK_GIB, BASE_DISK_GIB, 512, " GiB");
-const BOUNDS: [&Bound; 6] = [&WORKERS, &CONTROLLER_MEMORY, &WORKER_MEMORY, &CPUS, &ETCD_DISK, &ROOT_DISK];
+pub(super) const TIME_DILATION: Bound = bound("time-dilation", 1, 1, Dilation::MAX.factor() as u64, "");
+const BOUNDS: [&Bound; 7] = [&WORKERS, &CONTROLLER_MEMORY, &WORKER_MEMORY, &CPUS, &ETCD_DISK, &ROOT_DISK, &TIME_DILATION];
 const ETCD_SIZES: &str = "1, 3, 5 or 7";
 
 /// Describes the valid numbers for a flag or config key. Also used in errors about values that are not numbers.
@@ -104,6 +106,10 @@ pub fn validate_existing(raw: &RawSpec, existing: Option<&ClusterSpec>) -> Resul
     let cpus = within(&CPUS, raw.cpus);
     let etcd_disk = within(&ETCD_DISK, raw.etcd_disk);
     let root_disk = within(&ROOT_DISK, raw.root_disk);
+    if within(&TIME_DILATION, raw.time_dilation) > 1 && raw.accel == Some(AccelChoice::Kvm) {
+        let message = "must be 1 with --accel kvm; only emulated VMs (--accel tcg) can have slower clocks".to_owned();
+        problems.push(Problem { field: "time-dilation", message });
+    }
 
     let subnet = raw.subnet.as_deref().and_then(|text| cidr("subnet", text, 24, 24, &mut problems));
     let pod_cidr = cidr("pod-cidr", raw.pod_cidr.as_deref().unwrap_or("10.244.0.0/16"), 16, 16, &mut problems);
@@ -145,6 +151,7 @@ pub fn validate_existing(raw: &RawSpec, existing: Option<&ClusterSpec>) -> Resul
             root_disk_gib: u16::try_from(root_disk).unwrap_or(u16::MAX),
         },
         accel: raw.accel.unwrap_or(AccelChoice::Auto),
+        time_dilation: raw.time_dilation.and_then(|factor| factor.try_into().ok()),
         kernel: raw.kernel.clone().map(|path| KernelSpec { path, initrd: raw.initrd.clone(), args: raw.kernel_args.clone() }),
         settings,
         // The caller chooses those of a new cluster, because it knows which versions can be built.
@@ -167,7 +174,7 @@ pub fn validate_existing(raw: &RawSpec, existing: Option<&ClusterSpec>) -> Resul
 /// The settings that can change on a running cluster: those of `raw`, and the existing ones of each table that it does not have. Files are
 /// the caller's task, because they have to be read.
 fn settings(raw: &RawSpec, existing: Option<&Settings>, problems: &mut Vec<Problem>) -> Settings {
-    let mut settings = existing.cloned().unwrap_or_default();
+    let mut settings = existing.cloned().unwrap_or_else(Settings::of_new_cluster);
     if let Some(names) = &raw.addons {
         settings.addons = settings::addons(names, existing.map_or(&[], |existing| &existing.addons), problems);
     }

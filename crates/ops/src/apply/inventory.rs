@@ -103,8 +103,9 @@ pub async fn observe(plan: &Plan, world: &World) -> Result<Inventory, HostError>
     let running: Vec<_> =
         plan.nodes.iter().filter(|node| inventory.node(&node.name).domain == Some(DomainState::Running)).collect();
     let any_running = !running.is_empty();
-    // Long enough for slow guests under TCG. Queries run in parallel, so unreachable nodes cost this time only once.
-    let timeout = Duration::from_secs(if plan.timers.staged { 60 } else { 15 });
+    // Queries run in parallel, so unreachable nodes cost this time only once.
+    let timeout = Duration::from_secs(15);
+    let max_drift_s = CLOCK_DRIFT_S + plan.resolved.dilation.wall_clock_error_s();
     let asked = running.into_iter().map(|node| async move {
         let script = format!("{INSPECT}\nsystemctl is-active {} | paste -sd' '\n{RESULT}\n", node.units.join(" "));
         let text = guest.run(&node.name, Cmd::script(script, timeout)).await.ok().map(|output| output.stdout_text());
@@ -112,7 +113,7 @@ pub async fn observe(plan: &Plan, world: &World) -> Result<Inventory, HostError>
             Some(_) => clock::read(&**guest, &node.name, &*world.clock, timeout).await.ok().and_then(Result::ok),
             None => None,
         };
-        (node, text, clock.is_some_and(|clock| clock.ahead_s.abs() > clock.uncertain_s + CLOCK_DRIFT_S))
+        (node, text, clock.is_some_and(|clock| clock.ahead_s.abs() > clock.uncertain_s + max_drift_s))
     });
     for (node, text, clock_off) in join_all(asked).await {
         let entry = inventory.nodes.entry(node.name.clone()).or_default();

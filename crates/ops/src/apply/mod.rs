@@ -12,6 +12,7 @@ pub mod render;
 mod rollout_effects;
 mod run;
 mod seeds;
+pub mod slow_host;
 mod step;
 #[cfg(test)]
 mod tests;
@@ -26,4 +27,4 @@ pub use rollout_effects::ensure_registered;
 pub use run::{Applied, ApplyError, Failure, mark_finished_steps, run};
 pub use seeds::{seed_documents, update_seeds};
 pub use step::{only, steps};
-pub use world::World;
+pub use world::{StepError, World};

@@ -2,11 +2,12 @@
 
 use crate::apply::action::{Action, Step};
 use crate::apply::inventory::{INSPECT, cloud_init_errors};
-use crate::apply::world::{StepError, World, await_apiserver, await_leaders, seen, timeout, wait};
+use crate::apply::world::{API_TIMEOUT, StepError, World, await_apiserver, await_leaders, seen, wait};
 use crate::apply::{etcd_member, rollout_effects};
 use crate::{container_images, versions};
 use ktcw_clients::libvirt::{Done, HostError, Progress, VolumeFormat, blocking, ensure_disks};
 use ktcw_clients::ssh::{Cmd, GuestError, clock};
+use ktcw_model::cluster_time;
 use ktcw_model::event::{Event, Events};
 use ktcw_model::plan::{DiskKind, NodePlan, Plan};
 use ktcw_model::sanitize::one_line;
@@ -37,7 +38,7 @@ pub(super) async fn perform(plan: &Arc<Plan>, step: &Step, world: &Arc<World>, e
             let vip = plan.network.vip;
             let deadline = plan.timers.apiserver_deadline();
             wait(step, events, "the API to be ready on the virtual IP", deadline, || async move {
-                seen(world.api.ready(vip, timeout(plan)).await)
+                seen(world.api.ready(vip, API_TIMEOUT).await)
             })
             .await
         }
@@ -47,7 +48,7 @@ pub(super) async fn perform(plan: &Arc<Plan>, step: &Step, world: &Arc<World>, e
             let vip = plan.network.vip;
             let deadline = plan.timers.node_ready_deadline();
             wait(step, events, "the add-ons to be ready", deadline, || async move {
-                seen(world.api.workloads_ready(vip, plan, timeout(plan)).await)
+                seen(world.api.workloads_ready(vip, plan, API_TIMEOUT).await)
             })
             .await
         }
@@ -111,7 +112,7 @@ async fn on_node(
             let deadline = timers.node_ready_deadline();
             let vip = plan.network.vip;
             wait(step, events, format!("{} to be Ready", node.name), deadline, || async {
-                seen(world.api.node_ready(vip, &node.name, timeout(plan)).await)
+                seen(world.api.node_ready(vip, &node.name, API_TIMEOUT).await)
             })
             .await
         }
@@ -160,7 +161,7 @@ async fn on_node(
             .await
         }
         Action::Unregister => {
-            world.api.unregister(plan.network.vip, &node.name, timeout(plan)).await?;
+            world.api.unregister(plan.network.vip, &node.name, API_TIMEOUT).await?;
             Ok(true)
         }
         _ => Ok(false),
@@ -212,7 +213,7 @@ async fn disks(plan: &Arc<Plan>, node: &NodePlan, world: &Arc<World>) -> Result<
 /// Detects another machine at a node's address by its SSH host key. A booting VM may have a temporary key for a moment, so the
 /// error counts only after `TEMPORARY_KEY`.
 #[derive(Default)]
-struct WrongHostKey(Mutex<Option<(tokio::time::Instant, Option<GuestError>)>>);
+struct WrongHostKey(Mutex<Option<(cluster_time::Instant, Option<GuestError>)>>);
 
 /// The longest time that a booting VM answers with a temporary host key.
 const TEMPORARY_KEY: Duration = Duration::from_secs(30);
@@ -224,7 +225,7 @@ impl WrongHostKey {
             *since = None;
             return Readiness::NotYet(short(&error));
         }
-        let begun = since.get_or_insert_with(|| (tokio::time::Instant::now(), None));
+        let begun = since.get_or_insert_with(|| (cluster_time::Instant::now(), None));
         if begun.0.elapsed() < TEMPORARY_KEY {
             return Readiness::NotYet(short(&error));
         }
@@ -299,7 +300,7 @@ async fn addons(plan: &Plan, world: &World, step: &Step, events: &Events) -> Res
     let deadline = plan.timers.apiserver_deadline();
     // A new API server rejects objects until it has created its default namespaces and roles, so retry.
     wait(step, events, "the API to accept the add-ons", deadline, || async {
-        let applying = plan.addons.iter().map(|addon| world.api.apply(vip, &addon.manifest, timeout(plan) * 2));
+        let applying = plan.addons.iter().map(|addon| world.api.apply(vip, &addon.manifest, API_TIMEOUT * 2));
         seen(futures::future::join_all(applying).await.into_iter().collect())
     })
     .await

@@ -40,7 +40,7 @@ fn write(plan: &Plan, steps: &[Step], out: &mut String) -> std::fmt::Result {
     writeln!(out, "  kernel    {} ({own})", plan.storage.kernel_volume)?;
     let accel = match &plan.resolved.accel {
         Accel::Kvm { cpu } => format!("KVM, CPU {}", cpu.as_str()),
-        Accel::Tcg => "TCG (emulation): control planes take turns to start, timers are longer".to_owned(),
+        Accel::Tcg => format!("TCG (emulation), time dilation {}", plan.resolved.dilation),
     };
     writeln!(out, "  runs on   {accel}")?;
     let timers = &plan.timers;

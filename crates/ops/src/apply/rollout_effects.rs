@@ -2,7 +2,7 @@
 
 use crate::apply::action::Step;
 use crate::apply::file_rollout as files;
-use crate::apply::world::{StepError, World, await_apiserver, await_leaders, timeout, wait};
+use crate::apply::world::{API_TIMEOUT, StepError, World, await_apiserver, await_leaders, wait};
 use ktcw_clients::kube::{ApiServers, Pods};
 use ktcw_clients::libvirt::xml::console_volume;
 use ktcw_clients::libvirt::{Done, HostError};
@@ -87,7 +87,7 @@ async fn await_unit(unit: &str, plan: &Plan, node: &NodePlan, world: &World) -> 
 /// the node is registered.
 pub async fn ensure_registered(plan: &Plan, node: &NodePlan, api: &dyn ApiServers, guest: &dyn Guest) -> Result<bool, StepError> {
     let registered = || async {
-        match api.registered(plan.network.vip, &node.name, timeout(plan)).await {
+        match api.registered(plan.network.vip, &node.name, API_TIMEOUT).await {
             Ok(known) => Readiness::Ready(known),
             Err(error) => Readiness::NotYet(error.to_string()),
         }
@@ -123,7 +123,7 @@ pub(super) async fn drain(
     world: &World,
     events: &Events,
 ) -> Result<bool, StepError> {
-    let (vip, timeout) = (plan.network.vip, timeout(plan));
+    let (vip, timeout) = (plan.network.vip, API_TIMEOUT);
     world.api.cordon(vip, &node.name, true, timeout).await?;
     if !awaited {
         // Controllers recreate its pods on other nodes once the node object is deleted.

@@ -1,17 +1,19 @@
 //! Runs steps in parallel, each as soon as its dependencies are done. Journals each step before it starts.
 
+use super::slow_host;
 use crate::apply::action::Step;
 use crate::apply::perform::perform;
 use crate::apply::world::{StepError, World};
 use crate::preconditions::Command;
 use ktcw_model::event::{Event, Events, Stage};
+use ktcw_model::host_time;
 use ktcw_model::plan::Plan;
 use ktcw_model::sanitize::bounded;
 use ktcw_model::spec::NodeName;
 use ktcw_model::step::{ClusterStep, NodeStep, StepId};
 use ktcw_state::journal::{Entry, History, Journal, JournalError};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
@@ -72,6 +74,7 @@ pub async fn run(
     let mut failures = Vec::new();
     let mut applied = Applied::default();
     let mut interrupted = false;
+    let warning = Arc::new(Once::new());
     loop {
         if failures.is_empty() && !interrupted {
             let ready: Vec<StepId> = order
@@ -89,10 +92,10 @@ pub async fn run(
                     node: step.node.clone(),
                     what: step.action.what().to_owned(),
                 });
-                let (plan, world, events) = (plan.clone(), world.clone(), events.clone());
+                let (plan, world, events, warning) = (plan.clone(), world.clone(), events.clone(), warning.clone());
                 running.spawn(async move {
-                    let start = Instant::now();
-                    let result = perform(&plan, &step, &world, &events).await;
+                    let start = host_time::now();
+                    let result = slow_host::watch(&plan, &step, &warning, &events, perform(&plan, &step, &world, &events)).await;
                     (step, start.elapsed(), result)
                 });
             }
@@ -200,7 +203,7 @@ impl Stages {
     fn started(&mut self, step: &Step) {
         self.begun.entry(step.stage).or_insert_with(|| {
             self.events.send(Event::StageStarted { stage: step.stage });
-            Instant::now()
+            host_time::now()
         });
     }
 

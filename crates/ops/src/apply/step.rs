@@ -80,11 +80,8 @@ fn host_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) {
     }
 }
 
-/// Under TCG, start workers with the first API server; started with all controllers they would only compete for CPU.
 fn machine_steps(plan: &Plan, node: &NodePlan, seen: &Inventory, list: &mut Vec<Step>) {
     let name = &node.name;
-    let in_turn = plan.timers.staged && node.role == Role::Worker && plan.control_planes().count() > 1;
-    let first = plan.control_planes().next().filter(|_| in_turn).map(|first| NodeStep::Etcd.of(&first.name));
     let mut add = |step: NodeStep, action, stage, after: Vec<StepId>| {
         list.push(Step { id: step.of(name), stage, node: Some(name.clone()), action, after });
     };
@@ -100,14 +97,13 @@ fn machine_steps(plan: &Plan, node: &NodePlan, seen: &Inventory, list: &mut Vec<
         add(NodeStep::Define, Action::Define, Stage::Machines, after);
     }
     if observed.domain != Some(DomainState::Running) {
-        let mut after = vec![
+        let after = vec![
             ClusterStep::Network.into(),
             ClusterStep::Kernel.into(),
             NodeStep::Disks.of(name),
             NodeStep::Seed.of(name),
             NodeStep::Define.of(name),
         ];
-        after.extend(first);
         add(NodeStep::Start, Action::Start, Stage::Machines, after);
     }
     if !observed.ssh {
@@ -166,13 +162,9 @@ fn etcd_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) {
 
 /// The node whose API server must be ready before that of `node` starts.
 fn predecessor<'a>(plan: &Plan, seen: &Inventory, existing: &[&'a NodePlan], node: &NodePlan) -> Option<&'a NodeName> {
-    let at = existing.iter().position(|other| other.name == node.name).filter(|&at| at > 0)?;
-    if plan.timers.staged {
-        // Emulated, a start keeps a CPU busy for over a minute. The first starts alone and the others two at a time, because hosts have at
-        // least two CPUs.
-        return Some(&existing[at.saturating_sub(2)].name);
-    }
-    // Workers need only one API server, so it gets the host's CPUs first. During a repair, no node waits for one that may be broken.
+    existing.iter().position(|other| other.name == node.name).filter(|&at| at >= 2)?;
+    // Workers need only one API server, so it gets one of the host's CPUs first. A second one uses the other CPU of a small host.
+    // During a repair, no node waits for one that may be broken.
     let all_are_starting = existing.iter().all(|other| !seen.node(&other.name).ssh);
     (all_are_starting && plan.spec.workers > 0).then(|| &existing[0].name)
 }
@@ -215,10 +207,8 @@ fn control_plane_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) {
         units(Stage::ControlPlane, NodeStep::ControlPlane, node, seen, &rest, after, list);
     }
     if !seen.vip_ready {
-        // The VIP works with the first API server. Under TCG wait for the last one, so that workers do not slow the others down.
-        let first = if plan.timers.staged { existing.last() } else { existing.first() };
-        let step = if plan.timers.staged { NodeStep::ControlPlane } else { NodeStep::ApiserverReady };
-        let after = first.map(|node| step.of(&node.name)).into_iter().collect();
+        // The VIP works with the first API server.
+        let after = existing.first().map(|node| NodeStep::ApiserverReady.of(&node.name)).into_iter().collect();
         let (id, action) = (ClusterStep::VirtualAddress.into(), Action::AwaitVip);
         list.push(Step { id, stage: Stage::ControlPlane, node: None, action, after });
     }
@@ -384,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_api_server_starts_alone_under_tcg_or_if_workers_wait_for_it() {
+    fn only_two_api_servers_start_at_first_if_workers_wait_for_them() {
         let awaited = |accel, workers| -> Vec<Option<u32>> {
             let list = steps(&samples::plan("ktcw", 5, workers, accel), &Inventory::default());
             let of = |node: u32| {
@@ -394,22 +384,14 @@ mod tests {
             };
             (0..5).map(of).collect()
         };
-        assert_eq!(awaited(Accel::Tcg, 0), [None, Some(0), Some(0), Some(1), Some(2)]);
         assert_eq!(awaited(kvm(), 0), [None; 5]);
-        assert_eq!(awaited(kvm(), 2), [None, Some(0), Some(0), Some(0), Some(0)]);
+        assert_eq!(awaited(kvm(), 2), [None, None, Some(0), Some(0), Some(0)]);
     }
 
     #[test]
-    fn under_tcg_workers_start_with_the_first_api_server() {
-        let waits = |etcd, accel, node: NodeName| {
-            let list = steps(&samples::plan("ktcw", etcd, 1, accel), &Inventory::default());
-            let step = list.iter().find(|step| step.id == NodeStep::Start.of(&node)).expect("planned").clone();
-            step.after.contains(&NodeStep::Etcd.of(&NodeName::controller(0)))
-        };
-        assert!(waits(3, Accel::Tcg, NodeName::worker(0)));
-        let at_once =
-            [(3, Accel::Tcg, NodeName::controller(1)), (3, kvm(), NodeName::worker(0)), (1, Accel::Tcg, NodeName::worker(0))];
-        assert!(!at_once.into_iter().any(|(etcd, accel, node)| waits(etcd, accel, node)));
+    fn emulated_clusters_have_the_same_steps() {
+        let of = |accel| steps(&samples::plan("ktcw", 3, 2, accel), &Inventory::default());
+        assert_eq!(of(Accel::Tcg), of(kvm()));
     }
 
     #[test]

@@ -102,12 +102,14 @@ where
     F: FnMut() -> Fut,
     Fut: Future<Output = Readiness<()>>,
 {
-    let on_progress = |status: &str| {
-        events.send(Event::StepStatus {
-            stage: step.stage,
-            step: step.id.to_string(),
-            node: step.node.clone(),
-            status: status.to_owned(),
+    let (id, node) = (step.id.to_string(), &step.node);
+    let status = |status| Event::StepStatus { stage: step.stage, step: id.clone(), node: node.clone(), status };
+    events.send(status(format!("waiting for {what}")));
+    let on_progress = |text: &str| {
+        events.send(match step.action {
+            // These name the pods that the step waits for.
+            Action::Drain { .. } | Action::AwaitWorkloads => status(text.to_owned()),
+            _ => Event::StepDetail { step: id.clone(), node: node.clone(), detail: text.to_owned() },
         });
     };
     let is_expensive =
@@ -134,13 +136,13 @@ pub(super) async fn await_apiserver(
     world: &World,
     events: &Events,
 ) -> Result<bool, StepError> {
-    let probe = || async { seen(world.api.ready(node.ip, timeout(plan)).await) };
+    let probe = || async { seen(world.api.ready(node.ip, API_TIMEOUT).await) };
     wait(step, events, format!("the API server on {} to be ready", node.name), plan.timers.apiserver_deadline(), probe).await
 }
 
 /// Waits until the leases of the controller manager and the scheduler name a holder.
 pub(super) async fn await_leaders(plan: &Plan, step: &Step, world: &World, events: &Events) -> Result<bool, StepError> {
-    let probe = || async { seen(world.api.leaders_elected(plan.network.vip, timeout(plan)).await) };
+    let probe = || async { seen(world.api.leaders_elected(plan.network.vip, API_TIMEOUT).await) };
     wait(step, events, "the controller manager and scheduler to elect leaders", plan.timers.apiserver_deadline(), probe).await
 }
 
@@ -151,6 +153,5 @@ pub(super) fn seen(result: Result<(), ApiError>) -> Readiness<()> {
     }
 }
 
-pub(super) fn timeout(plan: &Plan) -> Duration {
-    Duration::from_secs(if plan.timers.staged { 30 } else { 10 })
-}
+/// Timeout for one request to the API.
+pub(super) const API_TIMEOUT: Duration = Duration::from_secs(10);

@@ -85,8 +85,15 @@ fn spec_for_host(manifest: &Manifest, name: &ClusterName, options: RawSpec) -> R
         known.map_err(|error| OpError::from(error).hint("import the backup with the version of ktcw-vm that exported it"))?;
     }
     let versions = VersionSpec::uniform(saved, release::defaults());
-    let portable =
-        RawSpec { subnet: None, accel: None, kernel: None, initrd: None, kernel_args: None, ..(&manifest.spec).into() };
+    let portable = RawSpec {
+        subnet: None,
+        accel: None,
+        time_dilation: None,
+        kernel: None,
+        initrd: None,
+        kernel_args: None,
+        ..(&manifest.spec).into()
+    };
     let raw = RawSpec { cluster: Some(name.to_string()), ..options }.or(portable);
     let mut problems = resolve::kernel_problems(raw.kernel.as_deref(), raw.initrd.as_deref());
     match validate_existing(&raw, Some(&manifest.spec)) {

@@ -5,6 +5,7 @@ use crate::env::Env;
 use crate::error::OpError;
 use crate::session::Session;
 use ktcw_clients::kube::{WaitingRequest, Written};
+use ktcw_model::host_time;
 use ktcw_model::sanitize::one_line;
 use ktcw_pki::{Request, RequestError, Signer};
 use serde::Serialize;
@@ -48,7 +49,7 @@ impl fmt::Display for Answered {
 /// Signs until Ctrl-C. Reports once if the API does not answer, and keeps retrying.
 pub async fn keep_signing(env: &Env, session: &Session, report: impl Fn(Answered)) -> Result<(), OpError> {
     let mut stop = env.frontend.interrupted();
-    let mut tick = tokio::time::interval(POLL_INTERVAL);
+    let mut tick = host_time::interval(POLL_INTERVAL);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut last_error = None;
     loop {

@@ -9,6 +9,7 @@ use futures::future::join_all;
 use ktcw_clients::libvirt::{Done, Host, HostError, HostFacts, ObservedHost, Owner, blocking, xml};
 use ktcw_model::digest::hex;
 use ktcw_model::event::{Event, Events, Stage};
+use ktcw_model::host_time;
 use ktcw_model::plan::{DiskKind, DiskPlan, DomainPlan, NodePlan, Plan, StoragePlan};
 use ktcw_model::step::NodeStep;
 use ktcw_model::wait::{Readiness, until};
@@ -18,7 +19,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const INIT: &str = "/usr/local/sbin/ktcw-memory-image";
 /// What `INIT` prints on the console.
@@ -32,14 +33,15 @@ const BLANK_SEED_BYTES: usize = 64 << 10;
 struct MemoryImage(PathBuf);
 
 impl MemoryImage {
-    /// The name is a digest of everything that the saved memory depends on. `host`: see `describe_host`.
+    /// The name is a digest of everything that the saved memory depends on, and the dilation, to which the guest has calibrated
+    /// its clocks. `host`: see `describe_host`.
     fn of(dir: &Path, host: &str, storage: &StoragePlan, domain: &DomainPlan) -> MemoryImage {
-        let DomainPlan { memory_mib, cpus, accel, cmdline, .. } = domain;
+        let DomainPlan { memory_mib, cpus, accel, dilation, cmdline, .. } = domain;
         let StoragePlan { base_volume, kernel_volume, initrd_volume, .. } = storage;
         let disks: Vec<&DiskKind> = domain.disks.iter().map(|disk| &disk.kind).collect();
         let inputs =
             serde_json::json!([host, base_volume, kernel_volume, initrd_volume, memory_mib, cpus, accel, cmdline, disks]);
-        MemoryImage(dir.join(hex(&Sha256::digest(inputs.to_string())[..8])))
+        MemoryImage(dir.join(format!("{}-x{dilation}", hex(&Sha256::digest(inputs.to_string())[..8]))))
     }
 
     fn file(&self, disk: &DiskPlan) -> PathBuf {
@@ -140,7 +142,7 @@ impl MemoryStart<'_> {
         what: &str,
         work: impl Future<Output = Result<(), OpError>>,
     ) -> Result<bool, OpError> {
-        let (name, stage, began) = (&node.name, Stage::Machines, Instant::now());
+        let (name, stage, began) = (&node.name, Stage::Machines, host_time::now());
         self.journal.begin(NodeStep::Memory.of(name), Some(name))?;
         let result = work.await;
         let step = match &result {

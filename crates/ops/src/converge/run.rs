@@ -13,6 +13,7 @@ use ktcw_clients::libvirt::route::RouteConflict;
 use ktcw_clients::libvirt::{DomainState, Host, HostError, blocking};
 use ktcw_clients::ssh::client::keys;
 use ktcw_model::event::{Event, Events, Stage};
+use ktcw_model::host_time;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
 use ktcw_pki::{Keyring, Lifetimes};
@@ -193,13 +194,17 @@ impl Run {
 /// The error for the user, after a look at the host. A step that waits for a VM only sees that it does not answer; only libvirt
 /// knows that QEMU paused it because the host's disk is full.
 async fn explain_with_host(plan: &Plan, host: Arc<dyn Host>, error: ApplyError) -> OpError {
-    let steps_failed = matches!(error, ApplyError::Failed { .. });
-    let explained = explain(plan, error);
-    if !steps_failed {
-        return explained;
-    }
+    let ApplyError::Failed { failures, .. } = &error else { return explain(plan, error) };
+    let timed_out = failures.iter().any(|failure| matches!(failure.error, apply::StepError::TimedOut(_)));
+    let mut explained = explain(plan, error);
     match blocking(move || host.observe()).await {
-        Ok(seen) => prepend_paused(plan, &Power::of(plan, &seen), explained),
+        Ok(seen) => {
+            let power = Power::of(plan, &seen);
+            if let Some(advice) = apply::slow_host::advice(plan).filter(|_| timed_out && power.not_running().next().is_none()) {
+                explained.hint = explained.hint.map(|hint| format!("{advice}; {hint}"));
+            }
+            prepend_paused(plan, &power, explained)
+        }
         // A lost host explains why its VMs do not answer.
         Err(outage @ HostError::HostUnreachable { .. }) if !explained.message.contains(&outage.to_string()) => {
             let cause = OpError::from(outage);
@@ -287,7 +292,7 @@ pub struct StageTimer {
 impl StageTimer {
     pub fn begin(events: &Events, stage: Stage) -> Self {
         events.send(Event::StageStarted { stage });
-        Self { events: events.clone(), stage, begin: Instant::now() }
+        Self { events: events.clone(), stage, begin: host_time::now() }
     }
     pub fn done(self, changed: bool) {
         self.events.send(Event::StageFinished { stage: self.stage, elapsed: self.begin.elapsed(), changed });

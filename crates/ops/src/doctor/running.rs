@@ -13,6 +13,7 @@ use ktcw_clients::etcd::etcdctl::{self, parse_status};
 use ktcw_clients::libvirt::{DomainState, blocking};
 use ktcw_clients::ssh::reseed::HAS_GENERATION_ID;
 use ktcw_clients::ssh::{Cmd, Guest, clock};
+use ktcw_model::cluster_time;
 use ktcw_model::plan::{Content, NodePlan};
 use ktcw_model::spec::{NodeName, Role};
 use std::collections::BTreeMap;
@@ -81,7 +82,7 @@ async fn of_node(session: &Session, node: &NodePlan, state: Option<DomainState>,
     let timeout = session.plan.timers.probe_deadline();
     let now = jiff::Timestamp::now;
     let clock = match clock::read(guest, &node.name, &now, timeout).await {
-        Ok(seen) => seen.ok().map(|seen| (seen.ahead_s, seen.uncertain_s)),
+        Ok(seen) => seen.ok().map(|seen| (seen.ahead_s, seen.uncertain_s + cluster_time::dilation().wall_clock_error_s())),
         Err(error) => return silent(error.to_string()),
     };
     match guest.run(&node.name, Cmd::script(probe_script(node), timeout)).await {

@@ -8,6 +8,7 @@ use crate::session::Session;
 use ktcw_drill::inject::log::{JournalLog, open};
 use ktcw_drill::model::injector::{FaultLog, FaultLogError, Pending};
 use ktcw_drill::model::script_actions::Act;
+use ktcw_model::cluster_time;
 use ktcw_model::wait::{self, Readiness};
 use ktcw_state::{ClusterDir, Lock, StoreError, WATCH};
 use std::io::{Read, Write};
@@ -136,7 +137,7 @@ pub async fn watch(env: &Env, run: &str, after: u64) -> Result<(), OpError> {
         return Ok(());
     }
     env.status(&format!("run {run} died without removing its fault"));
-    ktcw_drill::model::clock::sleep(Duration::from_secs(after)).await;
+    cluster_time::sleep(cluster_time::from_host(Duration::from_secs(after))).await;
     let Some((dir, lock)) = locked(&env.state_dir, &env.cluster).await? else {
         env.status("the cluster was deleted");
         return Ok(());

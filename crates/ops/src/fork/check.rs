@@ -10,6 +10,7 @@ use crate::snapshot::{self, Compatibility, Name, Record, etcd};
 use ktcw_clients::ksm::Ksm;
 use ktcw_clients::libvirt::{HostFacts, SnapshotSize, blocking};
 use ktcw_clients::netns;
+use ktcw_model::cluster_time;
 use ktcw_model::plan::Plan;
 use ktcw_model::wait::{Readiness, until};
 use ktcw_state::ClusterDir;
@@ -93,8 +94,8 @@ async fn await_capacity(origin: &LockedCluster, name: &Name) -> Result<(), OpErr
     };
     let merged = until(
         "enough memory",
-        MERGE_TIMEOUT,
-        Duration::from_secs(2),
+        cluster_time::from_host(MERGE_TIMEOUT),
+        cluster_time::from_host(Duration::from_secs(2)),
         |text| origin.session.env.status(text),
         || async {
             match current_refusals().await.as_deref() {

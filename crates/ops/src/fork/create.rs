@@ -7,7 +7,7 @@ use crate::fork::{check, copy, identity, namespace, sharing};
 use crate::power::clocks::sync_clocks_after_boot;
 use crate::preconditions::{self, Command, is_interrupted_fork};
 use crate::reason::Reason;
-use crate::session::Session;
+use crate::session::{MIGRATE, Session, check_same_program};
 use crate::snapshot::Name;
 use crate::snapshot::lookup::named;
 use crate::{container_images, down, verify};
@@ -112,6 +112,7 @@ pub async fn fork(env: &Env, snapshot: &Name, name: &ClusterName, options: Optio
 async fn lock_origin(env: &Env, snapshot: &Name) -> Result<LockedCluster, OpError> {
     let check = |session: &Session| {
         check::is_local(&session.plan)?;
+        check_same_program(&session.plan, MIGRATE)?;
         preconditions::check(Command::Fork, &session.dir).and_then(|()| check::has_machines(&session.dir, snapshot))
     };
     let locking = until(

@@ -10,6 +10,7 @@ use crate::snapshot::Name;
 use crate::tools;
 use ktcw_clients::netns;
 use ktcw_model::event::Verdict;
+use ktcw_model::host_time;
 use ktcw_model::plan::identity;
 use ktcw_model::spec::ClusterName;
 use nix::sys::signal::{Signal, kill};
@@ -100,7 +101,7 @@ async fn run_to_end(mut command: Command, mut stop: Stop) -> Result<ExitStatus, 
     if let Some(pid) = child.id() {
         // It may have exited a moment ago.
         let _ = kill(Pid::from_raw(pid.cast_signed()), Signal::SIGTERM);
-        let _ = tokio::time::timeout(GRACE_PERIOD, child.wait()).await;
+        let _ = host_time::timeout(GRACE_PERIOD, child.wait()).await;
     }
     Err(OpError::new(Kind::Interrupted, "interrupted"))
 }

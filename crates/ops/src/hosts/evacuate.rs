@@ -11,7 +11,7 @@ use crate::node::loss::{self, RemoveRequest};
 use crate::outcome::Outcome;
 use crate::preconditions::{self, Command};
 use crate::reason::Reason;
-use crate::session::Session;
+use crate::session::{MIGRATE, Session, check_same_program};
 use crate::settings::SettingsFiles;
 use crate::snapshot::saved::node_change_warning;
 use crate::up::create_or_update;
@@ -21,6 +21,7 @@ use futures::future::join_all;
 use ktcw_drill::inject::log::{JournalLog, open as open_faults};
 use ktcw_drill::model::injector::FaultLog as _;
 use ktcw_model::event::{Event, Events};
+use ktcw_model::host_time;
 use ktcw_model::plural::counted;
 use ktcw_model::spec::{
     ClusterName, ClusterSpec, EvacuationError, HostName, HostState, MAX_ETCD, MAX_WORKERS, Move, NodeName, Role, quorum,
@@ -152,6 +153,7 @@ async fn check(env: &Env, dir: &ClusterDir, request: &Evacuation) -> Result<usiz
         return Err(cannot_move(&"`up` has not created it yet", Reason::Unfinished).hint(delete));
     }
     let session = Session::open(env)?;
+    check_same_program(&session.plan, MIGRATE)?;
     // A lost host is fenced off for good, so refuse while the cluster may still need its members for a quorum.
     let (answered, _) = members(&session.plan, &session.keyring, &*session.guests()?).await;
     let needed = quorum(session.plan.controllers().count());
@@ -190,7 +192,7 @@ async fn check(env: &Env, dir: &ClusterDir, request: &Evacuation) -> Result<usiz
 async fn ensure_silent(session: &Session, nodes: &[&NodeName]) -> Result<(), OpError> {
     let planned = nodes.iter().filter_map(|name| session.plan.node(name));
     let answers = join_all(planned.map(|node| async move {
-        let connected = tokio::time::timeout(Duration::from_secs(3), TcpStream::connect((node.ip, 22))).await;
+        let connected = host_time::timeout(Duration::from_secs(3), TcpStream::connect((node.ip, 22))).await;
         matches!(connected, Ok(Ok(_))).then_some(&node.name)
     }));
     let Some(node) = answers.await.into_iter().flatten().next() else { return Ok(()) };

@@ -89,7 +89,7 @@ fn script_succeeds(body: &str) -> bool {
     let plan = samples::plan("ktcw", 3, 1, Accel::Tcg);
     let placeholders = Placeholders { plan: &plan, hit: &[NodeName::worker(0)] };
     let script = placeholders.script(plan.node(&NodeName::worker(0)), jiff::Timestamp::now(), body);
-    Command::new("bash").args(["-c", &script]).output().expect("bash").status.success()
+    Command::new("bash").env("KTCW_TIME_DILATION", "1").args(["-c", &script]).output().expect("bash").status.success()
 }
 
 #[test]

@@ -7,6 +7,7 @@ use crate::lab::words::Placeholders;
 use futures::future::join_all;
 use jiff::Timestamp;
 use ktcw_clients::ssh::{Cmd, Guest};
+use ktcw_model::cluster_time;
 use ktcw_model::event::Verdict;
 use ktcw_model::plan::NodePlan;
 use ktcw_model::spec::NodeName;
@@ -57,7 +58,7 @@ impl ScriptRunner<'_> {
     async fn run_on_node(&self, node: &NodePlan, body: &str, seconds: u16) -> Result<ScriptOutput, String> {
         let script = self.placeholders.script(Some(node), (self.clock)(), body);
         let deadline = Duration::from_secs(seconds.into()) + GRACE;
-        let cmd = Cmd { line: bounded(seconds), stdin: Some(script.into_bytes()), deadline, limit: MAX_BYTES };
+        let cmd = Cmd { line: bounded(seconds.into()), stdin: Some(script.into_bytes()), deadline, limit: MAX_BYTES };
         let output = self.guest.run(&node.name, cmd).await.map_err(|error| one_line(&error.to_string()))?;
         let message = ScriptOutput { ok: output.ok(), stdout: output.stdout_text(), stderr: output.stderr_text() };
         unless_timed_out(message, output.exit == ktcw_clients::ssh::Exit::Code(124), seconds)
@@ -67,7 +68,7 @@ impl ScriptRunner<'_> {
         let script = self.placeholders.script(None, (self.clock)(), body);
         let failed = |error: std::io::Error| format!("bash: {error}");
         let mut child = tokio::process::Command::new("bash")
-            .args(["-c", &bounded(seconds)])
+            .args(["-c", &bounded(cluster_time::to_host(Duration::from_secs(seconds.into())).as_secs())])
             .envs(self.tools.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -81,7 +82,7 @@ impl ScriptRunner<'_> {
         }
         let (out, error) = (child.stdout.take(), child.stderr.take());
         let completion = async { tokio::try_join!(read_limited(out), read_limited(error), child.wait()) };
-        let (stdout, stderr, status) = tokio::time::timeout(Duration::from_secs(seconds.into()) + GRACE, completion)
+        let (stdout, stderr, status) = cluster_time::timeout(Duration::from_secs(seconds.into()) + GRACE, completion)
             .await
             .map_err(|_| format!("timed out after {seconds} s"))?
             .map_err(failed)?;
@@ -100,7 +101,7 @@ impl ScriptRunner<'_> {
 }
 
 /// bash under `timeout`, which also kills child processes.
-fn bounded(seconds: u16) -> String {
+fn bounded(seconds: u64) -> String {
     format!("timeout -k 2 {seconds} bash -s")
 }
 

@@ -2,6 +2,7 @@
 
 use crate::logs::entry::{Line, failed, parse};
 use ktcw_clients::ssh::{Exit, GuestError};
+use ktcw_model::cluster_time::{Instant, sleep_until};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
 use std::collections::BTreeSet;
@@ -10,7 +11,6 @@ use std::pin::pin;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader, DuplexStream, duplex};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until};
 
 /// How long a line is held.
 const WINDOW: Duration = Duration::from_millis(300);

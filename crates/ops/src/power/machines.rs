@@ -5,6 +5,7 @@ use crate::power::state::Power;
 use futures::future::join_all;
 use ktcw_clients::hosts::{ResumeGuard, try_in_parallel};
 use ktcw_clients::libvirt::{Done, Host, HostError, Owner, blocking, ensure_pools_and_network, fleet};
+use ktcw_model::host_time;
 use ktcw_model::plan::{DomainPlan, NodePlan, Plan};
 use ktcw_model::spec::{HostName, NodeName};
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,9 +78,9 @@ impl Machines {
             let (host, mark, call) = (self.host.clone(), self.mark.clone(), call.clone());
             async move {
                 let result = blocking(move || {
-                    let began = Instant::now();
+                    let began = host_time::now();
                     let done = call(&*host, &node.domain, &mark)?;
-                    Ok((node.name, done, Span { began, ended: Instant::now() }))
+                    Ok((node.name, done, Span { began, ended: host_time::now() }))
                 });
                 result.await
             }

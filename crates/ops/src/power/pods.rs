@@ -5,12 +5,13 @@ use crate::power::machines::Machines;
 use futures::future::{Either, select};
 use ktcw_clients::libvirt::DomainState;
 use ktcw_clients::ssh::{Cmd, Guest};
+use ktcw_model::cluster_time::Instant;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
 use ktcw_model::wait::{Readiness, TimedOut, until};
 use std::pin::pin;
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Shell command that succeeds while a requested shutdown waits for pods.
 pub const SHUTTING_DOWN: &str = "busctl get-property org.freedesktop.login1 /org/freedesktop/login1 org.freedesktop.login1.Manager \

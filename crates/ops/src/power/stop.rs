@@ -8,6 +8,8 @@ use crate::power::pods::wait_until_off;
 use futures::future::join_all;
 use ktcw_clients::libvirt::DomainState;
 use ktcw_clients::ssh::{Cmd, Guest, GuestError, Output};
+use ktcw_model::cluster_time;
+use ktcw_model::cluster_time::Instant;
 use ktcw_model::plan::Plan;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::{NodeName, Role, quorum};
@@ -15,7 +17,7 @@ use ktcw_model::step::{NodeStep, StepId};
 use ktcw_state::journal::{Entry, History, Journal, Record};
 use serde::Serialize;
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// One phase of the shutdown. The next one begins when it has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -117,7 +119,7 @@ async fn stop_units(
         return Ok(());
     }
     on_progress("stopping the control plane services");
-    let deadline = shutdown_timeout(&machines.plan);
+    let deadline = SHUTDOWN_TIMEOUT;
     let commands = running.iter().map(|node| async move {
         let cmd = Cmd::new(format!("systemctl stop {CONTROL_PLANE}"), deadline);
         (*node, guest.run(node, cmd).await)
@@ -178,7 +180,7 @@ async fn power_off(
     for node in &on {
         let (mut how, mut why) = requested.remove(node).unwrap_or((StopMethod::Acpi, None));
         // Always leave two seconds, so that a slow VM does not use up the time of the others.
-        let left = shutdown_timeout(&machines.plan).saturating_sub(ended.elapsed()).max(Duration::from_secs(2));
+        let left = SHUTDOWN_TIMEOUT.saturating_sub(ended.elapsed()).max(Duration::from_secs(2));
         if let Err(late) = wait_until_off(machines, node, left).await {
             on_progress(&format!("{late}; cutting its power"));
             machines.each(machines.nodes(Some(node)), |host, domain, mark| host.power_off(domain, mark)).await?;
@@ -188,7 +190,7 @@ async fn power_off(
         // The SSH connection is dead, but nothing has closed it.
         guest.forget(node).await;
         journal.done(NodeStep::Stop.of(node), Some(node))?;
-        let took_ms = u64::try_from(begin.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let took_ms = u64::try_from(cluster_time::to_host(begin.elapsed()).as_millis()).unwrap_or(u64::MAX);
         all.push(Stopped { node: node.clone(), how, took_ms, why });
     }
     Ok(all)
@@ -243,6 +245,4 @@ async fn request_shutdown(guest: &dyn Guest, node: &NodeName) -> Option<String> 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a VM may take to shut down before its power is cut.
-fn shutdown_timeout(plan: &Plan) -> Duration {
-    Duration::from_secs(if plan.timers.staged { 300 } else { 90 })
-}
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(90);

@@ -284,3 +284,13 @@ fn an_old_qemu_is_refused_for_tcg_but_not_for_kvm() {
     assert_eq!(judge_accel(&samples::kvm(), problem()), None);
     assert_eq!(judge_accel(&Accel::Tcg, None), None);
 }
+
+#[test]
+fn only_dilated_vms_need_libfaketime() {
+    let facts = HostFacts { faketime: false, ..facts(&FakeHost::new(), 8192) };
+    let refused = |plan: &Plan| about(&judge_start(plan, &facts, &ObservedHost::default(), None, &Measured::default(), None));
+    let mut plan = sample(1, 0);
+    assert_eq!(refused(&plan), []);
+    plan.nodes[0].domain.dilation = 4.try_into().expect("a factor");
+    assert_eq!(refused(&plan), [Subject::Programs]);
+}

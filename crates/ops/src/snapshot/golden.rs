@@ -25,6 +25,7 @@ use ktcw_clients::libvirt::{Host, HostFacts, blocking};
 use ktcw_clients::ssh::Guest;
 use ktcw_health::Since;
 use ktcw_model::event::{Event, Events, Stage};
+use ktcw_model::host_time;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
 use ktcw_model::step::ClusterStep;
@@ -252,7 +253,7 @@ pub async fn restore_golden(
     let machines = Machines { plan: plan.clone(), host, mark: dir.mark() };
     let stage = |stage| {
         events.send(Event::StageStarted { stage });
-        Instant::now()
+        host_time::now()
     };
     let over = |stage, step: &str, since: Instant| {
         let (step, elapsed) = (step.to_owned(), since.elapsed());

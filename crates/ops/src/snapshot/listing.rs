@@ -78,6 +78,7 @@ mod tests {
             kernel_sha256: "b".to_owned(),
             qemu_version: "10.0.2".to_owned(),
             nodes: nodes.iter().map(|n| node(*n)).collect(),
+            time_dilation: Default::default(),
             qemu_of_hosts: Default::default(),
         };
         let name = Name::parse("one").expect("a name");

@@ -4,6 +4,7 @@
 use jiff::Timestamp;
 use ktcw_clients::libvirt::HostFacts;
 use ktcw_health::ObservedMember;
+use ktcw_model::dilation::Dilation;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::{HostName, NodeName};
 use ktcw_model::suggest::did_you_mean;
@@ -72,6 +73,8 @@ pub struct Compatibility {
     pub image_key: String,
     pub kernel_sha256: String,
     pub qemu_version: String,
+    #[serde(default)]
+    pub time_dilation: Dilation,
     /// For a cluster on other hosts: the QEMU version of each.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub qemu_of_hosts: BTreeMap<HostName, String>,
@@ -93,6 +96,7 @@ impl Compatibility {
             plan_sha256: Sha256::digest(&text).iter().map(|byte| format!("{byte:02x}")).collect(),
             image_key: image.key.clone(),
             kernel_sha256: kernel.clone(),
+            time_dilation: plan.resolved.dilation,
             versions: plan.spec.versions.clone(),
             qemu_version: facts.qemu_version.clone(),
             qemu_of_hosts: facts
@@ -113,6 +117,7 @@ impl Compatibility {
         let parts = [
             compare("the image", &self.image_key, &now.image_key),
             compare("the kernel", &self.kernel_sha256, &now.kernel_sha256),
+            compare("the time dilation", &self.time_dilation.to_string(), &now.time_dilation.to_string()),
             compare("QEMU", &self.qemu_version, &now.qemu_version).filter(|_| self.qemu_of_hosts.is_empty()),
         ];
         let mut all: Vec<String> = parts.into_iter().flatten().collect();

@@ -20,11 +20,12 @@ use jiff::Timestamp;
 use ktcw_clients::libvirt::blocking;
 use ktcw_health::Since;
 use ktcw_model::event::{Events, Verdict};
+use ktcw_model::host_time;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::Role;
 use ktcw_model::step::ClusterStep;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Result of a restore.
 pub struct Restored {
@@ -90,7 +91,7 @@ fn ensure_compatible(record: &Record, now: &Compatibility, cluster: &str) -> Res
 
 /// Restores a record that `may_restore` returned.
 pub async fn restore_record(opened: &LockedCluster, record: Record, verify: bool) -> Result<Restored, OpError> {
-    let (env, begin) = (&opened.session.env, Instant::now());
+    let (env, begin) = (&opened.session.env, host_time::now());
     let plan = Arc::new(record.restored_plan(&opened.session.plan));
     let (cluster, name) = (&plan.cluster, &record.name);
     let (journal, history) = opened.journal("snapshot")?;

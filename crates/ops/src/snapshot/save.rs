@@ -17,10 +17,11 @@ use jiff::Timestamp;
 use ktcw_clients::libvirt::{Host, HostFacts, blocking};
 use ktcw_health::Since;
 use ktcw_model::event::Events;
+use ktcw_model::host_time;
 use ktcw_model::plan::Plan;
 use ktcw_model::plural::counted;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Result of a save.
 pub struct Saved {
@@ -49,7 +50,7 @@ pub async fn save(env: &Env, args: &SaveRequest) -> Result<Saved, OpError> {
 /// Saves a locked cluster.
 pub async fn save_opened(opened: &LockedCluster, args: &SaveRequest) -> Result<Saved, OpError> {
     let env = &opened.session.env;
-    let begin = Instant::now();
+    let begin = host_time::now();
     let name = &args.name;
     let plan = opened.session.plan.clone();
     let cluster = &plan.cluster;

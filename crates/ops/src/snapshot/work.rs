@@ -11,13 +11,14 @@ use jiff::Timestamp;
 use ktcw_clients::hosts::ResumeGuard;
 use ktcw_clients::libvirt::fleet;
 use ktcw_clients::libvirt::{DomainState, Host, Owner, blocking};
+use ktcw_model::host_time;
 use ktcw_model::step::{ClusterStep, NamedStep, StepId};
 use ktcw_state::journal::{Entry, History, Journal, Phase, Record as JournalRecord};
 use ktcw_state::{ClusterDir, Lock};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fmt;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// What saving, restoring and deleting need.
 pub struct SnapshotContext<'a> {
@@ -130,7 +131,7 @@ async fn capture(context: &SnapshotContext<'_>, record: &mut Record, guards: &mu
     let sizes = machines.resident_bytes(machines.nodes(None)).await?;
     record.resident_mib = sizes.into_iter().map(|(node, bytes)| (node, bytes >> 20)).collect();
     (context.on_progress)("suspending all VMs");
-    let began = Instant::now();
+    let began = host_time::now();
     let skew = context.step(ClusterStep::SuspendForSnapshot, machines.suspend(machines.nodes(None))).await?;
     record.skew_at_most_us = u64::try_from(skew.as_micros()).unwrap_or(u64::MAX);
     (context.on_progress)("saving memory and disks of all VMs");

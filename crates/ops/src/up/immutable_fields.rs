@@ -70,6 +70,7 @@ fn settings(old: &Plan, new: &Plan) -> Vec<String> {
     check(wanted.machines.etcd_disk_gib == disk, "etcd-disk", format!("{disk} GiB"));
     check(wanted.network.isolated == current.network.isolated, "isolated", current.network.isolated.to_string());
     check(wanted.accel == current.accel, "accel", format!("{:?}", current.accel).to_lowercase());
+    check(wanted.time_dilation == current.time_dilation, "time-dilation", old.resolved.dilation.to_string());
     let image = || "the image's kernel".to_owned();
     let (old, new) = (current.kernel.as_ref(), wanted.kernel.as_ref());
     let files = |kernel: &KernelSpec| (kernel.path.clone(), kernel.initrd.clone());

@@ -56,15 +56,18 @@ impl NodeUpgrader<'_> {
             self.run(node, "systemctl start --no-block etcd").await?;
             wait("etcd to downgrade its data", deadline, || etcd::lower_storage_version(context, node, step.to.minor)).await?;
         }
-        // The restart keeps the node's CPU busy, and its API server would stall for seconds.
+        // The node's API server cannot answer without this member.
         if context.kube.vip_holder().await.as_ref() == Some(node) {
             self.release_vip(node).await?;
         }
         wait(format!("etcd on {node} to be safe to stop"), deadline, || etcd::release(context, node)).await?;
         self.replace_containers(step).await?;
         await_healthy(&context.etcd_cluster, deadline).await.map_err(OpError::failed)?;
-        if self.cluster.session.node(node)?.control_plane {
+        let planned = self.cluster.session.node(node)?;
+        if planned.control_plane {
             self.run(node, "systemctl start keepalived").await?;
+            let ready = || context.kube.fresh.ready(planned.ip, context.plan.timers.probe_deadline());
+            wait(format!("the API server on {node} to reconnect to etcd"), deadline, ready).await?;
         }
         let oldest = self.plan.controllers().map(|member| self.plan.releases_of(&member.name).etcd.minor).min();
         wait(format!("{node} to run etcd {}", step.to), deadline, || async {

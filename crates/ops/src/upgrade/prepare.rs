@@ -7,6 +7,7 @@ use crate::error::{Kind, OpError};
 use crate::preconditions::{self, ClusterState, Command};
 use crate::reason::Reason;
 use crate::session::Session;
+use crate::session::check_same_program;
 use crate::snapshot::lookup::shown_time;
 use crate::snapshot::rewind::{Restored, may_restore, restore_record};
 use crate::upgrade::etcd;
@@ -180,14 +181,6 @@ fn check_settled(plan: &Plan, history: &History) -> Result<(), OpError> {
     };
     check_same_program(plan, hint)?;
     preconditions::allowed(Command::Upgrade, &ClusterState::unfinished_changes(&plan.spec, history), plan.cluster.as_str())
-}
-
-/// A change of versions plans the cluster again. Another version of ktcw-vm would also change other parts of the plan.
-fn check_same_program(plan: &Plan, hint: &str) -> Result<(), OpError> {
-    if ktcw_model::plan::plan(&plan.spec, &plan.resolved) == *plan {
-        return Ok(());
-    }
-    Err(OpError::failed("another version of ktcw-vm created this cluster").left(UNCHANGED).hint(hint))
 }
 
 async fn cordoned_workers(session: &Session) -> Result<BTreeSet<NodeName>, OpError> {

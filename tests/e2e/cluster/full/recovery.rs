@@ -1,7 +1,7 @@
 //! The cluster recovers from a power failure, from lost etcd data and from a killed `snapshot save`.
 
 use crate::cluster::{NODES, ready};
-use crate::excuses::healthy;
+use crate::kernel_crashes::healthy;
 use crate::rig::{eventually, step, virsh};
 use crate::writer::{all_kept, get, put, there, written_while};
 use ktcw_model::step::ClusterStep;

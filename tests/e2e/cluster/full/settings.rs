@@ -3,7 +3,7 @@
 use crate::cluster::ready;
 use crate::cluster::settings::up;
 use crate::image_archives::save_image;
-use crate::rig::{command, eventually};
+use crate::rig::{command, eventually, timeout_flag};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -60,7 +60,7 @@ fn settings_reach_every_node_of_a_running_cluster() {
 
     // The image is pulled from the mirror, using its CA and login.
     cluster.run(&["kubectl", "run", "hello", "--image", "hello:2"]).exits(0);
-    cluster.run(&["kubectl", "wait", "--for=condition=Ready", "pod/hello", "--timeout=60s"]).exits(0);
+    cluster.run(&["kubectl", "wait", "--for=condition=Ready", "pod/hello", &timeout_flag(60)]).exits(0);
 
     assert!(up(&cluster, place, "").exits(0).changed_nothing());
     // `up` resizes the workers one at a time. The pod has no controller to recreate it, so it must not be evicted.

@@ -2,6 +2,7 @@
 
 use super::{Cluster, ready};
 use crate::image_archives::save_image;
+use crate::rig::timeout_flag;
 use ktcw_ops::Reason;
 use serde_json::json;
 use std::path::Path;
@@ -16,7 +17,7 @@ fn a_loaded_image_runs_on_every_worker_and_survives_a_restore() {
     cluster.run(&["image", "load", &archive.display().to_string()]).exits(0).mentions(NAME);
     cluster.run(&["image", "loaded"]).exits(0).mentions(NAME);
     cluster.run(&["kubectl", "create", "deployment", "hello", "--image", "hello:1", "--replicas", "4"]).exits(0);
-    cluster.run(&["kubectl", "rollout", "status", "deployment/hello", "--timeout=120s"]).exits(0);
+    cluster.run(&["kubectl", "rollout", "status", "deployment/hello", &timeout_flag(120)]).exits(0);
     let nodes = ["kubectl", "get", "pods", "-l", "app=hello", "-o", "jsonpath={.items[*].spec.nodeName}"];
     let nodes = cluster.run(&nodes).exits(0).out;
     assert!(nodes.contains("worker-0") && nodes.contains("worker-1"), "{nodes}");

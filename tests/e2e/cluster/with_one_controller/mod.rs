@@ -10,8 +10,9 @@ mod services;
 mod workloads;
 
 use super::{Cluster, Shape};
+use crate::rig::ALL_ADDONS;
 
-const SMALL: Shape = Shape { name: "small", size: ["--etcd", "1", "--workers", "2"] };
+const SMALL: Shape = Shape { name: "small", size: &["--etcd", "1", "--workers", "2", ALL_ADDONS] };
 const NODES: [&str; 3] = ["controller-0", "worker-0", "worker-1"];
 
 /// Like `cluster::ready`, for the small cluster.

@@ -4,13 +4,14 @@ use super::connection::sleep;
 use super::pools;
 use crate::libvirt::qcow2::Snapshot;
 use crate::libvirt::{Done, HostError, Owner, SnapshotSize};
+use ktcw_model::host_time;
 use ktcw_model::plan::StoragePlan;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use virt::connect::Connect;
 
 /// Timeout for each `qemu-img`. Both together must be shorter than `LONG_CALL_TIMEOUT`.
@@ -72,7 +73,7 @@ fn run_with_timeout(command: &mut Command, timeout: Duration) -> Result<(), Stri
     // In its own process group, Ctrl-C in the terminal does not turn into a failure of the program.
     let mut child =
         command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).spawn().map_err(|error| error.to_string())?;
-    let begin = Instant::now();
+    let begin = host_time::now();
     let status = loop {
         match child.try_wait().map_err(|error| error.to_string())? {
             Some(status) => break status,
@@ -132,7 +133,7 @@ mod tests {
         let shell = |line: &str, timeout| run_with_timeout(Command::new("sh").args(["-c", line]).stderr(Stdio::piped()), timeout);
         assert_eq!(shell("exit 0", COPY_TIMEOUT), Ok(()));
         assert_eq!(shell("echo broken >&2; exit 1", COPY_TIMEOUT), Err("broken".to_owned()));
-        let begin = Instant::now();
+        let begin = host_time::now();
         let error = shell("exec sleep 600", Duration::from_secs(1)).expect_err("a timeout");
         assert!(begin.elapsed() < Duration::from_secs(60));
         insta::assert_snapshot!(error);

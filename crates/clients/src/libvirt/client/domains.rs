@@ -2,8 +2,9 @@
 
 use super::connection::{if_exists, invalid_xml, is_not_found, libvirt_error, retry_schema_load, sleep};
 use crate::libvirt::{DomainState, Done, HostError, ObservedDomain, Owner, check_owner, xml};
+use ktcw_model::host_time;
 use ktcw_model::plan::DomainPlan;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use uuid::Uuid;
 use virt::connect::Connect;
 use virt::domain::{self, Domain, DomainPausedReason, DomainStateReason};
@@ -214,10 +215,10 @@ fn is_off(domain: &Domain, name: &str) -> Result<bool, HostError> {
 
 /// The VM's state after a running shutdown has finished. Returns `ShuttingDown` if that takes longer than `SHUTDOWN_TIMEOUT`.
 fn wait_while_shutting_down(domain: &Domain, plan: &DomainPlan) -> Result<DomainState, HostError> {
-    let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
+    let deadline = host_time::now() + SHUTDOWN_TIMEOUT;
     loop {
         let now = required_state(domain, &plan.name)?;
-        if now != DomainState::ShuttingDown || Instant::now() >= deadline {
+        if now != DomainState::ShuttingDown || host_time::now() >= deadline {
             return Ok(now);
         }
         sleep(Duration::from_millis(100));

@@ -1,6 +1,8 @@
 //! Collects facts about the machine that runs libvirt: versions, emulator, memory and CPUs.
 
 use super::connection::{invalid_xml, is_local, libvirt_error};
+use crate::faketime;
+use crate::libvirt::program;
 use crate::libvirt::{HostError, HostFacts, xml};
 use std::collections::BTreeMap;
 use std::ffi::CStr;
@@ -19,6 +21,9 @@ pub fn facts(conn: &Connect, uri: &str) -> Result<HostFacts, HostError> {
         qemu_version: version(conn.hyp_version().map_err(failed)?),
         emulator: emulator(conn).map_err(failed)?,
         kvm_listed: xml::kvm_listed(&capabilities).map_err(|reason| invalid_xml("the capabilities of", uri, reason))?,
+        // `Member::facts` tests other hosts.
+        faketime: !is_local(uri)
+            || program::output("/bin/sh", &["-c", &faketime::test_command()]).is_some_and(|test| test.success),
         bridges: nix::unistd::geteuid().is_root() || !is_session(uri),
         memory_mib,
         free_memory_mib: available_kib(conn, uri).map_err(failed)?.map_or(memory_mib, |kib| kib >> 10),

@@ -4,11 +4,12 @@
 use super::connection::{if_exists, invalid_xml, is_not_found, libvirt_error, retry_schema_load, sleep};
 use super::{transfer, volumes};
 use crate::libvirt::{Done, HostError, MARK_VOLUME, ObservedPool, Owner, check_owner, describe_owner, is_cluster_volume, xml};
+use ktcw_model::host_time;
 use ktcw_model::plan::{IMAGE_POOL, POOL_PREFIX, StoragePlan};
 use ktcw_model::spec::ClusterName;
 use nix::sys::statfs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use uuid::Uuid;
 use virt::connect::Connect;
 use virt::error::Error;
@@ -204,10 +205,10 @@ pub fn lookup_unchecked(conn: &Connect, name: &str, uuid: Uuid) -> Result<Storag
 
 /// Retries a call while the pool is busy, for `BUSY_TIMEOUT` at most.
 pub fn when_idle(effect: impl Fn() -> Result<(), Error>) -> Result<(), Error> {
-    let deadline = Instant::now() + BUSY_TIMEOUT;
+    let deadline = host_time::now() + BUSY_TIMEOUT;
     loop {
         match effect() {
-            Err(error) if error.message().contains("asynchronous jobs") && Instant::now() < deadline => {
+            Err(error) if error.message().contains("asynchronous jobs") && host_time::now() < deadline => {
                 sleep(Duration::from_millis(50))
             }
             done => return done,

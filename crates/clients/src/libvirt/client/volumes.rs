@@ -7,12 +7,13 @@ use super::transfer::{self, UploadError};
 use crate::libvirt::errors::UPLOAD_TAKEN_OVER;
 use crate::libvirt::xml::{self, NewVolume};
 use crate::libvirt::{Done, HostError, ObservedVolume, Owner, Progress, VolumeFormat};
+use ktcw_model::host_time;
 use ktcw_model::plan::{StoragePlan, is_image};
 use sha2::{Digest, Sha256};
 use std::fs::{File, TryLockError};
 use std::io::{Read, Write};
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use virt::connect::Connect;
 use virt::error::ErrorNumber;
 use virt::storage_pool::StoragePool;
@@ -395,11 +396,11 @@ fn is_complete(pool: &StoragePool, name: &str, length: u64) -> Result<bool, Host
 
 /// Waits for the lock on the file that is to be uploaded.
 pub(in crate::libvirt) fn lock_for_upload(file: &File, name: &str) -> Result<(), HostError> {
-    let deadline = Instant::now() + OTHER_UPLOAD_TIMEOUT;
+    let deadline = host_time::now() + OTHER_UPLOAD_TIMEOUT;
     loop {
         match file.try_lock() {
             Ok(()) => return Ok(()),
-            Err(TryLockError::WouldBlock) if Instant::now() < deadline => sleep(Duration::from_millis(200)),
+            Err(TryLockError::WouldBlock) if host_time::now() < deadline => sleep(Duration::from_millis(200)),
             Err(TryLockError::WouldBlock) => return Err(still_uploading(name)),
             // The file system does not support locks; upload without one.
             Err(TryLockError::Error(_)) => return Ok(()),
@@ -411,8 +412,8 @@ pub(in crate::libvirt) fn lock_for_upload(file: &File, name: &str) -> Result<(),
 /// instead this watches whether the volume grows. `true`: the image is complete. `false`: there is no volume, or the upload was
 /// abandoned.
 fn wait_for_other_upload(pool: &StoragePool, name: &str, length: u64, abandoned: Duration) -> Result<bool, HostError> {
-    let deadline = Instant::now() + OTHER_UPLOAD_TIMEOUT;
-    let (mut last, mut since) = (None, Instant::now());
+    let deadline = host_time::now() + OTHER_UPLOAD_TIMEOUT;
+    let (mut last, mut since) = (None, host_time::now());
     loop {
         let Some(volume) = if_exists(pool.lookup_storage_vol_by_name(name), KIND, name)? else { return Ok(false) };
         // Check this before the growth: a complete image does not grow either, and VMs may use it.
@@ -421,12 +422,12 @@ fn wait_for_other_upload(pool: &StoragePool, name: &str, length: u64, abandoned:
         }
         let now = volume.info().ok().map(|info| info.allocation);
         if now != last {
-            (last, since) = (now, Instant::now());
+            (last, since) = (now, host_time::now());
         }
         if since.elapsed() >= abandoned {
             return Ok(false);
         }
-        if Instant::now() >= deadline {
+        if host_time::now() >= deadline {
             return Err(still_uploading(name));
         }
         sleep(Duration::from_millis(200));

@@ -1,6 +1,9 @@
 //! A single SSH connection with a pinned host key and keepalives. Does not reconnect.
 
 use crate::ssh::GuestError;
+use ktcw_model::cluster_time;
+use ktcw_model::cluster_time::timeout;
+use ktcw_model::host_time;
 use ktcw_model::spec::NodeName;
 use russh::client::{self, AuthResult, DisconnectReason};
 use russh::keys::{Algorithm, EcdsaCurve, HashAlg, PrivateKey, PrivateKeyWithHashAlg, PublicKey, PublicKeyOrCertificate};
@@ -12,13 +15,12 @@ use std::os::fd::AsFd;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::TcpStream;
-use tokio::time::timeout;
 
 /// Timeout for the TCP connection, as part of `Timing::connect`. A running node answers immediately. A longer timeout would delay
 /// the detection of a node that starts meanwhile, because the kernel waits longer before each retry.
 const TCP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Timeouts of a connection.
+/// Timeouts of a connection, in cluster time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
     /// Total time for connecting, the handshake and the login. The port may accept connections before sshd responds.
@@ -164,7 +166,7 @@ impl Endpoint {
 
     async fn attempt(&self, waiting_for: &mut &'static str) -> Result<Link, GuestError> {
         let io = |error: std::io::Error| self.unreachable(error.to_string());
-        let Ok(socket) = timeout(TCP_TIMEOUT, TcpStream::connect(self.addr)).await else {
+        let Ok(socket) = host_time::timeout(TCP_TIMEOUT, TcpStream::connect(self.addr)).await else {
             return Err(self.unreachable(format!("no TCP connection within {} s", TCP_TIMEOUT.as_secs())));
         };
         let socket = socket.map_err(io)?;
@@ -198,11 +200,12 @@ impl Endpoint {
     }
 
     fn config(&self) -> client::Config {
+        let keepalive = cluster_time::to_host(self.timing.keepalive);
         client::Config {
-            keepalive_interval: Some(self.timing.keepalive),
+            keepalive_interval: Some(keepalive),
             keepalive_max: self.timing.keepalive_max,
             // Only a fallback: answers to keepalives reset this timer.
-            inactivity_timeout: Some(self.timing.keepalive * (self.timing.keepalive_max as u32 + 4)),
+            inactivity_timeout: Some(keepalive * (self.timing.keepalive_max as u32 + 4)),
             nodelay: true,
             preferred: Preferred {
                 // Only the pinned key's algorithm is needed. With the others, another machine is reported with its fingerprint

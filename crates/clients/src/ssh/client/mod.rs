@@ -17,6 +17,8 @@ use super::{Cmd, Guest, GuestError, Output};
 use command::RunError;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use ktcw_model::cluster_time;
+use ktcw_model::cluster_time::{Instant, timeout_at};
 use ktcw_model::secret::Secret;
 use ktcw_model::spec::NodeName;
 use link::{Endpoint, Link};
@@ -29,7 +31,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout_at};
 
 /// Maximum number of concurrent commands per node. sshd on the nodes allows 64 (`MaxSessions`).
 const CHANNELS: usize = 16;
@@ -220,11 +221,11 @@ impl Slot {
             systemd::units(bus, wanted).await.map_err(|error| no_answer(error.to_string()))
         };
         let timed_out = |_| no_answer(format!("no answer within {:.0} s", within.as_secs_f32()));
-        tokio::time::timeout(within, query).await.map_err(timed_out)?
+        cluster_time::timeout(within, query).await.map_err(timed_out)?
     }
 
     async fn shell(&self, within: Duration) -> Result<Tunnel, GuestError> {
-        let permit = tokio::time::timeout(within, Arc::clone(&self.permits).acquire_owned()).await;
+        let permit = cluster_time::timeout(within, Arc::clone(&self.permits).acquire_owned()).await;
         let Ok(Ok(permit)) = permit else { return Err(self.endpoint.unreachable("all SSH sessions of the node are in use")) };
         let open = |link: Arc<Link>| async move {
             let channel = link.session().await?;
@@ -291,7 +292,7 @@ impl Guest for SshGuests {
             let stdin = tokio::fs::File::open(file).await.map_err(|error| super::unreadable(node, file, &error))?;
             let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
             let sent = self.exec_stream(node, line, stdin, &mut stdout, &mut stderr);
-            let exit = tokio::time::timeout(deadline, sent).await.map_err(|_| GuestError::Deadline {
+            let exit = cluster_time::timeout(deadline, sent).await.map_err(|_| GuestError::Deadline {
                 node: node.clone(),
                 command: shorten(line),
                 after: deadline,

@@ -7,6 +7,8 @@ use super::{CHANNEL_TIMEOUT, SshGuests, shorten};
 use crate::ssh::{Exit, GuestError};
 use bytes::BytesMut;
 use futures::FutureExt;
+use ktcw_model::cluster_time;
+use ktcw_model::cluster_time::{Instant, timeout};
 use ktcw_model::spec::NodeName;
 use russh::client::Msg;
 use russh::{Channel, ChannelMsg, ChannelReadHalf, ChannelWriteHalf};
@@ -16,7 +18,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
-use tokio::time::{Instant, timeout};
 
 /// How long data written to a tunnel is still sent after the tunnel was dropped.
 const LINGER: Duration = Duration::from_secs(5);
@@ -222,7 +223,7 @@ async fn run_tunnel(mut open: Open, mut read: ChannelReadHalf, local: DuplexStre
         _ = &mut copying => return,
         _ = dropped => {}
     }
-    let _ = tokio::time::timeout_at(Instant::now() + LINGER, copying).await;
+    let _ = cluster_time::timeout_at(Instant::now() + LINGER, copying).await;
 }
 
 impl AsyncRead for Tunnel {

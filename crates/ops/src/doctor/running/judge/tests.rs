@@ -51,6 +51,7 @@ fn healthy(plan: &Plan) -> Facts {
             qemu_version: String::new(),
             emulator: String::new(),
             kvm_listed: true,
+            faketime: true,
             bridges: true,
             memory_mib: 16000,
             free_memory_mib: 8000,

@@ -1,14 +1,11 @@
-//! Allowances for slow hosts and the test kernel: which drills are repeated because the host was too busy or a guest kernel
-//! crashed, what such a drill must still show, and how long a cluster may take to become healthy. A violated invariant is never
-//! excused.
+//! The test kernel crashes now and then. A drill during which a console shows such a crash may be repeated, unless it has violated an
+//! invariant. Nothing else excuses a failure.
 
 use crate::lan;
-use crate::rig::{Rig, eventually, mode, step, suite_is, virsh};
+use crate::rig::{Rig, eventually, mode, step, virsh};
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
-use ktcw_drill::judge::limit::TIMING_CHECKS;
-use ktcw_drill::judge::limit::TOO_SLOW;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,22 +13,8 @@ use std::time::Duration;
 /// Invariants that hold whatever happens to a host or guest: no lost writes, one leader per term, nothing going backwards, a
 /// single order, equal stores, equal lists, no panic, no acknowledgement without quorum, no gaps in watches.
 const INVARIANTS: [&str; 9] = ["I1", "I2", "I3", "I4", "I5", "I6", "I7", "I9", "I10"];
-/// Checks that must pass however slow the host is: the fault, the invariants at risk, writes after the repair, no leftovers.
-const REQUIRED: [&str; 11] = ["V1", "I1", "I2", "I3", "I4", "I5", "I6", "I7", "I8", "I10", "repaired"];
-/// These checks must pass too, if the run includes them.
-const REQUIRED_IF_JUDGED: [&str; 2] = ["I9", "I11"];
 /// The longest delay between a crash and its detection.
 const LATE: Duration = Duration::from_secs(2);
-
-/// Whether VMs run at a fraction of native speed here: emulated, or under a KVM with slow traps, as in nested virtualization.
-/// `took` is the duration of `up` on this host. In `make e2e-full` only emulation counts as slow.
-pub fn slow(took: Duration, natively: Duration) -> bool {
-    let slow = mode() == "tcg" || (!suite_is("full") && took > natively * 3 / 2);
-    if slow {
-        step(&format!("machines are slow here: up took {:.0} s, natively about {}", took.as_secs_f64(), natively.as_secs()));
-    }
-    slow
-}
 
 /// Waits until `verify` passes. A VM that has just come back may need a moment, and one whose test kernel hangs is reset.
 #[track_caller]
@@ -55,47 +38,16 @@ pub fn excuse(run: &Value, crashed: bool) -> Option<String> {
     if lost || broken {
         return None;
     }
-    if caused_by_the_host(&reasons) {
-        return Some(reasons.join("; "));
-    }
     crashed.then(|| "a guest's test kernel crashed".to_owned())
 }
 
 /// The reasons for a judgement; empty if there is no judgement.
-pub fn reasons(run: &Value) -> Vec<&str> {
+fn reasons(run: &Value) -> Vec<&str> {
     run["reasons"].as_array().into_iter().flatten().filter_map(Value::as_str).collect()
 }
 
 fn about(reason: &str, id: &str) -> bool {
     reason.split(' ').next() == Some(id)
-}
-
-/// Whether a run is invalid only because of its load (V2) or a bound that could not be judged, meaning that it reports a stalled
-/// or overloaded host. A failed run has other reasons, and the host is never blamed for a fault that was not observed.
-pub fn caused_by_the_host(reasons: &[&str]) -> bool {
-    !reasons.is_empty() && reasons.iter().all(|reason| about(reason, "V2") || reason.ends_with(TOO_SLOW))
-}
-
-/// The required checks, timings aside, that a judgement did not pass, one per line. The host may be to blame for the load rate
-/// (V2) and the drill's own gates, and the reasons of a run that V2 invalidates do not mention the other checks.
-pub fn failed_required_checks(judgement: &Value) -> Vec<String> {
-    let checks: Vec<&Value> = judgement["checks"].as_array().into_iter().flatten().collect();
-    let of = |id: &str| checks.iter().find(|check| check["id"] == *id);
-    let lacks = |id: &&str| match of(id) {
-        None => REQUIRED.contains(id).then(|| format!("{id}: not judged")),
-        Some(check) if check["waived"] == true || check["verdict"] == "pass" => None,
-        Some(check) => Some(format!("{id} {}: {}", check["verdict"], check["seen"])),
-    };
-    REQUIRED.iter().chain(&REQUIRED_IF_JUDGED).filter_map(lacks).collect()
-}
-
-/// Whether a run failed only on timings. On a host where `up` itself takes 1.5 times its native duration, such a run deserves a
-/// retry before we blame the program.
-pub fn only_late(run: &Value) -> bool {
-    let reasons = reasons(run);
-    run["result"] == "fail"
-        && !reasons.is_empty()
-        && reasons.iter().all(|reason| TIMING_CHECKS.iter().any(|id| about(reason, id)))
 }
 
 /// The consoles of a cluster's VMs; valid as long as the cluster has these VMs.
@@ -213,7 +165,7 @@ fn a_crash_excuses_only_its_own_run_and_no_violated_invariant() {
     assert!(excuse(&run("fail", &["I11 others: etcd on controller-1 was restarted"], 0), true).is_some());
     assert_eq!(excuse(&run("fail", &["I11 others: restarted"], 0), false), None);
     assert_eq!(excuse(&run("fail", &["write-gap longest: 9 s"], 1), true), None, "a lost write");
-    assert!(excuse(&run("invalid", &["V2 load: the host is too busy"], 0), false).is_some());
+    assert!(excuse(&run("invalid", &["V2 load: the host is too busy"], 0), false).is_none());
     assert_eq!(excuse(&run("invalid", &["V2 load: busy", "V1 the fault: not shown"], 0), false), None);
     assert!(excuse(&Value::Null, true).is_some(), "the run exited before the drill started");
 
@@ -243,35 +195,4 @@ fn a_vm_is_reset_only_for_a_crash_since_its_last_boot() {
     assert_eq!(crash_since_boot(&format!("{crashed}{boot}")), None, "the VM has rebooted since the crash");
     assert!(names("ssh.reachable controller-1 fail", "drills-controller-1"));
     assert!(!names("ssh.reachable controller-1 fail", "drills-controller-0"));
-}
-
-#[test]
-fn a_slow_host_excuses_times_and_nothing_else() {
-    use serde_json::json;
-    // The judgement of a run on a slow host, with one check overridden by the test.
-    let judged = |id: &str, verdict: Value| {
-        let all = ["V1", "V2", "I1", "I2", "I3", "I4", "I5", "I6", "I7", "I8", "I9", "I10", "I11", "repaired", "write-gap"];
-        let usual = |own: &str| if ["V2", "write-gap"].contains(&own) { "unknown" } else { "pass" };
-        let check = |own: &&str| {
-            let verdict = if *own == id { verdict.clone() } else { json!(usual(own)) };
-            (!verdict.is_null()).then(|| json!({ "id": own, "verdict": verdict, "seen": "so", "waived": false }))
-        };
-        json!({ "result": "invalid", "checks": all.iter().filter_map(check).collect::<Vec<Value>>() })
-    };
-    assert_eq!(failed_required_checks(&judged("", Value::Null)), Vec::<String>::new());
-    for times in ["V2", "write-gap"] {
-        assert_eq!(failed_required_checks(&judged(times, json!("fail"))), Vec::<String>::new(), "{times}");
-    }
-    for id in REQUIRED.iter().chain(&REQUIRED_IF_JUDGED) {
-        for verdict in ["unknown", "fail"] {
-            assert_eq!(failed_required_checks(&judged(id, json!(verdict))), [format!("{id} \"{verdict}\": \"so\"")]);
-        }
-        let absent = failed_required_checks(&judged(id, Value::Null));
-        assert_eq!(absent.len(), usize::from(REQUIRED.contains(id)), "{absent:?}");
-    }
-    let mut waived = judged("I10", json!("fail"));
-    let at = waived["checks"].as_array().expect("checks").iter().position(|check| check["id"] == "I10").expect("check I10");
-    waived["checks"][at]["waived"] = json!(true);
-    assert_eq!(failed_required_checks(&waived), Vec::<String>::new());
-    assert_eq!(failed_required_checks(&Value::Null).len(), REQUIRED.len(), "the run exited before the drill started");
 }

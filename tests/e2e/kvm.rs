@@ -1,8 +1,7 @@
-//! Boots one VM: the smallest end-to-end test, for `make test`.
+//! Shows that KVM still works, with one VM. `setup/e2e.sh` leaves this test out on hosts without KVM.
 
 use crate::evidence::Remove;
-use crate::rig::{Rig, eventually, libvirt_names, mode, step};
-use std::time::Duration;
+use crate::rig::{Rig, libvirt_names, mode, step};
 
 #[test]
 fn one_controller_comes_up_is_verified_and_leaves_nothing() {
@@ -10,11 +9,11 @@ fn one_controller_comes_up_is_verified_and_leaves_nothing() {
     let rig = Rig::native("smoke");
     let _guard = Remove(&rig);
     step(&format!("up --etcd 1 --workers 0 ({})", mode()));
-    let up = rig.up(&["--etcd", "1", "--workers", "0", "--timings", "--no-verify"]).exits(0);
+    let up = rig.up(&["--etcd", "1", "--workers", "0", "--timings"]).exits(0);
     step(&up.out);
     step(&format!("up took {:.1} s", up.took.as_secs_f64()));
-    // On a busy host a check may report unknown at first, but `verify` must soon pass completely.
-    eventually("verify is green", Duration::from_secs(180), || rig.not_passing().0 == 0);
+    assert_eq!(rig.plan()["resolved"]["accel"]["type"], "kvm");
+    assert_eq!(rig.status()["time_dilation"], 1);
     rig.run(&["down", "--yes"]).exits(0);
     assert_eq!(libvirt_names(), before);
     assert!(!rig.dir().exists());

@@ -1,0 +1,52 @@
+//! Measures how fast a host can emulate. The test is a loop in bash: every host can run it, and an interpreter loads a CPU much as QEMU
+//! does. It runs on several cores at once, so the result includes CPU quotas and the load of other programs.
+
+use super::Shell;
+use crate::libvirt::HostError;
+
+/// The result of `speed.sh` on an idle core of the reference host, an AMD EPYC (Zen 3) in a cloud VM.
+const REFERENCE_ROUNDS: f64 = 2600.0;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Cpus {
+    /// At least 1.
+    pub cores: u32,
+    /// The speed of one core, above 0. The reference host has 1.
+    pub speed: f64,
+}
+
+impl Cpus {
+    pub const REFERENCE: Cpus = Cpus { cores: 2, speed: 1.0 };
+
+    /// Takes a second.
+    pub fn measure(shell: &Shell) -> Result<Cpus, HostError> {
+        let action = "measure the speed of the CPUs";
+        let output = shell.run(action, include_str!("speed.sh"))?;
+        let invalid =
+            || HostError::Script { place: shell.name().to_owned(), action, reason: format!("invalid output {output:?}") };
+        parse(&output).ok_or_else(invalid)
+    }
+}
+
+fn parse(output: &str) -> Option<Cpus> {
+    let numbers: Vec<u32> = output.lines().map(|line| line.parse().ok()).collect::<Option<_>>()?;
+    let (&cores, rounds) = numbers.split_first()?;
+    let mean = rounds.iter().copied().map(f64::from).sum::<f64>() / rounds.len() as f64;
+    (cores > 0 && mean > 0.0).then_some(Cpus { cores, speed: mean / REFERENCE_ROUNDS })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_speed_is_the_mean_of_the_cores() {
+        assert_eq!(parse("2\n650\n1950\n"), Some(Cpus { cores: 2, speed: 0.5 }));
+        assert_eq!(["", "2\n", "0\n5\n", "2\n0\n", "2\nfast\n"].map(parse), [None; 5]);
+    }
+
+    #[test]
+    fn the_script_runs_on_this_computer() {
+        Cpus::measure(&Shell::Local).expect("a result");
+    }
+}

@@ -1,0 +1,20 @@
+//! Real time, for the progress display and for work that does not depend on the speed of the VMs, such as calls to libvirt.
+//! Everything that waits for a VM uses `cluster_time`.
+
+#![expect(clippy::disallowed_methods, reason = "callers choose host time by calling this module")]
+
+use std::time::{Duration, Instant};
+use tokio::time::{Interval, Timeout};
+
+pub fn now() -> Instant {
+    Instant::now()
+}
+
+pub fn timeout<F: IntoFuture>(duration: Duration, future: F) -> Timeout<F::IntoFuture> {
+    tokio::time::timeout(duration, future)
+}
+
+/// Ticks at once, and then after each `period`.
+pub fn interval(period: Duration) -> Interval {
+    tokio::time::interval(period)
+}

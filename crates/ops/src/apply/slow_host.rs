@@ -1,0 +1,61 @@
+//! Notices that a host is too slow for the time dilation of its cluster, long before a step times out.
+
+use super::action::{Action, Step};
+use ktcw_model::cluster_time;
+use ktcw_model::dilation::Dilation;
+use ktcw_model::event::{Event, Events};
+use ktcw_model::plan::{Accel, Plan};
+use std::pin::pin;
+use std::sync::Once;
+use std::time::Duration;
+
+/// With a suitable factor, a VM boots in half of this cluster time, and so does an API server.
+const SLOW_START: Duration = Duration::from_secs(40);
+
+/// What to do if the host is too slow. `None` with KVM.
+pub fn advice(plan: &Plan) -> Option<String> {
+    let (name, current) = (&plan.cluster, plan.resolved.dilation);
+    let remedy = match current {
+        Dilation::MAX => "fewer nodes".to_owned(),
+        _ => format!("--time-dilation {}", Dilation::at_least(f64::from(current.factor().max(2) * 2))),
+    };
+    (plan.resolved.accel == Accel::Tcg).then(|| {
+        format!(
+            "the host may be too slow for time dilation {current}: stop other programs, or delete the cluster (ktcw-vm down -c {name}) \
+             and create it with {remedy}"
+        )
+    })
+}
+
+/// Runs the `work` of a step, and warns if the step depends on the CPU and takes too long. The steps of a run share `warning`.
+pub(super) async fn watch<T>(plan: &Plan, step: &Step, warning: &Once, events: &Events, work: impl Future<Output = T>) -> T {
+    let mut work = pin!(work);
+    if let (Action::AwaitSsh | Action::AwaitApiserver, Some(advice)) = (&step.action, advice(plan)) {
+        if let Ok(result) = cluster_time::timeout(SLOW_START, &mut work).await {
+            return result;
+        }
+        let text = format!("warning: still {} after {}; {advice}", step.action.what(), cluster_time::describe(SLOW_START));
+        warning.call_once(|| events.send(Event::Note { text }));
+    }
+    work.await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::apply::{Inventory, steps};
+    use ktcw_model::plan::samples;
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_emulated_starts_cause_one_warning() {
+        for (accel, takes, warnings) in
+            [(Accel::Tcg, SLOW_START * 2, 1), (Accel::Tcg, SLOW_START / 2, 0), (samples::kvm(), SLOW_START * 2, 0)]
+        {
+            let (plan, warning, (events, received)) = (samples::plan("ktcw", 3, 0, accel), Once::new(), Events::channel());
+            for step in steps(&plan, &Inventory::default()) {
+                watch(&plan, &step, &warning, &events, cluster_time::sleep(takes)).await;
+            }
+            assert_eq!(received.len(), warnings, "{takes:?}");
+        }
+    }
+}
