@@ -207,7 +207,7 @@ if [ "$debian" = no ] || ! command -v apt-get >/dev/null; then
   say "on ${PRETTY_NAME:-this distribution}, install the missing dependencies yourself (Debian's package names in brackets):"
   [ "${#missing[@]}" -eq 0 ] || printf '  %s\n' "${missing[@]}" >&2
   [ "$upgrade" = no ] || say "also install QEMU $safe_qemu or newer; older versions crash VMs without KVM"
-  case " ${packages[*]} " in *" chromium "*) say "to skip the tests that need a browser: make test KTCW_NO_BROWSER=1" ;; esac
+  case " ${packages[*]} " in *" chromium "*) say "to skip the tests that need a browser: make e2e KTCW_NO_BROWSER=1" ;; esac
   exit "$EX_HOST"
 fi
 
