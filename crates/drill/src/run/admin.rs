@@ -6,7 +6,7 @@ use crate::model::injector::{InjectError, Injector};
 use crate::model::script_actions::Act;
 use crate::model::target::leader_among;
 use crate::run::etcd::{EtcdCluster, disagreement, statuses};
-use etcd_client::{AlarmAction, AlarmType, DeleteOptions, MemberAddOptions};
+use etcd_client::{AlarmAction, AlarmType, CompactionOptions, DeleteOptions, MemberAddOptions};
 use ktcw_clients::etcd::link::{EtcdError, Link};
 use ktcw_clients::etcd::{Id, Member};
 use ktcw_model::cluster_time;
@@ -238,7 +238,9 @@ async fn free_space(etcd_cluster: &EtcdCluster) -> Result<(), String> {
         .await
         .map_err(ask)?;
     let revision = deleted.header().map_or(0, |header| header.revision());
-    let compacted = first.ask(deadline, |mut client| async move { client.compact(revision, None).await }).await;
+    // Waits until the compaction has finished. An earlier defragmentation would copy the old data.
+    let physical = Some(CompactionOptions::new().with_physical());
+    let compacted = first.ask(deadline, |mut client| async move { client.compact(revision, physical).await }).await;
     match compacted {
         Ok(_) => (),
         // An earlier repair has already compacted.
