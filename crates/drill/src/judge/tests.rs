@@ -98,11 +98,11 @@ fn a_run_without_proof_is_invalid() {
     });
     // Writes are so slow that elections may happen without a fault. With slower timers the same latency is fine.
     assert_outcome(Invalid, "V2", Unknown, |r| r.baseline.p99 = Duration::from_millis(501));
-    let emulated = judged(|r| {
+    let slow = judged(|r| {
         r.baseline.p99 = Duration::from_millis(1700);
         r.environment.timing.election_ms = 5000;
     });
-    assert!(!not_passed(&emulated).iter().any(|(id, _)| id == "V2"), "{:?}", not_passed(&emulated));
+    assert!(!not_passed(&slow).iter().any(|(id, _)| id == "V2"), "{:?}", not_passed(&slow));
     assert_outcome(Invalid, "V2", Unknown, |r| r.stalls.push(Gap { from: At(2_500_000), to: At(4_000_000) }));
     assert_eq!(judged(|r| r.aborted = Some("the SSH connection was lost".to_owned())).result, Invalid);
 }

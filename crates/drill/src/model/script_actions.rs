@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
 
-/// Election timeouts that etcd gets to stop and to serve again: 40 s with KVM. On a busy host, the start alone takes 10 s.
+/// Election timeouts that etcd gets to stop and to serve again. On a busy host, the start alone takes 10 s.
 pub const RESTART_ELECTIONS: u32 = 40;
 
 /// One action on the cluster. All are idempotent.

@@ -28,7 +28,7 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// The defaults of etcd and Kubernetes, for clusters with hardware virtualization.
+    /// The defaults of etcd and Kubernetes.
     pub fn native() -> Timing {
         Timing {
             heartbeat_ms: 100,
@@ -176,9 +176,9 @@ mod tests {
     fn limits_depend_on_the_timers() {
         let bound: Bound = "3 election + 10 latency".parse().expect("parses");
         let native = Timing::native();
-        let emulated = Timing { election_ms: 5000, latency_ms: 1700, ..native.clone() };
+        let slow = Timing { election_ms: 5000, latency_ms: 1700, ..native.clone() };
         assert_eq!(bound.of(&native), Duration::from_millis(3100));
-        assert_eq!(bound.of(&emulated), Duration::from_millis(32_000));
+        assert_eq!(bound.of(&slow), Duration::from_millis(32_000));
     }
 
     #[test]

@@ -398,7 +398,7 @@ mod tests {
         assert_eq!(slower_if_overloaded(ms(41), ms(600), ms(1000)), Some(ms(82)));
         assert_eq!(slower_if_overloaded(ms(100), ms(600), ms(1000)), Some(ms(200)));
         assert_eq!(slower_if_overloaded(ms(101), ms(600), ms(1000)), None, "too long to detect outages");
-        assert_eq!(slower_if_overloaded(ms(2000), ms(1700), ms(5000)), None, "emulated: already at the limit");
+        assert_eq!(slower_if_overloaded(ms(2000), ms(1700), ms(5000)), None, "already at the limit");
         assert_eq!((slower(ms(100), ms(1000)), slower(ms(101), ms(1000))), (Some(ms(200)), None));
     }
 

@@ -16,8 +16,11 @@ use crate::run::options::{Options, RunError, SNAPSHOT, Stage};
 use ktcw_model::wait::{self, Readiness};
 use std::time::Duration;
 
-/// Election timeouts that a cluster which has just started gets to become healthy: 10 s with KVM.
-const HEALTH_ELECTIONS: u32 = 10;
+/// How long Kubernetes may take to become healthy. A scheduler that lost its lease in the previous drill exits only some seconds later,
+/// and must then start again and win an election.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(45);
+/// Election timeouts to wait for a new target, if the chosen one has lost its role.
+const RECHECK_ELECTIONS: u32 = 10;
 
 /// The result of the precheck: the cluster's state, the targets and the script.
 pub struct Prechecked {
@@ -79,7 +82,7 @@ pub async fn recheck(
     view: &ClusterView,
     members: impl Fn() -> Vec<MemberView>,
 ) -> Result<ClusterView, String> {
-    let timeout = etcd_cluster.environment.timing.election() * HEALTH_ELECTIONS;
+    let timeout = etcd_cluster.environment.timing.election() * RECHECK_ELECTIONS;
     let mut now = view.clone();
     let holders = |seen: &KubeView| match target_role(drill.target) {
         TargetRole::Lease(lease) if !seen.lease_holders.contains_key(lease) => Some(format!("the lease {lease} has no holder")),
@@ -124,8 +127,7 @@ async fn healthy_view(etcd_cluster: &EtcdCluster, options: &Options) -> Result<C
         return Err(RunError::Unhealthy(format!("etcd member {id} has raised the alarm {alarm}")));
     }
     if let Some(kube) = &options.kube {
-        let timeout = etcd_cluster.environment.timing.election() * HEALTH_ELECTIONS;
-        let seen = healthy_kubernetes(kube.as_ref(), timeout).await.map_err(RunError::Unhealthy)?;
+        let seen = healthy_kubernetes(kube.as_ref()).await.map_err(RunError::Unhealthy)?;
         view.control_planes = seen.control_planes;
         view.workers = seen.workers;
         view.lease_holders = seen.lease_holders;
@@ -135,7 +137,7 @@ async fn healthy_view(etcd_cluster: &EtcdCluster, options: &Options) -> Result<C
 }
 
 /// Waits until every API server and node is ready. The error has the last status.
-async fn healthy_kubernetes(kube: &dyn Kube, timeout: Duration) -> Result<KubeView, String> {
+async fn healthy_kubernetes(kube: &dyn Kube) -> Result<KubeView, String> {
     let look = || async {
         match kube.view().await {
             Ok(view) if view.unready.is_empty() => Readiness::Ready(view),
@@ -143,7 +145,7 @@ async fn healthy_kubernetes(kube: &dyn Kube, timeout: Duration) -> Result<KubeVi
             Err(error) => Readiness::NotYet(error),
         }
     };
-    let waited = wait::until("all API servers and nodes to be ready", timeout, Duration::from_secs(1), |_| (), look);
+    let waited = wait::until("all API servers and nodes to be ready", HEALTH_TIMEOUT, Duration::from_secs(1), |_| (), look);
     waited.await.map_err(|error| error.to_string())
 }
 
@@ -155,12 +157,11 @@ mod tests {
     use ktcw_model::spec::NodeName;
 
     #[tokio::test(start_paused = true)]
-    async fn the_health_timeout_grows_with_the_election_timeout() {
-        let slow = Kubernetes { late: Duration::from_secs(15), ..Kubernetes::default() };
-        let timeout = |election_ms| Duration::from_millis(election_ms) * HEALTH_ELECTIONS;
-        let error = healthy_kubernetes(&slow, timeout(1000)).await.expect_err("15 s are too long with KVM");
+    async fn kubernetes_gets_time_to_recover_from_the_previous_drill() {
+        let ready_after = |seconds| Kubernetes { late: Duration::from_secs(seconds), ..Kubernetes::default() };
+        healthy_kubernetes(&ready_after(30)).await.expect("a restart and an election take this long");
+        let error = healthy_kubernetes(&ready_after(60)).await.expect_err("too late");
         insta::assert_snapshot!(error);
-        healthy_kubernetes(&slow, timeout(5000)).await.expect("15 s are fine under emulation");
     }
 
     #[tokio::test(start_paused = true)]

@@ -178,13 +178,12 @@ fn a_cluster_that_did_not_recover_gets_no_second_timeout() {
     assert_eq!(timeout(|record| record.kube_back = Some(Err("no answer".to_owned()))), Duration::ZERO);
 }
 
-/// Under emulation the checks before the repair take five times as long.
 #[test]
-fn timers_allow_more_time_under_emulation() {
+fn the_dead_man_timer_grows_with_the_election_timeout() {
     let (drill, _, script) = cut();
     let margin = |timing: &Timing| dead_man_timeout(&drill, &script, timing) - drill.hold.of(timing) - script.allowance(timing);
     let native = Timing::native();
-    let emulated = Timing { election_ms: 5000, ..native.clone() };
+    let slow = Timing { election_ms: 5000, ..native.clone() };
     assert_eq!(margin(&native), Duration::from_secs(40));
-    assert_eq!(margin(&emulated), Duration::from_secs(160));
+    assert_eq!(margin(&slow), Duration::from_secs(160));
 }

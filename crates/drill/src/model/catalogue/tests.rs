@@ -27,13 +27,13 @@ fn all_built_in_drills_are_valid() {
 #[test]
 fn faults_of_the_api_last_longer_than_the_allowed_gap() {
     use crate::model::time_bounds::Timing;
-    let emulated = Timing { vip_ms: 5000, election_ms: 5000, latency_ms: 500, ..Timing::native() };
+    let slow = Timing { vip_ms: 5000, election_ms: 5000, latency_ms: 500, ..Timing::native() };
     let mut seen = 0;
     for drill in built_in().expect("parses") {
         // If every machine is off, the API can only recover after the repair.
         let Some(gap) = drill.expect.api_gap.as_ref().filter(|_| drill.target != Target::Everything) else { continue };
         seen += 1;
-        for timing in [Timing { latency_ms: 100, ..Timing::native() }, emulated.clone()] {
+        for timing in [Timing { latency_ms: 100, ..Timing::native() }, slow.clone()] {
             assert!(drill.hold.of(&timing) >= gap.of(&timing), "{}: held for less than {gap}", drill.name);
         }
     }
