@@ -103,9 +103,9 @@ spec:
             - --metric-resolution=15s
           ports:
             - {name: https, containerPort: 10250}
-          # Uses /livez, because /readyz fails until the server has scraped the metrics twice (about 30 s).
+          # Ready after the second scrape, so `kubectl top` works as soon as `up` has finished.
           readinessProbe:
-            httpGet: {path: /livez, port: https, scheme: HTTPS}
+            httpGet: {path: /readyz, port: https, scheme: HTTPS}
             periodSeconds: 2
             timeoutSeconds: 5
           livenessProbe:
