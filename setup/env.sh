@@ -44,7 +44,7 @@ built_program() {
 # Whether a browser is installed or apt can install one. Ubuntu only has a snap, which cannot read the tests' files.
 browser_available() {
   if [ -n "${CI:-}" ] || ! command -v apt-cache >/dev/null || command -v chromium chromium-browser google-chrome >/dev/null; then return 0; fi
-  apt-cache policy chromium 2>/dev/null | grep -q '^ *Candidate: [0-9]'
+  grep -q '^ *Candidate: [0-9]' <(apt-cache policy chromium 2>/dev/null)
 }
 
 # Runs a command as root, with the variables for directories, files and proxies that sudo would remove.

@@ -140,7 +140,7 @@ qemu_candidate() { apt-cache policy "$@" qemu-system-x86 | sed -n 's/^ *Candidat
 qemu_from_backports() {
   local codename=$1 suite=$1-backports uri entry=/etc/apt/sources.list.d/ktcw-backports.sources
   local keyring=/usr/share/keyrings/debian-archive-keyring.gpg added=no
-  if ! indextargets | grep -q " $suite\$"; then
+  if ! grep -q " $suite\$" <(indextargets); then
     uri=$(indextargets | sed -n "s/ $codename\$//p" | head -n 1)
     [ -n "$uri" ] || die "$EX_HOST" "cannot install a newer QEMU: no apt source for $codename is configured"
     say "adding $entry ($suite) to install QEMU $safe_qemu or newer; older versions crash VMs without KVM"
@@ -176,7 +176,7 @@ check_mirror() {
   if [ "$id" = debian ] || [ -n "${MIRROR:-}" ] || ! command -v apt-get >/dev/null; then return; fi
   if [ -n "$(find "$cache/images" -maxdepth 2 -name image.json -print -quit 2>/dev/null)" ]; then return; fi
   # shellcheck disable=SC2016  # apt's own placeholders
-  if apt-get indextargets --format '$(REPO_URI) $(ORIGIN)' 'Created-By: Packages' | grep -qE ' Debian$|/debian/? '; then return; fi
+  if grep -qE ' Debian$|/debian/? ' <(apt-get indextargets --format '$(REPO_URI) $(ORIGIN)' 'Created-By: Packages'); then return; fi
   say "the VM image is built from Debian packages, but apt has no Debian mirror configured"
   die "$EX_HOST" "choose one from www.debian.org/mirror/list and run: make up MIRROR=http://ARCHIVE/debian"
 }
