@@ -24,7 +24,7 @@ program := $(or $(KTCW_PROGRAM),$(or $(CARGO_TARGET_DIR),target)/release/ktcw-vm
 .PHONY: up
 up: setup build preflight images ## install dependencies, build, and create a cluster
 	@$(ktcw) up $(SIZE) $(VERSIONS) $(ARGS)
-	@echo; echo "To use the cluster, run 'make shell' or $(ktcw)."
+	@echo; echo "Run 'make shell' before these commands, or type $(ktcw) instead of ktcw-vm."
 
 # Check the settings and the host before the long image build.
 .PHONY: preflight

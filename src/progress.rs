@@ -32,28 +32,45 @@ impl Mode {
     }
 }
 
+/// How often log lines repeat the estimate. Without them, a step of an emulated cluster is silent for minutes.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
+
 /// Shows events until the channel closes. Returns how long each step took.
 pub fn show(mode: Mode, mut events: UnboundedReceiver<Event>) -> JoinHandle<Timings> {
     tokio::spawn(async move {
         let begin = host_time::now();
         let mut timings = Timings::default();
         let mut bars = (mode == Mode::Bars).then(Bars::new);
-        let mut expected_end = None;
-        while let Some(event) = events.recv().await {
+        let mut estimate: Option<Estimate> = None;
+        let mut reminders = host_time::interval(REMINDER_INTERVAL);
+        reminders.reset();
+        loop {
+            let event = tokio::select! {
+                received = events.recv() => match received {
+                    Some(event) => event,
+                    None => break,
+                },
+                _ = reminders.tick() => {
+                    if let (Mode::Lines, Some(estimate)) = (mode, estimate) {
+                        log(begin.elapsed(), &estimate.time_left(begin.elapsed()));
+                    }
+                    continue;
+                }
+            };
             timings.record(&event, begin.elapsed());
-            if let Event::Estimate { remaining } = event {
-                expected_end = Some(begin.elapsed() + remaining);
+            if let Some(revised) = Estimate::after(&event, begin.elapsed(), estimate) {
+                estimate = Some(revised);
+                if let Some(bars) = &mut bars {
+                    bars.show_estimate(begin.elapsed(), revised);
+                }
             }
             match (mode, &mut bars) {
                 (Mode::Json, _) => write_line(&mut std::io::stdout(), &json(&event, begin.elapsed())),
                 _ if is_detail(&event) && !tracing::enabled!(tracing::Level::DEBUG) => {}
                 (Mode::Bars, Some(bars)) => bars.take(&event),
                 (Mode::Lines, _) => {
-                    if let Some(mut line) = line(&event) {
-                        if let (Event::StageStarted { .. }, Some(end)) = (&event, expected_end) {
-                            line.push_str(&format!(" ({})", time_left(end.saturating_sub(begin.elapsed()))));
-                        }
-                        write_line(&mut std::io::stderr(), &format!("{:>7.1}s  {line}", begin.elapsed().as_secs_f64()));
+                    if let Some(line) = line(&event) {
+                        log(begin.elapsed(), &line);
                     }
                 }
                 _ => {}
@@ -71,11 +88,37 @@ fn is_detail(event: &Event) -> bool {
     matches!(event, Event::StepDetail { .. } | Event::Checked { .. })
 }
 
-fn time_left(remaining: Duration) -> String {
-    match remaining.as_secs().div_ceil(60) {
-        0 => "taking longer than estimated".to_owned(),
-        minutes => format!("about {minutes} min left"),
+/// When the work on the VMs began and is expected to end, both counted from the start of the command.
+#[derive(Clone, Copy)]
+struct Estimate {
+    begin: Duration,
+    end: Duration,
+}
+
+impl Estimate {
+    /// The new estimate, if the event changes it. The first one is rough, so the actual progress
+    /// replaces it.
+    fn after(event: &Event, now: Duration, current: Option<Estimate>) -> Option<Estimate> {
+        // Measured with the default cluster.
+        let percent_done = match event {
+            Event::Estimate { remaining } => return Some(Estimate { begin: now, end: now + *remaining }),
+            Event::StageFinished { stage: Stage::Etcd, changed: true, .. } => 40,
+            Event::StageStarted { stage: Stage::Verify } => 93,
+            _ => return None,
+        };
+        current.map(|Estimate { begin, .. }| Estimate { begin, end: begin + now.saturating_sub(begin) * 100 / percent_done })
     }
+
+    fn time_left(self, now: Duration) -> String {
+        match self.end.saturating_sub(now).as_secs().div_ceil(60) {
+            0 => "taking longer than estimated".to_owned(),
+            minutes => format!("about {minutes} min left"),
+        }
+    }
+}
+
+fn log(at: Duration, line: &str) {
+    write_line(&mut std::io::stderr(), &format!("{:>7.1}s  {line}", at.as_secs_f64()));
 }
 
 /// Ignores write errors: a closed pipe must not stop the operation.
@@ -165,6 +208,16 @@ impl Bars {
         self.bars.entry(node.clone()).or_insert_with(|| (ProgressBar::hidden(), Vec::new()))
     }
 
+    fn show_estimate(&mut self, elapsed: Duration, estimate: Estimate) {
+        let left = move |state: &ProgressState, out: &mut dyn std::fmt::Write| {
+            let _ = out.write_str(&estimate.time_left(state.elapsed()));
+        };
+        self.total.finish_and_clear();
+        self.total =
+            self.all.add(ProgressBar::new_spinner().with_elapsed(elapsed).with_style(style(TOTAL).with_key("left", left)));
+        self.total.enable_steady_tick(Duration::from_secs(1));
+    }
+
     fn take(&mut self, event: &Event) {
         match event {
             Event::StageStarted { stage } => {
@@ -205,14 +258,7 @@ impl Bars {
                     let _ = self.all.println(text);
                 }
             }
-            &Event::Estimate { remaining } => {
-                let left = move |state: &ProgressState, out: &mut dyn std::fmt::Write| {
-                    let _ = out.write_str(&time_left(remaining.saturating_sub(state.elapsed())));
-                };
-                self.total.finish_and_clear();
-                self.total = self.all.add(ProgressBar::new_spinner().with_style(style(TOTAL).with_key("left", left)));
-                self.total.enable_steady_tick(Duration::from_secs(1));
-            }
+            Event::Estimate { .. } => {}
             Event::Note { text } => {
                 let _ = self.all.println(text);
             }
@@ -250,5 +296,16 @@ mod tests {
         };
         assert!(line(&finished(true)).is_some_and(|l| l.starts_with("controller-0")));
         assert_eq!(line(&finished(false)), None);
+    }
+
+    #[test]
+    fn actual_progress_corrects_the_estimate() {
+        let minutes = Duration::from_mins;
+        let etcd = Event::StageFinished { stage: Stage::Etcd, elapsed: minutes(1), changed: true };
+        // The image build before the first estimate does not count.
+        let first = Estimate::after(&Event::Estimate { remaining: minutes(20) }, minutes(30), None);
+        assert_eq!(first.map(|estimate| estimate.end), Some(minutes(50)));
+        assert_eq!(Estimate::after(&etcd, minutes(34), first).map(|estimate| estimate.end), Some(minutes(40)));
+        assert!(Estimate::after(&etcd, minutes(1), None).is_none(), "only an emulated cluster has an estimate");
     }
 }

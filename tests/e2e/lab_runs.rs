@@ -36,7 +36,8 @@ fn run_solution(rig: &Rig) -> Ran {
     let place = tempfile::tempdir().expect("a directory");
     let bin = std::path::Path::new(env!("CARGO_BIN_EXE_ktcw-vm")).parent().expect("a directory").display().to_string();
     let script = format!("set -ex\nexport PATH={bin}:$PATH\ncd {}\n{commands}", place.path().display());
-    let ran = command("timeout", &["300", "bash", "-c", &script]).exits(0);
+    let limit = (300 * rig.dilation()).to_string();
+    let ran = command("timeout", &[&limit, "bash", "-c", &script]).exits(0);
     let left = std::fs::read_dir(place.path()).expect("the working directory").count();
     assert_eq!(left, 0, "a solution leaves no file behind");
     ran

@@ -265,7 +265,11 @@ fn unreachable_networks(spec: &ClusterSpec, routes: &[HostRoute]) -> Vec<String>
 pub fn draft(spec: &ClusterSpec, facts: &HostFacts, seen: &ObservedHost, image: Option<&Image>) -> (Resolved, Vec<Refusal>) {
     let mut refusals = Vec::new();
     let kvm = Accel::Kvm { cpu: CpuModel::HostPassthrough };
-    let accel = match (spec.accel, accel::verdict_without_boot(facts)) {
+    let verdict = match image {
+        Some(_) => accel::cached_verdict(facts, &boot(spec, &files(spec, image)), &ktcw_image::cache_dir()),
+        None => accel::verdict_without_boot(facts),
+    };
+    let accel = match (spec.accel, verdict) {
         (AccelChoice::Tcg, _) => Accel::Tcg,
         // Unknown until a guest has been booted, which needs the image.
         (_, None) => kvm,

@@ -208,6 +208,9 @@ pub async fn create_or_update(
     if old.as_ref().is_none_or(|old| old.nodes.len() < plan.nodes.len()) {
         build_releases(&plan, events)?;
     }
+    if old.as_ref().is_some_and(|old| old.nodes.len() < plan.nodes.len()) {
+        resolve::dilation::review_growth(&plan, &facts, events)?;
+    }
     if old.as_ref().is_none_or(|old| old.spec.settings.args != spec.settings.args) {
         check_args(&plan, events)?;
     }

@@ -182,7 +182,8 @@ fn the_tour_of_the_readme_works() {
     for line in &commands {
         script.push_str(&format!("echo {}\n{line}\n", quote(&format!("### {line}"))));
     }
-    let ran = command("timeout", &["300", "bash", "-c", &script]).exits(0);
+    let limit = (300 * cluster.dilation()).to_string();
+    let ran = command("timeout", &[&limit, "bash", "-c", &script]).exits(0);
     step(&format!("{} commands in {:.1} s", commands.len(), ran.took.as_secs_f64()));
     for part in
         [" started ", "/registry/", "\"kind\":\"APIService\"", "\"code\": 403", "\"APIVersions\"", "--leader-elect", PROGRAMS]

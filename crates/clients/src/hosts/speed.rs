@@ -18,10 +18,10 @@ pub struct Cpus {
 impl Cpus {
     pub const REFERENCE: Cpus = Cpus { cores: 2, speed: 1.0 };
 
-    /// Takes a second.
-    pub fn measure(shell: &Shell) -> Result<Cpus, HostError> {
+    /// Loads as many cores as this number of VMs would, for a second. Under a CPU quota, the speed depends on that number.
+    pub fn measure(shell: &Shell, vms: usize) -> Result<Cpus, HostError> {
         let action = "measure the speed of the CPUs";
-        let output = shell.run(action, include_str!("speed.sh"))?;
+        let output = shell.run(action, &format!("set -- {}\n{}", vms.max(1), include_str!("speed.sh")))?;
         let invalid =
             || HostError::Script { place: shell.name().to_owned(), action, reason: format!("invalid output {output:?}") };
         parse(&output).ok_or_else(invalid)
@@ -47,6 +47,6 @@ mod tests {
 
     #[test]
     fn the_script_runs_on_this_computer() {
-        Cpus::measure(&Shell::Local).expect("a result");
+        Cpus::measure(&Shell::Local, 1).expect("a result");
     }
 }

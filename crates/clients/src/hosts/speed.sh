@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Prints the number of cores that processes may use. Then counts for a second on up to eight of them at once, and prints each result.
+# Prints the number of cores that processes may use. Then counts for a second on up to $1 of them at once, and prints each result.
 count() {
   local rounds i end=$((${EPOCHREALTIME/./} + 1000000))
   for ((rounds = 0; ${EPOCHREALTIME/./} < end && rounds < 100000; rounds++)); do
@@ -11,5 +11,5 @@ count() {
 unset OMP_NUM_THREADS OMP_THREAD_LIMIT
 cores=$(nproc)
 echo "$cores"
-for ((core = 0; core < cores && core < 8; core++)); do count & done
+for ((core = 0; core < cores && core < $1; core++)); do count & done
 wait

@@ -9,8 +9,18 @@ use std::pin::pin;
 use std::sync::Once;
 use std::time::Duration;
 
-/// With a suitable factor, a VM boots in half of this cluster time, and so does an API server.
+/// With a suitable factor, a VM boots in half of this cluster time, and so do an API server, a kubelet and the default add-ons.
 const SLOW_START: Duration = Duration::from_secs(40);
+
+/// The cluster time after which a step is suspiciously slow. `None` if its duration says little about the CPU.
+fn usual_limit(action: &Action) -> Option<Duration> {
+    match action {
+        Action::AwaitSsh | Action::AwaitApiserver | Action::AwaitNodeReady => Some(SLOW_START),
+        // metrics-server also waits for two scrapes.
+        Action::AwaitWorkloads => Some(SLOW_START * 2),
+        _ => None,
+    }
+}
 
 /// What to do if the host is too slow. `None` with KVM.
 pub fn advice(plan: &Plan) -> Option<String> {
@@ -22,7 +32,7 @@ pub fn advice(plan: &Plan) -> Option<String> {
     (plan.resolved.accel == Accel::Tcg).then(|| {
         format!(
             "the host may be too slow for time dilation {current}: stop other programs, or delete the cluster (ktcw-vm down -c {name}) \
-             and create it with {remedy}"
+             and create it with {remedy}; `snapshot export` saves its data"
         )
     })
 }
@@ -30,11 +40,11 @@ pub fn advice(plan: &Plan) -> Option<String> {
 /// Runs the `work` of a step, and warns if the step depends on the CPU and takes too long. The steps of a run share `warning`.
 pub(super) async fn watch<T>(plan: &Plan, step: &Step, warning: &Once, events: &Events, work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
-    if let (Action::AwaitSsh | Action::AwaitApiserver, Some(advice)) = (&step.action, advice(plan)) {
-        if let Ok(result) = cluster_time::timeout(SLOW_START, &mut work).await {
+    if let (Some(limit), Some(advice)) = (usual_limit(&step.action), advice(plan)) {
+        if let Ok(result) = cluster_time::timeout(limit, &mut work).await {
             return result;
         }
-        let text = format!("warning: still {} after {}; {advice}", step.action.what(), cluster_time::describe(SLOW_START));
+        let text = format!("warning: still {} after {}; {advice}", step.action.what(), cluster_time::describe(limit));
         warning.call_once(|| events.send(Event::Note { text }));
     }
     work.await

@@ -6,7 +6,7 @@ use ktcw_clients::hosts::{Cpus, Shell};
 use ktcw_clients::libvirt::HostFacts;
 use ktcw_model::dilation::Dilation;
 use ktcw_model::event::{Event, Events};
-use ktcw_model::plan::Accel;
+use ktcw_model::plan::{Accel, Plan};
 use ktcw_model::plural::counted;
 use ktcw_model::spec::{ClusterSpec, HostName, NodeName, Role};
 use std::time::Duration;
@@ -19,6 +19,10 @@ const START_PER_NODE: Duration = Duration::from_secs(210);
 const SMALL_NODE: f64 = 0.5;
 /// The cluster time in which `up` only waits for timers, such as elections and readiness probes.
 const WAITING: Duration = Duration::from_secs(10);
+/// The cluster time from the power-on of a node until it is verified, with a suitable factor.
+const NODE_START: Duration = Duration::from_secs(40);
+/// By how much a growing cluster may exceed its factor without a warning. Its own VMs make the host seem slower than it is.
+const GROWTH_TOLERANCE: f64 = 1.5;
 
 /// A host, and the load of the cluster's nodes on it.
 #[derive(Debug, Clone, Copy)]
@@ -29,11 +33,8 @@ struct LoadedHost {
 }
 
 impl LoadedHost {
-    /// `host`: `None` if one computer runs all nodes.
     fn new(spec: &ClusterSpec, host: Option<&HostName>, cpus: Cpus) -> LoadedHost {
-        let runs_here =
-            |node: &NodeName| host.is_none() || host == spec.placement.as_ref().and_then(|placed| placed.nodes.get(node));
-        let nodes = spec.controllers().into_iter().chain(spec.nodes_of(Role::Worker)).filter(runs_here);
+        let nodes = nodes_on(spec, host).into_iter();
         let control_planes = spec.control_plane_nodes();
         LoadedHost { cpus, load: nodes.map(|node| if control_planes.contains(&node) { 1.0 } else { SMALL_NODE }).sum() }
     }
@@ -46,6 +47,12 @@ impl LoadedHost {
     fn needed_factor(self) -> f64 {
         FACTOR_PER_NODE * self.slowdown()
     }
+}
+
+/// `host`: `None` if one computer runs all nodes.
+fn nodes_on(spec: &ClusterSpec, host: Option<&HostName>) -> Vec<NodeName> {
+    let runs_here = |node: &NodeName| host.is_none() || host == spec.placement.as_ref().and_then(|placed| placed.nodes.get(node));
+    spec.controllers().into_iter().chain(spec.nodes_of(Role::Worker)).filter(runs_here).collect()
 }
 
 /// The dilation without a measurement, for plans that are not applied.
@@ -75,9 +82,39 @@ pub fn choose(spec: &ClusterSpec, accel: &Accel, facts: &HostFacts, events: &Eve
     Ok(dilation)
 }
 
+/// Tells the user how long it takes to start nodes of an existing cluster. Does nothing without dilation.
+pub fn estimate_start(dilation: Dilation, events: &Events) {
+    if !dilation.is_none() {
+        events.send(Event::Estimate { remaining: dilation.to_host(NODE_START) });
+    }
+}
+
+/// For a plan that adds nodes to a cluster: measures the hosts, and warns if the cluster outgrows its factor.
+pub fn review_growth(plan: &Plan, facts: &HostFacts, events: &Events) -> Result<(), OpError> {
+    let dilation = plan.resolved.dilation;
+    if plan.resolved.accel == Accel::Tcg
+        && let Some(text) = growth_warning(slowest_host(&plan.spec, facts)?, dilation)
+    {
+        events.send(Event::Note { text });
+    }
+    estimate_start(dilation, events);
+    Ok(())
+}
+
+fn growth_warning(host: LoadedHost, dilation: Dilation) -> Option<String> {
+    let needed = host.needed_factor();
+    (needed > f64::from(dilation.factor()) * GROWTH_TOLERANCE).then(|| {
+        format!(
+            "warning: time dilation {dilation} may be too small for this many nodes; to change it: ktcw-vm snapshot export, then \
+             ktcw-vm snapshot import --time-dilation {}",
+            Dilation::at_least(needed)
+        )
+    })
+}
+
 /// Measures all hosts at once, because they may be VMs that share their CPUs.
 fn slowest_host(spec: &ClusterSpec, facts: &HostFacts) -> Result<LoadedHost, OpError> {
-    let measure = |host, shell| Ok(LoadedHost::new(spec, host, Cpus::measure(shell)?));
+    let measure = |host, shell| Ok(LoadedHost::new(spec, host, Cpus::measure(shell, nodes_on(spec, host).len())?));
     let hosts = std::thread::scope(|scope| {
         let members = facts.members.iter();
         let threads: Vec<_> =
@@ -159,5 +196,13 @@ mod tests {
             explain(&spec, host, decide(&spec, host)).join("\n")
         });
         insta::assert_snapshot!(notes.join("\n\n"));
+    }
+
+    #[test]
+    fn a_cluster_that_outgrows_its_factor_gets_a_warning() {
+        let host = |etcd, workers| LoadedHost::new(&spec(etcd, workers), None, Cpus::REFERENCE);
+        let dilation = decide(&spec(1, 0), host(1, 0));
+        assert_eq!(growth_warning(host(1, 3), dilation), None);
+        assert!(growth_warning(host(3, 2), dilation).is_some_and(|text| text.ends_with("--time-dilation 8")));
     }
 }

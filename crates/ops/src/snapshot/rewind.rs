@@ -4,8 +4,8 @@ use crate::context::{LockedCluster, or_interrupted};
 use crate::env::Env;
 use crate::error::OpError;
 use crate::preconditions::{self, Command};
-use crate::preflight::memory::{self, Measured};
-use crate::preflight::refuse;
+use crate::preflight::memory::Measured;
+use crate::preflight::{judge_start, refuse};
 use crate::reason::Reason;
 use crate::session::Session;
 use crate::snapshot::error::SnapshotError;
@@ -61,7 +61,7 @@ pub async fn may_restore(opened: &LockedCluster, name: &Name) -> Result<Record, 
     ensure_compatible(&record, &Compatibility::of(&record.restored_plan(&plan), &facts), plan.cluster.as_str())?;
     crate::snapshot::parts::complete(&opened.machines, name).await?;
     let mark = opened.session.mark();
-    refuse(memory::refusal(&plan, &facts, &seen, Some(&mark), &Measured::of(&record), None).as_slice())?;
+    refuse(&judge_start(&plan, &facts, &seen, Some(&mark), &Measured::of(&record), None))?;
     Ok(record)
 }
 

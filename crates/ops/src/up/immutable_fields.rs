@@ -3,6 +3,7 @@
 use crate::converge::resize::is_resizable;
 use crate::error::OpError;
 use crate::reason::Reason;
+use crate::session::MIGRATE;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::{ClusterSpec, KernelSpec, NodeName};
 
@@ -42,7 +43,7 @@ pub fn check(old: &Plan, stored: &ClusterSpec, new: &Plan) -> Result<(), OpError
     let text = format!("cluster {name} already exists, and these changes are not possible:\n  {}", problems.join("\n  "));
     let hint = match removed.as_slice() {
         [] if !same_version => {
-            format!("it was created by another version of ktcw-vm; to run it unchanged: ktcw-vm start -c {name}")
+            format!("it was created by another version of ktcw-vm; to run it unchanged: ktcw-vm start -c {name}; {MIGRATE}")
         }
         [] => "use the same flags as before".to_owned(),
         gone => {

@@ -65,7 +65,8 @@ impl Recreate {
         let image_events = events.clone();
         let prepare = move || {
             let image = resolve::ensure_image(&image_events)?;
-            let resolved = resolve::resolve_new(&self.spec, &self.facts, &self.seen, &image, &image_events)?;
+            // The creation itself measures the host again, and announces the result.
+            let resolved = resolve::resolve_new(&self.spec, &self.facts, &self.seen, &image, &Events::discard())?;
             refuse(&self.refusals(&resolved, image.size_bytes >> 20))
         };
         tokio::task::spawn_blocking(prepare).await.map_err(OpError::failed).and_then(|prepared| prepared).map_err(kept)?;

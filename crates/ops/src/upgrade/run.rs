@@ -77,7 +77,7 @@ pub async fn run(prepared: &Prepared, options: RunOptions, observer: &mut dyn Ru
     Ok(Upgraded { remaining_steps: later.len(), measured, health })
 }
 
-/// Replaces the snapshot of an earlier upgrade from the same versions. Returns how long the VMs were suspended, in milliseconds.
+/// Replaces the snapshot of an earlier upgrade from the same versions. Returns how long the VMs were suspended, in ms of cluster time.
 async fn save_snapshot(cluster: &LockedCluster, upgrade: &Upgrade) -> Result<u64, OpError> {
     let (name, env) = (upgrade.snapshot().map_err(OpError::failed)?, &cluster.session.env);
     if named(&cluster.session.dir, &name).is_ok() {
@@ -87,7 +87,7 @@ async fn save_snapshot(cluster: &LockedCluster, upgrade: &Upgrade) -> Result<u64
     let request = SaveRequest { name, note: Some(format!("before the upgrade to {}", upgrade.to)), force: true };
     let saved = save_opened(cluster, &request).await?;
     env.status(&saved.line());
-    Ok(saved.record.stood_ms)
+    Ok(saved.record.stood_ms / u64::from(cluster.session.plan.resolved.dilation.factor()))
 }
 
 /// Makes the cluster healthy after an interruption, which measurements require. Returns the steps that are left.
