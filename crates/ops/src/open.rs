@@ -6,6 +6,7 @@ use crate::proxy::{Target, forward_all, listen_for_user};
 use crate::reason::Reason;
 use crate::session::Session;
 use ktcw_clients::kube::ApiError;
+use ktcw_clients::kube::retry_read;
 use ktcw_clients::netns;
 use ktcw_clients::ssh::quote;
 use ktcw_model::cluster_time;
@@ -85,7 +86,7 @@ pub async fn open(env: &Env, namespace: &str, name: &str, port: Option<u16>) -> 
     let path = format!("/api/v1/namespaces/{namespace}/services/{name}");
     let api = session.api()?;
     let find = || async {
-        let object = match api.get_json(plan.network.vip, &path, plan.timers.probe_deadline()).await {
+        let object = match retry_read(|| api.get_json(plan.network.vip, &path, plan.timers.probe_deadline())).await {
             Ok(object) => object,
             Err(ApiError::Status { status: 404, .. }) => {
                 let missing = format!("there is no service {name} in namespace {namespace}");

@@ -274,6 +274,18 @@ fn judge_node(object: &Value) -> Result<(), String> {
     }
 }
 
+/// Repeats a read that got no answer, for at most three attempts. A VIP that moves resets the connections to its previous holder.
+/// Not for checks and measurements, which must notice that.
+pub async fn retry_read<T, F: Future<Output = Result<T, ApiError>>>(read: impl Fn() -> F) -> Result<T, ApiError> {
+    for _ in 0..2 {
+        match read().await {
+            Err(ApiError::NoAnswer { .. }) => {}
+            answer => return answer,
+        }
+    }
+    read().await
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -343,5 +355,16 @@ mod tests {
             messages.push(error.to_string());
         }
         insta::assert_snapshot!(messages.join("\n"));
+    }
+
+    #[tokio::test]
+    async fn only_a_read_without_an_answer_is_repeated() {
+        let address = Ipv4Addr::LOCALHOST;
+        let reset = Err(ApiError::NoAnswer { address, reason: "connection reset".into() });
+        let refused = Err(ApiError::Status { address, status: 403, body: String::new() });
+        for (failure, count, expected) in [(&reset, 2, &Ok(())), (&reset, 3, &reset), (&refused, 1, &refused)] {
+            let failures = std::cell::RefCell::new(vec![failure.clone(); count]);
+            assert_eq!(&retry_read(|| async { failures.borrow_mut().pop().unwrap_or(Ok(())) }).await, expected);
+        }
     }
 }

@@ -4,6 +4,7 @@
 use crate::env::Env;
 use crate::error::OpError;
 use crate::session::Session;
+use ktcw_clients::kube::retry_read;
 use ktcw_clients::kube::{WaitingRequest, Written};
 use ktcw_model::host_time;
 use ktcw_model::sanitize::one_line;
@@ -73,7 +74,7 @@ pub async fn answer_all(session: &Session, mut report: impl FnMut(Answered)) -> 
     let (vip, deadline) = (plan.network.vip, plan.timers.probe_deadline());
     for _ in 0..ATTEMPTS {
         let mut conflicts = false;
-        for request in api.waiting_requests(vip, deadline).await? {
+        for request in retry_read(|| api.waiting_requests(vip, deadline)).await? {
             let Some(signer) = Signer::from_name(&request.signer) else { continue };
             let now = jiff::Timestamp::now();
             let (written, answer) = match issue(session, signer, &request, now) {

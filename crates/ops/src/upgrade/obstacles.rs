@@ -8,6 +8,7 @@ use crate::upgrade::apis::{Removed, kinds};
 use crate::upgrade::record::Upgrade;
 use crate::{settings, verify, versions};
 use futures::future::join_all;
+use ktcw_clients::kube::retry_read;
 use ktcw_clients::ssh::{Cmd, Guest, run_ok};
 use ktcw_drill::judge::invariants::examples;
 use ktcw_drill::run::etcd::EtcdCluster;
@@ -160,7 +161,8 @@ impl Inspection<'_> {
 
     async fn disruption_budgets(&self) -> Found {
         let (api, plan) = (self.cluster.session.api()?, &self.cluster.session.plan);
-        let list = api.get_json(plan.network.vip, "/apis/policy/v1/poddisruptionbudgets", plan.timers.probe_deadline()).await?;
+        let path = "/apis/policy/v1/poddisruptionbudgets";
+        let list = retry_read(|| api.get_json(plan.network.vip, path, plan.timers.probe_deadline())).await?;
         let budgets = list["items"].as_array().into_iter().flatten();
         let obstacle = |budget: &serde_json::Value| {
             let [namespace, name] =

@@ -14,6 +14,7 @@ use crate::upgrade::etcd;
 use crate::upgrade::obstacles::Inspection;
 use crate::upgrade::record::Upgrade;
 use crate::upgrade::steps::{Leaders, Phase, Step, Wanted, steps};
+use ktcw_clients::kube::retry_read;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::{NodeName, failure_tolerance};
 use ktcw_state::journal::History;
@@ -185,7 +186,8 @@ fn check_settled(plan: &Plan, history: &History) -> Result<(), OpError> {
 
 async fn cordoned_workers(session: &Session) -> Result<BTreeSet<NodeName>, OpError> {
     let (plan, path) = (&session.plan, "/api/v1/nodes?fieldSelector=spec.unschedulable%3Dtrue");
-    let list = session.api()?.get_json(plan.network.vip, path, plan.timers.probe_deadline()).await?;
+    let api = session.api()?;
+    let list = retry_read(|| api.get_json(plan.network.vip, path, plan.timers.probe_deadline())).await?;
     let nodes = list["items"].as_array().into_iter().flatten();
     Ok(nodes.filter_map(|node| NodeName::parse(node["metadata"]["name"].as_str()?).ok()).collect())
 }
