@@ -17,7 +17,7 @@ VERSIONS ?=
 ktcw := bin/ktcw-vm
 scripts := $(wildcard setup/*.sh images/*/*.sh tests/shop/*.sh crates/*/src/*/*.sh) .ci/run bin/ktcw-vm
 # Tests set KTCW_PROGRAM to a program that is already built.
-program := $(or $(KTCW_PROGRAM),$(or $(CARGO_TARGET_DIR),target)/release/ktcw-vm)
+program := $(or $(KTCW_PROGRAM),$(or $(CARGO_TARGET_DIR),target)/debug/ktcw-vm)
 
 ##@ Cluster
 
@@ -42,14 +42,14 @@ verify: ## check the health of the cluster
 .PHONY: shell
 shell: ## open a shell with ktcw-vm and access to the cluster
 	@echo "You can use ktcw-vm in this shell. To leave it, type exit."
-	@PATH="$(CURDIR)/bin:$$PATH" no_proxy="$${no_proxy:-$${NO_PROXY:-}},127.0.0.1" setup/libvirt.sh exec "$${SHELL:-bash}"
+	@PATH="$(CURDIR)/bin:$$PATH" no_proxy="$${no_proxy:-$${NO_PROXY:-}},127.0.0.1" $(ktcw) libvirt exec -- "$${SHELL:-bash}"
 
 .PHONY: down
 down: ## delete the cluster
 	@[ -x $(program) ] || $(MAKE) build
 	@setup/libvirt.sh ensure
 	@$(ktcw) down --yes $(ARGS)
-	@setup/libvirt.sh stop
+	@$(ktcw) libvirt stop
 
 ##@ Build
 
@@ -60,11 +60,16 @@ setup: ## install dependencies and start libvirt
 
 .PHONY: build
 build: ## build the program (bin/ktcw-vm)
-	$(if $(KTCW_PROGRAM),@:,cargo build --locked --release --bin ktcw-vm)
+	$(if $(KTCW_PROGRAM),@:,cargo build --locked --bin ktcw-vm)
 
 .PHONY: images
 images: build ## build the VM image
 	@setup/images.sh $(program) $(VERSIONS) $(if $(MIRROR),--mirror "$(MIRROR)")
+
+.PHONY: dist
+dist: setup images ## create the files of a release in dist/
+	@setup/install.sh dist
+	@setup/dist.sh $(VERSIONS)
 
 ##@ Checks
 
@@ -85,6 +90,8 @@ e2e: ## test an emulated cluster, KVM, and drills on etcd processes
 e2e-full: ## run all tests with VMs (hours)
 	@setup/install.sh build run test e2e $(if $(CI),ci)
 	@setup/e2e.sh full
+	@$(MAKE) dist
+	@setup/installed.sh
 	@setup/rebuild.sh
 
 .PHONY: conformance
@@ -106,7 +113,7 @@ bench: ## run the benchmarks (results in target/bench)
 
 .PHONY: bench-build
 bench-build: ## compare build times with those of an older commit
-	@setup/install.sh build
+	@setup/install.sh build run
 	@setup/bench-build.sh
 
 .PHONY: newest
@@ -121,6 +128,7 @@ lint: ## check formatting, lints and licences
 	cargo clippy --locked --test e2e --test drills_native -- -D warnings # `--all-targets` leaves them out, as `cargo test` does
 	@setup/go.sh fmt
 	shellcheck -x $(scripts)
+	"$$(setup/tool.sh actionlint)" .github/workflows/*.yml
 	"$$(setup/tool.sh cargo-deny)" --locked --log-level error check --hide-inclusion-graph licenses bans sources
 
 .PHONY: audit
@@ -146,6 +154,7 @@ pictures: build ## update the pictures in docs/ (needs a running cluster and tmu
 .PHONY: clean
 clean: ## delete build results, but not the cache
 	cargo clean
+	rm -rf dist
 
 .PHONY: clean-cache
 clean-cache: ## delete cached VM images and tools

@@ -9,14 +9,14 @@ set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
 version=$(go -C "$root/tests/conformance" list -m -f '{{.Version}}' k8s.io/kubernetes)
-ktcw=${KTCW_PROGRAM:-$target/release/ktcw-vm}
+ktcw=${KTCW_PROGRAM:-$target/debug/ktcw-vm}
 
 # Build first: the VMs may be in a network namespace without internet access.
 if [ -z "${KTCW_CONFORMANCE:-}" ]; then
   "$root/setup/images.sh" "$ktcw" --kubernetes "$version"
   KTCW_CONFORMANCE=$("$root/setup/test-images.sh" conformance)
   export KTCW_CONFORMANCE
-  exec "$root/setup/libvirt.sh" exec "$root/setup/conformance.sh" "$@"
+  exec "$root/bin/ktcw-vm" libvirt exec -- "$root/setup/conformance.sh" "$@"
 fi
 suite=$KTCW_CONFORMANCE
 export KTCW_CLUSTER=conformance no_proxy='*' NO_PROXY='*'

@@ -25,18 +25,18 @@ cd "$root"
 suite=${1:-}
 [ $# -eq 0 ] || shift
 # With --workspace, dependencies get the same features as in `make test`, so nothing is compiled twice.
-profile=debug cargo_flags=(--locked --workspace)
+cargo_flags=(--locked --workspace)
 case $suite in
   e2e) deadline=3600 filter=(bad_input:: kernel_crashes:: kvm::) ;;
   full) deadline=28800 filter=(--skip bench:: --skip soak:: --skip emulated::) ;;
-  bench) deadline=14400 filter=(bench::) profile=release cargo_flags+=(--release) ;;
+  bench) deadline=14400 filter=(bench::) ;;
   soak) deadline=$((${KTCW_SOAK_SECONDS:-3600} + 3600)) filter=(soak::) ;;
   *) die 2 "usage: setup/e2e.sh e2e|full|bench|soak [libtest arguments…]" ;;
 esac
 # A name from the caller replaces the selection.
 case ${1:--} in -*) ;; *) filter=() ;; esac
 deadline=${KTCW_E2E_DEADLINE:-$deadline}
-program=$target/$profile/ktcw-vm
+program=$target/debug/ktcw-vm
 # The same as in tests/e2e/rig.rs, which explains them.
 test_kernel_args="nokaslr dummy.numdummies=0 highres=off nogbpages"
 packed_kernel=${KTCW_TEST_KERNEL:-$root/../shared/kernel/vmlinux.zst}
@@ -52,8 +52,8 @@ if [ "${KTCW_E2E_BUILT:-}" != 1 ]; then
   # This builds the program too.
   cargo test "${cargo_flags[@]}" --test e2e --test libvirt_real --no-run
   "$root/setup/images.sh" "$program"
-  # The versions that tests/e2e/upgrade.rs starts with.
-  case $suite in full | bench) "$root/setup/images.sh" "$program" --kubernetes 1.36 --etcd-version 3.6 ;; esac
+  # The versions that tests/e2e/upgrade.rs starts with, and the add-ons.
+  case $suite in full | bench) "$root/setup/images.sh" "$program" --kubernetes 1.36 --etcd-version 3.6 --addons metrics,network-policies,load-balancer ;; esac
   if [ "$suite" = full ]; then
     KTCW_CONFORMANCE=$("$root/setup/test-images.sh" conformance)
     KTCW_SHOP=$("$root/setup/test-images.sh" shop)
@@ -77,7 +77,7 @@ exec 8>"$work/lock"
 flock --nonblock 8 || die 75 "another run is in progress ($work/lock)"
 namespace=ktcw-e2e-$$
 
-private() { "$root/setup/libvirt-private.sh" "$namespace" "$work/lv" "$@" 8>&-; }
+private() { "$daemons" "$namespace" "$work/lv" "$@" 8>&-; }
 
 # Saves logs and other evidence of a failed run, without secrets.
 keep_evidence() {
@@ -114,7 +114,7 @@ finish() {
 sweep() {
   "$root/setup/test-hosts.sh" "$work/hosts" remove 8>&-
   if [ -e "$work/lv" ] && [ -s "$work/namespace" ]; then
-    "$root/setup/libvirt-private.sh" "$(cat "$work/namespace")" "$work/lv" stop 8>&- || true
+    "$daemons" "$(cat "$work/namespace")" "$work/lv" stop 8>&- || true
   fi
   rm -rf -- "${work:?}/lv" "${work:?}/state" "${work:?}/doctor.log" "${work:?}"/{tests.log,times,output} "${artefacts:?}"
 }
@@ -216,7 +216,7 @@ measure() {
 # One test at a time, because the VMs need the whole host. Runs in the background so that Ctrl-C works at once. `timeout` ends all
 # processes, even if this script is killed (pdeathsig).
 run_tests() {
-  "$root/setup/libvirt-private.sh" "$namespace" "$work/lv" exec env "${environment[@]}" \
+  "$daemons" "$namespace" "$work/lv" exec env "${environment[@]}" \
     setpriv --pdeathsig TERM timeout --kill-after=30 "$deadline" \
     cargo test "${cargo_flags[@]}" --offline --test e2e -- --nocapture --test-threads=1 "$@" </dev/null >"$work/output" 2>&1 8>&- &
   tests=$! status=0

@@ -14,6 +14,10 @@ target=${CARGO_TARGET_DIR:-$root/target}
 cache=${KTCW_CACHE_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/ktcw-vm}
 case $target in /*) ;; *) target=$root/$target ;; esac
 
+# Runs a private libvirt. The tests need several.
+# shellcheck disable=SC2034
+daemons=$root/crates/ops/src/private_libvirt/daemons.sh
+
 # Host requirements not met: the same exit code as ktcw-vm's (EX_UNAVAILABLE in sysexits.h).
 readonly EX_HOST=69
 
@@ -28,7 +32,7 @@ die() {
 # version_at_least HAVE WANT
 version_at_least() { [ "$(printf '%s\n%s\n' "$2" "$1" | sort -V | head -n 1)" = "$2" ]; }
 
-# The same settings as `ktcw-vm image build` (crates/image/src/build.rs), to share its compiler cache.
+# The same settings as `ktcw-vm image build` (crates/image/src/go.rs), to share its compiler cache.
 use_image_go_settings() {
   export CGO_ENABLED=0 GOOS=linux GOARCH=amd64 GOAMD64=v1 GOWORK=off GOGC=400 GOFLAGS=-gcflags=all=-dwarf=false
 }

@@ -15,7 +15,7 @@ mkdir -p "$dir"
 export KTCW_NETNS=ktcw-door-$$ KTCW_LIBVIRT_DIR=$dir/libvirt XDG_STATE_HOME=$dir/state KUBECONFIG=$dir/kubeconfig
 unset KTCW_CLUSTER KTCW_CONNECT KTCW_STATE_DIR MAKEFLAGS SIZE VERSIONS
 
-private() { setup/libvirt-private.sh "$KTCW_NETNS" "$KTCW_LIBVIRT_DIR" "$@"; }
+private() { "$daemons" "$KTCW_NETNS" "$KTCW_LIBVIRT_DIR" "$@"; }
 
 finish() {
   local status=$?
@@ -31,7 +31,7 @@ finish() {
 trap finish EXIT
 
 # Use a private libvirt even if the host has one.
-if [ -d /run/systemd/system ] || setup/libvirt.sh where >/dev/null 2>&1; then private start; fi
+if [ -d /run/systemd/system ] || [ -S /run/libvirt/libvirt-sock ]; then private start; fi
 
 # Invalid settings must be rejected before the image build, which would create its cache directory.
 if KTCW_CACHE_DIR=$dir/no-image make up SIZE="--etcd 2"; then die 1 "make up accepted an even number of etcd members"; fi
@@ -42,7 +42,7 @@ unset ARGS
 [ -e "/run/netns/$KTCW_NETNS" ] || die 1 "make up did not use the private libvirt"
 make verify
 # The same environment as `make shell`.
-PATH="$root/bin:$PATH" setup/libvirt.sh exec ktcw-vm kubectl get --raw /readyz
+PATH="$root/bin:$PATH" bin/ktcw-vm libvirt exec -- ktcw-vm kubectl get --raw /readyz
 echo
 # From another directory and outside of that environment: relative paths and the proxy must work.
 (cd "$dir" && "$root/bin/ktcw-vm" support bundle here.tar.gz && [ -s here.tar.gz ])
@@ -54,7 +54,7 @@ eval "$(grep -o 'curl --cacert .*' "$dir/proxy.log") --silent --show-error --max
 kill "$proxy"
 wait "$proxy" || true
 grep -q '"code": 403' "$dir/proxy.answer" || die 1 "unexpected answer from the proxy: $(cat "$dir/proxy.answer")"
-setup/libvirt.sh exec "$@"
+bin/ktcw-vm libvirt exec -- "$@"
 make down
 [ ! -e "/run/netns/$KTCW_NETNS" ] || die 1 "make down left namespace $KTCW_NETNS"
 [ ! -e "$KTCW_LIBVIRT_DIR" ] || die 1 "make down left $(find "$KTCW_LIBVIRT_DIR" | head -n 5 | paste -sd ' ')"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Usage: setup/install.sh [build] [run] [test] [e2e] [browser] [ci]   (default: build run)
+# Usage: setup/install.sh [build] [run] [test] [e2e] [browser] [ci] [dist]   (default: build run)
 # Installs missing dependencies on Debian and Ubuntu. On other distributions, lists them and exits with code 69.
 # `browser` is for tests of the HTML report. `ci` is for tests that only run in CI: they need an SSH server.
 set -euo pipefail
@@ -52,6 +52,7 @@ e2e   cmd:wg                                wireguard-tools
 e2e   cmd:wireguard-go                      wireguard-go
 browser cmd:chromium,chromium-browser,google-chrome chromium
 ci    cmd:sshd                              openssh-server
+dist  cmd:dpkg-shlibdeps                    dpkg-dev
 TABLE
 }
 
@@ -183,7 +184,7 @@ check_mirror() {
 
 [ $# -gt 0 ] || set -- build run
 for group; do
-  case $group in build | run | test | e2e | browser | ci) ;; *) die 2 "unknown group '$group'; use build, run, test, e2e, browser or ci" ;; esac
+  case $group in build | run | test | e2e | browser | ci | dist) ;; *) die 2 "unknown group '$group'; use build, run, test, e2e, browser, ci or dist" ;; esac
 done
 case " $* " in *" build "*) toolchains ;; esac
 case " $* " in *" run "*) check_mirror ;; esac

@@ -1,37 +1,20 @@
 #!/usr/bin/env bash
-# Selects the libvirt for the clusters on this host: the system's, or without systemd (e.g. in a container) a private one in a network
-# namespace.
+# Gives an ordinary user access to libvirt: through groups to the system's, or through sudo to the private one that ktcw-vm starts on a
+# host without systemd.
 #
-#   setup/libvirt.sh ensure        starts libvirt if necessary
-#   setup/libvirt.sh exec CMD…     runs a command that can reach libvirt and the VMs
-#   setup/libvirt.sh stop          stops and deletes the private libvirt, unless it still has VMs
-#   setup/libvirt.sh where         prints which libvirt is used
+#   setup/libvirt.sh ensure        starts the system's libvirt, and adds the user to its groups
+#   setup/libvirt.sh exec CMD…     runs a command with that access
 set -euo pipefail
 # shellcheck source=setup/env.sh
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
-namespace=${KTCW_NETNS:-ktcw}
-# Not in the user's home directory, because root owns it.
-state=${KTCW_LIBVIRT_DIR:-/var/lib/ktcw-vm/libvirt}
 # Tests use other paths.
 socket=${KTCW_LIBVIRT_SOCKET:-/run/libvirt/libvirt-sock} kvm=${KTCW_KVM:-/dev/kvm}
 
-private() { as_root "$root/setup/libvirt-private.sh" "$namespace" "$state" "$@"; }
-private_is_there() { [ -e "/run/netns/$namespace" ]; }
-
 system_answers() { timeout 10 virsh -q -c qemu:///system version >/dev/null 2>&1; }
 
-# Whether the running libvirtd is in another network namespace, where its VMs cannot be reached from here.
-system_is_elsewhere() {
-  local file pid
-  for file in /run/libvirtd.pid /run/libvirt/libvirtd.pid /run/virtnetworkd.pid /run/libvirt/virtnetworkd.pid; do
-    pid=$(cat "$file" 2>/dev/null) || continue
-    # If its namespace cannot be read, assume that it is this one.
-    if [ -e "/proc/$pid/ns/net" ] && [ "$(readlink "/proc/$pid/ns/net" || readlink /proc/self/ns/net)" != "$(readlink /proc/self/ns/net)" ]; then
-      return 0
-    fi
-  done
-  return 1
+uses_private() {
+  [ -d "${KTCW_LIBVIRT_DIR:-/var/lib/ktcw-vm/libvirt}" ] || { [ ! -d /run/systemd/system ] && [ ! -S "$socket" ]; }
 }
 
 is_member() { id -nG "$(id -un)" | tr ' ' '\n' | grep -qxF -- "$1"; }
@@ -88,20 +71,10 @@ start_system() {
 }
 
 ensure() {
-  if private_is_there; then
-    private start
-    return
-  fi
   command -v virsh >/dev/null || die "$EX_HOST" "libvirt is not installed; run: make setup"
-  if [ -d /run/systemd/system ]; then
-    ensure_system
-    join_kvm
-  elif system_answers && ! system_is_elsewhere; then
-    join_kvm
-  else
-    say "no systemd: starting a private libvirt in network namespace '$namespace' ($state)"
-    private start
-  fi
+  if uses_private; then return; fi
+  if [ -d /run/systemd/system ]; then ensure_system; fi
+  join_kvm
 }
 
 ensure_system() {
@@ -121,11 +94,8 @@ ensure_system() {
 run_there() {
   [ $# -gt 0 ] || die 2 "usage: setup/libvirt.sh exec CMD…"
   local groups
-  if private_is_there; then
-    if [ "$EUID" -eq 0 ]; then exec "$root/setup/libvirt-private.sh" "$namespace" "$state" exec "$@"; fi
-    # sudo closes file descriptors, so pass a path. This shell keeps running, and stays in the network namespace of the caller.
-    [ -z "${KTCW_CALLER_NETNS:-}" ] || export KTCW_CALLER_NETNS=/proc/$$/ns/net
-    private exec "$@"
+  if [ "$EUID" -ne 0 ] && uses_private && command -v sudo >/dev/null; then
+    as_root "$@"
     return
   fi
   groups=$(inactive_groups)
@@ -133,46 +103,10 @@ run_there() {
   exec "$@"
 }
 
-# The names of the clusters to which these VMs belong.
-clusters_of() {
-  tr ' ' '\n' <<<"$1" | sed -nE 's/^(.+)-(controller|worker)-[0-9]+$/\1/p' | sort -u
-}
-
-stop() {
-  private_is_there || return 0
-  local left
-  private start
-  left=$(private exec virsh -q -c qemu:///system list --all --name | paste -sd ' ')
-  if [ -n "${left// /}" ]; then
-    say "the private libvirt keeps running because it still has VMs: $left"
-    local cluster
-    for cluster in $(clusters_of "$left"); do
-      say "to delete cluster $cluster: bin/ktcw-vm down -c $cluster; then run make down again"
-    done
-    return 0
-  fi
-  private stop
-  as_root rm -rf -- "$state"
-  [ -n "${KTCW_LIBVIRT_DIR:-}" ] || as_root rmdir --ignore-fail-on-non-empty -- "$(dirname "$state")"
-  say "deleted the private libvirt in namespace '$namespace'"
-}
-
-where() {
-  if private_is_there; then
-    echo "qemu:///system in network namespace $namespace ($state)"
-  elif system_answers && ! system_is_elsewhere; then
-    echo "qemu:///system of this host"
-  else
-    die "$EX_HOST" "libvirt is not running; run: make setup"
-  fi
-}
-
 verb=${1:-}
 [ $# -eq 0 ] || shift
 case $verb in
   ensure) ensure ;;
   exec) run_there "$@" ;;
-  stop) stop ;;
-  where) where ;;
-  *) die 2 "usage: setup/libvirt.sh ensure | exec CMD… | stop | where" ;;
+  *) die 2 "usage: setup/libvirt.sh ensure | exec CMD…" ;;
 esac

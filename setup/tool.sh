@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Usage: setup/tool.sh cargo-deny|govulncheck|mdbook
+# Usage: setup/tool.sh actionlint|cargo-deb|cargo-deny|govulncheck|mdbook
 # Prints the path of a development tool. Builds it first if it is not in the cache.
 set -euo pipefail
 # shellcheck source=setup/env.sh
@@ -7,10 +7,12 @@ set -euo pipefail
 
 name=${1:-}
 case $name in
+  actionlint) version=1.7.12 ;;
+  cargo-deb) version=3.8.0 ;;
   cargo-deny) version=0.20.2 ;;
   govulncheck) version=1.9.0 ;;
   mdbook) version=0.5.2 ;;
-  *) die 2 "usage: setup/tool.sh cargo-deny|govulncheck|mdbook" ;;
+  *) die 2 "usage: setup/tool.sh actionlint|cargo-deb|cargo-deny|govulncheck|mdbook" ;;
 esac
 dir=$cache/tools/$name-$version
 binary=$dir/bin/$name
@@ -24,8 +26,9 @@ if [ ! -x "$binary" ]; then
   trap 'rm -rf -- "$fresh"' EXIT
   case $name in
     # Build in / so that this project's settings do not apply. Optimising takes far longer than these tools run.
-    cargo-deny | mdbook) (cd / && CARGO_TARGET_DIR="$fresh/target" CARGO_PROFILE_DEV_DEBUG=0 \
+    cargo-deb | cargo-deny | mdbook) (cd / && CARGO_TARGET_DIR="$fresh/target" CARGO_PROFILE_DEV_DEBUG=0 \
       cargo install --debug --quiet --locked --version "$version" --root "$fresh" "$name") >&2 ;;
+    actionlint) (cd / && GOFLAGS='' GOBIN="$fresh/bin" go install "github.com/rhysd/actionlint/cmd/$name@v$version") >&2 ;;
     govulncheck) (cd / && GOFLAGS='' GOBIN="$fresh/bin" go install "golang.org/x/vuln/cmd/$name@v$version") >&2 ;;
   esac
   rm -rf -- "$fresh/target" "$dir"

@@ -66,7 +66,7 @@ impl Place {
         let path = std::env::var("PATH").unwrap_or_default();
         command.args(args).current_dir(self.dir.path());
         command.env("PATH", format!("{}:{path}", at("bin").display()));
-        command.env("KTCW_NETNS", "ktcw-no-such").env("KTCW_LIBVIRT_SOCKET", at("socket")).env("KTCW_KVM", at("kvm"));
+        command.env("KTCW_LIBVIRT_DIR", at("no-such")).env("KTCW_LIBVIRT_SOCKET", at("socket")).env("KTCW_KVM", at("kvm"));
         command.output().expect("the script starts")
     }
 

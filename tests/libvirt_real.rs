@@ -1,5 +1,5 @@
 //! Tests the libvirt host and the acceleration probe against a real daemon and a real guest. A private libvirtd
-//! (`setup/libvirt-private.sh`) runs in its own namespace, so the system's libvirt is not touched.
+//! (`crates/ops/src/private_libvirt/daemons.sh`) runs in its own namespace, so the system's libvirt is not touched.
 //!
 //! Needs root, libvirtd, QEMU and qemu-img, and reports clearly if any is missing. Run with
 //! `cargo test --test libvirt_real -- --ignored`. The guest runs `KTCW_TEST_KERNEL` under KVM if that boots, and otherwise
@@ -48,9 +48,9 @@ impl Private {
         self.dir.path().join("libvirt")
     }
     fn run(&self, verb: &str) {
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("setup/libvirt-private.sh");
+        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/ops/src/private_libvirt/daemons.sh");
         let status = Command::new(script).arg(&self.namespace).arg(self.state()).arg(verb).status().expect("bash");
-        assert!(status.success(), "libvirt-private.sh {verb}: {status} (this test needs root, libvirtd and QEMU)");
+        assert!(status.success(), "daemons.sh {verb}: {status} (this test needs root, libvirtd and QEMU)");
     }
     fn uri(&self) -> String {
         format!("qemu+unix:///system?socket={}", self.state().join("run/libvirt-sock").display())

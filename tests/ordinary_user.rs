@@ -112,21 +112,13 @@ fn run(command: &mut Command) -> (Option<i32>, String, String) {
     (output.status.code(), text(&output.stdout), text(&output.stderr))
 }
 
-/// When libvirt runs in its own namespace, the program still uses the caller's files and network.
+/// When libvirt runs in its own namespace, the program still uses the caller's files.
 #[test]
-fn through_sudo_the_program_has_the_users_files_and_network() {
+fn through_sudo_the_program_has_the_users_files() {
     let place = Place::new();
-    let text = std::fs::read_to_string(place.at("tree/setup/libvirt.sh")).expect("read");
-    let patched = text.replace(r#"private_is_there() { [ -e "/run/netns/$namespace" ]; }"#, "private_is_there() { true; }");
-    assert_ne!(patched, text, "private_is_there in setup/libvirt.sh has changed; update this test");
-    place.write_file("tree/setup/libvirt.sh", &patched);
-    place.write_file("tree/setup/libvirt-private.sh", "#!/bin/sh\nshift 3\nexec \"$@\"\n");
-    let program = place.program(
-        "ktcw-vm",
-        "#!/bin/sh\necho \"words $*\"\nenv\necho \"caller $(readlink \"$KTCW_CALLER_NETNS\")\"\n\
-         echo \"own $(readlink /proc/self/ns/net)\"\n",
-    );
+    let program = place.program("ktcw-vm", "#!/bin/sh\necho \"words $*\"\nenv\n");
     let variables = [
+        ("KTCW_LIBVIRT_DIR", &*place.home().display().to_string()),
         ("XDG_STATE_HOME", "/elsewhere/with a space"),
         ("XDG_CACHE_HOME", "/elsewhere/it's a cache"),
         ("KUBECONFIG", "here"),
@@ -143,10 +135,6 @@ fn through_sudo_the_program_has_the_users_files_and_network() {
         line(format!("{name}={value}"));
     }
     line(format!("HOME={}", place.home().display()));
-    let after = |name: &str| out.lines().find_map(|line| line.strip_prefix(name)).expect("the line is printed").to_owned();
-    // It must be a path, because sudo passes no file descriptors on, and it must exist as long as the program runs.
-    assert!(after("KTCW_CALLER_NETNS=").ends_with("/ns/net"), "{out}");
-    assert!(after("own ").starts_with("net:[") && after("caller ") == after("own "), "{out}{message}");
 }
 
 /// The program's message to an ordinary user who lacks permission.

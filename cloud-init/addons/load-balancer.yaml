@@ -265,7 +265,7 @@ spec:
       priorityClassName: system-cluster-critical
       containers:
         - name: controller
-          image: "{{ image metallb-controller }}"
+          image: "localhost/ktcw/metallb-controller:v0.16.2"
           imagePullPolicy: Never
           # The webhook is off, so the controller reports invalid objects in its log.
           args: [--webhook-mode=disabled, --port=0, --deployment=controller, --ml-secret-name=memberlist, --log-level=warn]
@@ -308,7 +308,7 @@ spec:
         - {operator: Exists}
       containers:
         - name: speaker
-          image: "{{ image metallb-speaker }}"
+          image: "localhost/ktcw/metallb-speaker:v0.16.2"
           imagePullPolicy: Never
           args: [--port=0, --log-level=warn]
           env:

@@ -92,7 +92,7 @@ spec:
       priorityClassName: system-cluster-critical
       containers:
         - name: metrics-server
-          image: "{{ image metrics-server }}"
+          image: "localhost/ktcw/metrics-server:v0.8.1"
           imagePullPolicy: Never
           args:
             - --cert-dir=/tmp

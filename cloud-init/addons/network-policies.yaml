@@ -47,7 +47,7 @@ spec:
         - {operator: Exists}
       containers:
         - name: kube-network-policies
-          image: "{{ image kube-network-policies }}"
+          image: "localhost/ktcw/kube-network-policies:v0.8.0"
           imagePullPolicy: Never
           args:
             - --hostname-override=$(NODE_NAME)

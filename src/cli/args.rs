@@ -163,6 +163,8 @@ pub enum Verb {
     Lab(LabArgs),
     /// Manage VM images, and load container images
     Image(ImageArgs),
+    /// Manage the private libvirt of a computer without systemd
+    Libvirt(LibvirtArgs),
     /// Check this computer, or with --running the cluster
     Doctor(DoctorArgs),
     /// Create a support bundle (secrets redacted)

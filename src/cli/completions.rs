@@ -14,7 +14,7 @@ pub fn script(shell: Shell) -> String {
 
 /// The command line without hidden commands, which clap_complete would offer. clap cannot remove a subcommand, so this rebuilds `drill`,
 /// the only command that has a hidden one.
-fn visible_commands() -> Command {
+pub fn visible_commands() -> Command {
     Cli::command().mut_subcommand("drill", |drill| {
         let verbs = drill.get_subcommands().filter(|verb| !verb.is_hide_set()).cloned();
         let about = drill.get_about().cloned().unwrap_or_default();

@@ -1,36 +1,47 @@
 //! `ktcw-vm image`.
 
-use super::args::{Format, Global, ImageCommand};
+use super::args::{Format, Global, ImageCommand, VersionArgs};
 use super::{exit, render};
-use ktcw_image::{BuildOptions, release};
+use ktcw_image::addons::{self, ON_DEMAND};
+use ktcw_image::{BuildOptions, Image, release};
 use ktcw_model::spec::ClusterName;
+use ktcw_model::version::{Product, Version};
 use ktcw_ops::OpError;
 use ktcw_ops::container_images;
-use ktcw_ops::image::{line, prune, users};
+use ktcw_ops::image::{build_extras, export, line, prune, users};
+use serde_json::{Map, Value};
 use std::path::Path;
 
 pub async fn run(global: &Global, command: &ImageCommand) -> Result<u8, OpError> {
     let cache = ktcw_image::cache_dir();
+    let json = global.format == Format::Json;
+    let mut on_event = |event| match json {
+        true => render::print_line(&serde_json::to_string(&event).unwrap_or_default()),
+        false => render::status(&line(&event)),
+    };
     match command {
-        ImageCommand::Build { versions, force, mirror } => {
-            let choose = |(product, request)| release::choose(product, request).map(|version| (product, version));
-            let releases = versions.wanted().requests().into_iter().map(choose).collect::<Result<Vec<_>, _>>()?;
+        ImageCommand::Build { versions, addons, force, mirror } => {
             let options = BuildOptions { force: *force, mirror: mirror.clone(), ..BuildOptions::new(cache) };
-            let json = global.format == Format::Json;
-            let mut on_event = |event| match json {
-                true => render::print_line(&serde_json::to_string(&event).unwrap_or_default()),
-                false => render::status(&line(&event)),
-            };
-            let built = ktcw_image::build(&options, &mut on_event)?;
-            for (product, version) in releases {
-                if version != release::defaults().get(product) {
-                    ktcw_image::build_release(&options, product, version, &mut on_event)?;
-                }
-            }
+            let releases = other_releases(versions)?;
+            let image = ktcw_image::build(&options, &mut on_event)?;
+            let addons = ON_DEMAND.into_iter().filter(|addon| addons.iter().any(|name| name == addon));
+            build_extras(&options, &releases, addons, &mut on_event)?;
             if !json {
-                let (key, dir) = (ktcw_image::short(&built.key), built.dir.display());
-                render::print_line(&format!("image {key}: {} MiB in {dir}", built.size_bytes >> 20));
+                render::print_line(&summary(&image));
             }
+        }
+        ImageCommand::Export { file, versions } => {
+            let record = export(&BuildOptions::new(cache), &other_releases(versions)?, file, &mut on_event)?;
+            render::print_line(&match json {
+                true => serde_json::to_string(&record).unwrap_or_default(),
+                // A line of SHA256SUMS.
+                false => format!("{}  {}", record.sha256, file.file_name().unwrap_or_default().display()),
+            });
+        }
+        ImageCommand::Import { source, sha256 } => {
+            let imported = ktcw_image::bundle::import(&cache, source, sha256.as_deref(), &mut on_event);
+            let image = imported.map_err(|error| OpError::from(error).left("No image was changed."))?;
+            render::print_line(&if json { serde_json::to_string(&image).unwrap_or_default() } else { summary(&image) });
         }
         ImageCommand::List { sbom } => list(global, &cache, *sbom)?,
         ImageCommand::Load { image } => {
@@ -59,6 +70,18 @@ pub async fn run(global: &Global, command: &ImageCommand) -> Result<u8, OpError>
     Ok(exit::OK)
 }
 
+/// The requested versions that are not in the node image.
+fn other_releases(versions: &VersionArgs) -> Result<Vec<(Product, Version)>, OpError> {
+    let choose = |(product, request)| release::choose(product, request).map(|version| (product, version));
+    let mut releases = versions.wanted().requests().into_iter().map(choose).collect::<Result<Vec<_>, _>>()?;
+    releases.retain(|(product, version)| *version != release::defaults().get(*product));
+    Ok(releases)
+}
+
+fn summary(image: &Image) -> String {
+    format!("image {}: {} MiB in {}", ktcw_image::short(&image.key), image.size_bytes >> 20, image.dir.display())
+}
+
 fn loaded(global: &Global) -> Result<(), OpError> {
     let archives = container_images::list(&global.env()?)?;
     if global.format == Format::Json {
@@ -80,7 +103,7 @@ fn loaded(global: &Global) -> Result<(), OpError> {
 fn list(global: &Global, cache: &Path, sbom: bool) -> Result<(), OpError> {
     let images = ktcw_image::list(cache)?;
     if sbom {
-        return print_sbom(images);
+        return print_sbom(cache, images);
     }
     // An unreadable cluster must not prevent listing images.
     let used = global.env().and_then(|env| users(&env.state_dir)).unwrap_or_default();
@@ -101,7 +124,7 @@ fn list(global: &Global, cache: &Path, sbom: bool) -> Result<(), OpError> {
         return Ok(());
     }
     if images.is_empty() {
-        render::print_line("no images; to build one: ktcw-vm image build");
+        render::print_line("no images; to get one: ktcw-vm image build, or ktcw-vm image import FILE");
     }
     for cached in &images {
         let current = match (cached.current, used_by(&cached.key).as_slice()) {
@@ -126,13 +149,19 @@ fn list(global: &Global, cache: &Path, sbom: bool) -> Result<(), OpError> {
     Ok(())
 }
 
-fn print_sbom(images: Vec<ktcw_image::CachedImage>) -> Result<(), OpError> {
+fn print_sbom(cache: &Path, images: Vec<ktcw_image::CachedImage>) -> Result<(), OpError> {
     let Some(cached) = images.into_iter().find(|cached| cached.current) else {
         return Err(OpError::failed("the current image is not built yet").hint("ktcw-vm image build"));
     };
     cached.image?;
-    let path = cached.dir.join("sbom.json");
-    let text = std::fs::read_to_string(&path).map_err(|error| OpError::failed(format!("{}: {error}", path.display())))?;
-    render::print_line(text.trim_end());
+    let read = |dir: &Path| {
+        let path = dir.join("sbom.json");
+        let parsed = std::fs::read(&path).and_then(|text| Ok(serde_json::from_slice::<Map<String, Value>>(&text)?));
+        parsed.map_err(|error| OpError::failed(format!("{}: {error}", path.display())))
+    };
+    let mut sbom = read(&cached.dir)?;
+    let built = ON_DEMAND.into_iter().filter_map(|addon| Some((addon, addons::find(cache, addon)?)));
+    sbom.insert("addons".into(), built.map(|(addon, dir)| Ok((addon, read(&dir)?))).collect::<Result<_, OpError>>()?);
+    render::print_line(&format!("{:#}", Value::Object(sbom)));
     Ok(())
 }

@@ -16,6 +16,7 @@ mod frontend;
 mod hosts;
 mod image;
 mod lab;
+mod libvirt;
 mod list;
 mod logs;
 mod node;
@@ -47,6 +48,8 @@ use std::process::ExitCode;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
 
+pub use completions::visible_commands;
+
 pub fn main() -> ExitCode {
     let code = match Cli::try_parse() {
         Ok(cli) => run(&cli).unwrap_or_else(|error| print_error(&error, cli.json())),
@@ -66,6 +69,7 @@ fn run(cli: &Cli) -> Result<u8, OpError> {
     // Before tokio starts: a network namespace belongs to a thread, and new threads inherit it.
     namespace::leave()
         .map_err(|error| OpError::failed(format!("the `ktcw-vm run` that started this command has ended: {error}")))?;
+    libvirt::enter_if_needed(cli)?;
     if connects_to_nodes(&cli.verb) {
         // A wrong name or directory is reported by the command itself.
         cli.global.env().map_or(Ok(()), |env| namespace::enter(&env))?;
@@ -95,20 +99,22 @@ fn may_change_state(verb: &Verb) -> bool {
         Verb::Up(_) | Verb::Host(_) | Verb::Adopt(_) | Verb::Fork(_) | Verb::Run(_) | Verb::Image(_) => false,
         Verb::Plan(_) | Verb::Verify | Verb::Status(_) | Verb::Top(_) | Verb::List(_) | Verb::Versions => false,
         Verb::Ssh(_) | Verb::Logs(_) | Verb::Console { .. } | Verb::Kubectl(_) | Verb::Etcdctl(_) | Verb::Kubeconfig(_) => false,
-        Verb::Proxy(_) | Verb::Open(_) | Verb::Doctor(_) | Verb::Support(_) | Verb::Completions { .. } => false,
+        Verb::Proxy(_) | Verb::Open(_) | Verb::Doctor(_) | Verb::Support(_) | Verb::Libvirt(_) | Verb::Completions { .. } => {
+            false
+        }
     }
 }
 
 /// Whether a command accepts an invalid `--connect` URI, because it reports the problem itself or does not use libvirt.
 fn works_without_libvirt(verb: &Verb) -> bool {
-    matches!(verb, Verb::List(_) | Verb::Versions | Verb::Doctor(_) | Verb::Completions { .. })
+    matches!(verb, Verb::List(_) | Verb::Versions | Verb::Doctor(_) | Verb::Libvirt(_) | Verb::Completions { .. })
 }
 
 /// Whether a command connects to nodes. For a fork it must then run in the fork's network namespace: outside of it, the nodes of the
 /// original cluster answer at the same addresses and with the same keys.
 fn connects_to_nodes(verb: &Verb) -> bool {
     match verb {
-        Verb::Down(_) | Verb::Plan(_) | Verb::Completions { .. } | Verb::List(_) | Verb::Versions => false,
+        Verb::Down(_) | Verb::Plan(_) | Verb::Libvirt(_) | Verb::Completions { .. } | Verb::List(_) | Verb::Versions => false,
         // These concern only clusters on other hosts, which are never forks.
         Verb::Host(_) | Verb::Adopt(_) => false,
         // These enter the namespace of the new cluster themselves.
@@ -156,6 +162,7 @@ async fn dispatch(cli: &Cli) -> Result<u8, OpError> {
         Verb::Up(args) => up::run(global, args).await,
         Verb::Plan(args) => plan::run(global, args),
         Verb::Upgrade(args) => upgrade::run(global, args).await,
+        Verb::Libvirt(args) => libvirt::run(&args.command),
         Verb::Versions => upgrade::versions(global),
         Verb::Verify => verify::run(global).await,
         Verb::Down(down) => down::run(global, down).await,

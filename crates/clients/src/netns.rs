@@ -19,9 +19,9 @@ use uuid::Uuid;
 static ORIGINAL_NAMESPACE: OnceLock<File> = OnceLock::new();
 /// The calling thread's namespace.
 const CURRENT_NAMESPACE: &str = "/proc/thread-self/ns/net";
-/// The network namespace of the user's shell, if a wrapper script (bin/ktcw-vm, setup/libvirt.sh) has entered another one before
-/// it started this program. Either the number of an inherited file descriptor or, because sudo closes those, a path.
-const CALLER_NETNS_VAR: &str = "KTCW_CALLER_NETNS";
+/// The network namespace of the user's shell, if this program has moved into a private libvirt. Either the number of an inherited file
+/// descriptor, or a path.
+pub const CALLER_NETNS_VAR: &str = "KTCW_CALLER_NETNS";
 /// Path of the namespace with the bridges, for a ktcw-vm that runs as part of `ktcw-vm run`, inside a fork's namespace.
 const ORIGINAL_NETNS_VAR: &str = "KTCW_ORIGINAL_NETNS";
 /// Name of the veth interface inside the namespace.
@@ -267,7 +267,7 @@ pub fn in_caller_network<T: Send>(work: impl FnOnce() -> T + Send) -> std::io::R
 pub fn runs_in_caller_network() -> bool {
     match std::env::var(CALLER_NETNS_VAR) {
         Ok(value) => is_current(&value),
-        // Without a wrapper, the user's shell is where this process started.
+        // Without a private libvirt, the user's shell is where this process started.
         Err(_) => ORIGINAL_NAMESPACE.get().is_none(),
     }
 }

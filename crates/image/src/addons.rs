@@ -1,10 +1,15 @@
 //! The programs of the add-ons. Each has a Go module below `images/`, and a container image of its own. What runs them is described in
 //! `crates/model/src/plan/addons.rs`.
 
-use super::inputs::{GoModule, Target};
+use crate::inputs::{GoModule, IMAGE_PREFIX, Inputs, Target};
+use crate::{Suite, cache};
+use std::path::{Path, PathBuf};
+
+/// The add-ons that are not in the node image. Each is built when a cluster first asks for it, and workers load it.
+pub const ON_DEMAND: [&str; 3] = ["metrics", "network-policies", "load-balancer"];
 
 pub struct Program {
-    /// Directory below `images/`.
+    /// Name of the add-on, and of its directory below `images/`.
     pub module: &'static str,
     /// The upstream module, whose version the container image gets as its tag.
     pub source: &'static str,
@@ -15,45 +20,88 @@ pub struct Program {
 
 pub const PROGRAMS: [Program; 5] = [
     Program {
-        module: "addons",
+        module: "storage",
         source: "github.com/rancher/local-path-provisioner",
         package: "github.com/rancher/local-path-provisioner",
         binary: "local-path-provisioner",
     },
     Program {
-        module: "addons",
+        module: "metrics",
         source: "sigs.k8s.io/metrics-server",
         package: "sigs.k8s.io/metrics-server/cmd/metrics-server",
         binary: "metrics-server",
     },
     Program {
-        module: "addons",
+        module: "network-policies",
         source: "sigs.k8s.io/kube-network-policies",
         package: "sigs.k8s.io/kube-network-policies/cmd",
         binary: "kube-network-policies",
     },
     Program {
-        module: "metallb",
+        module: "load-balancer",
         source: "go.universe.tf/metallb",
         package: "go.universe.tf/metallb/controller",
         binary: "metallb-controller",
     },
     Program {
-        module: "metallb",
+        module: "load-balancer",
         source: "go.universe.tf/metallb",
         package: "go.universe.tf/metallb/speaker",
         binary: "metallb-speaker",
     },
 ];
 
+impl Program {
+    /// The pinned version, such as `v0.8.1`.
+    pub fn version(&self) -> String {
+        Inputs::embedded("", Suite::default()).version_of(self.module, self.source)
+    }
+
+    /// Full name of its container image.
+    pub fn image_name(&self) -> String {
+        format!("{IMAGE_PREFIX}/{}:{}", self.binary, self.version())
+    }
+
+    /// Its container image in the directory of its add-on.
+    pub fn archive(&self, directory: &Path) -> PathBuf {
+        directory.join(format!("{}.tar", self.binary))
+    }
+}
+
+/// The programs of an add-on.
+pub fn programs(addon: &str) -> impl Iterator<Item = &'static Program> {
+    PROGRAMS.iter().filter(move |program| program.module == addon)
+}
+
+pub(crate) fn in_node_image() -> impl Iterator<Item = &'static Program> {
+    PROGRAMS.iter().filter(|program| !ON_DEMAND.contains(&program.module))
+}
+
+/// The directory that an add-on of [`ON_DEMAND`] has once it is built.
+pub fn directory(cache: &Path, addon: &'static str) -> PathBuf {
+    cache::stage_dir(cache, &stage_name(addon), &key(addon))
+}
+
+/// The same, if it is built.
+pub fn find(cache: &Path, addon: &'static str) -> Option<PathBuf> {
+    cache::find_stage(cache, &stage_name(addon), &key(addon))
+}
+
+pub(crate) fn stage_name(addon: &str) -> String {
+    format!("addon-{addon}")
+}
+
+pub(crate) fn key(addon: &'static str) -> String {
+    Inputs::embedded("", Suite::default()).addon_key(addon)
+}
+
 /// The Go module in `images/<name>`, with all its programs.
-pub fn go_module(name: &'static str) -> GoModule {
-    let own = PROGRAMS.iter().filter(|program| program.module == name);
-    let targets = own.map(|program| Target { package: program.package, binary: program.binary, tags: "" }).collect();
+pub(crate) fn go_module(name: &'static str) -> GoModule {
+    let targets = programs(name).map(|program| Target { package: program.package, binary: program.binary, tags: "" }).collect();
     GoModule { name, targets, variables: vec![] }
 }
 
 /// Whether a Go module contains only programs for add-ons, which nobody runs on the host.
-pub fn is_module(name: &str) -> bool {
+pub(crate) fn is_module(name: &str) -> bool {
     PROGRAMS.iter().any(|program| program.module == name)
 }

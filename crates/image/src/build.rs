@@ -5,7 +5,6 @@
 use ktcw_model::host_time;
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -14,8 +13,10 @@ use serde_json::json;
 
 use super::cache::{self, Cache};
 use super::command::{Namespaces, Tool};
-use super::inputs::{DISK_SIZE, GoModule, IMAGE_PREFIX, Inputs, Keys};
+use super::go::{self, PINNED};
+use super::inputs::{DISK_SIZE, GoModule, Inputs, Keys};
 use super::preflight::{keyring, preflight};
+use super::steps::{self, Step};
 use super::{
     BuildOptions, ContainerImage, FileRecord, Image, ImageError, ImageEvent, Versions, addons, container, mirror, recipes,
     release, toolchain,
@@ -23,9 +24,6 @@ use super::{
 
 /// Free disk space needed by a build, in MiB, without Go's own build cache.
 const ROOM_MIB: u64 = 6 * 1024;
-
-/// Makes Go use exactly the modules in go.mod and go.sum.
-const PINNED: &str = "-mod=readonly";
 
 /// Builds the image of the sources that are embedded in this program. Returns at once if it exists already.
 ///
@@ -41,8 +39,7 @@ pub fn build(opts: &BuildOptions, on: &mut dyn FnMut(ImageEvent)) -> Result<Imag
         return Ok(image);
     }
     preflight(opts.mirror.as_deref())?;
-    let go = go_version(opts)?;
-    let mirror = Some(mirror::find(opts.mirror.as_deref())?);
+    let go = go_version("the VM image")?;
     let cache = Cache::open(&opts.cache, on)?;
     // Another build may have finished while we waited for its lock.
     if !opts.force
@@ -51,14 +48,14 @@ pub fn build(opts: &BuildOptions, on: &mut dyn FnMut(ImageEvent)) -> Result<Imag
         on(ImageEvent::Present { key: image.key.clone() });
         return Ok(image);
     }
-    check_disk_space(&opts.cache)?;
+    cache::check_disk_space(&opts.cache, ROOM_MIB)?;
 
     let inputs = Inputs::embedded(go, opts.suite);
     let keys = inputs.keys();
-    let names = step_names(&inputs);
+    let steps = steps::of_image(&inputs, |name, key| !opts.force && cache.stage(name, key).is_some());
     let started = host_time::now();
-    on(ImageEvent::Plan { key: keys.image.clone(), steps: names.clone() });
-    let mut run = Run { cache: &cache, inputs: &inputs, keys: &keys, names, next: 0, force: opts.force, mirror, on };
+    on(ImageEvent::Plan { key: keys.image.clone(), steps: steps.iter().map(|step| step.title.clone()).collect() });
+    let mut run = Run::new(&cache, &inputs, steps, opts, on);
     let stages = run.stages()?;
     let dir = run.image(&stages)?;
     let image = cache::load(&dir)?.ok_or_else(|| ImageError::Damaged {
@@ -83,13 +80,13 @@ pub fn build_release(
     if let Some(dir) = release::find(&opts.cache, product, version).filter(|_| !opts.force) {
         return Ok(dir);
     }
-    let inputs = release::inputs(product, version, &go_version(opts)?)?;
+    let inputs = release::inputs(product, version, &go_version(&format!("{product} {version}"))?)?;
     release::check_published(product, version)?;
     let cache = Cache::open(&opts.cache, on)?;
-    check_disk_space(&opts.cache)?;
-    let (keys, mirror) = (inputs.keys(), opts.mirror.clone());
-    let names = vec!["container base".to_owned(), format!("building {product} {version}")];
-    let mut run = Run { cache: &cache, inputs: &inputs, keys: &keys, names, next: 0, force: false, mirror, on };
+    cache::check_disk_space(&opts.cache, ROOM_MIB)?;
+    let seconds = if product == Product::Kubernetes { 480 } else { 60 };
+    let steps = vec![Step::new("container base", 20), Step::new(format!("building {product} {version}"), seconds)];
+    let mut run = Run { force: false, ..Run::new(&cache, &inputs, steps, opts, on) };
     let base = run.container_os()?.join("rootfs.tar");
     run.force = opts.force;
     // Go must add the checksums of a patch release that is not pinned. It verifies them with its checksum database.
@@ -102,18 +99,39 @@ pub fn build_release(
             Product::Etcd => recipes::etcd(name, binary),
         };
         container::write(&recipe, &fresh.join(release::ARCHIVE))?;
-        link_aliases(product, fresh)
+        recipes::link_aliases(fresh)
     })
 }
 
-fn go_version(opts: &BuildOptions) -> Result<String, ImageError> {
-    toolchain::version().map_err(|reason| ImageError::Tool {
-        step: "preflight".into(),
-        command: "go env GOVERSION".into(),
-        how: format!("failed: {reason}"),
-        log: opts.cache.join("logs"),
-        last: vec![],
+/// Builds the container images of an add-on of [`addons::ON_DEMAND`], unless they are in the cache. Returns their directory.
+///
+/// # Errors
+/// Go is missing, the disk is full, or a step fails.
+pub fn build_addon(opts: &BuildOptions, addon: &'static str, on: &mut dyn FnMut(ImageEvent)) -> Result<PathBuf, ImageError> {
+    if let Some(dir) = addons::find(&opts.cache, addon).filter(|_| !opts.force) {
+        return Ok(dir);
+    }
+    let title = format!("add-on {addon}");
+    let inputs = Inputs::embedded(go_version(&title)?, opts.suite);
+    let cache = Cache::open(&opts.cache, on)?;
+    cache::check_disk_space(&opts.cache, ROOM_MIB)?;
+    let mut run = Run::new(&cache, &inputs, vec![Step::new(title, 170)], opts, on);
+    run.stage(&addons::stage_name(addon), &inputs.addon_key(addon), |run, step, fresh| {
+        run.compile(&addons::go_module(addon), PINNED, step, fresh)?;
+        let mut modules = BTreeMap::new();
+        for program in addons::programs(addon) {
+            let binary = fresh.join(program.binary);
+            modules.insert(program.binary, run.linked_modules(&binary)?);
+            container::write(&recipes::addon(program.image_name(), binary.clone()), &program.archive(fresh))?;
+            fs::remove_file(&binary).map_err(ImageError::io("removing", &binary))?;
+        }
+        write(&fresh.join("sbom.json"), &json!({ "go_modules": modules }).to_string())
     })
+}
+
+/// `wanted`: what is to be built.
+fn go_version(wanted: &str) -> Result<String, ImageError> {
+    toolchain::version().map_err(|reason| ImageError::NoCompiler { wanted: wanted.to_owned(), reason })
 }
 
 /// The image that this build would create, if it exists. Without Go no image can be built, so one built by any Go version is
@@ -128,36 +146,6 @@ fn existing_image(opts: &BuildOptions) -> Result<Option<Image>, ImageError> {
     }
 }
 
-fn step_names(inputs: &Inputs) -> Vec<String> {
-    let versions = inputs.versions();
-    let version = |module: &str| match module {
-        "hyperkube" => versions.kubernetes.clone(),
-        "coredns" => versions.coredns.clone(),
-        "etcd" => versions.etcd.clone(),
-        "pause" => versions.pause.clone(),
-        "metallb" => versions.addons["metallb-controller"].clone(),
-        "addons" | "clock" => String::new(),
-        _ => versions.containerd.clone(),
-    };
-    let title = |module: &'static str| match module {
-        "runtime" => "containerd",
-        "addons" => "storage, metrics and network policies",
-        "metallb" => "MetalLB",
-        module => module,
-    };
-    let suite = inputs.suite.name();
-    let mut names: Vec<_> = inputs
-        .go_modules()
-        .iter()
-        .map(|module| format!("{} {}", title(module.name), version(module.name)).trim_end().to_owned())
-        .collect();
-    names.push(format!("container base (Debian {suite})"));
-    names.push(format!("guest OS (Debian {suite})"));
-    names.push("container images".to_owned());
-    names.push("disk".to_owned());
-    names
-}
-
 /// The output directories of the stages.
 struct Stages {
     modules: BTreeMap<&'static str, PathBuf>,
@@ -169,8 +157,10 @@ struct Stages {
 struct Run<'a> {
     cache: &'a Cache,
     inputs: &'a Inputs,
-    keys: &'a Keys,
-    names: Vec<String>,
+    keys: Keys,
+    steps: Vec<Step>,
+    /// Total time of the finished steps.
+    elapsed: Duration,
     next: usize,
     force: bool,
     /// `None`: the one that apt uses.
@@ -178,21 +168,51 @@ struct Run<'a> {
     on: &'a mut dyn FnMut(ImageEvent),
 }
 
-impl Run<'_> {
+impl<'a> Run<'a> {
+    fn new(
+        cache: &'a Cache,
+        inputs: &'a Inputs,
+        steps: Vec<Step>,
+        opts: &BuildOptions,
+        on: &'a mut dyn FnMut(ImageEvent),
+    ) -> Self {
+        let (keys, force, mirror) = (inputs.keys(), opts.force, opts.mirror.clone());
+        Self { cache, inputs, keys, steps, elapsed: Duration::ZERO, next: 0, force, mirror, on }
+    }
+
+    /// Commands that download the sources of all missing Go stages but the first. `go mod download` would also get unused modules.
+    fn downloads(&self, work: &Path) -> Result<Vec<Tool>, ImageError> {
+        let modules = self.inputs.go_modules().into_iter().zip(&self.keys.modules);
+        let mut commands = Vec::new();
+        for (module, _) in modules.filter(|(_, (name, key))| self.cache.stage(name, key).is_none()).skip(1) {
+            self.write_sources(module.name, work)?;
+            let go = go::command(&self.inputs.go_version, &work.join(module.name));
+            commands.push(go.args(["list", "-deps", PINNED]).args(module.targets.iter().map(|target| target.package)));
+        }
+        Ok(commands)
+    }
+
     fn stages(&mut self) -> Result<Stages, ImageError> {
+        let work = self.cache.scratch("downloads")?;
+        let downloads = self.downloads(&work)?;
+        // If a download fails, its stage tries again and reports the error.
+        let downloading = std::thread::spawn(|| downloads.into_iter().all(|command| command.output().is_ok()));
         let mut modules = BTreeMap::new();
-        for (module, (_, key)) in self.inputs.go_modules().into_iter().zip(&self.keys.modules) {
-            let dir = self.stage(module.name, key, |run, step, fresh| run.compile(&module, PINNED, step, fresh))?;
+        for (module, (_, key)) in self.inputs.go_modules().into_iter().zip(self.keys.modules.clone()) {
+            let dir = self.stage(module.name, &key, |run, step, fresh| run.compile(&module, PINNED, step, fresh))?;
             modules.insert(module.name, dir);
         }
+        let _ = downloading.join();
+        cache::remove(&work)?;
         let container_os = self.container_os()?;
-        let guest_os =
-            self.stage("guest-os", &self.keys.guest_os, |run, step, fresh| run.debian("minbase", "base/packages", step, fresh))?;
+        let guest_os = self.stage("guest-os", &self.keys.guest_os.clone(), |run, step, fresh| {
+            run.debian("minbase", "base/packages", step, fresh)
+        })?;
         Ok(Stages { modules, container_os, guest_os })
     }
 
     fn container_os(&mut self) -> Result<PathBuf, ImageError> {
-        self.stage("container-os", &self.keys.container_os, |run, step, fresh| {
+        self.stage("container-os", &self.keys.container_os.clone(), |run, step, fresh| {
             run.debian("essential", "base/container-packages", step, fresh)
         })
     }
@@ -216,11 +236,13 @@ impl Run<'_> {
     fn step(&mut self, work: impl FnOnce(&mut Self, &str) -> Result<(PathBuf, bool), ImageError>) -> Result<PathBuf, ImageError> {
         let index = self.next;
         self.next += 1;
-        let step = self.names.get(index).cloned().unwrap_or_default();
-        (self.on)(ImageEvent::Started { index, step: step.clone() });
+        let step = self.steps.get(index).map(|step| step.title.clone()).unwrap_or_default();
+        let remaining = steps::remaining(&self.steps, index, self.elapsed);
+        (self.on)(ImageEvent::Started { index, total: self.steps.len(), step: step.clone(), remaining });
         let started = host_time::now();
         let (dir, cached) = work(self, &step)?;
         let elapsed = if cached { Duration::ZERO } else { started.elapsed() };
+        self.elapsed += elapsed;
         (self.on)(ImageEvent::Finished { step, cached, bytes: cache::disk_bytes(&dir), elapsed });
         Ok(dir)
     }
@@ -246,24 +268,8 @@ impl Run<'_> {
         self.write_sources(module.name, &work)?;
         let _ = fs::remove_file(self.cache.log(module.name));
         for target in &module.targets {
-            let variables: String = module.variables.iter().map(|variable| format!(" -X {variable}")).collect();
-            let tool = Tool::new("go")
-                .args(["build", "-trimpath", "-buildvcs=false", mode, "-tags", target.tags, "-ldflags"])
-                .arg(format!("-s -w -buildid={variables}"))
-                .arg("-o")
-                .arg(fresh.join(target.binary))
-                .arg(target.package)
-                .directory(work.join(module.name))
-                .env("CGO_ENABLED", "0")
-                .env("GOOS", "linux")
-                .env("GOARCH", "amd64")
-                .env("GOAMD64", "v1")
-                .env("GOWORK", "off")
-                .env("GOTOOLCHAIN", toolchain::gotoolchain(&self.inputs.go_version))
-                // Saves CPU time: the compiler collects garbage less often, and skips debug information that the linker would drop.
-                .env("GOGC", "400")
-                .env("GOFLAGS", "-gcflags=all=-dwarf=false");
-            self.run(tool, step, module.name)?;
+            let go = go::command(&self.inputs.go_version, &work.join(module.name));
+            self.run(go::build(go, module, target, mode, fresh), step, module.name)?;
         }
         cache::remove(&work)
     }
@@ -313,7 +319,7 @@ impl Run<'_> {
         let busybox = work.join("busybox");
         container::extract(&stages.guest_os.join("rootfs.tar"), "usr/bin/busybox", &busybox)?;
         let binary = |module: &str, name: &str| stages.modules[module].join(name);
-        let (names, versions) = (self.inputs.image_names(), self.inputs.versions());
+        let names = self.inputs.image_names();
         let base = stages.container_os.join("rootfs.tar");
         let own = [
             ("hyperkube", recipes::hyperkube(names.hyperkube, binary("hyperkube", "hyperkube"), base)),
@@ -321,10 +327,8 @@ impl Run<'_> {
             ("pause", recipes::pause(names.pause, binary("pause", "pause"), busybox)),
             ("coredns", recipes::single_program(names.coredns, "/coredns", binary("coredns", "coredns"))),
         ];
-        let addons = addons::PROGRAMS.iter().map(|program| {
-            let name = format!("{IMAGE_PREFIX}/{}:{}", program.binary, versions.addons[program.binary]);
-            (program.binary, recipes::single_program(name, "/program", binary(program.module, program.binary)))
-        });
+        let addons = addons::in_node_image()
+            .map(|program| (program.binary, recipes::addon(program.image_name(), binary(program.module, program.binary))));
         let all = own.into_iter().chain(addons);
         all.map(|(name, recipe)| container::write(&recipe, &archives.join(format!("{name}.tar")))).collect()
     }
@@ -380,6 +384,22 @@ impl Run<'_> {
         write(&fresh.join("image.json"), &serde_json::to_string_pretty(&image).unwrap_or_default())
     }
 
+    /// The Go modules in a program, for the bill of materials.
+    fn linked_modules(&self, path: &Path) -> Result<serde_json::Value, ImageError> {
+        // Ask the binary: go.mod may list modules that are not linked.
+        let output = Tool::new("go").args(["version", "-m"]).arg(path).output();
+        let linked = output.and_then(|text| toolchain::linked_modules(&text).ok_or_else(|| "no module in the output".to_owned()));
+        // Fail instead of writing an incomplete list, which would look like a program without dependencies.
+        let linked = linked.map_err(|reason| ImageError::Tool {
+            step: "bill of materials".to_owned(),
+            command: format!("go version -m {}", path.display()),
+            how: format!("failed: {reason}"),
+            log: self.cache.log("disk"),
+            last: vec![],
+        })?;
+        Ok(json!(linked))
+    }
+
     /// Writes the software bill of materials (SBOM): every Debian package and Go module in the image.
     fn write_sbom(&self, stages: &Stages, versions: &Versions, guest: &str, fresh: &Path) -> Result<(), ImageError> {
         let path = stages.container_os.join("packages.txt");
@@ -388,19 +408,7 @@ impl Run<'_> {
         for module in self.inputs.go_modules() {
             for target in &module.targets {
                 let path = stages.modules[module.name].join(target.binary);
-                // Ask the binary: go.mod may list modules that are not linked.
-                let output = Tool::new("go").args(["version", "-m"]).arg(&path).output();
-                let linked =
-                    output.and_then(|text| toolchain::linked_modules(&text).ok_or_else(|| "no module in the output".to_owned()));
-                // Fail instead of writing an incomplete list, which would look like a program without dependencies.
-                let linked = linked.map_err(|reason| ImageError::Tool {
-                    step: "bill of materials".to_owned(),
-                    command: format!("go version -m {}", path.display()),
-                    how: format!("failed: {reason}"),
-                    log: self.cache.log(module.name),
-                    last: vec![],
-                })?;
-                modules.insert(target.binary, linked);
+                modules.insert(target.binary, self.linked_modules(&path)?);
             }
         }
         let sbom = json!({
@@ -431,12 +439,7 @@ fn host_programs(stages: &Stages, bin: &Path) -> Result<(), ImageError> {
             }
         }
     }
-    Product::ALL.into_iter().try_for_each(|product| link_aliases(product, bin))
-}
-
-fn link_aliases(product: Product, bin: &Path) -> Result<(), ImageError> {
-    let mut paths = recipes::aliases(product).iter().map(|name| bin.join(name));
-    paths.try_for_each(|path| symlink(product.program(), &path).map_err(ImageError::io("linking", &path)))
+    recipes::link_aliases(bin)
 }
 
 /// Parses lines of `PACKAGE VERSION`, as printed by `dpkg-query`.
@@ -453,16 +456,6 @@ fn with_packages(mut versions: Versions, listed: &str) -> Versions {
     let mut kernels = versions.packages.keys().filter_map(|name| name.strip_prefix("linux-image-"));
     versions.kernel = kernels.find(|name| name.starts_with(|c: char| c.is_ascii_digit())).unwrap_or("").to_owned();
     versions
-}
-
-fn check_disk_space(cache: &Path) -> Result<(), ImageError> {
-    let stat =
-        nix::sys::statvfs::statvfs(cache).map_err(|error| ImageError::io("reading the free space of", cache)(error.into()))?;
-    let free = (stat.blocks_available() as u64).saturating_mul(stat.fragment_size() as u64) / (1024 * 1024);
-    if free < ROOM_MIB {
-        return Err(ImageError::InsufficientSpace { path: cache.to_owned(), free, needed: ROOM_MIB });
-    }
-    Ok(())
 }
 
 fn write(path: &Path, text: &str) -> Result<(), ImageError> {

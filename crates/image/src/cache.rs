@@ -5,6 +5,7 @@
 //!       tmp/…              work in progress; leftovers if the lock is free
 //!       stages/NAME-KEY/   output of a build stage, with stage.json
 //!       images/KEY/        image, with image.json
+//!       downloads/DIGEST   unfinished download of `image import`
 //!       logs/NAME.log      output of the tools of the last build
 //! ```
 
@@ -19,14 +20,16 @@ use std::time::Duration;
 use nix::fcntl::{Flock, FlockArg};
 
 use super::command::Namespaces;
-use super::{FileRecord, Image, ImageError, ImageEvent, Inputs, Suite, toolchain};
+use super::{FileRecord, Image, ImageError, ImageEvent, Inputs, Suite, addons, bundle, toolchain};
 use ktcw_model::digest;
 
 /// How long a build waits for another one in the same cache.
 const LOCK_DEADLINE: Duration = Duration::from_secs(30 * 60);
 
 /// The file that describes an image.
-const IMAGE_FILE: &str = "image.json";
+pub(super) const IMAGE_FILE: &str = "image.json";
+
+pub(super) const DOWNLOADS: &str = "downloads";
 
 /// The cache directory: `$KTCW_CACHE_DIR`, `$XDG_CACHE_HOME/ktcw-vm` or `~/.cache/ktcw-vm`. Without a home directory, it is below
 /// the temporary directory.
@@ -78,8 +81,7 @@ fn current_key(cache: &Path) -> Result<String, ImageError> {
 
 /// Finds an image by its key. It may have been built from other sources. Fails like [`find`].
 pub fn find_key(cache: &Path, key: &str) -> Result<Option<Image>, ImageError> {
-    let valid = key.len() == 64 && key.bytes().all(|byte| byte.is_ascii_hexdigit());
-    if valid { load(&cache.join("images").join(key)) } else { Ok(None) }
+    if bundle::is_digest(key) { load(&cache.join("images").join(key)) } else { Ok(None) }
 }
 
 /// Whether a file of the image was modified after the build, or its modification time cannot be read. Then [`verify_image`] is
@@ -147,7 +149,7 @@ pub struct Pruned {
 /// The directory in an image's directory where `up` keeps its memory images.
 pub const MEMORY_IMAGES: &str = "memory";
 
-/// Removes images, build stages and all memory images. Keeps those with a key in `in_use` and, with `keep_current`, the image that [`find`] returns
+/// Removes images, build stages, downloads and all memory images. Keeps those with a key in `in_use` and, with `keep_current`, the image that [`find`] returns
 /// and the stages that the next build can reuse. Does not affect running clusters: their disks are copies in libvirt volumes.
 pub fn prune(cache: &Path, keep_current: bool, in_use: &[String]) -> Result<Pruned, ImageError> {
     if !cache.exists() {
@@ -158,6 +160,7 @@ pub fn prune(cache: &Path, keep_current: bool, in_use: &[String]) -> Result<Prun
     if keep_current {
         let keys = Inputs::embedded(toolchain::version().unwrap_or_default(), Suite::default()).keys();
         keep.push(current_key(&cache.root)?);
+        keep.extend(addons::ON_DEMAND.map(addons::key));
         keep.extend([keys.container_os, keys.guest_os]);
         keep.extend(keys.modules.into_iter().map(|(_, key)| key));
     }
@@ -177,6 +180,9 @@ pub fn prune(cache: &Path, keep_current: bool, in_use: &[String]) -> Result<Prun
             pruned.bytes += bytes;
         }
     }
+    let downloads = cache.root.join(DOWNLOADS);
+    pruned.bytes += disk_bytes(&downloads);
+    remove(&downloads)?;
     Ok(pruned)
 }
 
@@ -208,15 +214,16 @@ pub(super) fn load(dir: &Path) -> Result<Option<Image>, ImageError> {
 
 /// Like [`Cache::stage`], without the lock.
 pub(super) fn find_stage(root: &Path, name: &str, key: &str) -> Option<PathBuf> {
-    let dir = stage_dir(root, name, key);
-    let text = fs::read_to_string(dir.join("stage.json")).ok()?;
-    let files: std::collections::BTreeMap<String, FileRecord> = serde_json::from_str(&text).ok()?;
-    let intact =
-        files.iter().all(|(name, record)| fs::metadata(dir.join(name)).is_ok_and(|metadata| metadata.len() == record.bytes));
-    intact.then_some(dir)
+    Some(stage_dir(root, name, key)).filter(|dir| is_complete_stage(dir))
 }
 
-fn stage_dir(root: &Path, name: &str, key: &str) -> PathBuf {
+pub(super) fn is_complete_stage(dir: &Path) -> bool {
+    let text = fs::read_to_string(dir.join("stage.json")).unwrap_or_default();
+    let Ok(files) = serde_json::from_str::<std::collections::BTreeMap<String, FileRecord>>(&text) else { return false };
+    files.iter().all(|(name, record)| fs::metadata(dir.join(name)).is_ok_and(|metadata| metadata.len() == record.bytes))
+}
+
+pub(super) fn stage_dir(root: &Path, name: &str, key: &str) -> PathBuf {
     root.join("stages").join(format!("{name}-{key}"))
 }
 
@@ -305,11 +312,16 @@ impl Cache {
         let fresh = self.root.join("tmp").join(name);
         fs::create_dir_all(&fresh).map_err(ImageError::io("creating", &fresh))?;
         work(&fresh)?;
-        sync(&fresh)?;
+        self.move_into_place(&fresh, dir)
+    }
+
+    /// Flushes a directory below `tmp` to disk, and renames it to `dir`.
+    pub fn move_into_place(&self, fresh: &Path, dir: &Path) -> Result<PathBuf, ImageError> {
+        sync(fresh)?;
         if dir.exists() {
             self.discard(dir)?;
         }
-        fs::rename(&fresh, dir).map_err(ImageError::io("moving into place", dir))?;
+        fs::rename(fresh, dir).map_err(ImageError::io("moving into place", dir))?;
         let parent = dir.parent().unwrap_or(dir);
         File::open(parent).and_then(|parent| parent.sync_all()).map_err(ImageError::io("writing to disk", parent))?;
         Ok(dir.to_owned())
@@ -348,11 +360,25 @@ pub(super) fn remove(dir: &Path) -> Result<(), ImageError> {
 pub(super) fn records(dir: &Path) -> Result<std::collections::BTreeMap<String, FileRecord>, ImageError> {
     let mut found = std::collections::BTreeMap::new();
     for path in files(dir)? {
-        let bytes = fs::metadata(&path).map_err(ImageError::io("reading", &path))?.len();
         let name = path.strip_prefix(dir).unwrap_or(&path).to_string_lossy().into_owned();
-        found.insert(name, FileRecord { bytes, sha256: digest(&path)? });
+        found.insert(name, record(&path)?);
     }
     Ok(found)
+}
+
+pub(super) fn record(path: &Path) -> Result<FileRecord, ImageError> {
+    Ok(FileRecord { bytes: fs::metadata(path).map_err(ImageError::io("reading", path))?.len(), sha256: digest(path)? })
+}
+
+/// Fails unless `needed` MiB are free.
+pub(super) fn check_disk_space(cache: &Path, needed: u64) -> Result<(), ImageError> {
+    let stat =
+        nix::sys::statvfs::statvfs(cache).map_err(|error| ImageError::io("reading the free space of", cache)(error.into()))?;
+    let free = (stat.blocks_available() as u64).saturating_mul(stat.fragment_size() as u64) / (1024 * 1024);
+    if free < needed {
+        return Err(ImageError::InsufficientSpace { path: cache.to_owned(), free, needed });
+    }
+    Ok(())
 }
 
 /// SHA-256 of a file, in hex.
@@ -392,7 +418,7 @@ fn sync(dir: &Path) -> Result<(), ImageError> {
 }
 
 /// The subdirectories of a directory. Empty if it does not exist.
-fn directories(below: &Path) -> Result<Vec<PathBuf>, ImageError> {
+pub(super) fn directories(below: &Path) -> Result<Vec<PathBuf>, ImageError> {
     let entries = match fs::read_dir(below) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

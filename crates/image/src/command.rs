@@ -14,6 +14,9 @@ use super::ImageError;
 /// Number of output lines in the error of a failed tool.
 const TAIL: usize = 15;
 
+/// Inside a private libvirt, which cannot download anything: the network namespace from which it was started.
+const OUTER_NETWORK: &str = "/run/libvirt/outer-network";
+
 /// One run of a tool.
 pub struct Tool {
     program: OsString,
@@ -124,6 +127,9 @@ impl Tool {
         // The kernel kills the tool when this program ends, even if it is killed.
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL", "--"]);
+        if Path::new(OUTER_NETWORK).exists() {
+            command.args(["nsenter", &format!("--net={OUTER_NETWORK}"), "--"]);
+        }
         if let Some(namespaces) = self.namespaces {
             command.arg("unshare").args(namespaces.arguments()).arg("--");
         }

@@ -116,7 +116,8 @@ fn write_layer(recipe: &Recipe, layer: &Path) -> Result<(), ImageError> {
     to.into_inner().and_then(|mut writer| writer.flush()).map_err(failed())
 }
 
-fn append(to: &mut Builder<impl Write>, path: &str, mode: u32, size: u64, from: &mut dyn Read) -> io::Result<()> {
+/// Appends a regular file.
+pub fn append(to: &mut Builder<impl Write>, path: &str, mode: u32, size: u64, from: &mut dyn Read) -> io::Result<()> {
     let mut header = header(mode, EntryType::Regular);
     header.set_size(size);
     to.append_data(&mut header, path, from)

@@ -31,7 +31,7 @@ pub fn current() -> Family {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Init {
     Systemd,
-    /// None, as in most containers. `make setup` then starts libvirt itself.
+    /// None, as in most containers. `up` then starts libvirt itself.
     None,
 }
 

@@ -7,8 +7,13 @@ use sha2::{Digest, Sha256};
 
 use super::{Suite, Versions, addons};
 
-/// Increase this when the build code changes in a way that changes the result.
-const PIPELINE: &str = "1";
+/// The code that decides what a stage contains, by file name. It is part of the keys, without its comments and tests.
+const CODE: [Source; 4] = [
+    Source { path: "build.rs", text: include_str!("build.rs") },
+    Source { path: "container.rs", text: include_str!("container.rs") },
+    Source { path: "go.rs", text: include_str!("go.rs") },
+    Source { path: "recipes.rs", text: include_str!("recipes.rs") },
+];
 
 /// Name prefix of our container images. They are preloaded, and never pulled from a registry.
 pub const IMAGE_PREFIX: &str = "localhost/ktcw";
@@ -60,6 +65,7 @@ pub struct Target {
 #[derive(Clone)]
 pub struct Inputs {
     pub sources: Vec<Source>,
+    code: [Source; 4],
     /// Output of `go env GOVERSION`; empty if Go is not installed.
     pub go_version: String,
     pub suite: Suite,
@@ -82,7 +88,7 @@ impl Inputs {
     /// The inputs embedded in this program, with the default versions.
     pub fn embedded(go_version: impl Into<String>, suite: Suite) -> Self {
         let sources = SOURCES.iter().filter(|source| !source.path.contains("/older/")).copied().collect();
-        Self { sources, go_version: go_version.into(), suite }
+        Self { sources, code: CODE, go_version: go_version.into(), suite }
     }
 
     /// The text of a source file; empty if it does not exist.
@@ -96,7 +102,7 @@ impl Inputs {
         self.sources.iter().filter(inside).copied().collect()
     }
 
-    /// The Go modules, the slowest to build first.
+    /// The Go modules of the node image, the slowest to build first.
     pub fn go_modules(&self) -> Vec<GoModule> {
         let containerd = self.version_of("runtime", "github.com/containerd/containerd/v2");
         vec![
@@ -107,8 +113,7 @@ impl Inputs {
                 targets: ["containerd", "ctr", "containerd-shim-runc-v2"].map(runtime).into(),
                 variables: vec![format!("github.com/containerd/containerd/v2/version.Version={containerd}")],
             },
-            addons::go_module("addons"),
-            addons::go_module("metallb"),
+            addons::go_module("storage"),
             self.module_of(Product::Etcd),
             GoModule { name: "clock", targets: vec![program("ktcw-clock")], variables: vec![] },
             GoModule { name: "pause", targets: vec![program("pause")], variables: vec![format!("main.version={PAUSE_VERSION}")] },
@@ -122,8 +127,7 @@ impl Inputs {
             etcd: self.version_of("etcd", "go.etcd.io/etcd/server/v3"),
             containerd: self.version_of("runtime", "github.com/containerd/containerd/v2"),
             coredns: self.version_of("coredns", "github.com/coredns/coredns"),
-            addons: addons::PROGRAMS
-                .iter()
+            addons: addons::in_node_image()
                 .map(|program| (program.binary.to_owned(), self.version_of(program.module, program.source)))
                 .collect(),
             pause: PAUSE_VERSION.to_owned(),
@@ -152,6 +156,7 @@ impl Inputs {
         let guest_os = self.debian_key("guest", "base/packages");
         let finished = |modules: Vec<String>| {
             let mut hash = Hash::new("image");
+            self.hash_code(&mut hash, &["build.rs", "container.rs", "recipes.rs"]);
             hash.field("disk size", &DISK_SIZE.to_string());
             hash.field("container os", &container_os);
             hash.field("guest os", &guest_os);
@@ -181,13 +186,30 @@ impl Inputs {
     /// Key of a product's program and container image.
     pub(crate) fn release_key(&self, product: Product) -> String {
         let mut hash = Hash::new("release");
+        self.hash_code(&mut hash, &["container.rs", "recipes.rs"]);
         hash.field("module", &self.module_key(&self.module_of(product), ""));
         hash.field("container os", &self.debian_key("container", "base/container-packages"));
         hash.finish()
     }
 
+    /// Key of an add-on's container images. Without the Go version, so that they can be found without Go.
+    pub(crate) fn addon_key(&self, addon: &'static str) -> String {
+        let mut hash = Hash::new("add-on");
+        self.hash_code(&mut hash, &["container.rs", "recipes.rs"]);
+        hash.field("module", &self.module_key(&addons::go_module(addon), ""));
+        hash.finish()
+    }
+
+    fn hash_code(&self, hash: &mut Hash, files: &[&str]) {
+        for file in self.code.iter().filter(|file| files.contains(&file.path)) {
+            let lines = file.text.lines().take_while(|line| *line != "#[cfg(test)]").map(str::trim);
+            hash.field(file.path, &lines.filter(|line| !line.is_empty() && !line.starts_with("//")).collect::<String>());
+        }
+    }
+
     fn module_key(&self, module: &GoModule, go_version: &str) -> String {
         let mut hash = Hash::new("go module");
+        self.hash_code(&mut hash, &["go.rs"]);
         hash.field("go", go_version);
         for target in &module.targets {
             hash.field(target.binary, target.package);
@@ -212,7 +234,7 @@ impl Inputs {
         hash.finish()
     }
 
-    fn version_of(&self, directory: &str, module: &str) -> String {
+    pub(crate) fn version_of(&self, directory: &str, module: &str) -> String {
         module_version(self.text(&format!("{directory}/go.mod")), module).unwrap_or("unknown").to_owned()
     }
 }
@@ -275,7 +297,6 @@ struct Hash(Sha256);
 impl Hash {
     fn new(kind: &str) -> Self {
         let mut hash = Self(Sha256::new());
-        hash.field("pipeline", PIPELINE);
         hash.field("kind", kind);
         hash
     }
@@ -315,8 +336,11 @@ mod tests {
         let before = inputs().keys();
         for source in inputs().sources {
             let after = with(source.path, "something else entirely").keys();
-            assert_ne!(before.image, after.image, "{} does not change the image key", source.path);
             let directory = source.path.split('/').next().unwrap();
+            assert_eq!(before.image == after.image, addons::ON_DEMAND.contains(&directory), "{} and the image key", source.path);
+            for addon in addons::ON_DEMAND {
+                assert_eq!(with(source.path, "").addon_key(addon) != addons::key(addon), addon == directory, "{}", source.path);
+            }
             for ((name, old), (_, new)) in before.modules.iter().zip(&after.modules) {
                 assert_eq!(old != new, *name == directory, "{} and the key of module {name}", source.path);
             }
@@ -406,5 +430,32 @@ mod tests {
         assert_eq!(module_version(block, "d.e/f"), Some("v0.1.0"));
         assert_eq!(module_version("require a.b/c v2.0.0\n", "a.b/c"), Some("v2.0.0"));
         assert_eq!(module_version(block, "a.b"), None);
+    }
+
+    #[test]
+    fn changed_build_code_changes_the_keys_of_its_results_and_a_comment_changes_none() {
+        let keys = |inputs: Inputs| {
+            [
+                inputs.keys().sources,
+                inputs.release_key(Product::Etcd),
+                inputs.addon_key("metrics"),
+                inputs.keys().modules.remove(0).1,
+            ]
+        };
+        let changed_keys = |file: &str, line: &str| {
+            let mut changed = inputs();
+            let source = changed.code.iter_mut().find(|source| source.path == file).unwrap();
+            source.text = format!("{line}\n{}", source.text).leak();
+            keys(inputs()).into_iter().zip(keys(changed)).map(|(old, new)| old != new).collect::<Vec<_>>()
+        };
+        for (file, expected) in [
+            ("build.rs", [true, false, false, false]),
+            ("recipes.rs", [true, true, true, false]),
+            ("container.rs", [true, true, true, false]),
+            ("go.rs", [true; 4]),
+        ] {
+            assert_eq!(changed_keys(file, "const NEW: u8 = 1;"), expected, "{file}");
+            assert_eq!(changed_keys(file, "/// Why.\n"), [false; 4], "{file}");
+        }
     }
 }

@@ -10,19 +10,22 @@
 #![cfg_attr(test, expect(clippy::disallowed_methods, reason = "tests start processes, sleep and read the clock"))]
 
 pub mod accel;
-mod addons;
+pub mod addons;
 pub mod archive;
 mod build;
+pub mod bundle;
 mod cache;
 mod command;
 mod container;
 pub mod distro;
+mod go;
 mod inputs;
 mod mirror;
 mod preflight;
 mod recipes;
 pub mod release;
 pub mod seed;
+mod steps;
 mod toolchain;
 
 use std::collections::BTreeMap;
@@ -34,7 +37,7 @@ use crate::distro::Family;
 use ktcw_model::version::{Minor, Product, Version};
 use serde::{Deserialize, Serialize};
 
-pub use build::{build, build_release};
+pub use build::{build, build_addon, build_release};
 pub use cache::{CachedImage, MEMORY_IMAGES, Pruned, cache_dir, find, find_key, list, modified_since_build, prune, verify_image};
 pub use command::installed;
 pub use inputs::{ImageNames, Inputs};
@@ -81,7 +84,7 @@ pub struct Versions {
     pub etcd: String,
     pub containerd: String,
     pub coredns: String,
-    /// Versions of the add-ons' programs.
+    /// Versions of those programs of add-ons that are in the image.
     #[serde(default)]
     pub addons: BTreeMap<String, String>,
     pub pause: String,
@@ -165,8 +168,14 @@ pub enum ImageEvent {
     Waiting { cache: PathBuf },
     /// The steps of this build, in order.
     Plan { key: String, steps: Vec<String> },
-    /// A step has started; `index` starts at 0.
-    Started { index: usize, step: String },
+    /// A step has started; `index` starts at 0. `remaining`: an estimate for this and all later steps.
+    Started {
+        index: usize,
+        total: usize,
+        step: String,
+        #[serde(serialize_with = "seconds")]
+        remaining: Duration,
+    },
     /// What the step is doing now.
     Detail { step: String, line: String },
     /// A step has succeeded. `cached`: its result came from an earlier build.
@@ -213,13 +222,19 @@ pub enum ImageError {
     #[error("{product} {version} is not published, or cannot be downloaded: {reason}")]
     Unavailable { product: Product, version: Version, reason: String },
 
+    #[error("{wanted} is not on this computer, and building it needs Go: {reason}")]
+    NoCompiler { wanted: String, reason: String },
+
+    #[error("could not import the image: {0}")]
+    Bundle(#[from] bundle::BundleError),
+
     #[error("no Debian mirror found in this host's apt sources")]
     NoMirror,
 
     #[error("{url:?} is not a valid URL of a Debian mirror: expected http://… or https://…")]
     BadMirror { url: String },
 
-    #[error("not enough disk space to build the image in {path}: {free} MiB free, {needed} MiB needed", path = path.display())]
+    #[error("not enough disk space for the image in {path}: {free} MiB free, {needed} MiB needed", path = path.display())]
     InsufficientSpace { path: PathBuf, free: u64, needed: u64 },
 
     /// `how`: how the command failed. `last`: the last lines of its output.
@@ -240,7 +255,13 @@ impl ImageError {
     /// What the user can do about it.
     pub fn hint(&self) -> Option<String> {
         match self {
-            Self::MissingTools { missing, family } => Some(preflight::install_hint(missing, *family)),
+            Self::MissingTools { missing, family } => {
+                Some(format!("{}; or import an image: ktcw-vm image import FILE", preflight::install_hint(missing, *family)))
+            }
+            Self::NoCompiler { .. } => {
+                Some("import an image that contains it: ktcw-vm image import FILE; or install Go".to_owned())
+            }
+            Self::Bundle(error) => Some(error.hint().to_owned()),
             Self::Namespaces { root: true, .. } => {
                 Some("run it where root can mount file systems (not in an unprivileged container)".to_owned())
             }
@@ -252,7 +273,7 @@ impl ImageError {
             Self::UnknownVersion { .. } => Some("ktcw-vm versions".to_owned()),
             Self::Unavailable { product, version, .. } => Some(format!(
                 "`ktcw-vm versions` lists the tested versions. If this one exists, check the network and `go env GOPROXY`, then run: \
-                 make images VERSIONS=\"--{} {version}\"",
+                 ktcw-vm image build --{} {version}",
                 product.option()
             )),
             Self::NoMirror | Self::BadMirror { .. } => Some(
@@ -263,7 +284,7 @@ impl ImageError {
             Self::InsufficientSpace { .. } => {
                 Some("free up space, run `ktcw-vm image prune`, or set KTCW_CACHE_DIR to a directory on a larger disk".to_owned())
             }
-            Self::Damaged { .. } => Some("rebuild it: ktcw-vm image build --force".to_owned()),
+            Self::Damaged { .. } => Some("rebuild it: ktcw-vm image build --force; or import it again".to_owned()),
             Self::Busy { path, .. } => {
                 Some(format!("wait for it to finish, or find its process: fuser {}", path.join("lock").display()))
             }

@@ -1,9 +1,10 @@
 //! The content of each container image.
 
-use crate::Store;
 use crate::container::{Entry, Recipe};
+use crate::{ImageError, Store};
 use ktcw_model::version::Product;
-use std::path::PathBuf;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
 
 /// Busybox commands in the pause image. The smoke-test pods use them, for example to run an HTTP server and to resolve names.
 const APPLETS: [&str; 17] = [
@@ -12,13 +13,27 @@ const APPLETS: [&str; 17] = [
 ];
 
 /// The other names under which a product's binary can be called.
-pub fn aliases(product: Product) -> &'static [&'static str] {
+fn aliases(product: Product) -> &'static [&'static str] {
     match product {
         Product::Kubernetes => {
             &["kube-apiserver", "kube-controller-manager", "kube-proxy", "kube-scheduler", "kubectl", "kubelet"]
         }
         Product::Etcd => &["etcdctl", "etcdutl"],
     }
+}
+
+/// Links the other names of those products whose binary is in the directory.
+pub fn link_aliases(directory: &Path) -> Result<(), ImageError> {
+    for product in Product::ALL.into_iter().filter(|product| directory.join(product.program()).exists()) {
+        for path in aliases(product).iter().map(|name| directory.join(name)) {
+            symlink(product.program(), &path).map_err(ImageError::io("linking", &path))?;
+        }
+    }
+    Ok(())
+}
+
+pub fn addon(name: String, binary: PathBuf) -> Recipe {
+    single_program(name, "/program", binary)
 }
 
 /// `base`: a Debian root file system.

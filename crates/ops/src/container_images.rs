@@ -23,9 +23,9 @@ use std::process::{Command as Process, Stdio};
 use std::time::Duration;
 
 /// An archive that was loaded, and the images that are still used from it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoadedArchive {
-    /// File name in the cluster's image directory.
+    /// File name in the cluster's image directory. For an add-on, an absolute path.
     pub file: String,
     pub bytes: u64,
     pub loaded: Timestamp,
@@ -263,7 +263,7 @@ pub(crate) async fn missing_on(
     let output = run_ok(guests, node, Cmd::new("ctr -n k8s.io images list", timeout)).await;
     let text = output.map(|output| output.stdout_text()).unwrap_or_default();
     let has = |name: &str, file: &str| {
-        let label = format!("{ARCHIVE_LABEL}={file}");
+        let label = format!("{ARCHIVE_LABEL}={}", Path::new(file).file_name().unwrap_or_default().display());
         text.lines().any(|line| line.split_whitespace().next() == Some(name) && line.contains(&label))
     };
     let first = archives.iter().position(|archive| archive.images.iter().any(|image| !has(&image.name, &archive.file)));

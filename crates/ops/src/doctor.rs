@@ -214,7 +214,7 @@ fn programs(family: Family, init: Init, installed: impl Fn(&str) -> bool) -> Opt
     if names.contains(&"libvirtd") {
         solution.push_str(match init {
             Init::Systemd => "; then: sudo systemctl enable --now libvirtd",
-            Init::None => "; then: make setup",
+            Init::None => "; then: ktcw-vm libvirt start",
         });
     }
     Some(Finding::missing("programs", message.join(", "), solution))

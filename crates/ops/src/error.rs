@@ -11,6 +11,7 @@ use ktcw_clients::libvirt::client::is_local;
 use ktcw_clients::ssh::GuestError;
 use ktcw_drill::model::catalogue::CatalogueError;
 use ktcw_image::ImageError;
+use ktcw_image::bundle::BundleError;
 use ktcw_image::distro::{self, Init};
 use ktcw_pki::PkiError;
 use ktcw_state::StoreError;
@@ -140,8 +141,8 @@ fn hint_without_systemd(uri: &str, reason: &str, init: Init) -> Option<&'static 
     let reason = reason.to_lowercase();
     let absent = reason.contains("no such file") || reason.contains("connection refused");
     (init == Init::None && absent && is_local(uri)).then_some(
-        "this host has no systemd to start libvirtd: `make setup` starts libvirt in a separate network namespace, and bin/ktcw-vm runs \
-         this program there; `ktcw-vm doctor` checks the setup",
+        "this host has no systemd to start libvirtd: as root, `ktcw-vm libvirt start` starts a private one in a separate network \
+         namespace; `ktcw-vm doctor` checks the setup",
     )
 }
 
@@ -228,13 +229,17 @@ impl From<ImageError> for OpError {
         let kind = match &error {
             ImageError::BadMirror { .. } | ImageError::UnknownVersion { .. } => Kind::Usage,
             ImageError::Busy { .. } => Kind::Busy,
-            ImageError::Unavailable { .. } | ImageError::Tool { .. } | ImageError::Io { .. } => Kind::Failed,
+            ImageError::Unavailable { .. } | ImageError::Tool { .. } | ImageError::Io { .. } | ImageError::Bundle(_) => {
+                Kind::Failed
+            }
             // The rest are unmet host requirements: tools, namespaces, disk space.
             _ => Kind::Host,
         };
         let reason = match &error {
             ImageError::Unavailable { .. } => Some(Reason::Unavailable),
-            ImageError::Damaged { .. } => Some(Reason::Damaged),
+            ImageError::Bundle(BundleError::Download(_) | BundleError::NoDigest(_)) => Some(Reason::Unavailable),
+            ImageError::Bundle(BundleError::OtherProgram(_) | BundleError::OtherArchitecture(_)) => Some(Reason::Incompatible),
+            ImageError::Damaged { .. } | ImageError::Bundle(_) => Some(Reason::Damaged),
             _ => None,
         };
         OpError { reason, hint: error.hint(), ..OpError::new(kind, chain(&error)) }
@@ -246,13 +251,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_systemd_the_hint_is_make_setup_and_not_systemctl() {
+    fn without_systemd_the_hint_is_a_private_libvirt_and_not_systemctl() {
         let missing = "Failed to connect socket to '/var/run/libvirt/libvirt-sock': No such file or directory";
         let dead = "Failed to connect socket to '/var/run/libvirt/libvirt-sock': Connection refused";
         let hint = |uri, reason, init| hint_without_systemd(uri, reason, init);
         for reason in [missing, dead] {
             let text = hint("qemu:///system", reason, Init::None).expect("a hint");
-            assert!(text.contains("make setup") && text.contains("bin/ktcw-vm") && !text.contains("systemctl"));
+            assert!(text.contains("libvirt start") && !text.contains("systemctl"));
             assert_eq!(hint("qemu:///system", reason, Init::Systemd), None);
             assert_eq!(hint("qemu+ssh://root@lab/system", reason, Init::None), None);
         }

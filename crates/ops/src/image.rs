@@ -1,14 +1,51 @@
-//! Finds out which clusters use which node image, and deletes unused images.
+//! Exports the node image, finds out which clusters use which node image, and deletes unused images.
 
 use crate::env::Env;
 use crate::error::OpError;
+use crate::reason::Reason;
 use crate::upgrade::record::Upgrade;
 use ktcw_clients::libvirt::ObservedHost;
-use ktcw_image::{ImageEvent, Pruned};
+use ktcw_image::{BuildOptions, FileRecord, ImageEvent, Pruned, addons, bundle};
 use ktcw_model::spec::ClusterName;
-use ktcw_model::version::Product;
+use ktcw_model::version::{Product, Version};
 use ktcw_state::ClusterDir;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+/// Builds releases and add-ons that are not part of the node image. Returns their directories.
+pub fn build_extras(
+    options: &BuildOptions,
+    releases: &[(Product, Version)],
+    addons: impl IntoIterator<Item = &'static str>,
+    on: &mut dyn FnMut(ImageEvent),
+) -> Result<Vec<PathBuf>, OpError> {
+    let mut directories = Vec::new();
+    for &(product, version) in releases {
+        directories.push(ktcw_image::build_release(options, product, version, on)?);
+    }
+    for addon in addons {
+        directories.push(ktcw_image::build_addon(options, addon, on)?);
+    }
+    Ok(directories)
+}
+
+/// Writes the node image, all add-ons and these releases to a new file. Builds what is missing. Returns the file's size and digest.
+pub fn export(
+    options: &BuildOptions,
+    releases: &[(Product, Version)],
+    file: &Path,
+    on: &mut dyn FnMut(ImageEvent),
+) -> Result<FileRecord, OpError> {
+    // Check the destination before a build of many minutes.
+    if file.symlink_metadata().is_ok() {
+        let error = OpError::usage(format!("{} already exists", file.display()));
+        return Err(error.reason(Reason::AlreadyExists).hint("delete it, or choose another name"));
+    }
+    nix::unistd::access(&file.with_file_name("."), nix::unistd::AccessFlags::W_OK)
+        .map_err(|error| OpError::usage(format!("cannot create {}: {}", file.display(), error.desc())))?;
+    let image = ktcw_image::find(&options.cache)?.map_or_else(|| ktcw_image::build(options, on), Ok)?;
+    let extras = build_extras(options, releases, addons::ON_DEMAND, on)?;
+    Ok(bundle::export(&options.cache, &image, &extras, file, on)?)
+}
 
 /// Deletes images that neither this program nor any cluster uses.
 pub fn prune(env: &Env) -> Result<Pruned, OpError> {
@@ -82,7 +119,9 @@ pub fn line(event: &ImageEvent) -> String {
         ImageEvent::Plan { key, steps } => {
             format!("building image {} in {} steps: {}", ktcw_image::short(key), steps.len(), steps.join(", "))
         }
-        ImageEvent::Started { step, .. } => format!("{step} …"),
+        ImageEvent::Started { index, total, step, remaining } => {
+            format!("[{}/{total}] {step} … (about {} min left)", index + 1, remaining.as_secs().div_ceil(60).max(1))
+        }
         ImageEvent::Detail { step, line } => format!("{step}: {line}"),
         ImageEvent::Finished { step, cached: true, bytes, .. } => format!("{step}: cached ({} MiB)", bytes >> 20),
         ImageEvent::Finished { step, bytes, elapsed, .. } => {

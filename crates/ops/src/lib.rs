@@ -5,6 +5,7 @@
 
 #![cfg_attr(test, expect(clippy::disallowed_methods, reason = "tests start processes, sleep and read the clock"))]
 
+mod addons;
 pub mod apply;
 pub mod backup;
 pub mod certs;
@@ -32,6 +33,7 @@ pub mod plan;
 pub mod power;
 pub mod preconditions;
 pub mod preflight;
+pub mod private_libvirt;
 pub mod proxy;
 pub mod reason;
 pub mod resolve;

@@ -94,7 +94,7 @@ fn no_bridges(facts: &HostFacts) -> Option<Refusal> {
     (!facts.bridges).then(|| Refusal {
         about: Subject::Libvirt,
         message: format!("{} is a user session, which cannot create the bridge that the VMs need", facts.uri),
-        hint: "use --connect qemu:///system; `make setup` gives you access".to_owned(),
+        hint: "use --connect qemu:///system; members of the group libvirt have access".to_owned(),
     })
 }
 

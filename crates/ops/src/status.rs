@@ -160,11 +160,12 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
         let answer = api.addon_ready(vip, addon, u32::from(plan.spec.workers), timeout);
         (addon.name.clone(), asker.ask_if(Power::runs, answer).await.and_then(ready))
     }));
-    let (seen, mut nodes, leases, readiness, addons) = tokio::join!(observed, nodes, leases, readiness, addons);
+    let missing = asker.ask_if(Power::runs, crate::addons::missing(api, plan, timeout));
+    let (seen, mut nodes, leases, readiness, addons, missing) = tokio::join!(observed, nodes, leases, readiness, addons, missing);
     let seen = seen?;
     let power = Power::of(plan, &seen);
     let history = session.dir.history()?;
-    let (mut holders, mut warnings) = (Vec::new(), Vec::new());
+    let (mut holders, mut warnings) = (Vec::new(), missing.unwrap_or_default());
     warnings.extend(seen.outages().map(|outage| format!("{outage}\n  → {}", outage.hint().unwrap_or_default())));
     warnings.extend(network::disconnected(plan).filter(|_| power.runs()));
     if plan.spec.placement.is_some() && is_being_deleted(&history) {

@@ -139,7 +139,7 @@ pub fn merge_kubeconfig(session: &Session) -> Result<PathBuf, OpError> {
         (true, _) => Some(("is a fork: its API can be reached only from its network namespace", from_here)),
         (false, false) => {
             let why = "is in libvirt's network namespace: its API cannot be reached from here";
-            Some((why, format!("run this command in `make shell`, or from here: {from_here}")))
+            Some((why, format!("run this command in the shell of `ktcw-vm libvirt exec`, or from here: {from_here}")))
         }
         (false, true) => None,
     };

@@ -58,6 +58,10 @@ pub async fn verify(env: &Env) -> Result<Report, OpError> {
         let conflict = network::route_of(uri, session.plan.clone()).await;
         checks.splice(0..0, conflict.map(route_conflict_check));
         checks.splice(0..0, network::disconnected(&session.plan).map(|summary| host_check("host.connected", summary, None)));
+    } else {
+        for warning in crate::addons::missing(&session.api()?, &session.plan, session.plan.timers.probe_deadline()).await {
+            env.status(&format!("warning: {warning}"));
+        }
     }
     Ok(Report { cluster: cluster.to_string(), checks, elapsed: begin.elapsed() })
 }

@@ -1,5 +1,5 @@
 //! Failpoints: places where a test can abort the process, before and after every journal record, file write and effect of a fake.
-//! Tests can also simulate a full disk or an exceeded quota. In a release build all of this does nothing.
+//! Tests can also simulate a full disk or an exceeded quota. All of this does nothing unless a test asks for it.
 //!
 //! Environment variables:
 //! - `KTCW_FAIL_AT`: where to abort. `17` is the 17th journal failpoint, `file:17` the 17th file failpoint, `effect:17` the 17th

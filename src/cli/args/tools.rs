@@ -159,12 +159,31 @@ pub enum ImageCommand {
     Build {
         #[command(flatten)]
         versions: VersionArgs,
+        /// Also build these add-ons; otherwise `up` builds them when it needs them
+        #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = ktcw_image::addons::ON_DEMAND)]
+        addons: Vec<String>,
         /// Build it even if it exists
         #[arg(long)]
         force: bool,
         /// Debian mirror [default: the one this computer uses]
         #[arg(long, value_name = "URL")]
         mirror: Option<String>,
+    },
+    /// Write the VM image and all add-ons to a file, for other computers
+    #[command(after_help = "Builds what is missing. --kubernetes and --etcd-version add a version to the default one.")]
+    Export {
+        /// New file, e.g. ktcw-vm-image.tar.gz
+        file: PathBuf,
+        #[command(flatten)]
+        versions: VersionArgs,
+    },
+    /// Install an exported VM image instead of building one
+    Import {
+        /// File, or HTTP or HTTPS address
+        source: String,
+        /// Expected digest [default for an address: from SHA256SUMS next to the file]
+        #[arg(long, value_name = "DIGEST", value_parser = sha256)]
+        sha256: Option<String>,
     },
     /// List VM images
     #[command(alias = "ls")]
@@ -189,6 +208,30 @@ pub enum ImageCommand {
     Unload {
         /// Name of the image
         image: String,
+    },
+}
+
+fn sha256(text: &str) -> Result<String, &'static str> {
+    ktcw_image::bundle::is_digest(text).then(|| text.to_lowercase()).ok_or("expected 64 hexadecimal digits")
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct LibvirtArgs {
+    #[command(subcommand)]
+    pub command: LibvirtCommand,
+}
+
+#[derive(Debug, Clone, Subcommand)]
+pub enum LibvirtCommand {
+    /// Start the private libvirt; without systemd, `up` does that for you
+    Start,
+    /// Stop and delete the private libvirt, unless it has VMs
+    Stop,
+    /// Run a program where the addresses of the VMs are reachable
+    Exec {
+        /// Program and its arguments [default: your shell]
+        #[arg(trailing_var_arg = true)]
+        command: Vec<std::ffi::OsString>,
     },
 }
 

@@ -1,5 +1,5 @@
-//! The add-ons: workloads that `up` installs through the API. One entry of `ADDONS` describes each of them. Their programs are built with the
-//! image (`crates/image/src/addons.rs`).
+//! The add-ons: workloads that `up` installs through the API. One entry of `ADDONS` describes each of them. Their programs are listed in
+//! `crates/image/src/addons.rs`.
 
 use super::{AddressPlan, Versions};
 use crate::spec::ClusterSpec;
@@ -136,7 +136,7 @@ pub(super) fn addons(spec: &ClusterSpec, addresses: &AddressPlan, versions: &Ver
     ADDONS.iter().filter(wanted).map(plan).collect()
 }
 
-/// Replaces the variables of a manifest. `{{ image NAME }}` is the container image of an add-on's program.
+/// Replaces the variables of a manifest. `{{ image NAME }}` is a container image that the node image contains.
 fn fill(manifest: &str, spec: &ClusterSpec, addresses: &AddressPlan, versions: &Versions) -> String {
     let (first, last) = addresses.load_balancer();
     let failure_domain = if spec.placement.is_some() { "topology.kubernetes.io/zone" } else { "kubernetes.io/hostname" };

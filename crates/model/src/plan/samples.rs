@@ -18,15 +18,7 @@ pub fn image() -> ImageRef {
             etcd: "v3.6.16".into(),
             containerd: "v2.4.2".into(),
             coredns: "v1.14.7".into(),
-            addons: [
-                "local-path-provisioner",
-                "metrics-server",
-                "kube-network-policies",
-                "metallb-controller",
-                "metallb-speaker",
-            ]
-            .map(|program| (program.to_owned(), "v1".to_owned()))
-            .into(),
+            addons: ["local-path-provisioner"].map(|program| (program.to_owned(), "v1".to_owned())).into(),
             pause: "1.0".into(),
             debian: "13.8".into(),
         },

@@ -2,10 +2,10 @@
 # Runs a private libvirt for tests and for hosts without systemd: daemons, networks and VMs are in one network namespace, and all files
 # are in one directory. It does not touch the host's own libvirt, and the VMs cannot reach other networks.
 #
-#   libvirt-private.sh NAMESPACE STATE_DIR start           idempotent; returns when libvirt answers
-#   libvirt-private.sh NAMESPACE STATE_DIR exec CMD…       runs CMD in that network, with that libvirt as qemu:///system
-#   libvirt-private.sh NAMESPACE STATE_DIR stop            idempotent; powers off the VMs and stops the daemons
-#   libvirt-private.sh NAMESPACE STATE_DIR status          exit code 0 if libvirt answers
+#   daemons.sh NAMESPACE STATE_DIR start           idempotent; returns when libvirt answers
+#   daemons.sh NAMESPACE STATE_DIR exec CMD…       runs CMD in that network, with that libvirt as qemu:///system
+#   daemons.sh NAMESPACE STATE_DIR stop            idempotent; powers off the VMs and stops the daemons
+#   daemons.sh NAMESPACE STATE_DIR status          exit code 0 if libvirt answers
 #
 # libvirt (but not the VMs) can also be reached from outside, as qemu+unix:///system?socket=STATE_DIR/run/libvirt-sock.
 #
@@ -13,8 +13,8 @@
 # of STATE_DIR mounted over them. virtlogd keeps that namespace alive; a crash leaves no mounts behind.
 set -euo pipefail
 
-usage() { sed -n '5,8s/^# *//p' "$0" >&2; exit 2; }
-fail() { echo "libvirt-private: $*" >&2; exit 1; }
+usage() { echo "usage: $0 NAMESPACE STATE_DIR start | exec CMD… | stop | status" >&2; exit 2; }
+fail() { echo "private libvirt: $*" >&2; exit 1; }
 
 [ $# -ge 3 ] || usage
 namespace=$1 state=$2 verb=$3
@@ -100,9 +100,11 @@ start() {
                 mkdir -p "${pair#*:}"
                 mount --bind "$state/${pair%%:*}" "${pair#*:}"
             done
-            touch "$2"
+            # Builds and downloads return to the outer network (crates/image/src/command.rs).
+            touch "$2" /run/libvirt/outer-network
+            mount --bind "/proc/$3/ns/net" /run/libvirt/outer-network
             exec virtlogd --daemon --pid-file "$state/pids/virtlogd.pid"
-        ' bash "$state" "$marker" 9>&-
+        ' bash "$state" "$marker" $$ 9>&-
         for _ in $(seq 50); do alive "$pids/virtlogd.pid" virtlogd >/dev/null && break; sleep 0.1; done
         alive "$pids/virtlogd.pid" virtlogd >/dev/null || fail "virtlogd did not start; see $state/log"
     fi

@@ -1,0 +1,19 @@
+# Set the repository variable DEBIAN_MIRROR to the address of a Debian mirror: Ubuntu has none configured.
+name: CI
+on:
+  push:
+    branches: [main]
+  pull_request:
+permissions:
+  contents: read
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    env:
+      MIRROR: ${{ vars.DEBIAN_MIRROR }}
+    steps:
+      - uses: actions/checkout@v5
+      - uses: ./.github/actions/prepare
+      - name: Build the VM image and run the tests
+        run: sudo --preserve-env env "PATH=$PATH" "CARGO_TARGET_DIR=$HOME/.cache/ktcw-vm/ci-target" sh -c 'make setup images && .ci/run'

@@ -1,0 +1,23 @@
+# Creates a draft release for a version tag. Needs the repository variable DEBIAN_MIRROR, like ci.yml.
+name: Release
+on:
+  push:
+    tags: ["v*"]
+permissions:
+  contents: write
+jobs:
+  release:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    env:
+      MIRROR: ${{ vars.DEBIAN_MIRROR }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/prepare
+      - run: make dist
+      - run: setup/installed.sh
+      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file CHANGELOG.md dist/*
+        env:
+          GH_TOKEN: ${{ github.token }}

@@ -1,0 +1,112 @@
+//! Moves an image between computers, with the add-ons and releases that belong to it.
+//!
+//! A bundle is a tar archive, compressed with gzip. It holds only regular files: first `manifest.json`, then the files that the
+//! manifest lists, with the paths that they have in the cache.
+
+mod download;
+mod export;
+mod import;
+#[cfg(test)]
+mod tests;
+
+pub use export::export;
+pub use import::import;
+
+use crate::{FileRecord, Inputs, Suite};
+use ktcw_model::sanitize::one_line;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+const MANIFEST: &str = "manifest.json";
+const PROGRAM_VERSION: &str = env!("CARGO_PKG_VERSION");
+const ARCHITECTURE: &str = "x86_64";
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Manifest {
+    program_version: String,
+    architecture: String,
+    /// See [`crate::Image::sources_key`]. It decides whether a program can use the image; its version only serves the error message.
+    sources_key: String,
+    /// By path in the cache: `images/KEY/…` or `stages/NAME-KEY/…`.
+    files: BTreeMap<String, FileRecord>,
+}
+
+/// Why a bundle was not imported.
+#[derive(Debug, thiserror::Error)]
+pub enum BundleError {
+    #[error("it is not a file of `ktcw-vm image export`")]
+    NotABundle,
+    #[error("it is truncated or damaged: {}", one_line(.0))]
+    Damaged(String),
+    #[error("it contains an unexpected entry: {0:?}")]
+    UnexpectedEntry(String),
+    #[error("it was built for ktcw-vm {}, from other sources than this ktcw-vm {PROGRAM_VERSION}", one_line(.0))]
+    OtherProgram(String),
+    #[error("it was built for {}, not for {ARCHITECTURE}", one_line(.0))]
+    OtherArchitecture(String),
+    #[error("its SHA-256 digest is {actual}, expected {expected}")]
+    WrongDigest { expected: String, actual: String },
+    #[error("no digest was found in SHA256SUMS next to it: {}", one_line(.0))]
+    NoDigest(String),
+    #[error("the download failed: {}", one_line(.0))]
+    Download(String),
+}
+
+impl BundleError {
+    pub(crate) fn hint(&self) -> &'static str {
+        match self {
+            Self::NotABundle => "to load a container image: ktcw-vm image load FILE",
+            Self::Damaged(_) | Self::UnexpectedEntry(_) => "copy the file again, or create a new one: ktcw-vm image export FILE",
+            Self::WrongDigest { .. } => "check that the digest belongs to this file, then copy or download it again",
+            Self::OtherProgram(_) | Self::OtherArchitecture(_) => "use the image that was released together with this program",
+            Self::NoDigest(_) => "check the address, or pass the digest that `image export` printed: --sha256 DIGEST",
+            Self::Download(_) => "run the command again; it resumes the download",
+        }
+    }
+}
+
+impl Manifest {
+    fn new(files: BTreeMap<String, FileRecord>) -> Self {
+        Self { program_version: PROGRAM_VERSION.into(), architecture: ARCHITECTURE.into(), sources_key: sources_key(), files }
+    }
+
+    /// Checks that the bundle suits this program, and that all its files belong into the cache.
+    fn check(&self) -> Result<(), BundleError> {
+        if self.architecture != ARCHITECTURE {
+            return Err(BundleError::OtherArchitecture(self.architecture.clone()));
+        }
+        if self.sources_key != sources_key() {
+            return Err(BundleError::OtherProgram(self.program_version.clone()));
+        }
+        let unexpected = self.files.keys().find(|path| !is_cache_path(path));
+        unexpected.map_or(Ok(()), |path| Err(BundleError::UnexpectedEntry(path.clone())))
+    }
+
+    fn bytes(&self) -> u64 {
+        self.files.values().fold(0, |sum, file| sum.saturating_add(file.bytes))
+    }
+}
+
+fn sources_key() -> String {
+    Inputs::embedded("", Suite::default()).keys().sources
+}
+
+/// Whether a path names a file of an image, an add-on or a release.
+fn is_cache_path(path: &str) -> bool {
+    let is_plain = |name: &&str| {
+        name.starts_with(|c: char| c.is_ascii_alphanumeric())
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+    };
+    let names: Vec<&str> = path.split('/').collect();
+    let is_known = match names[..] {
+        ["images", key, _] | ["images", key, "bin", _] => is_digest(key),
+        ["stages", stage, _] => stage.starts_with("addon-") || stage.starts_with("release-"),
+        _ => false,
+    };
+    is_known && names.iter().all(is_plain)
+}
+
+/// Whether this is a SHA-256 digest in hex.
+pub fn is_digest(text: &str) -> bool {
+    text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}

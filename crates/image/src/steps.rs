@@ -1,0 +1,55 @@
+//! The steps of a build as the user sees them, and the estimate of the remaining time. No I/O.
+
+use crate::inputs::Inputs;
+use std::time::Duration;
+
+pub struct Step {
+    pub title: String,
+    /// Typical duration on two cores, with an empty compiler cache. 0 if the result is in our cache.
+    pub seconds: u32,
+}
+
+impl Step {
+    pub fn new(title: impl Into<String>, seconds: u32) -> Self {
+        Self { title: title.into(), seconds }
+    }
+}
+
+/// The steps of the node image, in order. `is_cached` gets the name and key of a stage.
+pub fn of_image(inputs: &Inputs, is_cached: impl Fn(&str, &str) -> bool) -> Vec<Step> {
+    let (keys, versions, suite) = (inputs.keys(), inputs.versions(), inputs.suite.name());
+    let stage = |(name, key): (&str, String)| {
+        let (title, seconds) = match name {
+            "hyperkube" => (format!("Kubernetes {}", versions.kubernetes), 480),
+            "coredns" => (format!("CoreDNS {}", versions.coredns), 25),
+            "runtime" => (format!("containerd {}", versions.containerd), 60),
+            "etcd" => (format!("etcd {}", versions.etcd), 25),
+            "container-os" => (format!("container base (Debian {suite})"), 20),
+            "guest-os" => (format!("guest OS (Debian {suite})"), 70),
+            small => (small.to_owned(), 5),
+        };
+        Step::new(title, if is_cached(name, &key) { 0 } else { seconds })
+    };
+    let stages = keys.modules.into_iter().chain([("container-os", keys.container_os), ("guest-os", keys.guest_os)]);
+    stages.map(stage).chain([Step::new("container images", 5), Step::new("disk", 40)]).collect()
+}
+
+/// The expected time for the steps from index `next` on, at the speed of those before it, which took `elapsed`.
+pub fn remaining(steps: &[Step], next: usize, elapsed: Duration) -> Duration {
+    let done: u32 = steps.iter().take(next).map(|step| step.seconds).sum();
+    let left: u32 = steps.iter().skip(next).map(|step| step.seconds).sum();
+    // Short steps say little about the host's speed.
+    if done < 60 { Duration::from_secs(left.into()) } else { elapsed * left / done }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_estimate_follows_the_speed_of_the_finished_steps() {
+        let steps = [0, 100, 50].map(|seconds| Step::new("", seconds));
+        let estimate = |next, elapsed| remaining(&steps, next, Duration::from_secs(elapsed)).as_secs();
+        assert_eq!([estimate(0, 0), estimate(1, 3), estimate(2, 200), estimate(3, 300)], [150, 150, 100, 0]);
+    }
+}

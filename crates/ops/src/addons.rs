@@ -1,0 +1,138 @@
+//! Builds the add-ons that are not in the node image, and finds objects that need an add-on which the cluster does not have.
+
+use crate::container_images::LoadedArchive;
+use crate::error::OpError;
+use futures::future::join_all;
+use ktcw_clients::kube::Api;
+use ktcw_image::addons::{self, ON_DEMAND, Program};
+use ktcw_image::archive::ArchivedImage;
+use ktcw_image::{BuildOptions, ImageEvent, cache_dir};
+use ktcw_model::plan::Plan;
+use ktcw_model::sanitize::one_line;
+use serde_json::Value;
+use std::time::Duration;
+
+/// The programs that workers must load. Older node images contain them, and an older plan may name other versions.
+fn programs_to_load(plan: &Plan) -> impl Iterator<Item = &'static Program> {
+    let is_planned = |program: &&Program| plan.addons.iter().any(|addon| addon.manifest.contains(&program.image_name()));
+    let is_missing = |program: &&Program| plan.resolved.image.versions.addons.get(program.binary) != Some(&program.version());
+    ON_DEMAND.into_iter().flat_map(addons::programs).filter(is_planned).filter(is_missing)
+}
+
+/// Builds what is missing of the plan's add-ons, which can take minutes.
+pub fn ensure_built(plan: &Plan, on_progress: &dyn Fn(&str)) -> Result<(), OpError> {
+    let mut on_event = |event: ImageEvent| on_progress(&crate::image::line(&event));
+    for program in programs_to_load(plan) {
+        let built = ktcw_image::build_addon(&BuildOptions::new(cache_dir()), program.module, &mut on_event);
+        built.map_err(|error| OpError::from(error).left("No changes were made."))?;
+    }
+    Ok(())
+}
+
+/// The container images of the plan's add-ons, which workers load like those of the user. They stay in the cache.
+pub fn archives(plan: &Plan) -> Vec<LoadedArchive> {
+    let cache = std::path::absolute(cache_dir()).unwrap_or_else(|_| cache_dir());
+    let archive = |program: &Program| LoadedArchive {
+        file: program.archive(&addons::directory(&cache, program.module)).to_string_lossy().into_owned(),
+        images: vec![ArchivedImage { reference: program.image_name(), name: program.image_name() }],
+        ..LoadedArchive::default()
+    };
+    programs_to_load(plan).map(archive).collect()
+}
+
+/// A kind of object that does not work without an add-on.
+struct Need {
+    addon: &'static str,
+    kind: &'static str,
+    list: &'static str,
+    /// False if the object shows that the user's own software serves it.
+    is_unmet: fn(&Value) -> bool,
+}
+
+const NEEDS: [Need; 3] = [
+    Need {
+        addon: "load-balancer",
+        kind: "Service",
+        list: "/api/v1/services?fieldSelector=spec.type%3DLoadBalancer",
+        is_unmet: |service| {
+            service["status"]["loadBalancer"]["ingress"].is_null() && service["spec"]["loadBalancerClass"].is_null()
+        },
+    },
+    Need {
+        addon: "network-policies",
+        kind: "NetworkPolicy",
+        list: "/apis/networking.k8s.io/v1/networkpolicies?limit=1",
+        is_unmet: |_| true,
+    },
+    Need {
+        addon: "metrics",
+        kind: "HorizontalPodAutoscaler",
+        list: "/apis/autoscaling/v2/horizontalpodautoscalers",
+        is_unmet: |autoscaler| {
+            elements(&autoscaler["spec"]["metrics"])
+                .any(|metric| metric["type"] == "Resource" || metric["type"] == "ContainerResource")
+                && !elements(&autoscaler["status"]["conditions"]).any(|condition| condition["reason"] == "ValidMetricFound")
+        },
+    },
+];
+
+fn elements(array: &Value) -> impl Iterator<Item = &Value> {
+    array.as_array().into_iter().flatten()
+}
+
+impl Need {
+    fn warning(&self, list: &Value, cluster: &str) -> Option<String> {
+        let Need { addon, kind, is_unmet, .. } = self;
+        let object = elements(&list["items"]).find(|object| is_unmet(object))?;
+        let [namespace, name] =
+            ["namespace", "name"].map(|field| one_line(object["metadata"][field].as_str().unwrap_or_default()));
+        Some(format!(
+            "{kind} {namespace}/{name} needs the add-on {addon}; to install it: ktcw-vm up -c {cluster} --addons {addon}"
+        ))
+    }
+}
+
+/// A warning for each missing add-on that an object needs. None if the API does not answer, which the callers report anyway.
+pub async fn missing(api: &Api, plan: &Plan, timeout: Duration) -> Vec<String> {
+    let absent = NEEDS.iter().filter(|need| !plan.spec.settings.addons.iter().any(|addon| addon == need.addon));
+    let warnings = absent.map(|need| async move {
+        need.warning(&api.get_json(plan.network.vip, need.list, timeout).await.ok()?, plan.cluster.as_str())
+    });
+    join_all(warnings).await.into_iter().flatten().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ktcw_model::plan::{Accel, plan, samples};
+    use serde_json::json;
+
+    /// Fails if a manifest and its go.mod name different versions.
+    #[test]
+    fn workers_load_the_chosen_programs_that_their_node_image_lacks() {
+        let default = samples::plan("lab", 1, 1, Accel::Tcg);
+        assert_eq!(archives(&default), []);
+        let mut all = plan(&samples::with_all_addons(default.spec), &default.resolved);
+        assert_eq!(archives(&all).len(), ON_DEMAND.into_iter().flat_map(addons::programs).count());
+        all.resolved.image.versions.addons =
+            addons::PROGRAMS.map(|program| (program.binary.to_owned(), program.version())).into();
+        assert_eq!(archives(&all), []);
+    }
+
+    #[test]
+    fn an_object_that_other_software_serves_causes_no_warning() {
+        let [service, policy, autoscaler] = &NEEDS;
+        let cpu = json!({ "metrics": [{ "type": "Resource" }] });
+        for (need, items, warns) in [
+            (service, json!([{ "status": { "loadBalancer": {} } }]), true),
+            (service, json!([{ "status": { "loadBalancer": { "ingress": [{}] } } }]), false),
+            (policy, json!([{}]), true),
+            (policy, json!([]), false),
+            (autoscaler, json!([{ "spec": cpu }]), true),
+            (autoscaler, json!([{ "spec": cpu, "status": { "conditions": [{ "reason": "ValidMetricFound" }] } }]), false),
+            (autoscaler, json!([{ "spec": { "metrics": [{ "type": "External" }] } }]), false),
+        ] {
+            assert_eq!(need.warning(&json!({ "items": items }), "lab").is_some(), warns, "{items}");
+        }
+    }
+}

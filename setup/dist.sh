@@ -1,0 +1,32 @@
+#!/usr/bin/env bash
+# Usage: setup/dist.sh [OPTIONS of `ktcw-vm image export`]
+# Replaces dist/ with the files of a release. Needs the results of `make images`.
+set -euo pipefail
+# shellcheck source=setup/env.sh
+. "$(dirname "${BASH_SOURCE[0]}")/env.sh"
+cd "$root"
+umask 022
+
+program=$target/debug/ktcw-vm
+name=ktcw-vm-$("$program" --version | cut -d ' ' -f 2)
+share=dist/staging/share
+rm -rf dist
+trap 'rm -rf dist/staging' EXIT
+
+install -D --strip "$program" dist/staging/bin/ktcw-vm
+for pair in bash:bash-completion/completions/ktcw-vm zsh:zsh/vendor-completions/_ktcw-vm fish:fish/vendor_completions.d/ktcw-vm.fish; do
+  "$program" completions "${pair%:*}" | install -D -m 644 /dev/stdin "$share/${pair#*:}"
+done
+mkdir -p "$share/man/man1" "$share/doc/ktcw-vm"
+cargo build --locked --workspace --example manual
+"$target/debug/examples/manual" "$share/man/man1"
+gzip -9 --no-name "$share"/man/man1/*
+cp -r README.md ARCHITECTURE.md CHANGELOG.md LICENSE docs "$share/doc/ktcw-vm"
+
+tar --create --gzip --file "dist/$name-x86_64.tar.gz" --owner=0 --group=0 --sort=name --transform "s|^staging|$name|" -C dist staging
+"$(setup/tool.sh cargo-deb)" --no-build --no-strip --compress-system --output dist/
+"$program" image export "dist/$name-image-x86_64.tar.gz" "$@"
+"$program" image list --sbom >"dist/$name-image-sbom.json"
+cargo tree --locked --edges normal --prefix none --format '{p} {l}' | sed -E 's/ \((\*|\/[^)]*|proc-macro)\)//g' | sort -u >"dist/$name-crates.txt"
+
+(cd dist && sha256sum ktcw-vm* >SHA256SUMS && du -h ktcw-vm* SHA256SUMS)
