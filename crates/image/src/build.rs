@@ -5,6 +5,7 @@
 use ktcw_model::host_time;
 use std::collections::BTreeMap;
 use std::fs;
+use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -56,7 +57,7 @@ pub fn build(opts: &BuildOptions, on: &mut dyn FnMut(ImageEvent)) -> Result<Imag
     let started = host_time::now();
     on(ImageEvent::Plan { key: keys.image.clone(), steps: steps.iter().map(|step| step.title.clone()).collect() });
     let mut run = Run::new(&cache, &inputs, steps, opts, on);
-    let stages = run.stages()?;
+    let stages = run.stages(opts)?;
     let dir = run.image(&stages)?;
     let image = cache::load(&dir)?.ok_or_else(|| ImageError::Damaged {
         key: keys.image.clone(),
@@ -192,23 +193,33 @@ impl<'a> Run<'a> {
         Ok(commands)
     }
 
-    fn stages(&mut self) -> Result<Stages, ImageError> {
-        let work = self.cache.scratch("downloads")?;
+    /// Compiles the Go modules. Meanwhile, other threads download the next modules and install Debian.
+    fn stages(&mut self, opts: &BuildOptions) -> Result<Stages, ImageError> {
+        let (cache, inputs) = (self.cache, self.inputs);
+        let work = cache.scratch("downloads")?;
         let downloads = self.downloads(&work)?;
-        // If a download fails, its stage tries again and reports the error.
-        let downloading = std::thread::spawn(|| downloads.into_iter().all(|command| command.output().is_ok()));
-        let mut modules = BTreeMap::new();
-        for (module, (_, key)) in self.inputs.go_modules().into_iter().zip(self.keys.modules.clone()) {
-            let dir = self.stage(module.name, &key, |run, step, fresh| run.compile(&module, PINNED, step, fresh))?;
-            modules.insert(module.name, dir);
-        }
-        let _ = downloading.join();
-        cache::remove(&work)?;
-        let container_os = self.container_os()?;
-        let guest_os = self.stage("guest-os", &self.keys.guest_os.clone(), |run, step, fresh| {
-            run.debian("minbase", "base/packages", step, fresh)
+        let has_debian = !self.force && cache.stage("guest-os", &self.keys.guest_os).is_some();
+        let stages = std::thread::scope(|scope| {
+            // If a download fails, its stage tries again and reports the error.
+            scope.spawn(|| downloads.into_iter().all(|command| command.output().is_ok()));
+            let debian = scope.spawn(|| Run::new(cache, inputs, vec![Step::new("guest OS", 0)], opts, &mut |_| {}).guest_os());
+            let mut modules = BTreeMap::new();
+            for (module, (_, key)) in inputs.go_modules().into_iter().zip(self.keys.modules.clone()) {
+                let dir = self.stage(module.name, &key, |run, step, fresh| run.compile(&module, PINNED, step, fresh))?;
+                modules.insert(module.name, dir);
+            }
+            let container_os = self.container_os()?;
+            let guest_os = self.step(|_, _| Ok((debian.join().unwrap_or_else(|panic| resume_unwind(panic))?, has_debian)))?;
+            Ok::<_, ImageError>(Stages { modules, container_os, guest_os })
         })?;
-        Ok(Stages { modules, container_os, guest_os })
+        cache::remove(&work)?;
+        Ok(stages)
+    }
+
+    fn guest_os(&mut self) -> Result<PathBuf, ImageError> {
+        self.stage("guest-os", &self.keys.guest_os.clone(), |run, step, fresh| {
+            run.debian("minbase", "base/packages", step, fresh)
+        })
     }
 
     fn container_os(&mut self) -> Result<PathBuf, ImageError> {

@@ -25,7 +25,7 @@ pub fn of_image(inputs: &Inputs, is_cached: impl Fn(&str, &str) -> bool) -> Vec<
             "runtime" => (format!("containerd {}", versions.containerd), 60),
             "etcd" => (format!("etcd {}", versions.etcd), 25),
             "container-os" => (format!("container base (Debian {suite})"), 20),
-            "guest-os" => (format!("guest OS (Debian {suite})"), 70),
+            "guest-os" => (format!("guest OS (Debian {suite})"), 5),
             small => (small.to_owned(), 5),
         };
         Step::new(title, if is_cached(name, &key) { 0 } else { seconds })
