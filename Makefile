@@ -18,11 +18,13 @@ ktcw := bin/ktcw-vm
 scripts := $(wildcard setup/*.sh images/*/*.sh tests/shop/*.sh crates/*/src/*/*.sh) .ci/run bin/ktcw-vm
 # Tests set KTCW_PROGRAM to a program that is already built.
 program := $(or $(KTCW_PROGRAM),$(or $(CARGO_TARGET_DIR),target)/debug/ktcw-vm)
+progress = $(if $(filter up,$(MAKECMDGOALS)),@setup/progress.sh $@ $(program))
 
 ##@ Cluster
 
 .PHONY: up
 up: setup build preflight images ## install dependencies, build, and create a cluster
+	$(progress)
 	@$(ktcw) up $(SIZE) $(VERSIONS) $(ARGS)
 	@echo; echo "Run 'make shell' before these commands, or type $(ktcw) instead of ktcw-vm."
 
@@ -54,16 +56,19 @@ down: ## delete the cluster
 ##@ Build
 
 .PHONY: setup
-setup: ## install dependencies and start libvirt
+setup: ## install dependencies and get access to libvirt
+	$(progress)
 	@setup/install.sh build run
 	@setup/libvirt.sh ensure
 
 .PHONY: build
 build: ## build the program (bin/ktcw-vm)
+	$(progress)
 	$(if $(KTCW_PROGRAM),@:,cargo build --locked --bin ktcw-vm)
 
 .PHONY: images
 images: build ## build the VM image
+	$(progress)
 	@setup/images.sh $(program) $(VERSIONS) $(if $(MIRROR),--mirror "$(MIRROR)")
 
 .PHONY: dist
@@ -76,7 +81,7 @@ dist: setup images ## create the files of a release in dist/
 .PHONY: test
 test: ## run the quick tests, which need no VM image
 	@setup/install.sh build run test $(if $(CI),ci)
-	cargo test --locked --workspace -- --show-output --test-threads=$$(($$(nproc) * 2)) # many tests only wait
+	cargo test --locked --workspace --no-fail-fast -- --show-output --test-threads=$$(($$(nproc) * 2)) # many tests only wait
 	@setup/go.sh test
 
 .PHONY: e2e

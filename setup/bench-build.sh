@@ -38,3 +38,4 @@ measure() (
 } | tee "$results"
 ratio=$(awk 'NR > 1 { cpu[$1 == "HEAD"] += $4 } END { printf "%.0f", 100 * cpu[1] / cpu[0] }' "$results")
 echo "HEAD needs $ratio % of the CPU time of $baseline; the target is at most 67 %" | tee -a "$results"
+[ "$ratio" -le 67 ]

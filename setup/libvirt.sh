@@ -95,8 +95,7 @@ run_there() {
   [ $# -gt 0 ] || die 2 "usage: setup/libvirt.sh exec CMD…"
   local groups
   if [ "$EUID" -ne 0 ] && uses_private && command -v sudo >/dev/null; then
-    as_root "$@"
-    return
+    exec "$root/setup/for-user.sh" "$@"
   fi
   groups=$(inactive_groups)
   if [ -n "$groups" ]; then as_member "$groups" "$@"; fi

@@ -61,32 +61,42 @@ impl Sshd {
             // Debian's unit file normally creates this directory.
             std::fs::create_dir_all("/run/sshd").expect("privilege separation directory");
         }
-        // Bind a port and release it. If another process takes it in between, the wait below reports that.
-        let addr = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("loopback").local_addr().expect("bound");
         let at = dir.path().display();
         // SHLVL keeps bash from reading the tester's own .bashrc, which may be slow.
         let config = format!(
-            "Port {}\nListenAddress 127.0.0.1\nHostKey {at}/host\nAuthorizedKeysFile {at}/authorized\nPidFile none\n\
+            "ListenAddress 127.0.0.1\nHostKey {at}/host\nAuthorizedKeysFile {at}/authorized\nPidFile none\n\
              PermitRootLogin prohibit-password\nStrictModes no\nUsePAM no\nPasswordAuthentication no\n\
-             SetEnv SHLVL=9\n{extra_config}",
-            addr.port()
+             SetEnv SHLVL=9\n{extra_config}"
         );
         write_private(&dir.path().join("config"), &config);
-        let child = Command::new("/usr/sbin/sshd")
-            .args(["-D", "-e", "-f"])
-            .arg(dir.path().join("config"))
+        let (child, addr) = (0..5).find_map(|_| Self::listen(dir.path())).expect("sshd starts");
+        Some(Self { child, dir, addr, host_key, client_key })
+    }
+
+    /// Starts sshd on a port that was free a moment ago. `None`: it ended, probably because the port was in use.
+    ///
+    /// A successful connection would prove nothing: a process that another test is starting can still hold our closed listener.
+    fn listen(dir: &Path) -> Option<(Child, SocketAddr)> {
+        let addr = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("loopback").local_addr().expect("bound");
+        let mut child = Command::new("/usr/sbin/sshd")
+            .args(["-D", "-e", "-p", &addr.port().to_string(), "-f"])
+            .arg(dir.join("config"))
             .stdout(Stdio::null())
-            .stderr(std::fs::File::create(dir.path().join("log")).expect("log"))
+            .stderr(std::fs::File::create(dir.join("log")).expect("log"))
             .spawn()
             .expect("sshd starts");
-        let sshd = Self { child, dir, addr, host_key, client_key };
-        let end = Instant::now() + Duration::from_secs(10);
-        while std::net::TcpStream::connect(addr).is_err() {
-            let log = std::fs::read_to_string(sshd.dir.path().join("log")).unwrap_or_default();
-            assert!(Instant::now() < end, "sshd does not accept connections: {log}");
+        let log = || std::fs::read_to_string(dir.join("log")).unwrap_or_default();
+        let end = Instant::now() + Duration::from_secs(60);
+        while Instant::now() < end && child.try_wait().expect("a status").is_none() {
+            if log().contains("Server listening on") {
+                return Some((child, addr));
+            }
             std::thread::sleep(Duration::from_millis(20));
         }
-        Some(sshd)
+        let _ = child.kill();
+        let _ = child.wait();
+        eprintln!("sshd did not start: {}", log());
+        None
     }
 
     fn guests(&self, timing: Timing) -> SshGuests {

@@ -41,7 +41,7 @@ impl Place {
             make_accessible(&place.at(name));
         }
         place.chown_to_user("a home");
-        for script in ["setup/env.sh", "setup/libvirt.sh", "setup/images.sh", "bin/ktcw-vm"] {
+        for script in ["setup/env.sh", "setup/libvirt.sh", "setup/images.sh", "setup/for-user.sh", "bin/ktcw-vm"] {
             let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(script)).expect("read");
             place.write_file(&format!("tree/{script}"), &text);
         }
@@ -207,13 +207,13 @@ fn the_user_owns_the_files_root_built_even_after_a_failure() {
     let owned =
         || ["images", "images/one", "images/one/disk", "link"].map(|name| owner(place.at("a home/.cache/ktcw-vm").join(name)));
     let (code, _, message) =
-        run(place.script("setup/images.sh", true).arg(&program).env("KTCW_BUILD_FOR", format!("{TEST_UID}:1")));
+        run(place.script("setup/for-user.sh", true).arg(&program).env("KTCW_BUILD_FOR", format!("{TEST_UID}:1")));
     assert_eq!((code, owned()), (Some(3), [TEST_UID; 4]), "{message}");
     assert_eq!((owner(place.at("a home/go/GOCACHE/one")), owner("/etc".into())), (0, 0));
     // When root builds for itself, it keeps the files.
     std::fs::remove_dir_all(place.at("a home/.cache/ktcw-vm/images")).expect("removed");
     std::fs::remove_file(place.at("a home/.cache/ktcw-vm/link")).expect("removed");
-    let (code, _, message) = run(place.script("setup/images.sh", true).arg(&program));
+    let (code, _, message) = run(place.script("setup/for-user.sh", true).arg(&program));
     assert_eq!((code, owned()), (Some(3), [0; 4]), "{message}");
 }
 

@@ -1,18 +1,24 @@
 //! `ktcw-vm libvirt`, and the decision which other commands run inside the private libvirt.
 
-use super::args::{Cli, ImageCommand, LibvirtCommand, SnapshotCommand, Verb};
+use super::args::{Cli, DoctorArgs, ImageCommand, LibvirtCommand, PlanArgs, SnapshotCommand, Up, Verb};
 use super::{exit, render};
 use ktcw_ops::OpError;
-use ktcw_ops::private_libvirt::PrivateLibvirt;
+use ktcw_ops::private_libvirt::{PrivateLibvirt, is_local, system_libvirt_is_usable};
 
 pub fn run(command: &LibvirtCommand) -> Result<u8, OpError> {
     let libvirt = PrivateLibvirt::from_environment();
     match command {
+        LibvirtCommand::Start if !libvirt.exists() && system_libvirt_is_usable() => {
+            render::status("this host's libvirt is running, so no private one is needed");
+        }
         LibvirtCommand::Start => {
             libvirt.start()?;
             render::status(&format!("started {}", describe(&libvirt)));
         }
         LibvirtCommand::Stop if !libvirt.exists() => {}
+        LibvirtCommand::Stop if libvirt.is_entered() => {
+            render::status("the private libvirt keeps running because this shell uses it; type exit, then repeat the command");
+        }
         LibvirtCommand::Stop => render::status(&match libvirt.remove_if_empty()?.join(", ").as_str() {
             "" => format!("deleted {}", describe(&libvirt)),
             names => {
@@ -31,17 +37,22 @@ pub fn run(command: &LibvirtCommand) -> Result<u8, OpError> {
 /// Continues the command inside the private libvirt if this host uses one. Then it returns only with an error.
 pub fn enter_if_needed(cli: &Cli) -> Result<(), OpError> {
     let may_create = match &cli.verb {
-        Verb::Libvirt(_) | Verb::Completions { .. } | Verb::Versions => return Ok(()),
+        Verb::Libvirt(_) | Verb::Completions { .. } | Verb::Versions | Verb::Host(_) | Verb::Adopt(_) => return Ok(()),
         Verb::Image(args) => match args.command {
             ImageCommand::Load { .. } | ImageCommand::Unload { .. } | ImageCommand::Prune => false,
             _ => return Ok(()),
         },
+        Verb::Up(Up { spec, .. }) | Verb::Plan(PlanArgs { spec, .. }) | Verb::Doctor(DoctorArgs { spec, .. })
+            if spec.host.placement.hosts.is_some() || spec.host.placement.place.is_some() =>
+        {
+            return Ok(());
+        }
         Verb::Up(_) => true,
         Verb::Snapshot(args) => matches!(args.command, SnapshotCommand::Import(_)),
         _ => false,
     };
     let libvirt = PrivateLibvirt::from_environment();
-    if cli.global.connect.as_deref().is_none_or(|uri| uri == "qemu:///system") && libvirt.must_enter(may_create) {
+    if libvirt.must_enter(may_create) && cli.global.env().is_ok_and(|env| is_local(&env)) {
         if !libvirt.exists() {
             render::status(&format!("this host has no systemd; starting {}", describe(&libvirt)));
         }

@@ -10,6 +10,7 @@
 //! ```
 
 use ktcw_model::host_time;
+use ktcw_model::version::Product;
 use serde::Serialize;
 use std::fs::{self, File};
 use std::io;
@@ -20,7 +21,7 @@ use std::time::Duration;
 use nix::fcntl::{Flock, FlockArg};
 
 use super::command::Namespaces;
-use super::{FileRecord, Image, ImageError, ImageEvent, Inputs, Suite, addons, bundle, toolchain};
+use super::{FileRecord, Image, ImageError, ImageEvent, Inputs, Suite, addons, bundle, release, toolchain};
 use ktcw_model::digest;
 
 /// How long a build waits for another one in the same cache.
@@ -161,6 +162,10 @@ pub fn prune(cache: &Path, keep_current: bool, in_use: &[String]) -> Result<Prun
         let keys = Inputs::embedded(toolchain::version().unwrap_or_default(), Suite::default()).keys();
         keep.push(current_key(&cache.root)?);
         keep.extend(addons::ON_DEMAND.map(addons::key));
+        // Without Go, these were imported and cannot be built again.
+        for product in Product::ALL.into_iter().filter(|_| toolchain::version().is_err()) {
+            keep.extend(release::built(&cache.root, product).into_iter().flat_map(|version| release::key(product, version)));
+        }
         keep.extend([keys.container_os, keys.guest_os]);
         keep.extend(keys.modules.into_iter().map(|(_, key)| key));
     }
@@ -217,10 +222,19 @@ pub(super) fn find_stage(root: &Path, name: &str, key: &str) -> Option<PathBuf> 
     Some(stage_dir(root, name, key)).filter(|dir| is_complete_stage(dir))
 }
 
-pub(super) fn is_complete_stage(dir: &Path) -> bool {
+fn is_complete_stage(dir: &Path) -> bool {
+    all_stage_files(dir, |path, expected| fs::metadata(path).is_ok_and(|metadata| metadata.len() == expected.bytes))
+}
+
+/// Whether all files of a stage have the checksums that they had when it was built.
+pub(super) fn is_intact_stage(dir: &Path) -> bool {
+    all_stage_files(dir, |path, expected| record(path).is_ok_and(|actual| actual == *expected))
+}
+
+fn all_stage_files(dir: &Path, matches: impl Fn(&Path, &FileRecord) -> bool) -> bool {
     let text = fs::read_to_string(dir.join("stage.json")).unwrap_or_default();
     let Ok(files) = serde_json::from_str::<std::collections::BTreeMap<String, FileRecord>>(&text) else { return false };
-    files.iter().all(|(name, record)| fs::metadata(dir.join(name)).is_ok_and(|metadata| metadata.len() == record.bytes))
+    files.iter().all(|(name, record)| matches(&dir.join(name), record))
 }
 
 pub(super) fn stage_dir(root: &Path, name: &str, key: &str) -> PathBuf {

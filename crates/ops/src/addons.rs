@@ -20,13 +20,17 @@ fn programs_to_load(plan: &Plan) -> impl Iterator<Item = &'static Program> {
 }
 
 /// Builds what is missing of the plan's add-ons, which can take minutes.
-pub fn ensure_built(plan: &Plan, on_progress: &dyn Fn(&str)) -> Result<(), OpError> {
+pub fn build_missing(plan: &Plan, on_progress: &dyn Fn(&str)) -> Result<(), OpError> {
     let mut on_event = |event: ImageEvent| on_progress(&crate::image::line(&event));
     for program in programs_to_load(plan) {
-        let built = ktcw_image::build_addon(&BuildOptions::new(cache_dir()), program.module, &mut on_event);
-        built.map_err(|error| OpError::from(error).left("No changes were made."))?;
+        ktcw_image::build_addon(&BuildOptions::new(cache_dir()), program.module, &mut on_event)?;
     }
     Ok(())
+}
+
+/// An add-on of the plan that is not in the cache. That matters only to a worker which does not have it yet.
+pub fn unbuilt(plan: &Plan) -> Option<&'static str> {
+    programs_to_load(plan).map(|program| program.module).find(|addon| addons::find(&cache_dir(), addon).is_none())
 }
 
 /// The container images of the plan's add-ons, which workers load like those of the user. They stay in the cache.
@@ -80,20 +84,27 @@ fn elements(array: &Value) -> impl Iterator<Item = &Value> {
     array.as_array().into_iter().flatten()
 }
 
+/// An object that needs an add-on, and the command that installs it.
+pub struct Warning {
+    pub summary: String,
+    pub hint: String,
+}
+
 impl Need {
-    fn warning(&self, list: &Value, cluster: &str) -> Option<String> {
+    fn warning(&self, list: &Value, cluster: &str) -> Option<Warning> {
         let Need { addon, kind, is_unmet, .. } = self;
         let object = elements(&list["items"]).find(|object| is_unmet(object))?;
         let [namespace, name] =
             ["namespace", "name"].map(|field| one_line(object["metadata"][field].as_str().unwrap_or_default()));
-        Some(format!(
-            "{kind} {namespace}/{name} needs the add-on {addon}; to install it: ktcw-vm up -c {cluster} --addons {addon}"
-        ))
+        Some(Warning {
+            summary: format!("{kind} {namespace}/{name} needs the add-on {addon}"),
+            hint: format!("ktcw-vm up -c {cluster} --addons {addon}"),
+        })
     }
 }
 
 /// A warning for each missing add-on that an object needs. None if the API does not answer, which the callers report anyway.
-pub async fn missing(api: &Api, plan: &Plan, timeout: Duration) -> Vec<String> {
+pub async fn missing(api: &Api, plan: &Plan, timeout: Duration) -> Vec<Warning> {
     let absent = NEEDS.iter().filter(|need| !plan.spec.settings.addons.iter().any(|addon| addon == need.addon));
     let warnings = absent.map(|need| async move {
         need.warning(&api.get_json(plan.network.vip, need.list, timeout).await.ok()?, plan.cluster.as_str())

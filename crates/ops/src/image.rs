@@ -6,6 +6,7 @@ use crate::reason::Reason;
 use crate::upgrade::record::Upgrade;
 use ktcw_clients::libvirt::ObservedHost;
 use ktcw_image::{BuildOptions, FileRecord, ImageEvent, Pruned, addons, bundle};
+use ktcw_model::event::{Event, Events, Stage};
 use ktcw_model::spec::ClusterName;
 use ktcw_model::version::{Product, Version};
 use ktcw_state::ClusterDir;
@@ -109,6 +110,11 @@ fn user(cluster: ClusterName, opened: Result<ClusterDir, ktcw_state::StoreError>
             Err(OpError { message, left: Some("No changes were made.".to_owned()), hint: Some(hint), ..error })
         }
     }
+}
+
+/// Shows a line of a build in the progress of `up`.
+pub(crate) fn report(events: &Events, text: &str) {
+    events.send(Event::StepStatus { stage: Stage::Image, step: "image".to_owned(), node: None, status: text.to_owned() });
 }
 
 /// Formats a build event as one line.

@@ -165,7 +165,8 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
     let seen = seen?;
     let power = Power::of(plan, &seen);
     let history = session.dir.history()?;
-    let (mut holders, mut warnings) = (Vec::new(), missing.unwrap_or_default());
+    let (mut holders, mut warnings) = (Vec::new(), Vec::new());
+    warnings.extend(missing.into_iter().flatten().map(|warning| format!("{}\n  → {}", warning.summary, warning.hint)));
     warnings.extend(seen.outages().map(|outage| format!("{outage}\n  → {}", outage.hint().unwrap_or_default())));
     warnings.extend(network::disconnected(plan).filter(|_| power.runs()));
     if plan.spec.placement.is_some() && is_being_deleted(&history) {

@@ -196,7 +196,7 @@ fn program(session: &Session, name: &str) -> Result<PathBuf, OpError> {
     };
     found.map(|image| image.bin.join(name)).filter(|path| path.exists()).ok_or_else(|| {
         OpError::failed(format!("{name} is missing, because the guest image has not been built on this host"))
-            .hint("ktcw-vm image build")
+            .hint("ktcw-vm image build, or ktcw-vm image import FILE")
     })
 }
 

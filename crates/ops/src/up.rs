@@ -1,7 +1,6 @@
 //! Creates a cluster or updates an existing one: preflight, image, plan, then converge.
 //! A cluster that is shut down to its golden snapshot is restored from it, or recreated.
 
-use crate::addons;
 use crate::apply::{self};
 use crate::container_images::LoadedArchive;
 use crate::converge::{ConvergeRequest, StageTimer, converge, resize};
@@ -16,7 +15,7 @@ use crate::preflight::memory::Measured;
 use crate::preflight::refuse;
 use crate::settings::{self, SettingsFiles};
 use crate::snapshot::{etcd, golden, golden_record, saved};
-use crate::{down, network, preflight, resolve, snapshot, versions};
+use crate::{addons, down, image, network, preflight, resolve, snapshot, versions};
 use ktcw_clients::libvirt::{Host, blocking};
 use ktcw_model::cluster_time;
 use ktcw_model::event::{Event, Events, Stage};
@@ -133,7 +132,6 @@ pub async fn create_or_update(
                 // Before the old cluster is deleted.
                 check_registries(request).await?;
                 build_releases(&draft, events)?;
-                addons::ensure_built(&draft, &build_progress(events))?;
                 check_args(&draft, events)?;
                 recreate.confirm(env, &why, events).await?;
                 if let (Some(dir), Some(lock)) = (existing, lock) {
@@ -206,7 +204,9 @@ pub async fn create_or_update(
     };
     let files = image.as_ref().map(|image| resolve::files(spec, Some(image)));
     let plan = Arc::new(plan(spec, &resolved));
-    addons::ensure_built(&plan, &build_progress(events))?;
+    if old.as_ref().is_none_or(|old| old.workers().count() < plan.workers().count() || old.addons != plan.addons) {
+        addons::build_missing(&plan, &|text| image::report(events, text)).map_err(|error| error.left("No changes were made."))?;
+    }
     // Existing nodes already have their versions.
     if old.as_ref().is_none_or(|old| old.nodes.len() < plan.nodes.len()) {
         build_releases(&plan, events)?;
@@ -234,13 +234,7 @@ fn suggest_start(error: OpError, spec: &ClusterSpec) -> OpError {
 /// Builds the chosen versions, if they differ from those in the node image.
 fn build_releases(plan: &Plan, events: &Events) -> Result<(), OpError> {
     let Some(releases) = plan.spec.versions.cluster else { return Ok(()) };
-    versions::ensure_built(&plan.resolved.image, releases, &build_progress(events)).map(drop)
-}
-
-fn build_progress(events: &Events) -> impl Fn(&str) {
-    |text| {
-        events.send(Event::StepStatus { stage: Stage::Image, step: "image".to_owned(), node: None, status: text.to_owned() });
-    }
+    versions::ensure_built(&plan.resolved.image, releases, &|text| image::report(events, text)).map(drop)
 }
 
 fn check_args(plan: &Plan, events: &Events) -> Result<(), OpError> {

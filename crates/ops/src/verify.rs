@@ -60,7 +60,8 @@ pub async fn verify(env: &Env) -> Result<Report, OpError> {
         checks.splice(0..0, network::disconnected(&session.plan).map(|summary| host_check("host.connected", summary, None)));
     } else {
         for warning in crate::addons::missing(&session.api()?, &session.plan, session.plan.timers.probe_deadline()).await {
-            env.status(&format!("warning: {warning}"));
+            let check = host_check("addons.needed", warning.summary, Some(warning.hint));
+            checks.push(Check { group: Group::Workers, verdict: Verdict::Pass, ..check });
         }
     }
     Ok(Report { cluster: cluster.to_string(), checks, elapsed: begin.elapsed() })

@@ -29,6 +29,10 @@ pub fn export(
         image.files.iter().map(|(name, record)| (relative(&image.dir, name), record.clone())).collect();
     files.insert(relative(&image.dir, IMAGE_FILE), cache::record(&image.dir.join(IMAGE_FILE))?);
     for stage in stages {
+        if !cache::is_intact_stage(stage) {
+            let what = "a file has the wrong checksum; delete that directory".into();
+            return Err(ImageError::Damaged { key: image.key.clone(), dir: stage.clone(), what });
+        }
         files.extend(cache::records(stage)?.into_iter().map(|(name, record)| (relative(stage, &name), record)));
     }
     let manifest = Manifest::new(files);

@@ -94,7 +94,7 @@ fn install(cache: &Cache, root: &Path, work: &Path) -> Result<Image, ImageError>
     for stage in cache::directories(&work.join("stages"))? {
         recipes::link_aliases(&stage)?;
         let target = root.join("stages").join(stage.file_name().unwrap_or_default());
-        if !cache::is_complete_stage(&target) {
+        if !cache::is_intact_stage(&target) {
             cache.move_into_place(&stage, &target)?;
         }
     }

@@ -25,7 +25,7 @@ const ARCHITECTURE: &str = "x86_64";
 struct Manifest {
     program_version: String,
     architecture: String,
-    /// See [`crate::Image::sources_key`]. It decides whether a program can use the image; its version only serves the error message.
+    /// See [`crate::Image::sources_key`]. It differs between commits of the same version.
     sources_key: String,
     /// By path in the cache: `images/KEY/…` or `stages/NAME-KEY/…`.
     files: BTreeMap<String, FileRecord>,
@@ -75,7 +75,7 @@ impl Manifest {
         if self.architecture != ARCHITECTURE {
             return Err(BundleError::OtherArchitecture(self.architecture.clone()));
         }
-        if self.sources_key != sources_key() {
+        if self.program_version != PROGRAM_VERSION || self.sources_key != sources_key() {
             return Err(BundleError::OtherProgram(self.program_version.clone()));
         }
         let unexpected = self.files.keys().find(|path| !is_cache_path(path));

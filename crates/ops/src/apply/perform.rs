@@ -104,7 +104,11 @@ async fn on_node(
         // A worker that was off could not be asked before. Its disk may have the images.
         Action::LoadImages => {
             let (images, dir) = (&world.images, &world.image_dir);
-            Ok(container_images::load_missing(&*world.guest, &node.name, images, dir, timers.probe_deadline()).await?)
+            let loaded = container_images::load_missing(&*world.guest, &node.name, images, dir, timers.probe_deadline()).await;
+            loaded.map_err(|error| {
+                crate::addons::unbuilt(plan)
+                    .map_or(error.into(), |addon| StepError::AddonNotBuilt { node: node.name.clone(), addon })
+            })
         }
         Action::AwaitApiserver => await_apiserver(plan, node, step, world, events).await,
         Action::Register => rollout_effects::ensure_registered(plan, node, &*world.api, &*world.guest).await,

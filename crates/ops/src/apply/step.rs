@@ -220,8 +220,9 @@ fn control_plane_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) {
     }
     // Apply the addons again if their pods are not ready: they may have been modified.
     if plan.spec.workers > 0 && !(seen.addons_applied && seen.workloads_ready) {
-        let (id, action, after) = (ClusterStep::Addons.into(), Action::Addons, vec![ClusterStep::VirtualAddress.into()]);
-        list.push(Step { id, stage: Stage::Workers, node: None, action, after });
+        let images = plan.workers().map(|worker| NodeStep::Images.of(&worker.name));
+        let after = images.chain([ClusterStep::VirtualAddress.into()]).collect();
+        list.push(Step { id: ClusterStep::Addons.into(), stage: Stage::Workers, node: None, action: Action::Addons, after });
     }
 }
 

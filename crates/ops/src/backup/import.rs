@@ -128,7 +128,9 @@ async fn begin(env: &Env, spec: &ClusterSpec, manifest: &Manifest) -> Result<(Cl
             .hint(format!("choose another name with -c NAME, or delete the cluster: ktcw-vm down -c {name}")));
     }
     let files = SettingsFiles::default();
-    create_or_update(env, &UpRequest { preflight_only: true, ..request(spec, &files) }, None, &Events::discard()).await?;
+    let checked =
+        create_or_update(env, &UpRequest { preflight_only: true, ..request(spec, &files) }, None, &Events::discard()).await?;
+    crate::addons::build_missing(&checked.plan, &|text| env.status(text)).map_err(|error| error.left("No changes were made."))?;
     let (dir, lock) = ClusterDir::create(&env.state_dir, spec, command, env.systems.now())?;
     dir.journal(&lock, ktcw_state::random_id(), command)?.0.begin_with(ClusterStep::Import, None, backup)?;
     Ok((dir, lock))

@@ -51,7 +51,7 @@ impl Run {
             keyring,
             ssh,
             mark: dir.mark(),
-            images: [dir.load_images()?.unwrap_or_default(), crate::addons::archives(plan)].concat(),
+            images: [crate::addons::archives(plan), dir.load_images()?.unwrap_or_default()].concat(),
             image_dir: dir.images(),
             clock: Arc::new(move || systems.now()),
             base,

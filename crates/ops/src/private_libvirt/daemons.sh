@@ -83,13 +83,13 @@ start() {
         rm -rf "${state:?}/run"
         mkdir "$state/run"
         remove_stale_bridges
-        # Make all mounts private except /run/netns: network namespaces that are created inside (for forks) must be visible outside.
+        # Mounts propagate only inwards, except in /run/netns: network namespaces that are created inside (for forks) must be visible outside.
         # The check skips the mounts below /run/netns, because other processes may add one at any time.
         # shellcheck disable=SC2016
         nsenter --net="/run/netns/$namespace" unshare --mount --propagation unchanged -- bash -euc '
             state=$1
             while read -r _ _ _ _ at _; do
-                [ "$at" = /run/netns ] || mount --make-private "$(printf %b "$at")" || true
+                [ "$at" = /run/netns ] || mount --make-slave "$(printf %b "$at")" || true
             done <<<"$(</proc/self/mountinfo)"
             if grep " shared:" /proc/self/mountinfo | grep -v " /run/netns[ /]"; then
                 echo "could not make these mounts private" >&2
@@ -151,6 +151,7 @@ exec)
     [ $# -gt 0 ] || usage
     pid=$(alive "$pids/virtlogd.pid" virtlogd) || fail "not running; run: $0 $namespace $state start"
     # Open the working directory again, in the new mount namespace: renaming files between mounts fails.
-    exec nsenter --target "$pid" --mount --net -- env -C "$PWD" "$@"
+    # shellcheck disable=SC2016
+    exec nsenter --target "$pid" --mount --net -- bash -c 'cd "$1" && exec "${@:2}"' ktcw-vm "$PWD" "$@"
     ;;
 esac

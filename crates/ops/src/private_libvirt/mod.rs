@@ -1,9 +1,11 @@
 //! A libvirt of our own, for hosts where no systemd starts one, such as containers. `daemons.sh` runs it in its own network and mount
 //! namespaces. The tests use the same script for their libvirts.
 
+use crate::env::Env;
 use crate::error::OpError;
 use ktcw_clients::netns::CALLER_NETNS_VAR;
 use ktcw_image::distro::{self, Init};
+use ktcw_state::ClusterDir;
 use nix::fcntl::OFlag;
 use nix::sys::stat::Mode;
 use std::convert::Infallible;
@@ -15,6 +17,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const RUN_DIR: &str = "/run/libvirt";
+
+/// What `daemons.sh` creates in the directory.
+const SUBDIRECTORIES: [&str; 6] = ["lib", "log", "cache", "run", "etc", "pids"];
 
 pub struct PrivateLibvirt {
     /// Name of its network namespace: `$KTCW_NETNS`, or `ktcw`.
@@ -34,7 +39,7 @@ impl PrivateLibvirt {
 
     /// Whether it was started and not deleted. After a restart of the host, it exists but does not run.
     pub fn exists(&self) -> bool {
-        self.directory.join("etc/host-uuid").exists()
+        ["etc/host-uuid", "pids"].iter().all(|name| self.directory.join(name).exists())
     }
 
     /// Whether a command must run inside it. `may_create`: the command needs a libvirt even if there is no cluster yet.
@@ -46,15 +51,19 @@ impl PrivateLibvirt {
 
     /// Starts the daemons that do not run, and returns when libvirt answers.
     pub fn start(&self) -> Result<(), OpError> {
-        // `remove_if_empty` deletes the whole directory.
-        let is_ours = self.exists() || self.directory.join("lock").exists();
-        if !is_ours && std::fs::read_dir(&self.directory).is_ok_and(|mut entries| entries.next().is_some()) {
+        let is_new = !self.exists();
+        if is_new && std::fs::read_dir(&self.directory).into_iter().flatten().flatten().any(|entry| entry.file_name() != "lock") {
             let error =
                 OpError::usage(format!("{} contains other files than those of a private libvirt", self.directory.display()));
             return Err(error.hint("set KTCW_LIBVIRT_DIR to a new directory"));
         }
         let hint = "this needs root, and a container must be privileged; to use another libvirt: --connect URI";
-        self.run(&["start"]).map(drop).map_err(|error| error.hint(hint))
+        let started = self.run(&["start"]);
+        if started.is_err() && is_new && self.exists() {
+            // Otherwise all later commands would try to enter it. The first error explains more than one from here.
+            let _ = self.remove();
+        }
+        started.map(drop).map_err(|error| error.hint(hint))
     }
 
     /// Stops and deletes it, unless it has VMs. Returns their names.
@@ -63,11 +72,26 @@ impl PrivateLibvirt {
         let names = self.run(&["exec", "virsh", "-q", "-c", "qemu:///system", "list", "--all", "--name"])?;
         let names: Vec<String> = names.split_whitespace().map(str::to_owned).collect();
         if names.is_empty() {
-            self.run(&["stop"])?;
-            std::fs::remove_dir_all(&self.directory)
-                .map_err(|error| OpError::failed(format!("could not delete {}: {error}", self.directory.display())))?;
+            self.remove()?;
         }
         Ok(names)
+    }
+
+    /// Stops it, and deletes only its own files.
+    fn remove(&self) -> Result<(), OpError> {
+        self.run(&["stop"])?;
+        for path in SUBDIRECTORIES.map(|name| self.directory.join(name)).iter().filter(|path| path.exists()) {
+            std::fs::remove_dir_all(path)
+                .map_err(|error| OpError::failed(format!("could not delete {}: {error}", path.display())))?;
+        }
+        // The directory stays if it is a mount point, or if the user has put files there.
+        let _ = std::fs::remove_file(self.directory.join("lock")).and_then(|()| std::fs::remove_dir(&self.directory));
+        Ok(())
+    }
+
+    /// Whether this process runs inside it.
+    pub fn is_entered(&self) -> bool {
+        Path::new(RUN_DIR).join(format!(".private-{}", self.namespace)).exists()
     }
 
     /// Replaces this process with the same command inside. `proxy` and `open` still listen in the caller's network.
@@ -109,6 +133,13 @@ impl PrivateLibvirt {
     }
 }
 
+/// Whether the cluster's VMs are in this computer's `qemu:///system`. Others cannot be reached from inside a private libvirt.
+pub fn is_local(env: &Env) -> bool {
+    let dir = ClusterDir::open(&env.state_dir, &env.cluster).ok();
+    let uri = env.libvirt.as_deref().or(dir.as_ref().and_then(ClusterDir::libvirt));
+    uri.is_none_or(|uri| uri == "qemu:///system") && dir.is_none_or(|dir| dir.spec().placement.is_none())
+}
+
 fn replace_process(command: &mut Command) -> Result<Infallible, OpError> {
     let error = command.exec();
     Err(OpError::failed(format!("could not run {}: {error}", command.get_program().display())))
@@ -121,10 +152,26 @@ fn is_inside() -> bool {
 }
 
 /// Whether the system's libvirt runs, and not in another network namespace, where its VMs could not be reached.
-fn system_libvirt_is_usable() -> bool {
+pub fn system_libvirt_is_usable() -> bool {
     let network_of = |pid: &str| std::fs::read_link(format!("/proc/{}/ns/net", pid.trim())).ok();
     let pid_files = ["/run/libvirtd.pid", "/run/libvirt/libvirtd.pid", "/run/virtnetworkd.pid", "/run/libvirt/virtnetworkd.pid"];
     let mut networks = pid_files.iter().filter_map(|file| network_of(&std::fs::read_to_string(file).ok()?));
     ["libvirt-sock", "virtqemud-sock"].iter().any(|name| UnixStream::connect(Path::new(RUN_DIR).join(name)).is_ok())
         && networks.all(|network| Some(network) == network_of("self"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_with_other_files_is_never_taken_over() {
+        let directory = tempfile::tempdir().expect("a directory");
+        for name in ["lock", "lib"] {
+            std::fs::write(directory.path().join(name), "the user's").expect("written");
+        }
+        let libvirt = PrivateLibvirt { namespace: "unused".into(), directory: directory.path().into() };
+        assert!(libvirt.remove_if_empty().expect_err("refused").message.contains("other files"));
+        assert_eq!(std::fs::read_dir(directory.path()).expect("it exists").count(), 2);
+    }
 }

@@ -67,6 +67,7 @@ impl Recreate {
             let image = resolve::ensure_image(&image_events)?;
             // The creation itself measures the host again, and announces the result.
             let resolved = resolve::resolve_new(&self.spec, &self.facts, &self.seen, &image, &Events::discard())?;
+            crate::addons::build_missing(&plan(&self.spec, &resolved), &|text| crate::image::report(&image_events, text))?;
             refuse(&self.refusals(&resolved, image.size_bytes >> 20))
         };
         tokio::task::spawn_blocking(prepare).await.map_err(OpError::failed).and_then(|prepared| prepared).map_err(kept)?;
