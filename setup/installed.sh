@@ -47,7 +47,8 @@ install_and_use() {
   ktcw-vm kubectl autoscale --namespace kube-system deployment coredns --min 2 --max 2
   ktcw-vm kubectl create -f - <<<'{"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "web"}}'
   for command in status verify; do
-    [ "$(ktcw-vm "$command" 2>&1 | grep -c 'needs the add-on')" = 3 ]
+    ktcw-vm "$command" 2>&1 | tee output
+    [ "$(grep -c 'needs the add-on' output)" = 3 ]
   done
   ktcw-vm up --addons metrics,network-policies,load-balancer --no-golden
   ktcw-vm kubectl wait service/web --for 'jsonpath={.status.loadBalancer.ingress}' --timeout 10m
@@ -62,6 +63,8 @@ python3 -u -m http.server --bind 127.0.0.1 --directory dist 0 >"$work/server.log
 server=$!
 trap 'kill "$server"; rm -rf --one-file-system -- "$work"' EXIT
 
+eval "$(apt-config shell http_proxy Acquire::http::Proxy https_proxy Acquire::https::Proxy)"
+export http_proxy https_proxy
 # shellcheck disable=SC2016  # apt's own placeholder
 mirror=${MIRROR:-$(apt-get indextargets --format '$(REPO_URI)' 'Created-By: Packages' 'Label: Debian' | sed -n 1p)}
 unshare --mount mmdebstrap --quiet --mode=root --variant=minbase --skip=check/qemu trixie "$work/root" "$mirror" </dev/null
@@ -74,7 +77,7 @@ url=$(grep -om 1 'http://[0-9.:]*/' "$work/server.log")$(basename dist/*-image-x
 build_seconds=$(awk '$1 == "HEAD" && NF == 5 { sum += $3 } END { print sum }' "$target/bench/build.txt" 2>/dev/null) || true
 # The end of the PID namespace ends all daemons and VMs.
 timeout --signal=KILL 3600 unshare --mount --pid --fork --kill-child \
-  env -i PATH=/usr/sbin:/usr/bin HOME=/root http_proxy="${http_proxy:-}" no_proxy=127.0.0.1 bash -euo pipefail \
+  env -i PATH=/usr/sbin:/usr/bin HOME=/root http_proxy="${http_proxy:-}" https_proxy="${https_proxy:-}" no_proxy=127.0.0.1 bash -euo pipefail \
   -c "$(declare -f enter_container install_and_use); enter_container \"\$1\"; install_and_use \"\${@:2}\"" \
   bash "$work/root" "$url" "$build_seconds" </dev/null
 say "the package and the image work without a checkout or compilers"

@@ -14,7 +14,7 @@ socket=${KTCW_LIBVIRT_SOCKET:-/run/libvirt/libvirt-sock} kvm=${KTCW_KVM:-/dev/kv
 system_answers() { timeout 10 virsh -q -c qemu:///system version >/dev/null 2>&1; }
 
 uses_private() {
-  [ -d "${KTCW_LIBVIRT_DIR:-/var/lib/ktcw-vm/libvirt}" ] || { [ ! -d /run/systemd/system ] && [ ! -S "$socket" ]; }
+  [ -d "${KTCW_LIBVIRT_DIR:-/var/lib/ktcw-vm/libvirt}/pids" ] || { [ ! -d /run/systemd/system ] && [ ! -S "$socket" ]; }
 }
 
 is_member() { id -nG "$(id -un)" | tr ' ' '\n' | grep -qxF -- "$1"; }

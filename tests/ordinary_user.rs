@@ -117,6 +117,7 @@ fn run(command: &mut Command) -> (Option<i32>, String, String) {
 fn through_sudo_the_program_has_the_users_files() {
     let place = Place::new();
     let program = place.program("ktcw-vm", "#!/bin/sh\necho \"words $*\"\nenv\n");
+    std::fs::create_dir(place.home().join("pids")).expect("created");
     let variables = [
         ("KTCW_LIBVIRT_DIR", &*place.home().display().to_string()),
         ("XDG_STATE_HOME", "/elsewhere/with a space"),

@@ -162,6 +162,11 @@ fn print_sbom(cache: &Path, images: Vec<ktcw_image::CachedImage>) -> Result<(), 
     let mut sbom = read(&cached.dir)?;
     let built = ON_DEMAND.into_iter().filter_map(|addon| Some((addon, addons::find(cache, addon)?)));
     sbom.insert("addons".into(), built.map(|(addon, dir)| Ok((addon, read(&dir)?))).collect::<Result<_, OpError>>()?);
+    let releases = Product::ALL.into_iter().flat_map(|product| {
+        let built = release::built(cache, product).into_iter();
+        built.filter_map(move |version| Some((format!("{product} {version}"), release::find(cache, product, version)?)))
+    });
+    sbom.insert("releases".into(), releases.map(|(name, dir)| Ok((name, read(&dir)?))).collect::<Result<_, OpError>>()?);
     render::print_line(&format!("{:#}", Value::Object(sbom)));
     Ok(())
 }

@@ -95,6 +95,8 @@ pub fn build_release(
     run.stage(&release::stage_name(product, version), &inputs.release_key(product), |run, step, fresh| {
         run.compile(&inputs.module_of(product), mode, step, fresh)?;
         let (name, binary) = (product.container_image(version), fresh.join(product.program()));
+        let sbom = json!({ "go_modules": { product.program(): run.linked_modules(&binary)? } });
+        write(&fresh.join("sbom.json"), &sbom.to_string())?;
         let recipe = match product {
             Product::Kubernetes => recipes::hyperkube(name, binary, base),
             Product::Etcd => recipes::etcd(name, binary),
@@ -205,8 +207,14 @@ impl<'a> Run<'a> {
             let debian = scope.spawn(|| Run::new(cache, inputs, vec![Step::new("guest OS", 0)], opts, &mut |_| {}).guest_os());
             let mut modules = BTreeMap::new();
             for (module, (_, key)) in inputs.go_modules().into_iter().zip(self.keys.modules.clone()) {
-                let dir = self.stage(module.name, &key, |run, step, fresh| run.compile(&module, PINNED, step, fresh))?;
-                modules.insert(module.name, dir);
+                let dir = self.stage(module.name, &key, |run, step, fresh| run.compile(&module, PINNED, step, fresh));
+                if dir.is_err() && !debian.is_finished() {
+                    (self.on)(ImageEvent::Detail {
+                        step: module.name.into(),
+                        line: "failed; waiting until Debian is installed".into(),
+                    });
+                }
+                modules.insert(module.name, dir?);
             }
             let container_os = self.container_os()?;
             let guest_os = self.step(|_, _| Ok((debian.join().unwrap_or_else(|panic| resume_unwind(panic))?, has_debian)))?;

@@ -15,6 +15,9 @@ const CODE: [Source; 4] = [
     Source { path: "recipes.rs", text: include_str!("recipes.rs") },
 ];
 
+/// The part of [`CODE`] that turns programs into images.
+const PACKAGING: [&str; 3] = ["build.rs", "container.rs", "recipes.rs"];
+
 /// Name prefix of our container images. They are preloaded, and never pulled from a registry.
 pub const IMAGE_PREFIX: &str = "localhost/ktcw";
 
@@ -156,7 +159,7 @@ impl Inputs {
         let guest_os = self.debian_key("guest", "base/packages");
         let finished = |modules: Vec<String>| {
             let mut hash = Hash::new("image");
-            self.hash_code(&mut hash, &["build.rs", "container.rs", "recipes.rs"]);
+            self.hash_code(&mut hash, &PACKAGING);
             hash.field("disk size", &DISK_SIZE.to_string());
             hash.field("container os", &container_os);
             hash.field("guest os", &guest_os);
@@ -186,7 +189,7 @@ impl Inputs {
     /// Key of a product's program and container image.
     pub(crate) fn release_key(&self, product: Product) -> String {
         let mut hash = Hash::new("release");
-        self.hash_code(&mut hash, &["container.rs", "recipes.rs"]);
+        self.hash_code(&mut hash, &PACKAGING);
         hash.field("module", &self.module_key(&self.module_of(product), ""));
         hash.field("container os", &self.debian_key("container", "base/container-packages"));
         hash.finish()
@@ -195,7 +198,7 @@ impl Inputs {
     /// Key of an add-on's container images. Without the Go version, so that they can be found without Go.
     pub(crate) fn addon_key(&self, addon: &'static str) -> String {
         let mut hash = Hash::new("add-on");
-        self.hash_code(&mut hash, &["container.rs", "recipes.rs"]);
+        self.hash_code(&mut hash, &PACKAGING);
         hash.field("module", &self.module_key(&addons::go_module(addon), ""));
         hash.finish()
     }
@@ -226,6 +229,7 @@ impl Inputs {
 
     fn debian_key(&self, purpose: &str, packages: &str) -> String {
         let mut hash = Hash::new("debian");
+        self.hash_code(&mut hash, &["build.rs"]);
         hash.field("purpose", purpose);
         hash.field("suite", self.suite.name());
         hash.field("packages", &package_list(self.text(packages)).join(" "));
@@ -449,7 +453,7 @@ mod tests {
             keys(inputs()).into_iter().zip(keys(changed)).map(|(old, new)| old != new).collect::<Vec<_>>()
         };
         for (file, expected) in [
-            ("build.rs", [true, false, false, false]),
+            ("build.rs", [true, true, true, false]),
             ("recipes.rs", [true, true, true, false]),
             ("container.rs", [true, true, true, false]),
             ("go.rs", [true; 4]),

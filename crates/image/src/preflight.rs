@@ -77,7 +77,7 @@ pub(super) fn install_hint(missing: &[MissingTool], family: Family) -> String {
     let programs: Vec<&str> = missing.iter().map(|tool| tool.program).collect();
     let mut hint = family.install(&programs);
     if family != Family::Other && missing.iter().any(|tool| tool.package.is_none()) {
-        hint.push_str(": build the image on Debian or Ubuntu, and copy ~/.cache/ktcw-vm/images from there");
+        hint.push_str(": build the image on Debian or Ubuntu, and export it there");
     } else if programs.contains(&"go") {
         hint.push_str(" (or install a newer Go from go.dev)");
     }

@@ -21,9 +21,9 @@ pub fn of_image(inputs: &Inputs, is_cached: impl Fn(&str, &str) -> bool) -> Vec<
     let stage = |(name, key): (&str, String)| {
         let (title, seconds) = match name {
             "hyperkube" => (format!("Kubernetes {}", versions.kubernetes), 480),
-            "coredns" => (format!("CoreDNS {}", versions.coredns), 25),
-            "runtime" => (format!("containerd {}", versions.containerd), 60),
-            "etcd" => (format!("etcd {}", versions.etcd), 25),
+            "coredns" => (format!("CoreDNS {}", versions.coredns), 15),
+            "runtime" => (format!("containerd {}", versions.containerd), 40),
+            "etcd" => (format!("etcd {}", versions.etcd), 15),
             "container-os" => (format!("container base (Debian {suite})"), 20),
             "guest-os" => (format!("guest OS (Debian {suite})"), 5),
             small => (small.to_owned(), 5),
@@ -31,7 +31,7 @@ pub fn of_image(inputs: &Inputs, is_cached: impl Fn(&str, &str) -> bool) -> Vec<
         Step::new(title, if is_cached(name, &key) { 0 } else { seconds })
     };
     let stages = keys.modules.into_iter().chain([("container-os", keys.container_os), ("guest-os", keys.guest_os)]);
-    stages.map(stage).chain([Step::new("container images", 5), Step::new("disk", 40)]).collect()
+    stages.map(stage).chain([Step::new("container images", 5), Step::new("disk", 20)]).collect()
 }
 
 /// The expected time for the steps from index `next` on, at the speed of those before it, which took `elapsed`.

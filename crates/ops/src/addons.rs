@@ -121,9 +121,10 @@ mod tests {
     /// Fails if a manifest and its go.mod name different versions.
     #[test]
     fn workers_load_the_chosen_programs_that_their_node_image_lacks() {
-        let default = samples::plan("lab", 1, 1, Accel::Tcg);
-        assert_eq!(archives(&default), []);
-        let mut all = plan(&samples::with_all_addons(default.spec), &default.resolved);
+        let mut all = samples::plan("lab", 1, 1, Accel::Tcg);
+        let mut only_storage = all.spec.clone();
+        only_storage.settings.addons.retain(|addon| addon == "storage");
+        assert_eq!(archives(&plan(&only_storage, &all.resolved)), []);
         assert_eq!(archives(&all).len(), ON_DEMAND.into_iter().flat_map(addons::programs).count());
         all.resolved.image.versions.addons =
             addons::PROGRAMS.map(|program| (program.binary.to_owned(), program.version())).into();

@@ -43,6 +43,13 @@ pub async fn verify(env: &Env) -> Result<Report, OpError> {
                 ktcw_health::machines::explain_unreachable(&mut report, &session.plan, &power.states());
             }
             checks.append(&mut report.checks);
+            if checks.iter().any(|check| check.group == Group::Apiserver && check.verdict == Verdict::Pass) {
+                for warning in crate::addons::missing(&session.api()?, &session.plan, session.plan.timers.probe_deadline()).await
+                {
+                    let check = host_check("addons.needed", warning.summary, Some(warning.hint));
+                    checks.push(Check { group: Group::Workers, verdict: Verdict::Pass, ..check });
+                }
+            }
             // In a lab, this would give away what is broken.
             if lab::record::load_lab_records(&session.dir)?.blocking_lab().is_none() {
                 let edited = apply::edited_files(&session.plan, &*session.guests()?, &session.keyring).await;
@@ -58,11 +65,6 @@ pub async fn verify(env: &Env) -> Result<Report, OpError> {
         let conflict = network::route_of(uri, session.plan.clone()).await;
         checks.splice(0..0, conflict.map(route_conflict_check));
         checks.splice(0..0, network::disconnected(&session.plan).map(|summary| host_check("host.connected", summary, None)));
-    } else {
-        for warning in crate::addons::missing(&session.api()?, &session.plan, session.plan.timers.probe_deadline()).await {
-            let check = host_check("addons.needed", warning.summary, Some(warning.hint));
-            checks.push(Check { group: Group::Workers, verdict: Verdict::Pass, ..check });
-        }
     }
     Ok(Report { cluster: cluster.to_string(), checks, elapsed: begin.elapsed() })
 }

@@ -105,9 +105,9 @@ async fn on_node(
         Action::LoadImages => {
             let (images, dir) = (&world.images, &world.image_dir);
             let loaded = container_images::load_missing(&*world.guest, &node.name, images, dir, timers.probe_deadline()).await;
-            loaded.map_err(|error| {
-                crate::addons::unbuilt(plan)
-                    .map_or(error.into(), |addon| StepError::AddonNotBuilt { node: node.name.clone(), addon })
+            loaded.map_err(|error| match crate::addons::unbuilt(plan) {
+                Some(addon) => StepError::AddonNotBuilt { error, addon },
+                None => error.into(),
             })
         }
         Action::AwaitApiserver => await_apiserver(plan, node, step, world, events).await,

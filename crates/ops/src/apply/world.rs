@@ -61,8 +61,8 @@ pub enum StepError {
     Drain { late: TimedOut },
     #[error("{node}: {reason}")]
     Seed { node: NodeName, reason: String },
-    #[error("{node}: the add-on {addon} is no longer in the cache; import it, or run: ktcw-vm image build --addons {addon}")]
-    AddonNotBuilt { node: NodeName, addon: &'static str },
+    #[error("{error}. The add-on {addon} is no longer in the cache; import it, or run: ktcw-vm image build --addons {addon}")]
+    AddonNotBuilt { error: GuestError, addon: &'static str },
     #[error("{node}: cloud-init reported errors: {errors}")]
     CloudInit { node: NodeName, errors: String },
     #[error("{node}: could not read its {what}: {reason}")]

@@ -52,7 +52,8 @@ impl PrivateLibvirt {
     /// Starts the daemons that do not run, and returns when libvirt answers.
     pub fn start(&self) -> Result<(), OpError> {
         let is_new = !self.exists();
-        if is_new && std::fs::read_dir(&self.directory).into_iter().flatten().flatten().any(|entry| entry.file_name() != "lock") {
+        let mut names = std::fs::read_dir(&self.directory).into_iter().flatten().flatten().map(|entry| entry.file_name());
+        if is_new && names.any(|name| name != "lock" && name != "lost+found") {
             let error =
                 OpError::usage(format!("{} contains other files than those of a private libvirt", self.directory.display()));
             return Err(error.hint("set KTCW_LIBVIRT_DIR to a new directory"));

@@ -31,7 +31,11 @@ use uuid::Uuid;
 pub const FILE: &str = "Cargo.toml";
 
 pub fn sample(name: &str, etcd: u64, workers: u64) -> Arc<Plan> {
-    Arc::new(samples::plan(name, etcd, workers, samples::kvm()))
+    let Plan { spec, mut resolved, .. } = samples::plan(name, etcd, workers, samples::kvm());
+    // The simulated node image contains all add-ons, so that the tests need no image cache.
+    resolved.image.versions.addons =
+        ktcw_image::addons::PROGRAMS.map(|program| (program.binary.to_owned(), program.version())).into();
+    Arc::new(ktcw_model::plan::plan(&spec, &resolved))
 }
 
 /// Another cluster on the same host, with its own network.
