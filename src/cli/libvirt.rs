@@ -13,7 +13,7 @@ pub fn run(command: &LibvirtCommand) -> Result<u8, OpError> {
         }
         LibvirtCommand::Start => {
             libvirt.start()?;
-            render::status(&format!("started {}", describe(&libvirt)));
+            render::status(&format!("{} is running", describe(&libvirt)));
         }
         LibvirtCommand::Stop if !libvirt.exists() => {}
         LibvirtCommand::Stop if libvirt.is_entered() => {

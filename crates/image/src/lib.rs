@@ -256,7 +256,7 @@ impl ImageError {
     pub fn hint(&self) -> Option<String> {
         match self {
             Self::MissingTools { missing, family } => {
-                Some(format!("{}; or import an image: ktcw-vm image import FILE", preflight::install_hint(missing, *family)))
+                Some(format!("ktcw-vm image import FILE; or to build the image: {}", preflight::install_hint(missing, *family)))
             }
             Self::NoCompiler { .. } => {
                 Some("import an image that contains it: ktcw-vm image import FILE; or install Go".to_owned())

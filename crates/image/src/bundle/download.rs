@@ -16,6 +16,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 /// How curl's message starts if the server does not support ranges (`CURLE_RANGE_ERROR`).
 const CANNOT_RESUME: &str = "curl: (33)";
 
+/// The same for an answer such as 404 (`CURLE_HTTP_RETURNED_ERROR`).
+const HTTP_ERROR: &str = "curl: (22)";
+
 /// Downloads `url` into the cache `root`, and checks its digest. Returns the file, which is named after the digest, so a download
 /// resumes only with the same content.
 pub fn fetch(
@@ -45,8 +48,8 @@ pub fn fetch(
     };
     if let Err(message) = result {
         // curl does not say why it could not write.
-        cache::check_disk_space(root, 1)?;
-        return Err(BundleError::Download(message).into());
+        let is_full = cache::check_disk_space(root, 1).is_err();
+        return Err(if is_full { BundleError::DiskFull(root.to_owned()) } else { BundleError::Download(message) }.into());
     }
     report();
     if let Err(error) = check_digest(&file, &expected) {
@@ -84,11 +87,14 @@ fn run_with_progress(curl: Tool, report: &mut impl FnMut()) -> Result<String, St
 fn published_digest(url: &str, max_silence: Duration) -> Result<String, BundleError> {
     let (directory, name) = url.split(['?', '#']).next().and_then(|path| path.rsplit_once('/')).unwrap_or_default();
     let list = curl(&format!("{directory}/SHA256SUMS"), max_silence).args(["--max-filesize", "1M", "--max-time", "60"]).output();
-    let list = list.map_err(BundleError::NoDigest)?;
+    let list =
+        list.map_err(
+            |error| if error.starts_with(HTTP_ERROR) { BundleError::NoDigest(error) } else { BundleError::Download(error) },
+        )?;
     let mut lines = list.lines().filter_map(|line| line.split_once(' '));
     let line =
         lines.find(|(digest, file)| is_digest(digest) && file.trim_start_matches([' ', '*']).trim_start_matches("./") == name);
-    line.map(|(digest, _)| digest.to_lowercase()).ok_or_else(|| BundleError::NoDigest(format!("it does not list {name}")))
+    line.map(|(digest, _)| digest.to_lowercase()).ok_or_else(|| BundleError::NoDigest(format!("it does not list {name:?}")))
 }
 
 /// The length in the last response. Those before it are redirects.

@@ -50,17 +50,22 @@ pub enum BundleError {
     NoDigest(String),
     #[error("the download failed: {}", one_line(.0))]
     Download(String),
+    #[error("the disk of {} is full", .0.display())]
+    DiskFull(std::path::PathBuf),
 }
 
 impl BundleError {
     pub(crate) fn hint(&self) -> &'static str {
         match self {
-            Self::NotABundle => "to load a container image: ktcw-vm image load FILE",
+            Self::NotABundle => {
+                "in a release, its name ends in -image-x86_64.tar.gz; to load a container image: ktcw-vm image load FILE"
+            }
+            Self::DiskFull(_) => "free 2.5 GiB, or set KTCW_CACHE_DIR to a directory on a larger disk",
             Self::Damaged(_) | Self::UnexpectedEntry(_) => "copy the file again, or create a new one: ktcw-vm image export FILE",
             Self::WrongDigest { .. } => "check that the digest belongs to this file, then copy or download it again",
             Self::OtherProgram(_) | Self::OtherArchitecture(_) => "use the image that was released together with this program",
             Self::NoDigest(_) => "check the address, or pass the digest that `image export` printed: --sha256 DIGEST",
-            Self::Download(_) => "run the command again; it resumes the download",
+            Self::Download(_) => "check the address, then run the command again; it resumes the download",
         }
     }
 }

@@ -149,7 +149,7 @@ stop) stop ;;
 status) answers || fail "libvirt does not answer in $namespace ($state)" ;;
 exec)
     [ $# -gt 0 ] || usage
-    pid=$(alive "$pids/virtlogd.pid" virtlogd) || fail "not running; run: $0 $namespace $state start"
+    pid=$(alive "$pids/virtlogd.pid" virtlogd) || fail "not running in namespace $namespace with the directory $state; check KTCW_NETNS and KTCW_LIBVIRT_DIR"
     # Open the working directory again, in the new mount namespace: renaming files between mounts fails.
     # shellcheck disable=SC2016
     exec nsenter --target "$pid" --mount --net -- bash -c 'cd "$1" && exec "${@:2}"' ktcw-vm "$PWD" "$@"
