@@ -19,6 +19,9 @@ scripts := $(wildcard setup/*.sh images/*/*.sh tests/shop/*.sh crates/*/src/*/*.
 # Tests set KTCW_PROGRAM to a program that is already built.
 program := $(or $(KTCW_PROGRAM),$(or $(CARGO_TARGET_DIR),target)/debug/ktcw-vm)
 progress = $(if $(filter up,$(MAKECMDGOALS)),@setup/progress.sh $@ $(program))
+# Go's compiler cache is as large as a cluster. `make up` uses its own, and deletes it once the image is built.
+temporary_go_cache :=
+up: temporary_go_cache := $(or $(CARGO_TARGET_DIR),target)/go-build
 
 ##@ Cluster
 
@@ -69,7 +72,9 @@ build: ## build the program (bin/ktcw-vm)
 .PHONY: images
 images: build ## build the VM image
 	$(progress)
-	@setup/images.sh $(program) $(VERSIONS) $(if $(MIRROR),--mirror "$(MIRROR)")
+	@$(if $(temporary_go_cache),GOCACHE="$$(realpath -m "$(temporary_go_cache)")") \
+	  setup/images.sh $(program) $(VERSIONS) $(if $(MIRROR),--mirror "$(MIRROR)")
+	$(if $(temporary_go_cache),@rm -rf -- "$(temporary_go_cache)")
 
 .PHONY: dist
 dist: setup images ## create the files of a release in dist/
