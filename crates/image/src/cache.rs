@@ -159,11 +159,12 @@ pub fn prune(cache: &Path, keep_current: bool, in_use: &[String]) -> Result<Prun
     let cache = Cache::open(cache, &mut |_| {})?;
     let mut keep = in_use.to_vec();
     if keep_current {
-        let keys = Inputs::embedded(toolchain::version().unwrap_or_default(), Suite::default()).keys();
+        let go = toolchain::version().ok();
+        let keys = Inputs::embedded(go.as_deref().unwrap_or_default(), Suite::default()).keys();
         keep.push(current_key(&cache.root)?);
         keep.extend(addons::ON_DEMAND.map(addons::key));
         // Without Go, these were imported and cannot be built again.
-        for product in Product::ALL.into_iter().filter(|_| toolchain::version().is_err()) {
+        for product in Product::ALL.into_iter().filter(|_| go.is_none()) {
             keep.extend(release::built(&cache.root, product).into_iter().flat_map(|version| release::key(product, version)));
         }
         keep.extend([keys.container_os, keys.guest_os]);

@@ -36,7 +36,7 @@ pub fn ensure_image(events: &Events) -> Result<Image, OpError> {
     }
     let mut on_progress = |event: ktcw_image::ImageEvent| {
         let status = super::image::line(&event);
-        events.send(Event::StepStatus { stage: Stage::Image, step: "image".to_owned(), node: None, status });
+        crate::image::report(events, &status);
     };
     Ok(ktcw_image::build(&ktcw_image::BuildOptions::new(cache), &mut on_progress)?)
 }
