@@ -35,7 +35,7 @@ const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/");
 const REPLACEMENTS: [(&str, &str); 15] = [
     // `full::drills` runs all drills and the long series.
     ("drill run all", "drill run bridge"),
-    ("--repeat 30", "--repeat 1"),
+    ("--repeat 5", "--repeat 1"),
     // `bench::from_memory` runs ten clusters.
     ("--count 10", "--count 2"),
     // There is no internet, and no second computer.

@@ -159,23 +159,23 @@ async fn rejoin_once(
                 .ask(deadline, |mut client| async move { client.member_add([url], Some(options)).await })
                 .await
                 .map_err(ask)?;
-            Ok(Some("added".to_owned()))
-        }
-        Some(member) if member.name.is_empty() => {
-            // It has never started, so the data on its disk belongs to the removed member.
+            // The data on its disk belongs to the removed member.
             injector.perform(&Act::Down { node: node.clone(), process: Process::Etcd, graceful: false }).await.map_err(inject)?;
             injector.perform(&Act::Wipe { node: node.clone() }).await.map_err(inject)?;
             injector.perform(&Act::StartJoining { node: node.clone() }).await.map_err(inject)?;
-            let own = link(etcd_cluster, index(etcd_cluster, node)?)?;
-            let started = until("the new etcd member to respond", recovery_timeout(etcd_cluster) / 2, || async {
-                match own.status(etcd_cluster.ask_timeout()).await {
-                    Ok(_) => Readiness::Ready(()),
-                    Err(error) => Readiness::NotYet(error.to_string()),
+            let started = until("the new etcd member to start", recovery_timeout(etcd_cluster) / 2, || async {
+                match find_member(etcd_cluster, &healthy_peer, node).await {
+                    Ok(Some(member)) if !member.name.is_empty() => Readiness::Ready(()),
+                    Ok(_) => Readiness::NotYet("it has not published its name".to_owned()),
+                    Err(error) => Readiness::NotYet(error),
                 }
             });
             started.await?;
             Ok(Some("started".to_owned()))
         }
+        // An earlier attempt was interrupted. The disk may hold the removed member's data, or entries that the new member has already
+        // acknowledged. Raft does not allow a member to forget those, so start again with a new member ID.
+        Some(member) if member.name.is_empty() => remove_member(etcd_cluster, node).await.map(|()| Some("removed".to_owned())),
         Some(member) if member.learner => {
             let deadline = etcd_cluster.ask_timeout();
             healthy_peer
