@@ -17,6 +17,7 @@ clusterDNS:
   - {{ dns_service }}
 clusterDomain: cluster.local
 resolvConf: /etc/resolv.conf
+registerWithTaints: {{ taints }}
 failSwapOn: false
 volumePluginDir: /var/lib/kubelet/volume-plugins
 # When the node shuts down, pods get their preStop hooks and their grace period, up to this limit. Critical pods stop last.

@@ -11,7 +11,8 @@
 #   KTCW_E2E_MODE       `kvm`, `kvm-test-kernel` (the image's kernel does not boot with KVM, the test kernel does) or `tcg`
 #   KTCW_E2E_KERNEL     the unpacked test kernel, in mode kvm-test-kernel only
 #   KTCW_E2E_ARTEFACTS  a directory that is kept if a test fails; results to keep in any case go to `bench` next to it
-#   KTCW_CONFORMANCE, KTCW_SHOP   the directories of setup/test-images.sh, in the suite `full`
+#   KTCW_HELM           the program helm, in the suite `full`
+#   KTCW_CONFORMANCE, KTCW_PROMETHEUS, KTCW_SHOP   the directories of setup/test-images.sh, in the suite `full`
 #   KTCW_OLD_PROGRAM, KTCW_UNDILATED_PROGRAM   programs of setup/baseline.sh, in the suite `bench`
 #   XDG_STATE_HOME      an empty directory
 #
@@ -53,11 +54,13 @@ if [ "${KTCW_E2E_BUILT:-}" != 1 ]; then
   cargo test "${cargo_flags[@]}" --test e2e --test libvirt_real --no-run
   "$root/setup/images.sh" "$program"
   # The versions that tests/e2e/upgrade.rs starts with, and the add-ons.
-  case $suite in full | bench) "$root/setup/images.sh" "$program" --kubernetes 1.36 --etcd-version 3.6 --addons metrics,network-policies,load-balancer ;; esac
+  case $suite in full | bench) "$root/setup/images.sh" "$program" --kubernetes 1.36 --etcd-version 3.6 --addons metrics,network-policies,load-balancer,ingress ;; esac
   if [ "$suite" = full ]; then
     KTCW_CONFORMANCE=$("$root/setup/test-images.sh" conformance)
     KTCW_SHOP=$("$root/setup/test-images.sh" shop)
-    export KTCW_CONFORMANCE KTCW_SHOP
+    KTCW_PROMETHEUS=$("$root/setup/test-images.sh" prometheus)
+    KTCW_HELM=$("$root/setup/tool.sh" helm)
+    export KTCW_CONFORMANCE KTCW_HELM KTCW_PROMETHEUS KTCW_SHOP
   fi
   if [ "$suite" = bench ]; then
     KTCW_OLD_PROGRAM=$("$root/setup/baseline.sh" e3c7842)

@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Usage: setup/test-images.sh conformance|shop
+# Usage: setup/test-images.sh conformance|prometheus|shop
 # Builds container images for tests from Debian packages and pinned Go modules, and prints the cache directory that has them:
 #
 #   conformance   images.tar with the images of the conformance suite, and the programs e2e.test, ginkgo and runner
+#   prometheus    images.tar with Debian's Prometheus, under the name that docs/prometheus.md uses
 #   shop          images.tar with the application in tests/shop
 #
 # Needs the VM image (`make images`). MIRROR selects the Debian mirror if apt has none.
@@ -92,6 +93,11 @@ conformance() {
   done
 }
 
+prometheus() {
+  debian_layer prometheus
+  image prom/prometheus:v2.53.3 '{"Entrypoint": ["prometheus"], "User": "nobody"}' debian
+}
+
 shop() {
   # LLVM and Z3 serve only PostgreSQL's JIT compiler, and would double the size.
   # shellcheck disable=SC2016  # mmdebstrap passes the root directory as $1
@@ -105,7 +111,7 @@ shop() {
 }
 
 what=${1:-}
-case $what in conformance | shop) ;; *) die 2 "usage: setup/test-images.sh conformance|shop" ;; esac
+case $what in conformance | prometheus | shop) ;; *) die 2 "usage: setup/test-images.sh conformance|prometheus|shop" ;; esac
 sources=$root/tests/$what
 shopt -s nullglob
 key=$(cat "$root/setup/test-images.sh" "$sources"/{go.*,*.go,*.sh} | sha256sum | cut -c 1-16)

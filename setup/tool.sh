@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Usage: setup/tool.sh actionlint|cargo-deb|cargo-deny|govulncheck|mdbook
+# Usage: setup/tool.sh actionlint|cargo-deb|cargo-deny|govulncheck|helm|mdbook
 # Prints the path of a development tool. Builds it first if it is not in the cache.
 set -euo pipefail
 # shellcheck source=setup/env.sh
@@ -11,8 +11,9 @@ case $name in
   cargo-deb) version=3.8.0 ;;
   cargo-deny) version=0.20.2 ;;
   govulncheck) version=1.9.0 ;;
+  helm) version=4.3.2 ;;
   mdbook) version=0.5.2 ;;
-  *) die 2 "usage: setup/tool.sh actionlint|cargo-deb|cargo-deny|govulncheck|mdbook" ;;
+  *) die 2 "usage: setup/tool.sh actionlint|cargo-deb|cargo-deny|govulncheck|helm|mdbook" ;;
 esac
 dir=$cache/tools/$name-$version
 binary=$dir/bin/$name
@@ -29,6 +30,7 @@ if [ ! -x "$binary" ]; then
     cargo-deb | cargo-deny | mdbook) (cd / && CARGO_TARGET_DIR="$fresh/target" CARGO_PROFILE_DEV_DEBUG=0 \
       cargo install --debug --quiet --locked --version "$version" --root "$fresh" "$name") >&2 ;;
     actionlint) (cd / && GOFLAGS='' GOBIN="$fresh/bin" go install "github.com/rhysd/actionlint/cmd/$name@v$version") >&2 ;;
+    helm) (cd / && GOFLAGS='-gcflags=all=-l' GOBIN="$fresh/bin" go install "helm.sh/helm/v4/cmd/$name@v$version") >&2 ;;
     govulncheck) (cd / && GOFLAGS='' GOBIN="$fresh/bin" go install "golang.org/x/vuln/cmd/$name@v$version") >&2 ;;
   esac
   rm -rf -- "$fresh/target" "$dir"

@@ -78,7 +78,7 @@ fn seeds_and_domain_xml() {
         [("ha3", &ha3, NodeName::controller(0)), ("ha3", &ha3, NodeName::worker(1)), ("solo", &solo, NodeName::controller(0))]
     {
         let node = plan.node(&name).expect("planned");
-        let seed = preview(node, &plan.network, &plan.pod_routes()).expect("created");
+        let seed = preview(node, &plan.network, &plan.pod_routes(node)).expect("created");
         // The `files-*` snapshots already cover the files, so keep only the user-data before `write_files`.
         let (user_data, _) = seed.user_data.expose().split_once("write_files:").expect("there are files");
         let instance = uuid::Uuid::from_u128(7);

@@ -48,6 +48,8 @@ data:
         forward . /etc/resolv.conf
         cache 30
         loop
+        reload 10s
+        prometheus :9153
         loadbalance
     }
 ---
@@ -67,6 +69,7 @@ spec:
     spec:
       serviceAccountName: coredns
       priorityClassName: system-cluster-critical
+      tolerations: {{ tolerations }}
       dnsPolicy: Default
       affinity:
         podAntiAffinity:
@@ -87,6 +90,7 @@ spec:
           ports:
             - {name: dns, containerPort: 53, protocol: UDP}
             - {name: dns-tcp, containerPort: 53, protocol: TCP}
+            - {name: metrics, containerPort: 9153, protocol: TCP}
           readinessProbe:
             httpGet: {path: /ready, port: 8181}
             periodSeconds: 2
@@ -118,3 +122,4 @@ spec:
   ports:
     - {name: dns, port: 53, protocol: UDP}
     - {name: dns-tcp, port: 53, protocol: TCP}
+    - {name: metrics, port: 9153, protocol: TCP}

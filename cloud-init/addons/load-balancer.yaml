@@ -263,6 +263,7 @@ spec:
     spec:
       serviceAccountName: controller
       priorityClassName: system-cluster-critical
+      tolerations: {{ tolerations }}
       containers:
         - name: controller
           image: "localhost/ktcw/metallb-controller:v0.16.2"

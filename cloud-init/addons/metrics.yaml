@@ -90,6 +90,7 @@ spec:
     spec:
       serviceAccountName: metrics-server
       priorityClassName: system-cluster-critical
+      tolerations: {{ tolerations }}
       containers:
         - name: metrics-server
           image: "localhost/ktcw/metrics-server:v0.8.1"

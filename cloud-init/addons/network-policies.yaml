@@ -1,4 +1,4 @@
-# Enforces NetworkPolicies on every worker. It only sees packets of pods that a policy selects.
+# Enforces NetworkPolicies on every Node.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -11,10 +11,13 @@ metadata:
   name: kube-network-policies
 rules:
   - apiGroups: [""]
-    resources: [pods, namespaces]
+    resources: [pods, namespaces, nodes]
     verbs: [list, watch]
   - apiGroups: [networking.k8s.io]
     resources: [networkpolicies]
+    verbs: [list, watch]
+  - apiGroups: [policy.networking.k8s.io]
+    resources: [baselineadminnetworkpolicies]
     verbs: [list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -50,6 +53,8 @@ spec:
           image: "localhost/ktcw/kube-network-policies:v0.8.0"
           imagePullPolicy: Never
           args:
+            # With this option it inspects every new connection. Without it, it would ignore a pod until the API has its address.
+            - --baseline-admin-network-policy
             - --hostname-override=$(NODE_NAME)
             - --metrics-bind-address=127.0.0.1:9080
           env:
@@ -66,3 +71,8 @@ spec:
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL], add: [NET_ADMIN]}
             readOnlyRootFilesystem: true
+          volumeMounts:
+            - {name: nri, mountPath: /var/run/nri}
+      volumes:
+        # Through this socket, containerd reports the address of a pod before its containers start.
+        - {name: nri, hostPath: {path: /var/run/nri}}

@@ -120,7 +120,7 @@ data:
     spec:
       priorityClassName: system-node-critical
       tolerations:
-        - {key: node.kubernetes.io/disk-pressure, operator: Exists, effect: NoSchedule}
+        - {operator: Exists}
       containers:
         - name: helper-pod
           image: "{{ image pause }}"
@@ -141,6 +141,7 @@ spec:
     spec:
       serviceAccountName: local-path-provisioner
       priorityClassName: system-cluster-critical
+      tolerations: {{ tolerations }}
       containers:
         - name: provisioner
           image: "{{ image local-path-provisioner }}"

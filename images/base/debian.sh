@@ -24,8 +24,7 @@ case ,$include, in *,linux-image-*)
 esac
 
 # Excludes documentation, SysV init scripts (they make `systemctl enable` take three seconds), the database of hardware vendors,
-# podman's test program, DHCP for containers, and the Perl modules that keepalived's SNMP library depends on. Debian's own scripts need
-# only perl-base, which stays.
+# podman's test program, DHCP for containers, and booting from iSCSI.
 mmdebstrap --mode=root --variant="$variant" --format=tar --skip=check/qemu,output/dev \
   --include="$include" \
   --aptopt='Apt::Install-Recommends "false"' \
@@ -45,8 +44,7 @@ mmdebstrap --mode=root --variant="$variant" --format=tar --skip=check/qemu,outpu
   --dpkgopt='path-exclude=/usr/libexec/podman/podman-testing' \
   --dpkgopt='path-exclude=/usr/lib/podman/netavark-dhcp-proxy-client' \
   --dpkgopt='path-exclude=/usr/lib/cni/dhcp' \
-  --dpkgopt='path-exclude=/usr/share/perl/*' \
-  --dpkgopt='path-exclude=/usr/lib/x86_64-linux-gnu/perl/*' \
+  --dpkgopt='path-exclude=/usr/share/initramfs-tools/*/iscsi' \
   "$@" \
   --customize-hook="chroot \"\$1\" dpkg-query -W -f '\${Package} \${Version}\\n' > '$out/packages.txt'" \
   "$suite" "$out/rootfs.tar" "$out/sources.list" </dev/null

@@ -5,7 +5,7 @@
 #   disk.sh WORK OUT ROOTFS.TAR
 #
 # WORK contains archives/ (container images) and env. overlay/ and units are next to this script.
-# OUT contains bin/. The script adds base.qcow2, vmlinuz and initrd.img.
+# OUT contains bin/. The script adds base.qcow2, vmlinuz, initrd.img and dpkg-status.
 set -eu
 work=$1 out=$2 tarball=$3
 here=$(dirname "$0")
@@ -29,9 +29,17 @@ say "copying the overlay"
   install -m "$mode" "$here/overlay/$file" "$root/$file"
 done
 sed -i "s|@PAUSE_IMAGE@|$PAUSE_IMAGE|" "$root/etc/containerd/config.toml"
-for program in containerd containerd-shim-runc-v2 ctr ktcw-clock; do
+for program in containerd containerd-shim-runc-v2 crictl ctr ktcw-clock; do
   install -m 0755 "$out/bin/$program" "$root/usr/local/bin/$program"
 done
+# Network add-ons expect the standard plugins here, and install theirs next to them. Symbolic links would not work in their containers.
+mkdir -p "$root/opt/cni/bin"
+ln "$root"/usr/lib/cni/* "$root/opt/cni/bin"
+# containerd would use podman's network until the real one is installed.
+rm -f "$root"/etc/cni/net.d/*
+# podman deletes the record of assigned addresses at every boot. Pods would then get addresses that the API still lists for other pods,
+# and with them the network policies of those pods.
+sed '\|/var/lib/cni|d' "$root/usr/lib/tmpfiles.d/podman.conf" > "$root/etc/tmpfiles.d/podman.conf"
 
 say "loading container images"
 # podman requires / to be a mount point. The other mounts are the usual ones for a chroot.
@@ -74,6 +82,10 @@ done
 for archive in /tmp/archives/*.tar; do
   case $archive in */hyperkube.tar | */etcd.tar) continue ;; esac # in podman's store
   ctr --namespace k8s.io images import --local --snapshotter overlayfs --discard-unpacked-layers "$archive"
+done
+# containerd looks up the image of an image volume by its ID.
+jq -r '.containers[] | select(.store == "containerd") | .name + " " + .id' /etc/ktcw/image.json | while read -r name id; do
+  ctr --namespace k8s.io images tag --local --skip-reference-check "$name" "$id"
 done
 # Pins the images, so that the kubelet's garbage collection does not delete them.
 for name in $(ctr --namespace k8s.io images list -q); do
@@ -119,10 +131,12 @@ umount --lazy "$root/tmp" "$root/run" "$root/dev" "$root/sys" "$root/proc"
 rm -rf "$root"/var/lib/apt/lists/* "$root"/var/cache/apt/* "$root"/var/cache/debconf/*-old \
   "$root"/var/log/*.log "$root"/var/log/apt "$root"/var/lib/dpkg/*-old "$root"/var/lib/systemd/random-seed \
   "$root"/etc/ssh/ssh_host_* "$root"/etc/hostname "$root"/etc/update-motd.d/* "$root"/var/lib/dbus/machine-id \
-  "$root"/run/* "$root"/tmp/* "$root"/etc/resolv.conf
+  "$root"/run/* "$root"/tmp/* "$root"/etc/resolv.conf "$root"/etc/iscsi/initiatorname.iscsi
 : > "$root/etc/machine-id"
 : > "$root/etc/resolv.conf"
 mkdir -p "$root/var/log/journal"
+# With this list, the host can work out what an additional package needs.
+install -m 0644 "$root/var/lib/dpkg/status" "$out/dpkg-status"
 
 say "extracting the kernel"
 cp "$root"/boot/vmlinuz-* "$out/vmlinuz"

@@ -153,7 +153,7 @@ pub enum Verb {
     Certs(Certs),
     /// Serve the Kubernetes API on a local address
     Proxy(Proxy),
-    /// Print the address of a service, and forward it if necessary
+    /// Print the address of a service or the HTTP routes, and forward a port if necessary
     Open(Open),
     /// Run failure drills and report the results
     Drill(DrillArgs),
@@ -161,6 +161,9 @@ pub enum Verb {
     Tour(Tour),
     /// Practise troubleshooting on a broken cluster
     Lab(LabArgs),
+    /// Reset an add-on (`up --addons` installs them)
+    #[command(subcommand)]
+    Addon(AddonCommand),
     /// Manage VM images, and load container images
     Image(ImageArgs),
     /// Manage the private libvirt of a computer without systemd

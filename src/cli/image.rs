@@ -44,8 +44,8 @@ pub async fn run(global: &Global, command: &ImageCommand) -> Result<u8, OpError>
             render::print_line(&if json { serde_json::to_string(&image).unwrap_or_default() } else { summary(&image) });
         }
         ImageCommand::List { sbom } => list(global, &cache, *sbom)?,
-        ImageCommand::Load { image } => {
-            let archive = container_images::load(&global.env()?, image).await?;
+        ImageCommand::Load { image, name } => {
+            let archive = container_images::load(&global.env()?, image, name.as_deref()).await?;
             render::print_line(&match global.format {
                 Format::Json => serde_json::to_string(&archive).unwrap_or_default(),
                 Format::Text => {

@@ -1,6 +1,7 @@
 //! The command line: parses arguments, runs one file per command, prints the result and returns the exit code.
 //! Only this module prints or reads arguments. The work itself is in `ktcw_ops`.
 
+mod addon;
 mod args;
 mod backup;
 mod certs;
@@ -96,7 +97,7 @@ fn may_change_state(verb: &Verb) -> bool {
         Verb::Certs(args) => matches!(args.command, Some(CertsCommand::Renew { .. })),
         Verb::Down(down) => down.keep_golden,
         // No wildcard: a new command must not leave outdated copies on the hosts by default.
-        Verb::Up(_) | Verb::Host(_) | Verb::Adopt(_) | Verb::Fork(_) | Verb::Run(_) | Verb::Image(_) => false,
+        Verb::Up(_) | Verb::Host(_) | Verb::Adopt(_) | Verb::Fork(_) | Verb::Run(_) | Verb::Image(_) | Verb::Addon(_) => false,
         Verb::Plan(_) | Verb::Verify | Verb::Status(_) | Verb::Top(_) | Verb::List(_) | Verb::Versions => false,
         Verb::Ssh(_) | Verb::Logs(_) | Verb::Console { .. } | Verb::Kubectl(_) | Verb::Etcdctl(_) | Verb::Kubeconfig(_) => false,
         Verb::Proxy(_) | Verb::Open(_) | Verb::Doctor(_) | Verb::Support(_) | Verb::Libvirt(_) | Verb::Completions { .. } => {
@@ -180,6 +181,7 @@ async fn dispatch(cli: &Cli) -> Result<u8, OpError> {
         Verb::Top(args) => top::run(global, args).await,
         Verb::Tour(args) => tour::run(global, args).await,
         Verb::Lab(args) => lab::run(global, args).await,
+        Verb::Addon(command) => addon::run(global, command).await,
         Verb::Image(args) => image::run(global, &args.command).await,
         Verb::Completions { shell } => {
             render::print(&completions::script(*shell));

@@ -68,7 +68,7 @@ fn document(plan: &Plan, node: &NodePlan, name: &str) -> Result<Option<String>, 
     if !DOCUMENTS.contains(&name) {
         return Ok(None);
     }
-    let seed = user_data::preview(node, &plan.network, &plan.pod_routes()).map_err(OpError::failed)?;
+    let seed = user_data::preview(node, &plan.network, &plan.pod_routes(node)).map_err(OpError::failed)?;
     Ok(Some(match name {
         "meta-data" => seed.meta_data,
         "network-config" => seed.network_config,

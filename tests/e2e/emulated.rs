@@ -18,12 +18,14 @@ apiVersion: v1
 kind: Pod
 metadata: {name: web, labels: {app: web}}
 spec:
-  volumes: [{name: data, persistentVolumeClaim: {claimName: web}}]
+  volumes:
+    - {name: data, persistentVolumeClaim: {claimName: web}}
+    - {name: built-in, image: {reference: "localhost/ktcw/pause:1.0", pullPolicy: Never}}
   containers:
     - name: web
       image: localhost/ktcw/pause:1.0
       command: [sh, -c, "echo started >>/data/index.html; busybox sync; exec httpd -f -p 8080 -h /data"]
-      volumeMounts: [{name: data, mountPath: /data}]
+      volumeMounts: [{name: data, mountPath: /data}, {name: built-in, mountPath: /image}]
 ---
 apiVersion: v1
 kind: Service
@@ -63,9 +65,7 @@ fn a_killed_leader_is_replaced_in_cluster_time() {
 fn a_pod_behind_a_service_keeps_its_volume_after_a_power_cut() {
     let rig = from_golden();
     let kubectl = |words: &[&str]| rig.run(&[&["kubectl"], words].concat()).exits(0).out;
-    let manifest = tempfile::NamedTempFile::new().expect("a file");
-    std::fs::write(&manifest, APPLICATION).expect("written");
-    kubectl(&["create", "--validate=false", "-f", &manifest.path().to_string_lossy()]);
+    rig.apply(APPLICATION);
     kubectl(&["wait", "--for=condition=Ready", "pod/web", &timeout_flag(90)]);
     let server = kubectl(&["get", "pod/web", "-o", "jsonpath={.spec.nodeName}"]);
     let client = if server == "worker-0" { "worker-1" } else { "worker-0" };
@@ -73,12 +73,20 @@ fn a_pod_behind_a_service_keeps_its_volume_after_a_power_cut() {
     let starts =
         || rig.run(&["ssh", client, "--", &format!("curl --silent --max-time 2 {address}")]).out.matches("started").count();
     eventually("the Service answers", Duration::from_secs(30), || starts() == 1);
+    assert_eq!(rig.kubectl("get nodes -o jsonpath={.items[*].spec.podCIDR}"), "10.244.101.0/24 10.244.102.0/24");
+    rig.on(&server, "grep tracefs /proc/mounts && iscsiadm --version && crictl ps --name web --quiet | grep .");
+    rig.on(client, "echo iscsi_tcp >/etc/modules-load.d/storage.conf && sync");
+    rig.kubectl("-n kube-system scale deployment/coredns --replicas=1");
 
     step(&format!("{server} loses power"));
     virsh(&["destroy", &format!("ktcw-{server}")]).exits(0);
     assert_eq!(starts(), 0);
     rig.run(&["start"]).exits(0);
     eventually("the volume has both starts", Duration::from_secs(90), || starts() == 2);
+    assert_eq!(rig.kubectl("-n kube-system get deployment/coredns -o jsonpath={.spec.replicas}"), "1", "the user's change stays");
+    eventually("a controller reaches the ClusterIP", Duration::from_secs(60), || {
+        rig.run(&["ssh", "controller-0", "--", &format!("curl --silent --max-time 2 {address}")]).out.contains("started")
+    });
 
     step(&format!("{client} reboots, and corrects its clock without the host"));
     let boot_id = || rig.run(&["ssh", client, "--", "cat /proc/sys/kernel/random/boot_id"]);
@@ -90,4 +98,5 @@ fn a_pod_behind_a_service_keeps_its_volume_after_a_power_cut() {
     });
     clocks_are_right(&rig, &NODES);
     assert_eq!(rig.on(client, "swapon --show=name --noheadings"), "/dev/zram0");
+    rig.on(client, "grep iscsi_tcp /proc/modules");
 }

@@ -183,6 +183,26 @@ impl Rig {
         journal::read(&self.dir().join("journal.jsonl")).expect("the journal").records
     }
 
+    /// Runs a kubectl command that must succeed, and returns its output. Its arguments have no spaces.
+    #[track_caller]
+    pub fn kubectl(&self, line: &str) -> String {
+        self.run(&[vec!["kubectl"], line.split(' ').collect()].concat()).exits(0).out
+    }
+
+    #[track_caller]
+    pub fn apply(&self, manifest: &str) {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        std::fs::write(&file, manifest).expect("written");
+        self.kubectl(&format!("apply --validate=false -f {}", file.path().display()));
+    }
+
+    /// Runs `up` with a config file that has this text.
+    pub fn configure(&self, config: &str) -> Ran {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        std::fs::write(&file, config).expect("written");
+        self.up(&["--config", &file.path().to_string_lossy()])
+    }
+
     pub fn accel(&self) -> &[String] {
         &self.accel
     }

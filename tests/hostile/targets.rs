@@ -70,7 +70,7 @@ fn config(bytes: &[u8]) {
         let parsed = xml::domain(&xml_text).expect("our own output parses");
         assert_eq!((parsed.name, parsed.uuid), (node.domain.name.clone(), node.domain.uuid));
         assert_eq!(parsed.node.as_ref(), Some(&node.name));
-        user_data::preview(node, &plan.network, &plan.pod_routes()).expect("YAML");
+        user_data::preview(node, &plan.network, &plan.pod_routes(node)).expect("YAML");
     }
 }
 
@@ -125,7 +125,7 @@ fn stored_plan(bytes: &[u8]) {
         {
             assert_eq!((&parsed.name, parsed.uuid), (&node.domain.name, node.domain.uuid), "{text}");
         }
-        let _ = user_data::preview(node, &stored.network, &stored.pod_routes());
+        let _ = user_data::preview(node, &stored.network, &stored.pod_routes(node));
     }
 }
 

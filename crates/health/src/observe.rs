@@ -249,7 +249,7 @@ impl Run<'_> {
         let grace = Deadlines::of(self.plan).grace;
         let (mut all, mut usable) = (BTreeMap::new(), 0);
         let mut until = None;
-        while all.len() < self.plan.control_planes().count() && (usable == 0 || usable < self.plan.workers().count()) {
+        while all.len() < self.plan.control_planes().count() && (usable == 0 || usable < self.plan.kubelets().count()) {
             let next = match until {
                 None => from.recv().await,
                 Some(until) => cluster_time::timeout_at(until, from.recv()).await.ok().flatten(),

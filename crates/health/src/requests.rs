@@ -90,7 +90,7 @@ pub fn leases(plan: &Plan) -> RequestBatch {
 /// Reads the leases and, if there are workers, nodes and smoke-test pods.
 pub fn api(plan: &Plan) -> RequestBatch {
     let RequestBatch { about, endpoint, mut requests } = leases(plan);
-    if plan.workers().next().is_some() {
+    if plan.kubelets().next().is_some() {
         let namespace = format!("/api/v1/namespaces/{NAMESPACE}");
         requests.push(Request::get("pods", format!("{namespace}/pods?labelSelector=app%3D{WITNESS}")));
         requests.push(Request::get("service", format!("{namespace}/services/{WITNESS}")));

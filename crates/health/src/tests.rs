@@ -48,7 +48,7 @@ fn node(name: &str) -> NodeName {
 
 fn planned(etcd: u64, control_planes: u64, workers: u64) -> Plan {
     let raw = RawSpec { etcd: Some(etcd), control_planes: Some(control_planes), workers: Some(workers), ..RawSpec::default() };
-    plan(&samples::with_all_addons(validate(&raw).expect("valid")), &samples::resolved(samples::kvm()))
+    plan(&samples::with_four_addons(validate(&raw).expect("valid")), &samples::resolved(samples::kvm()))
 }
 
 impl Cluster {

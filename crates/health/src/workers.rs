@@ -141,7 +141,7 @@ fn first_answer<T: DeserializeOwned>(plan: &Plan, seen: &Observed, name: &str) -
 
 /// Pods and Service address from the first valid answer. `None`: there are no workers, or no API server answered.
 pub(super) fn targets(plan: &Plan, api: &BTreeMap<NodeName, BatchReply>) -> Option<Targets> {
-    plan.workers().next()?;
+    plan.kubelets().next()?;
     plan.control_planes().find_map(|node| {
         let answer = api.get(&node.name)?.as_ref().ok()?;
         let pods: Items<Pod> = read(answer, "pods").ok()?;
@@ -150,7 +150,7 @@ pub(super) fn targets(plan: &Plan, api: &BTreeMap<NodeName, BatchReply>) -> Opti
             let pod = witness_on(&pods.items, &worker.name).filter(|pod| running(pod))?;
             Some((worker.name.clone(), Witness { name: pod.metadata.name.clone(), ip: pod.status.pod_ip? }))
         };
-        let pods: BTreeMap<_, _> = plan.workers().filter_map(on).collect();
+        let pods: BTreeMap<_, _> = plan.kubelets().filter_map(on).collect();
         Some(Targets { pods, service: service.map(|service| service.spec.cluster_ip) })
     })
 }
@@ -170,11 +170,16 @@ fn running(pod: &Pod) -> bool {
 
 pub fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
     let mut checks = Vec::new();
-    let workers: Vec<&NodePlan> = plan.workers().collect();
+    let workers: Vec<&NodePlan> = plan.kubelets().collect();
     if workers.is_empty() {
         return checks;
     }
     let nodes = first_answer::<Items<Node>>(plan, seen, "nodes");
+    if !plan.spec.network.cni.is_built_in() && nodes.as_ref().is_ok_and(|(_, nodes)| await_pod_network(&workers, &nodes.items)) {
+        let finding = Finding::pass("all Nodes wait for a pod network (--cni none), so pods and add-ons were not checked");
+        let hint = Some(format!("install a CNI plugin for {}", plan.network.pod_cidr));
+        return vec![Check { hint, ..finding.into_check(Group::Workers, "workers.cni", None) }];
+    }
     let pods = first_answer::<Items<Pod>>(plan, seen, "pods");
     for worker in &workers {
         let name = Some(&worker.name);
@@ -185,7 +190,7 @@ pub fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
         let look = hint(plan, &format!("logs {} kubelet", worker.name));
         checks.push(finding.hint(look).into_check(Group::Workers, "workers.ready", name));
         let finding = match &pods {
-            Ok((via, pods)) => witness(worker, &pods.items).evidence([format!("according to the API server on {via}")]),
+            Ok((via, pods)) => witness(plan, worker, &pods.items).evidence([format!("according to the API server on {via}")]),
             Err(why) => Finding::unknown(format!("could not list the pods: {why}")),
         };
         let look = hint(plan, &format!("kubectl -n {NAMESPACE} describe pods -l app={WITNESS}"));
@@ -203,12 +208,25 @@ pub fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
     checks
 }
 
+/// Whether exactly the planned Nodes exist, and each kubelet reports that it has no network plugin.
+fn await_pod_network(planned: &[&NodePlan], nodes: &[Node]) -> bool {
+    let is_planned = |node: &Node| planned.iter().any(|planned| planned.name.to_string() == node.metadata.name);
+    let waits =
+        |node: &Node| find_ready(&node.status.conditions).is_some_and(|ready| ready.message.contains("NetworkPluginNotReady"));
+    nodes.len() == planned.len() && nodes.iter().all(|node| is_planned(node) && waits(node))
+}
+
 /// Whether the workloads of an optional add-on are ready.
 fn addon(plan: &Plan, seen: &Observed, addon: &AddonPlan) -> Finding {
     let (mut ready, mut waiting, mut unknown) = (Vec::new(), Vec::new(), None);
     for workload in &addon.workloads {
+        let mut replies =
+            plan.control_planes().filter_map(|node| seen.answers(&node.name, API).ok()?.get(&request_name(workload)));
+        if replies.any(|reply| matches!(reply.answer, Ok((404, _)))) {
+            return Finding::pass(format!("{} was deleted", workload.name));
+        }
         match first_answer::<Value>(plan, seen, &request_name(workload)) {
-            Ok((_, object)) if is_workload_ready(workload, &object, plan.spec.workers.into()) => ready.push(&workload.name),
+            Ok((_, object)) if is_workload_ready(workload, &object, plan.kubelets().count() as u64) => ready.push(&workload.name),
             Ok(_) => waiting.push(&workload.name),
             Err(why) => unknown = Some(format!("could not read the state of {}: {why}", workload.name)),
         }
@@ -254,7 +272,7 @@ fn unexpected_nodes(workers: &[&NodePlan], nodes: &[Node]) -> Finding {
     }
 }
 
-fn witness(worker: &NodePlan, pods: &[Pod]) -> Finding {
+fn witness(plan: &Plan, worker: &NodePlan, pods: &[Pod]) -> Finding {
     let Some(pod) = witness_on(pods, &worker.name) else {
         return Finding::fail(format!("no smoke-test pod ({WITNESS}) on {}", worker.name));
     };
@@ -267,7 +285,7 @@ fn witness(worker: &NodePlan, pods: &[Pod]) -> Finding {
         let phase = if pod.metadata.deletion_timestamp.is_some() { "Terminating" } else { &pod.status.phase };
         return Finding::fail(format!("pod {name} is not ready: {phase}{}", waiting.unwrap_or_default()));
     }
-    match (pod.status.pod_ip, worker.pod_subnet) {
+    match (pod.status.pod_ip, worker.pod_subnet.filter(|_| plan.spec.network.cni.is_built_in())) {
         (None, _) => Finding::fail(format!("pod {name} has no IP address")),
         (Some(ip), Some(subnet)) if !subnet.contains(&ip) => {
             Finding::fail(format!("pod {name} has IP address {ip}, which is not in {subnet}"))

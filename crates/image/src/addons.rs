@@ -6,7 +6,7 @@ use crate::{Suite, cache};
 use std::path::{Path, PathBuf};
 
 /// The add-ons that are not in the node image. Each is built when a cluster first asks for it, and workers load it.
-pub const ON_DEMAND: [&str; 3] = ["metrics", "network-policies", "load-balancer"];
+pub const ON_DEMAND: [&str; 4] = ["metrics", "network-policies", "load-balancer", "ingress"];
 
 pub struct Program {
     /// Name of the add-on, and of its directory below `images/`.
@@ -18,7 +18,7 @@ pub struct Program {
     pub binary: &'static str,
 }
 
-pub const PROGRAMS: [Program; 5] = [
+pub const PROGRAMS: [Program; 6] = [
     Program {
         module: "storage",
         source: "github.com/rancher/local-path-provisioner",
@@ -49,7 +49,25 @@ pub const PROGRAMS: [Program; 5] = [
         package: "go.universe.tf/metallb/speaker",
         binary: "metallb-speaker",
     },
+    Program {
+        module: "ingress",
+        source: "github.com/traefik/traefik/v3",
+        package: "github.com/traefik/traefik/v3/cmd/traefik",
+        binary: "traefik",
+    },
 ];
+
+/// File in an add-on's directory with the CustomResourceDefinitions of the standard API that it implements, if there is one.
+pub const DEFINITIONS: &str = "definitions.yaml";
+
+/// The source of [`DEFINITIONS`]: a Go module that the add-on pins, and text in the names of the wanted files in its `config/crd/standard`.
+pub(crate) fn definitions(addon: &str) -> Option<(&'static str, &'static str)> {
+    match addon {
+        "ingress" => Some(("sigs.k8s.io/gateway-api", "gateway")),
+        "network-policies" => Some(("sigs.k8s.io/network-policy-api", "baseline")),
+        _ => None,
+    }
+}
 
 impl Program {
     /// The pinned version, such as `v0.8.1`.

@@ -1,5 +1,5 @@
 //! Reads which container images an archive contains, and checks that it is complete. Understands what `docker save`, `podman save` and
-//! `ctr images export` write: Docker's format (`manifest.json`) and OCI layouts (`index.json`), plain or compressed with gzip.
+//! `ctr images export` write: Docker's format (`manifest.json`) and OCI layouts (`index.json`).
 
 use flate2::read::MultiGzDecoder;
 use ktcw_model::digest::hex;
@@ -8,19 +8,22 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, BufReader, Read, Seek};
+use std::io::{self, BufReader, Read};
 use std::path::Path;
 
 /// The largest JSON document that is read. Manifests and configurations have a few kilobytes.
 const MAX_DOCUMENT: u64 = 4 << 20;
 
 /// An image in an archive.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ArchivedImage {
-    /// The name in the archive, such as `hello:1`. containerd imports the image by this name.
-    pub reference: String,
+    /// The name in the archive, such as `hello:1`. containerd imports the image by this name. `None`: the user chose the name.
+    pub reference: Option<String>,
     /// The full name, such as `docker.io/library/hello:1`. The kubelet asks containerd for this name.
     pub name: String,
+    /// Its names by digest, such as `docker.io/library/hello@sha256:…`. Docker's own format has none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub digests: Vec<String>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -33,44 +36,80 @@ pub enum ArchiveError {
     Damaged { path: String, reason: String },
     #[error("{path} contains an image without a name")]
     Unnamed { path: String },
+    #[error("{path} contains several images, which cannot share a name")]
+    Several { path: String },
     #[error("image {name} is for {platform}; the nodes need linux/amd64")]
     Platform { name: String, platform: String },
 }
 
-/// Reads the whole archive once.
+/// The content of a stream that may be compressed with gzip or zstd.
 ///
 /// # Errors
-/// The archive cannot be used: see [`ArchiveError`].
-pub fn read(path: &Path) -> Result<Vec<ArchivedImage>, ArchiveError> {
-    let shown = path.display().to_string();
-    let failed = |source| ArchiveError::Io { path: shown.clone(), source };
-    let mut file = File::open(path).map_err(failed)?;
-    let mut magic = [0; 2];
-    let compressed = file.read_exact(&mut magic).is_ok() && magic == [0x1f, 0x8b];
-    file.rewind().map_err(failed)?;
-    let file = BufReader::with_capacity(1 << 20, file);
-    let entries = match compressed {
-        true => Entries::read(MultiGzDecoder::new(file)),
-        false => Entries::read(file),
-    };
-    entries.and_then(|entries| entries.images()).map_err(|problem| match problem {
-        Problem::Foreign(reason) => ArchiveError::Foreign { path: shown, reason },
-        Problem::Damaged(reason) => ArchiveError::Damaged { path: shown, reason },
-        Problem::Unnamed => ArchiveError::Unnamed { path: shown },
-        Problem::Platform { name, platform } => ArchiveError::Platform { name, platform },
+/// The start of the stream cannot be read.
+pub fn decompressed<'a>(mut from: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
+    let mut magic = Vec::new();
+    from.by_ref().take(4).read_to_end(&mut magic)?;
+    let whole = io::Cursor::new(magic.clone()).chain(from);
+    Ok(match magic[..] {
+        [0x1f, 0x8b, ..] => Box::new(MultiGzDecoder::new(whole)),
+        // A zstd stream may also start with a skippable frame (RFC 8878, 3.1.2).
+        [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18] => Box::new(zstd::Decoder::new(whole)?),
+        _ => Box::new(whole),
     })
 }
 
-/// The name by which the kubelet looks for an image: with registry and tag. `hello` means `docker.io/library/hello:latest`.
+/// Reads a whole uncompressed archive once. `name` replaces the name of its only image.
+///
+/// # Errors
+/// The archive cannot be used: see [`ArchiveError`].
+pub fn read(path: &Path, name: Option<&str>) -> Result<Vec<ArchivedImage>, ArchiveError> {
+    let shown = path.display().to_string();
+    let failed = |source| ArchiveError::Io { path: shown.clone(), source };
+    let entries = Entries::read(BufReader::with_capacity(1 << 20, File::open(path).map_err(failed)?));
+    entries.and_then(|entries| entries.images(name)).map_err(|problem| match problem {
+        Problem::Foreign(reason) => ArchiveError::Foreign { path: shown, reason: printable(&reason) },
+        Problem::Damaged(reason) => ArchiveError::Damaged { path: shown, reason: printable(&reason) },
+        Problem::Unnamed => ArchiveError::Unnamed { path: shown },
+        Problem::Platform { name, platform } => ArchiveError::Platform { name: printable(&name), platform: printable(&platform) },
+        Problem::Several => ArchiveError::Several { path: shown },
+    })
+}
+
+/// Text from an archive, made safe for a message.
+fn printable(text: &str) -> String {
+    text.chars().take(200).map(|c| if matches!(c, ' '..='~') { c } else { '?' }).collect()
+}
+
+/// Whether this has the form `NAME[:TAG][@sha256:DIGEST]`.
+pub fn is_reference(text: &str) -> bool {
+    let (name, digest) = text.split_once("@sha256:").map_or((text, None), |(name, digest)| (name, Some(digest)));
+    let is_word = |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+    name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name.split(['/', ':']).all(is_word)
+        && digest.is_none_or(|digest| digest.len() == 64 && digest.chars().all(|c| c.is_ascii_hexdigit()))
+}
+
+/// A name without its tag and digest.
+fn repository(name: &str) -> &str {
+    let name = name.split('@').next().unwrap_or(name);
+    name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(repository, _)| repository)
+}
+
+/// The name by which containerd looks for a pod's image: with its registry, and either a digest or a tag. `hello` means
+/// `docker.io/library/hello:latest`.
 pub fn full_name(reference: &str) -> String {
+    let reference = reference.strip_prefix("docker.io/").or(reference.strip_prefix("index.docker.io/")).unwrap_or(reference);
     let is_registry = |part: &str| part.contains(['.', ':']) || part == "localhost";
     let full = match reference.split_once('/') {
         Some((first, _)) if is_registry(first) => reference.to_owned(),
         Some(_) => format!("docker.io/{reference}"),
         None => format!("docker.io/library/{reference}"),
     };
-    let last = full.rsplit('/').next().unwrap_or_default();
-    if last.contains([':', '@']) { full } else { format!("{full}:latest") }
+    match full.split_once('@') {
+        Some((_, digest)) => format!("{}@{digest}", repository(&full)),
+        None if repository(&full) == full => format!("{full}:latest"),
+        None => full,
+    }
 }
 
 #[derive(Debug, PartialEq)]
@@ -78,6 +117,7 @@ enum Problem {
     Foreign(String),
     Damaged(String),
     Unnamed,
+    Several,
     Platform { name: String, platform: String },
 }
 
@@ -91,10 +131,10 @@ impl Entries {
         let mut archive = tar::Archive::new(from);
         let entries = archive.entries().map_err(|error| Problem::Foreign(error.to_string()))?;
         for entry in entries {
-            // An error in the first entry means that the file is no archive at all.
-            let damaged = |error: io::Error| match found.0.is_empty() {
-                true => Problem::Foreign(error.to_string()),
-                false => Problem::Damaged(error.to_string()),
+            // An error in the first entry means that the file is no archive at all. The library's errors quote raw bytes.
+            let damaged = |_: io::Error| match found.0.is_empty() {
+                true => Problem::Foreign("expected a tar file, plain or compressed with gzip or zstd".to_owned()),
+                false => Problem::Damaged("it is truncated or has an invalid tar header".to_owned()),
             };
             let mut entry = entry.map_err(damaged)?;
             // Docker before version 25 writes a repeated layer as a link to the first one.
@@ -123,40 +163,58 @@ impl Entries {
         Ok(found)
     }
 
-    fn images(&self) -> Result<Vec<ArchivedImage>, Problem> {
+    fn images(&self, name: Option<&str>) -> Result<Vec<ArchivedImage>, Problem> {
+        // If an archive has both formats, containerd imports the OCI layout.
         let mut images = match (self.0.get("manifest.json"), self.0.get("index.json")) {
-            (Some(Some(Value::Array(list))), _) => self.of_docker(list)?,
-            (_, Some(Some(index))) => self.of_oci(index)?,
+            (_, Some(Some(index))) if index["manifests"].is_array() => self.of_oci(index, name)?,
+            (Some(Some(Value::Array(list))), _) => self.of_docker(list, name)?,
             _ => return Err(Problem::Foreign("it has neither manifest.json nor index.json".to_owned())),
         };
+        for image in &mut images {
+            if !is_reference(&image.name) {
+                return Err(Problem::Damaged(format!("{} is not a valid image name", image.name)));
+            }
+            image.reference.take_if(|_| name.is_some());
+        }
         images.sort();
         images.dedup();
         if images.is_empty() { Err(Problem::Foreign("it contains no image".to_owned())) } else { Ok(images) }
     }
 
-    fn of_docker(&self, list: &[Value]) -> Result<Vec<ArchivedImage>, Problem> {
+    fn of_docker(&self, list: &[Value], name: Option<&str>) -> Result<Vec<ArchivedImage>, Problem> {
         let mut images = Vec::new();
+        if name.is_some() && list.len() > 1 {
+            return Err(Problem::Several);
+        }
         for image in list {
-            let references: Vec<&str> = strings(&image["RepoTags"]);
+            let references: Vec<&str> = name.map_or_else(|| strings(&image["RepoTags"]), |name| vec![name]);
             let Some(first) = references.first() else { return Err(Problem::Unnamed) };
             for layer in strings(&image["Layers"]) {
                 self.file(layer)?;
             }
             let config = self.document(image["Config"].as_str().unwrap_or_default())?;
             check_platform(first, config)?;
-            images.extend(references.into_iter().flat_map(archived));
+            images.extend(references.into_iter().flat_map(|reference| archived(reference, &[])));
         }
         Ok(images)
     }
 
-    fn of_oci(&self, index: &Value) -> Result<Vec<ArchivedImage>, Problem> {
+    fn of_oci(&self, index: &Value, name: Option<&str>) -> Result<Vec<ArchivedImage>, Problem> {
         let mut images = Vec::new();
         for image in index["manifests"].as_array().into_iter().flatten() {
+            // Docker lists signatures and attestations next to their image.
+            if image["annotations"]["io.containerd.manifest.subject"].is_string() {
+                continue;
+            }
             let annotation = |key: &str| image["annotations"][key].as_str().filter(|name| !name.is_empty());
             let reference = annotation("io.containerd.image.name")
                 // Some programs write only the tag.
                 .or_else(|| annotation("org.opencontainers.image.ref.name").filter(|name| name.contains(['/', ':'])));
-            let Some(reference) = reference else { return Err(Problem::Unnamed) };
+            if name.is_some() && image["digest"] != index["manifests"][0]["digest"] {
+                return Err(Problem::Several);
+            }
+            let Some(reference) = name.or(reference) else { return Err(Problem::Unnamed) };
+            let mut digests = Vec::from_iter(image["digest"].as_str());
             let manifest = self.blob(image)?;
             let manifest = match manifest["manifests"].as_array() {
                 // An image for several platforms. The archive usually has the files of only one of them.
@@ -166,6 +224,7 @@ impl Entries {
                         let platform = "other platforms".to_owned();
                         return Err(Problem::Platform { name: reference.to_owned(), platform });
                     };
+                    digests.extend(ours["digest"].as_str());
                     self.blob(ours)?
                 }
                 None => manifest,
@@ -174,7 +233,7 @@ impl Entries {
             for layer in manifest["layers"].as_array().into_iter().flatten() {
                 self.file(&blob_path(layer))?;
             }
-            images.extend(archived(reference));
+            images.extend(archived(reference, &digests));
         }
         Ok(images)
     }
@@ -197,11 +256,15 @@ fn blob_path(descriptor: &Value) -> String {
 }
 
 /// The image under each name by which pods ask for it.
-fn archived(reference: &str) -> Vec<ArchivedImage> {
+fn archived(reference: &str, digests: &[&str]) -> Vec<ArchivedImage> {
     // podman calls its own builds localhost/hello:1, but pods ask for hello:1.
     let short = reference.strip_prefix("localhost/").filter(|rest| !rest.contains('/'));
-    let image = |name| ArchivedImage { reference: reference.to_owned(), name };
-    [Some(full_name(reference)), short.map(full_name)].into_iter().flatten().map(image).collect()
+    let tagged = reference.split_once('@').map(|(name, _)| name).filter(|name| repository(name) != *name);
+    let image = |name: String| {
+        let digests = digests.iter().map(|digest| format!("{}@{digest}", repository(&name))).filter(|other| *other != name);
+        ArchivedImage { reference: Some(reference.to_owned()), digests: digests.collect(), name }
+    };
+    [Some(reference), short, tagged].into_iter().flatten().map(full_name).map(image).collect()
 }
 
 fn strings(list: &Value) -> Vec<&str> {
@@ -230,7 +293,7 @@ mod tests {
     }
 
     fn images(bytes: &[u8]) -> Result<Vec<ArchivedImage>, Problem> {
-        Entries::read(bytes).and_then(|entries| entries.images())
+        Entries::read(bytes).and_then(|entries| entries.images(None))
     }
 
     fn of_docker(architecture: &str, tags: &Value) -> Vec<(String, Vec<u8>)> {
@@ -268,6 +331,9 @@ mod tests {
             ("hello", "docker.io/library/hello:latest"),
             ("hello:1", "docker.io/library/hello:1"),
             ("me/hello:1", "docker.io/me/hello:1"),
+            ("docker.io/hello:1", "docker.io/library/hello:1"),
+            ("a.example:5000/b:1@sha256:12", "a.example:5000/b@sha256:12"),
+            ("hello@sha256:12", "docker.io/library/hello@sha256:12"),
             ("localhost/hello", "localhost/hello:latest"),
             ("registry.example.org:5000/a/b:2", "registry.example.org:5000/a/b:2"),
         ];
@@ -315,5 +381,45 @@ mod tests {
         let mut changed = of_oci();
         changed[0].1 = b"rayel".to_vec();
         assert!(matches!(images(&archive(&changed)), Err(Problem::Damaged(_))));
+    }
+
+    #[test]
+    fn compressed_streams_may_have_several_parts() {
+        let mut gzip = Vec::new();
+        flate2::read::GzEncoder::new(&b"part"[..], Default::default()).read_to_end(&mut gzip).unwrap();
+        let read = |bytes: &[u8]| io::read_to_string(decompressed(bytes).unwrap()).ok();
+        for part in [gzip, zstd::encode_all(&b"part"[..], 0).unwrap()] {
+            assert_eq!(read(&part.repeat(2)).as_deref(), Some("partpart"));
+            assert_eq!(read(&part[..part.len() - 1]), None);
+        }
+        assert_eq!(read(b"a").as_deref(), Some("a"));
+    }
+
+    #[test]
+    fn an_archive_in_both_formats_has_the_digests_of_its_index_and_its_platform() {
+        let found = images(&archive(&[of_oci(), of_docker("amd64", &Value::Null)].concat())).unwrap();
+        let digest = |at: usize| of_oci()[at].0.replace("blobs/sha256/", "localhost/hello@sha256:");
+        assert_eq!(found[1].digests, [digest(3), digest(2)]);
+    }
+
+    #[test]
+    fn the_user_can_name_an_image() {
+        let entries = Entries::read(&archive(&of_docker("amd64", &Value::Null))[..]).unwrap();
+        let named = ArchivedImage { name: full_name("a:1"), ..ArchivedImage::default() };
+        assert_eq!(entries.images(Some("a:1")), Ok(vec![named]));
+    }
+
+    #[test]
+    fn messages_have_no_raw_bytes() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for bytes in [
+            (0..=255).rev().cycle().take(2048).collect(),
+            archive(&of_docker("\u{7}", &json!(["a"]))),
+            archive(&of_docker("amd64", &json!(["\u{7}"]))),
+        ] {
+            std::fs::write(&file, bytes).unwrap();
+            let message = read(file.path(), None).unwrap_err().to_string();
+            assert_eq!(message, printable(&message));
+        }
     }
 }

@@ -4,10 +4,10 @@
 
 use ktcw_model::host_time;
 use std::collections::BTreeMap;
-use std::fs;
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, io};
 
 use ktcw_model::version::{Product, Version};
 use serde_json::json;
@@ -118,7 +118,8 @@ pub fn build_addon(opts: &BuildOptions, addon: &'static str, on: &mut dyn FnMut(
     let inputs = Inputs::embedded(go_version(&title)?, opts.suite);
     let cache = Cache::open(&opts.cache, on)?;
     cache::check_disk_space(&opts.cache, ROOM_MIB)?;
-    let mut run = Run::new(&cache, &inputs, vec![Step::new(title, 170)], opts, on);
+    let seconds = if addon == "ingress" { 480 } else { 170 };
+    let mut run = Run::new(&cache, &inputs, vec![Step::new(title, seconds)], opts, on);
     run.stage(&addons::stage_name(addon), &inputs.addon_key(addon), |run, step, fresh| {
         run.compile(&addons::go_module(addon), PINNED, step, fresh)?;
         let mut modules = BTreeMap::new();
@@ -290,6 +291,10 @@ impl<'a> Run<'a> {
             let go = go::command(&self.inputs.go_version, &work.join(module.name));
             self.run(go::build(go, module, target, mode, fresh), step, module.name)?;
         }
+        if let Some((source, wanted)) = addons::definitions(module.name) {
+            let text = read_definitions(go::command(&self.inputs.go_version, &work.join(module.name)), source, wanted);
+            write(&fresh.join(addons::DEFINITIONS), &text.map_err(ImageError::io("reading", Path::new(source)))?)?;
+        }
         cache::remove(&work)
     }
 
@@ -439,6 +444,21 @@ impl<'a> Run<'a> {
         });
         write(&fresh.join("sbom.json"), &serde_json::to_string_pretty(&sbom).unwrap_or_default())
     }
+}
+
+/// The CustomResourceDefinitions that [`addons::definitions`] names, as one manifest.
+fn read_definitions(go: Tool, module: &str, wanted: &str) -> io::Result<String> {
+    let directory = go.args(["list", "-m", "-f", "{{.Dir}}/config/crd/standard", module]).output().map_err(io::Error::other)?;
+    let mut documents = Vec::new();
+    for entry in fs::read_dir(directory.trim())? {
+        let entry = entry?;
+        let text = fs::read_to_string(entry.path())?;
+        if entry.file_name().to_string_lossy().contains(wanted) && text.contains("\nkind: CustomResourceDefinition\n") {
+            documents.push(text);
+        }
+    }
+    documents.sort();
+    Ok(documents.join("\n---\n"))
 }
 
 /// Copies the programs that also run on the host to `bin`, and links their other names.

@@ -113,8 +113,11 @@ impl Inputs {
             GoModule { name: "coredns", targets: vec![program("coredns")], variables: vec![] },
             GoModule {
                 name: "runtime",
-                targets: ["containerd", "ctr", "containerd-shim-runc-v2"].map(runtime).into(),
-                variables: vec![format!("github.com/containerd/containerd/v2/version.Version={containerd}")],
+                targets: ["containerd", "ctr", "crictl", "containerd-shim-runc-v2"].map(runtime).into(),
+                variables: vec![
+                    format!("github.com/containerd/containerd/v2/version.Version={containerd}"),
+                    format!("sigs.k8s.io/cri-tools/pkg/version.Version={}", self.version_of("runtime", "sigs.k8s.io/cri-tools")),
+                ],
             },
             addons::go_module("storage"),
             self.module_of(Product::Etcd),
@@ -200,6 +203,7 @@ impl Inputs {
         let mut hash = Hash::new("add-on");
         self.hash_code(&mut hash, &PACKAGING);
         hash.field("module", &self.module_key(&addons::go_module(addon), ""));
+        hash.field("definitions", &format!("{:?}", addons::definitions(addon)));
         hash.finish()
     }
 
@@ -260,13 +264,14 @@ fn program(binary: &'static str) -> Target {
     Target { package: ".", binary, tags: "" }
 }
 
-/// One of containerd's programs, without snapshotters that the nodes do not use. The shim is built without gRPC to save memory,
+/// A program of the container runtime, without snapshotters that the nodes do not use. The shim is built without gRPC to save memory,
 /// because every pod has its own.
 fn runtime(binary: &'static str) -> Target {
     let (package, tags) = match binary {
         "containerd-shim-runc-v2" => {
             ("github.com/containerd/containerd/v2/cmd/containerd-shim-runc-v2", "urfave_cli_no_docs,no_grpc")
         }
+        "crictl" => ("sigs.k8s.io/cri-tools/cmd/crictl", "urfave_cli_no_docs"),
         "ctr" => ("github.com/containerd/containerd/v2/cmd/ctr", "urfave_cli_no_docs"),
         _ => ("github.com/containerd/containerd/v2/cmd/containerd", "no_btrfs,no_devmapper,no_zfs,no_tracing,urfave_cli_no_docs"),
     };

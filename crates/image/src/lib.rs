@@ -21,6 +21,7 @@ pub mod distro;
 mod go;
 mod inputs;
 mod mirror;
+pub mod packages;
 mod preflight;
 mod recipes;
 pub mod release;
@@ -234,6 +235,9 @@ pub enum ImageError {
     #[error("{url:?} is not a valid URL of a Debian mirror: expected http://… or https://…")]
     BadMirror { url: String },
 
+    #[error("could not download the Debian packages: {reason}")]
+    Packages { reason: String },
+
     #[error("not enough disk space for the image in {path}: {free} MiB free, {needed} MiB needed", path = path.display())]
     InsufficientSpace { path: PathBuf, free: u64, needed: u64 },
 
@@ -258,6 +262,7 @@ impl ImageError {
             Self::MissingTools { missing, family } => {
                 Some(format!("ktcw-vm image import FILE; or to build the image: {}", preflight::install_hint(missing, *family)))
             }
+            Self::Packages { .. } => Some("check `packages` and `mirror` in the table [debian] of the config file".to_owned()),
             Self::NoCompiler { .. } => {
                 Some("import an image that contains it: ktcw-vm image import FILE; or install Go".to_owned())
             }

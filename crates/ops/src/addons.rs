@@ -1,14 +1,20 @@
-//! Builds the add-ons that are not in the node image, and finds objects that need an add-on which the cluster does not have.
+//! Builds the add-ons that are not in the node image, reports and undoes changes to add-ons,
+//! and finds objects that need an add-on which the cluster does not have.
 
 use crate::container_images::LoadedArchive;
+use crate::context::{LockedCluster, or_interrupted};
+use crate::env::Env;
 use crate::error::OpError;
+use crate::preconditions::{self, Command};
+use crate::reason::Reason;
 use futures::future::join_all;
-use ktcw_clients::kube::Api;
+use ktcw_clients::kube::{Api, retry_read};
 use ktcw_image::addons::{self, ON_DEMAND, Program};
 use ktcw_image::archive::ArchivedImage;
 use ktcw_image::{BuildOptions, ImageEvent, cache_dir};
-use ktcw_model::plan::Plan;
+use ktcw_model::plan::{AddonPlan, Plan};
 use ktcw_model::sanitize::one_line;
+use ktcw_model::wait::{Readiness, until};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -38,10 +44,57 @@ pub fn archives(plan: &Plan) -> Vec<LoadedArchive> {
     let cache = std::path::absolute(cache_dir()).unwrap_or_else(|_| cache_dir());
     let archive = |program: &Program| LoadedArchive {
         file: program.archive(&addons::directory(&cache, program.module)).to_string_lossy().into_owned(),
-        images: vec![ArchivedImage { reference: program.image_name(), name: program.image_name() }],
+        images: vec![ArchivedImage { reference: Some(program.image_name()), name: program.image_name(), digests: Vec::new() }],
         ..LoadedArchive::default()
     };
     programs_to_load(plan).map(archive).collect()
+}
+
+/// The manifest of the standard APIs that an add-on needs. Empty if it needs none.
+pub(crate) fn definitions(addon: &AddonPlan) -> String {
+    let directory = ON_DEMAND.into_iter().find(|name| *name == addon.name).and_then(|name| addons::find(&cache_dir(), name));
+    directory.and_then(|directory| std::fs::read_to_string(directory.join(addons::DEFINITIONS)).ok()).unwrap_or_default()
+}
+
+/// A warning for each add-on that the user has changed.
+pub async fn changed(api: &Api, plan: &Plan) -> Vec<Warning> {
+    let warnings = plan.addons.iter().map(|addon| async move {
+        let changes = api.addon_changes(plan.network.vip, addon, plan.timers.probe_deadline()).await.ok()?;
+        (!changes.is_empty()).then(|| Warning {
+            summary: format!("add-on {}: {}", addon.name, changes.join(", ")),
+            hint: format!("to undo that: ktcw-vm addon reset {} -c {}", addon.name, plan.cluster),
+        })
+    });
+    join_all(warnings).await.into_iter().flatten().collect()
+}
+
+/// Undoes the user's changes to an add-on, and returns them.
+pub async fn reset(env: &Env, name: &str) -> Result<Vec<String>, OpError> {
+    let command = Command::ResetAddon;
+    let cluster = LockedCluster::new(env, command.words(), |session| preconditions::check(command, &session.dir))?;
+    let (plan, api) = (&cluster.session.plan, cluster.session.api()?);
+    let Some(addon) = plan.addons.iter().find(|addon| addon.name == name) else {
+        let names: Vec<&str> = plan.addons.iter().map(|addon| addon.name.as_str()).collect();
+        let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+        return Err(
+            OpError::usage(format!("cluster {} has no add-on {name:?}; it has {names}", plan.cluster)).reason(Reason::NotFound)
+        );
+    };
+    cluster.check_machines(command, &cluster.machines.power().await?)?;
+    let (vip, timeout, definitions) = (plan.network.vip, plan.timers.probe_deadline(), definitions(addon));
+    let changes = retry_read(|| api.addon_changes(vip, addon, timeout)).await?;
+    // Controllers may update the same objects.
+    let attempt = || async {
+        api.reset_addon(vip, addon, &definitions, timeout)
+            .await
+            .map_or_else(|error| Readiness::NotYet(error.to_string()), Readiness::Ready)
+    };
+    let left = "Some of its objects may have been reset.";
+    let resetting = until("the API to accept the add-on", timeout * 2, Duration::from_secs(1), |_| (), attempt);
+    or_interrupted(&cluster.stop, left, resetting)
+        .await?
+        .map_err(|error| OpError::failed(error).left(left).hint(format!("ktcw-vm verify -c {}", plan.cluster)))?;
+    Ok(changes)
 }
 
 /// A kind of object that does not work without an add-on.
@@ -53,7 +106,7 @@ struct Need {
     is_unmet: fn(&Value) -> bool,
 }
 
-const NEEDS: [Need; 3] = [
+const NEEDS: [Need; 4] = [
     Need {
         addon: "load-balancer",
         kind: "Service",
@@ -78,13 +131,21 @@ const NEEDS: [Need; 3] = [
                 && !elements(&autoscaler["status"]["conditions"]).any(|condition| condition["reason"] == "ValidMetricFound")
         },
     },
+    Need {
+        addon: "ingress",
+        kind: "Ingress",
+        list: "/apis/networking.k8s.io/v1/ingresses",
+        is_unmet: |ingress| {
+            ingress["status"]["loadBalancer"]["ingress"].is_null() && ingress["spec"]["ingressClassName"].is_null()
+        },
+    },
 ];
 
-fn elements(array: &Value) -> impl Iterator<Item = &Value> {
+pub(crate) fn elements(array: &Value) -> impl Iterator<Item = &Value> {
     array.as_array().into_iter().flatten()
 }
 
-/// An object that needs an add-on, and the command that installs it.
+/// Something that the user should know, and the command that changes it.
 pub struct Warning {
     pub summary: String,
     pub hint: String,
@@ -105,7 +166,9 @@ impl Need {
 
 /// A warning for each missing add-on that an object needs. None if the API does not answer, which the callers report anyway.
 pub async fn missing(api: &Api, plan: &Plan, timeout: Duration) -> Vec<Warning> {
-    let absent = NEEDS.iter().filter(|need| !plan.spec.settings.addons.iter().any(|addon| addon == need.addon));
+    let absent = NEEDS.iter().filter(|need| !plan.spec.settings.has_addon(need.addon));
+    // Most network plugins enforce policies themselves.
+    let absent = absent.filter(|need| need.addon != "network-policies" || plan.spec.network.cni.is_built_in());
     let warnings = absent.map(|need| async move {
         need.warning(&api.get_json(plan.network.vip, need.list, timeout).await.ok()?, plan.cluster.as_str())
     });
@@ -115,13 +178,13 @@ pub async fn missing(api: &Api, plan: &Plan, timeout: Duration) -> Vec<Warning> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_model::plan::{Accel, plan, samples};
+    use ktcw_model::plan::{plan, samples};
     use serde_json::json;
 
     /// Fails if a manifest and its go.mod name different versions.
     #[test]
     fn workers_load_the_chosen_programs_that_their_node_image_lacks() {
-        let mut all = samples::plan("lab", 1, 1, Accel::Tcg);
+        let mut all = samples::plan_with_all_addons();
         let mut only_storage = all.spec.clone();
         only_storage.settings.addons.retain(|addon| addon == "storage");
         assert_eq!(archives(&plan(&only_storage, &all.resolved)), []);
@@ -133,11 +196,13 @@ mod tests {
 
     #[test]
     fn an_object_that_other_software_serves_causes_no_warning() {
-        let [service, policy, autoscaler] = &NEEDS;
+        let [service, policy, autoscaler, ingress] = &NEEDS;
         let cpu = json!({ "metrics": [{ "type": "Resource" }] });
         for (need, items, warns) in [
             (service, json!([{ "status": { "loadBalancer": {} } }]), true),
             (service, json!([{ "status": { "loadBalancer": { "ingress": [{}] } } }]), false),
+            (ingress, json!([{}]), true),
+            (ingress, json!([{ "spec": { "ingressClassName": "own" } }]), false),
             (policy, json!([{}]), true),
             (policy, json!([]), false),
             (autoscaler, json!([{ "spec": cpu }]), true),

@@ -17,7 +17,7 @@ use ktcw_state::{ClusterDir, Lock};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command as Process, Stdio};
 use std::time::Duration;
@@ -54,28 +54,35 @@ pub fn list(env: &Env) -> Result<Vec<LoadedArchive>, OpError> {
     Ok(ClusterDir::open(&env.state_dir, &env.cluster)?.load_images()?.unwrap_or_default())
 }
 
-/// Locks the cluster, whose workers must be running.
+/// Locks the cluster, whose workers must be running. Waits if another command has the lock.
 async fn open(env: &Env) -> Result<LockedCluster, OpError> {
     let precheck = |session: &Session| preconditions::check(Command::LoadImage, &session.dir);
-    let opened = LockedCluster::new(env, Command::LoadImage.words(), precheck)?;
+    let opened = LockedCluster::when_free(env, Command::LoadImage.words(), IMPORT_TIMEOUT, precheck).await?;
     opened.check_machines(Command::LoadImage, &opened.machines.power().await?)?;
     Ok(opened)
 }
 
-/// Loads an archive, or an image of docker, podman or containerd on this host, onto all workers.
-pub async fn load(env: &Env, source: &str) -> Result<LoadedArchive, OpError> {
+/// Loads an archive, or an image of docker, podman or containerd on this host, onto all workers. The source `-` is standard input.
+/// `name` replaces the name of the only image in the archive.
+pub async fn load(env: &Env, source: &str, name: Option<&str>) -> Result<LoadedArchive, OpError> {
+    if let Some(name) = name.filter(|name| !archive::is_reference(name)) {
+        return Err(OpError::usage(format!("--name: {name:?} is not valid; accepted: NAME[:TAG][@sha256:DIGEST]")));
+    }
+    if source == "-" && io::stdin().is_terminal() {
+        return Err(OpError::usage("standard input is a terminal").hint("docker save hello:1 | ktcw-vm image load -"));
+    }
     let opened = open(env).await?;
     let LockedCluster { session, lock, .. } = &opened;
     let (dir, plan) = (&session.dir, session.plan.clone());
     let guests = session.guests()?;
     let unchanged = |error: OpError| error.left("No changes were made.");
 
-    env.status(&format!("reading {source}"));
-    let (path, archive) = read_source(dir, lock, source).map_err(unchanged)?;
+    env.status(&format!("reading {}", describe(source)));
+    let (path, archive) = read_source(dir, lock, source, name).map_err(unchanged)?;
     let before: Vec<LoadedArchive> = dir.load_images()?.unwrap_or_default();
     dir.keep_image_archive(lock, &path, &archive.file)?;
 
-    env.status(&format!("loading {} MiB onto {} workers", archive.bytes >> 20, plan.workers().count()));
+    env.status(&format!("loading {} MiB onto {} workers", archive.bytes >> 20, plan.kubelets().count()));
     let importing = import_on_all(&*guests, &plan, dir, &archive);
     let imported = or_interrupted(&opened.stop, "Some workers may have the image.", importing).await;
     let done = imported.as_ref().is_ok_and(Vec::is_empty);
@@ -100,17 +107,29 @@ pub async fn unload(env: &Env, name: &str) -> Result<(), OpError> {
     if !archives.iter().flat_map(|archive| &archive.images).any(|image| image.name == name) {
         return Err(OpError::usage(format!("{name} was not loaded")).hint(format!("ktcw-vm image loaded -c {}", plan.cluster)));
     }
+    let before = all_names(&archives);
     archives.iter_mut().for_each(|archive| archive.images.retain(|image| image.name != name));
     archives.retain(|archive| !archive.images.is_empty());
     save(dir, &opened.lock, &archives)?;
     let guests = opened.session.guests()?;
-    let line = format!("ctr -n k8s.io images rm {}", quote(&name));
-    let removals = plan.workers().map(|worker| run_ok(&*guests, &worker.name, Cmd::new(&line, plan.timers.probe_deadline())));
+    let unused: Vec<String> = before.difference(&all_names(&archives)).map(|name| quote(name)).collect();
+    let line = format!("ctr -n k8s.io images rm {}", unused.join(" "));
+    let removals = plan.kubelets().map(|worker| run_ok(&*guests, &worker.name, Cmd::new(&line, plan.timers.probe_deadline())));
     join_all(removals).await.into_iter().try_for_each(|removed| removed.map(drop)).map_err(|error| {
         OpError::from(error)
             .left("It will not be loaded again.")
             .hint(format!("remove it from the worker: ktcw-vm ssh WORKER -- {line}"))
     })
+}
+
+/// The names by tag and by digest. Several tags may share a digest.
+fn all_names(archives: &[LoadedArchive]) -> BTreeSet<String> {
+    archives
+        .iter()
+        .flat_map(|archive| &archive.images)
+        .flat_map(|image| image.digests.iter().chain([&image.name]))
+        .cloned()
+        .collect()
 }
 
 /// Writes the record, then deletes the archives that it no longer names.
@@ -127,36 +146,36 @@ fn with_archive(before: &[LoadedArchive], new: &LoadedArchive) -> Vec<LoadedArch
     for old in &mut after {
         old.images.retain(|image| !replaced.contains(image.name.as_str()));
     }
-    after.retain(|old| !old.images.is_empty() && old.file != new.file);
+    after.retain(|old| !old.images.is_empty());
     after.push(new.clone());
     after
 }
 
 /// Copies the source to the cluster's directory and checks it. Returns the path of the copy.
-fn read_source(dir: &ClusterDir, lock: &Lock, source: &str) -> Result<(PathBuf, LoadedArchive), OpError> {
-    let (path, mut copy) = dir.new_image_archive(lock)?;
+fn read_source<'a>(
+    dir: &ClusterDir,
+    lock: &Lock,
+    source: &'a str,
+    mut name: Option<&'a str>,
+) -> Result<(PathBuf, LoadedArchive), OpError> {
+    let (path, copy) = dir.new_image_archive(lock)?;
     let checked = (|| {
-        match File::open(source) {
-            // Rather an image of the same name.
-            Ok(_) if Path::new(source).is_dir() => save_from_tool(dir, source, &copy)?,
-            Ok(mut file) => {
-                let bytes = file.metadata().map_err(OpError::failed)?.len();
-                let free = dir.free_bytes()?;
-                if free < bytes + RESERVE {
-                    let (bytes, free) = (bytes >> 20, free >> 20);
-                    return Err(OpError::host(format!("{source} has {bytes} MiB, and only {free} MiB are free on the disk")));
-                }
-                io::copy(&mut file, &mut copy).map_err(|error| OpError::failed(format!("{source}: {error}")))?;
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => save_from_tool(dir, source, &copy)?,
-            Err(error) => return Err(OpError::failed(format!("{source}: {error}"))),
+        if source == "-" {
+            unpack(dir, describe(source), io::stdin().lock(), &copy)?;
+        } else if Path::new(source).is_dir() || matches!(Path::new(source).try_exists(), Ok(false)) {
+            // Docker and Podman write no name for an image that is saved by its digest.
+            name = name.or(source.contains('@').then_some(source));
+            save_from_tool(dir, source, &copy)?;
+        } else {
+            let file = File::open(source).map_err(|error| OpError::failed(format!("{source}: {error}")))?;
+            unpack(dir, source, file, &copy)?;
         }
         copy.sync_all().map_err(OpError::failed)?;
-        let images = archive::read(&path).map_err(|error| {
-            let message = OpError::usage(error.to_string().replace(&path.display().to_string(), source));
+        let images = archive::read(&path, name).map_err(|error| {
+            let message = OpError::usage(error.to_string().replace(&path.display().to_string(), describe(source)));
             match error {
                 archive::ArchiveError::Unnamed { .. } => {
-                    message.hint("give the image a name and save it by that name: docker tag ID hello:1")
+                    message.hint("add --name with the name that your pods use: NAME:TAG or NAME@sha256:DIGEST")
                 }
                 archive::ArchiveError::Damaged { .. } => message.reason(Reason::Damaged),
                 archive::ArchiveError::Platform { .. } => message.reason(Reason::Incompatible),
@@ -177,6 +196,24 @@ fn read_source(dir: &ClusterDir, lock: &Lock, source: &str) -> Result<(PathBuf, 
     }
 }
 
+fn describe(source: &str) -> &str {
+    if source == "-" { "standard input" } else { source }
+}
+
+/// Copies a stream, decompressed, as long as the host has room. Emulated workers would take far longer to decompress it.
+fn unpack(dir: &ClusterDir, source: &str, from: impl Read, mut to: &File) -> Result<(), OpError> {
+    let damaged = |error| OpError::usage(format!("could not read {source}: {error}")).reason(Reason::Damaged);
+    let (mut from, mut chunk) = (archive::decompressed(from).map_err(damaged)?, Vec::new());
+    while from.by_ref().take(16 << 20).read_to_end(&mut chunk).map_err(damaged)? > 0 {
+        if dir.free_bytes()? < RESERVE {
+            return Err(OpError::host(format!("not enough disk space for {source}")).hint("free some disk space"));
+        }
+        to.write_all(&chunk).map_err(OpError::failed)?;
+        chunk.clear();
+    }
+    Ok(())
+}
+
 /// Asks the container tools on this host for an image, and writes it to `to`.
 fn save_from_tool(dir: &ClusterDir, name: &str, to: &File) -> Result<(), OpError> {
     let mut refusals = Vec::new();
@@ -189,13 +226,11 @@ fn save_from_tool(dir: &ClusterDir, name: &str, to: &File) -> Result<(), OpError
         let started =
             process.args(arguments).arg(wanted).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         let Ok(mut child) = started else { continue };
-        let mut output = child.stdout.take().ok_or_else(|| OpError::failed(format!("{tool} has no output")))?;
-        while io::copy(&mut output.by_ref().take(64 << 20), &mut &*to).map_err(OpError::failed)? > 0 {
-            if dir.free_bytes()? < RESERVE {
-                let _ = child.kill();
-                let _ = child.wait();
-                return Err(OpError::host(format!("not enough disk space for {name}")).hint("free some disk space"));
-            }
+        let output = child.stdout.take().ok_or_else(|| OpError::failed(format!("{tool} has no output")))?;
+        if let Err(error) = unpack(dir, name, output, to) {
+            let _ = child.kill();
+            let _ = child.wait();
+            return Err(error);
         }
         let ended = child.wait_with_output().map_err(OpError::failed)?;
         if ended.status.success() {
@@ -216,7 +251,7 @@ fn save_from_tool(dir: &ClusterDir, name: &str, to: &File) -> Result<(), OpError
 /// Imports an archive on all workers at the same time. Returns the errors.
 async fn import_on_all(guests: &dyn Guest, plan: &Plan, dir: &ClusterDir, archive: &LoadedArchive) -> Vec<GuestError> {
     let path = dir.images().join(&archive.file);
-    let imports = plan.workers().map(|worker| import(guests, &worker.name, &path, &archive.images));
+    let imports = plan.kubelets().map(|worker| import(guests, &worker.name, &path, &archive.images));
     join_all(imports).await.into_iter().filter_map(Result::err).collect()
 }
 
@@ -230,15 +265,20 @@ async fn import(guests: &dyn Guest, node: &NodeName, path: &Path, images: &[Arch
 
 fn import_command(images: &[ArchivedImage], file: &str) -> String {
     // Without `--local`, ctr streams the archive through containerd's transfer service, which takes half as long again.
-    let mut line = "ctr -n k8s.io images import --local - >/dev/null".to_owned();
-    for ArchivedImage { reference, name } in images {
-        let (short, name) = (quote(reference), quote(name));
+    let chosen_name = images.iter().find(|image| image.reference.is_none()).map(|image| &image.name);
+    let naming = chosen_name.map(|name| format!(" --index-name {}", quote(name))).unwrap_or_default();
+    let mut line = format!("ctr -n k8s.io images import --local{naming} - >/dev/null");
+    for ArchivedImage { reference, name, digests } in images {
+        let (short, name) = (quote(reference.as_ref().or(chosen_name).unwrap_or(name)), quote(name));
         // containerd completes the names of some archives, but not of all.
         if short != name {
             line.push_str(&format!(
                 " && {{ ctr -n k8s.io images tag --force {short} {name} >/dev/null 2>&1 || \
                  ctr -n k8s.io images list -q name=={name} | grep -q .; }}"
             ));
+        }
+        for by_digest in digests {
+            line.push_str(&format!(" && ctr -n k8s.io images tag --local --force {name} {} >/dev/null", quote(by_digest)));
         }
         // Pinned, the kubelet does not delete the image when the disk gets full: it could not be pulled again. The archive tells
         // different builds of the same name apart. An import resets the labels.
@@ -290,7 +330,7 @@ pub(crate) async fn load_missing(
 pub(crate) async fn reload(dir: &ClusterDir, plan: &Plan, guests: &dyn Guest) -> Result<Vec<String>, OpError> {
     let archives: Vec<LoadedArchive> = dir.load_images()?.unwrap_or_default();
     let (images, timeout) = (dir.images(), plan.timers.probe_deadline());
-    let reloads = plan.workers().map(|worker| load_missing(guests, &worker.name, &archives, &images, timeout));
+    let reloads = plan.kubelets().map(|worker| load_missing(guests, &worker.name, &archives, &images, timeout));
     let failed = join_all(reloads).await.into_iter().filter_map(Result::err);
     Ok(failed.map(|error| format!("loaded images are missing: {error}; to load them: ktcw-vm up -c {}", plan.cluster)).collect())
 }
@@ -301,7 +341,11 @@ mod tests {
     use ktcw_clients::ssh::fake::{FakeGuests, Reply};
 
     fn archive(file: &str, names: &[&str]) -> LoadedArchive {
-        let image = |name: &&str| ArchivedImage { reference: (*name).to_owned(), name: archive::full_name(name) };
+        let image = |name: &&str| ArchivedImage {
+            reference: Some((*name).to_owned()),
+            name: archive::full_name(name),
+            digests: Vec::new(),
+        };
         LoadedArchive {
             file: file.to_owned(),
             bytes: 1,

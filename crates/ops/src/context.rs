@@ -10,9 +10,11 @@ use crate::preconditions::Command;
 use crate::session::Session;
 use ktcw_clients::libvirt::Host;
 use ktcw_model::spec::NodeName;
+use ktcw_model::wait::{Readiness, until};
 use ktcw_state::journal::{History, Journal};
 use ktcw_state::{ClusterDir, Lock};
 use std::sync::Arc;
+use std::time::Duration;
 
 pub struct LockedCluster {
     pub session: Session,
@@ -27,6 +29,25 @@ impl LockedCluster {
     /// lock, to fail early, and again under the lock.
     pub fn new(env: &Env, verb: &str, wrong: impl FnMut(&Session) -> Result<(), OpError>) -> Result<LockedCluster, OpError> {
         LockedCluster::open(env, verb, wrong, Env::connect_to)
+    }
+
+    /// Like `new`, but if another command has the lock, names it and waits for at most `timeout`.
+    pub async fn when_free(
+        env: &Env,
+        verb: &str,
+        timeout: Duration,
+        wrong: impl Fn(&Session) -> Result<(), OpError>,
+    ) -> Result<LockedCluster, OpError> {
+        let attempt = || async {
+            match LockedCluster::new(env, verb, &wrong) {
+                Err(error) if error.kind == Kind::Busy => Readiness::NotYet(format!("waiting: {}", error.message)),
+                result => Readiness::Ready(result),
+            }
+        };
+        let locking = until("the cluster's lock", timeout, Duration::from_millis(250), |text| env.status(text), attempt);
+        or_interrupted(&env.frontend.interrupted(), "No changes were made.", locking)
+            .await?
+            .map_err(|late| OpError::busy(format!("cluster {} is still busy after {} s", env.cluster, late.after.as_secs())))?
     }
 
     /// Like `new`, for operations that also work while some hosts are unreachable.

@@ -5,7 +5,7 @@
 
 #![cfg_attr(test, expect(clippy::disallowed_methods, reason = "tests start processes, sleep and read the clock"))]
 
-mod addons;
+pub mod addons;
 pub mod apply;
 pub mod backup;
 pub mod certs;

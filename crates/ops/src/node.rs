@@ -22,6 +22,7 @@ use crate::verify::members;
 use ktcw_clients::libvirt::Host;
 use ktcw_model::event::Events;
 use ktcw_model::plan::{Plan, plan};
+use ktcw_model::spec::Component;
 use ktcw_model::spec::{ClusterSpec, NodeName, Role, quorum};
 use ktcw_state::{ClusterDir, Lock};
 use std::sync::Arc;
@@ -98,7 +99,7 @@ pub async fn prepare_removal(env: &Env, args: RemoveRequest) -> Result<Removal, 
     let host = env.connect_to(&session.dir)?;
     // Before the check for data on the node, because the fault of a crashed drill may block the API.
     DrillContext::repair_after_a_crash(env, &session.dir, &lock, host.clone(), "node remove").await?;
-    if args.node.role() == Role::Worker && !is_leaving(&session.dir, &args.node) {
+    if session.plan.spec.runs(&args.node, Component::Kubelet) && !is_leaving(&session.dir, &args.node) {
         loss::check(&session, &args).await?;
     }
     if !env.frontend.approves(&question)? {
@@ -114,7 +115,7 @@ pub async fn remove_confirmed(env: &Env, lock: Lock, request: RemoveRequest, eve
     let session = Session::open(env)?;
     let (next, host) = (spec_without(&session, &request)?, env.connect_to(&session.dir)?);
     DrillContext::repair_after_a_crash(env, &session.dir, &lock, host.clone(), "node remove").await?;
-    if request.node.role() == Role::Worker && !request.force {
+    if session.plan.spec.runs(&request.node, Component::Kubelet) && !request.force {
         loss::check(&session, &request).await?;
     }
     Box::pin(remove(env, Removal { request, session, host, lock, next }, events)).await

@@ -1,5 +1,7 @@
 //! `ktcw-vm open`: finds the address of a Service. Forwards a local port if the user's network does not reach it.
 
+pub mod routes;
+
 use crate::env::Env;
 use crate::error::OpError;
 use crate::proxy::{Target, forward_all, listen_for_user};
@@ -147,9 +149,9 @@ fn target(service: &Service, port: Option<u16>, plan: &Plan) -> Result<Target, S
             ports.iter().find(|own| own.port == port).ok_or_else(|| format!("has no port {port}; its ports: {}", listed()))?
         }
     };
-    let via: Vec<NodeName> = plan.workers().map(|node| node.name.clone()).collect();
+    let via: Vec<NodeName> = plan.kubelets().map(|node| node.name.clone()).collect();
     let balanced = service.status.load_balancer.ingress.iter().find_map(|ingress| ingress.ip);
-    let worker = plan.workers().next().map(|node| node.ip);
+    let worker = plan.kubelets().next().map(|node| node.ip);
     let (address, port, direct) = match (service.spec.kind.as_str(), balanced, worker) {
         ("LoadBalancer", Some(address), _) => (address, chosen.port, true),
         ("LoadBalancer", None, _) if plan.addons.iter().any(|addon| addon.name == "load-balancer") => {

@@ -41,6 +41,7 @@ pub enum Command {
     Export,
     Import,
     LoadImage,
+    ResetAddon,
     SaveEtcd,
     RestoreEtcd,
     RunDrill,
@@ -53,7 +54,7 @@ pub enum Command {
 }
 
 impl Command {
-    pub const ALL: [Command; 28] = [
+    pub const ALL: [Command; 29] = [
         Command::Up,
         Command::ChangeCluster,
         Command::Start,
@@ -73,6 +74,7 @@ impl Command {
         Command::Export,
         Command::Import,
         Command::LoadImage,
+        Command::ResetAddon,
         Command::SaveEtcd,
         Command::RestoreEtcd,
         Command::RunDrill,
@@ -106,6 +108,7 @@ impl Command {
             Command::Export => "snapshot export",
             Command::Import => "snapshot import",
             Command::LoadImage => "image load",
+            Command::ResetAddon => "addon reset",
             Command::SaveEtcd => "snapshot save --etcd-only",
             Command::RestoreEtcd => "snapshot restore (etcd only)",
             Command::RunDrill => "drill run",
@@ -225,6 +228,7 @@ fn refuses(condition: &Condition, command: Command) -> bool {
                     | C::SaveSnapshot
                     | C::Export
                     | C::LoadImage
+                    | C::ResetAddon
                     | C::RestoreEtcd
                     | C::RunDrill
                     | C::RepairDrill

@@ -10,6 +10,7 @@ use ktcw_model::input_file;
 use ktcw_model::secret::Secret;
 use ktcw_model::spec::settings::{RawPullProxy, RawRegistry};
 use ktcw_model::spec::{ClusterSpec, Component, Problem, RawSpec, UserFile};
+use ktcw_model::version::Product;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io;
@@ -283,10 +284,10 @@ fn hosts(name: &str, mirrors: &[String], access: &BTreeMap<&str, Access>) -> Str
     text
 }
 
-/// Lets each component parse its arguments, and returns an error for each one that rejects them. `programs`: their directory.
+/// Lets each component of a product parse its arguments, and returns an error for each one that rejects them. `programs`: their directory.
 ///
 /// Flags are parsed before `--version` takes effect, so the program ends right after that.
-pub fn rejected_args(spec: &ClusterSpec, programs: &Path) -> Vec<OpError> {
+pub fn rejected_args(spec: &ClusterSpec, product: Product, programs: &Path) -> Vec<OpError> {
     let check = |(component, args): (&Component, &Vec<String>)| {
         let (name, table) = (component.program(), component.table());
         let program = programs.join(name);
@@ -303,7 +304,7 @@ pub fn rejected_args(spec: &ClusterSpec, programs: &Path) -> Vec<OpError> {
             .left("No changes were made.")
             .hint(format!("{} --help lists them", program.display())))
     };
-    spec.settings.args.iter().map(check).filter_map(Result::err).collect()
+    spec.settings.args.iter().filter(|(component, _)| component.product() == product).map(check).filter_map(Result::err).collect()
 }
 
 /// The reason in a component's output: after `Error: `, or in the field `err` of a log line.

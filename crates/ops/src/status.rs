@@ -1,5 +1,7 @@
 //! `ktcw-vm status`: overview of machines, units, etcd and leases. Does not run checks; `verify` does.
 
+mod pending;
+
 use crate::env::Env;
 use crate::error::OpError;
 use crate::network;
@@ -77,7 +79,7 @@ pub struct NodeStatus {
     pub units: BTreeMap<String, String>,
     pub etcd: Option<EtcdStatus>,
     pub memory: Option<Memory>,
-    /// Workers only; `None`: no answer from the API.
+    /// Only for nodes with a kubelet; `None`: no answer from the API.
     pub kubernetes_ready: Option<bool>,
 }
 
@@ -150,23 +152,27 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
         (name.to_owned(), asker.ask_if(Power::runs, api.get_json(vip, &path, timeout)).await.and_then(holder))
     }));
     let readiness = join_all(plan.nodes.iter().map(|node| async move {
-        match node.role {
-            Role::Worker => asker.ask_if(Power::runs, api.node_ready(vip, &node.name, timeout)).await.and_then(ready),
-            Role::Controller => None,
+        match node.has_kubelet() {
+            true => asker.ask_if(Power::runs, api.node_ready(vip, &node.name, timeout)).await.and_then(ready),
+            false => None,
         }
     }));
     let optional = plan.addons.iter().filter(|addon| addons::optional().any(|optional| optional.name == addon.name));
     let addons = join_all(optional.map(|addon| async move {
-        let answer = api.addon_ready(vip, addon, u32::from(plan.spec.workers), timeout);
+        let answer = api.addon_ready(vip, addon, plan.kubelets().count() as u64, timeout);
         (addon.name.clone(), asker.ask_if(Power::runs, answer).await.and_then(ready))
     }));
     let missing = asker.ask_if(Power::runs, crate::addons::missing(api, plan, timeout));
-    let (seen, mut nodes, leases, readiness, addons, missing) = tokio::join!(observed, nodes, leases, readiness, addons, missing);
+    let pods = asker.ask_if(Power::runs, api.get_json(vip, pending::UNSCHEDULED_PODS, timeout));
+    let (seen, mut nodes, leases, readiness, addons, missing, pods) =
+        tokio::join!(observed, nodes, leases, readiness, addons, missing, pods);
+    let pending = pods.and_then(|pods| pending::explain(&plan.spec, &pods.ok()?));
     let seen = seen?;
     let power = Power::of(plan, &seen);
     let history = session.dir.history()?;
     let (mut holders, mut warnings) = (Vec::new(), Vec::new());
-    warnings.extend(missing.into_iter().flatten().map(|warning| format!("{}\n  → {}", warning.summary, warning.hint)));
+    warnings
+        .extend(missing.into_iter().flatten().chain(pending).map(|warning| format!("{}\n  → {}", warning.summary, warning.hint)));
     warnings.extend(seen.outages().map(|outage| format!("{outage}\n  → {}", outage.hint().unwrap_or_default())));
     warnings.extend(network::disconnected(plan).filter(|_| power.runs()));
     if plan.spec.placement.is_some() && is_being_deleted(&history) {

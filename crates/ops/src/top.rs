@@ -194,7 +194,7 @@ impl Poller {
             self.change(node, |seen| seen.api = reading);
         };
         let ready = async {
-            if node.role != Role::Worker || !itself {
+            if !node.has_kubelet() || !itself {
                 return;
             }
             let answer = self.api.node(self.plan.network.vip, &node.name, self.timeout).await;

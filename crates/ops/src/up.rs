@@ -133,6 +133,7 @@ pub async fn create_or_update(
                 check_registries(request).await?;
                 build_releases(&draft, events)?;
                 check_args(&draft, events)?;
+                download_packages(&draft, events)?;
                 recreate.confirm(env, &why, events).await?;
                 if let (Some(dir), Some(lock)) = (existing, lock) {
                     let mut contents = Keyring::user_files(&dir.pki())?;
@@ -204,7 +205,7 @@ pub async fn create_or_update(
     };
     let files = image.as_ref().map(|image| resolve::files(spec, Some(image)));
     let plan = Arc::new(plan(spec, &resolved));
-    if old.as_ref().is_none_or(|old| old.workers().count() < plan.workers().count() || old.addons != plan.addons) {
+    if old.as_ref().is_none_or(|old| old.kubelets().count() < plan.kubelets().count() || old.addons != plan.addons) {
         addons::build_missing(&plan, &|text| image::report(events, text)).map_err(|error| error.left("No changes were made."))?;
     }
     // Existing nodes already have their versions.
@@ -216,6 +217,9 @@ pub async fn create_or_update(
     }
     if old.as_ref().is_none_or(|old| old.spec.settings.args != spec.settings.args) {
         check_args(&plan, events)?;
+    }
+    if old.as_ref().is_none_or(|old| old.spec.settings.debian != spec.settings.debian) {
+        download_packages(&plan, events)?;
     }
     stage.done(false);
     let base_mib = image.map_or(0, |image| image.size_bytes >> 20);
@@ -241,12 +245,26 @@ fn check_args(plan: &Plan, events: &Events) -> Result<(), OpError> {
     if plan.spec.settings.args.is_empty() {
         return Ok(());
     }
-    let Some(programs) = versions::programs(&plan.resolved.image, Product::Kubernetes, plan.releases().kubernetes) else {
-        let text = "could not check the arguments of the components: the cluster's image is not on this computer".to_owned();
-        events.send(Event::Note { text });
+    for product in Product::ALL {
+        let Some(programs) = versions::programs(&plan.resolved.image, product, plan.releases().get(product)) else {
+            let text = "could not check the arguments of the components: the cluster's image is not on this computer".to_owned();
+            events.send(Event::Note { text });
+            return Ok(());
+        };
+        settings::rejected_args(&plan.spec, product, &programs).into_iter().next().map_or(Ok(()), Err)?;
+    }
+    Ok(())
+}
+
+/// Downloads the user's packages now, so that a wrong name is found before anything changes.
+fn download_packages(plan: &Plan, events: &Events) -> Result<(), OpError> {
+    let wanted = &plan.spec.settings.debian;
+    if wanted.packages.is_empty() {
         return Ok(());
-    };
-    settings::rejected_args(&plan.spec, &programs).into_iter().next().map_or(Ok(()), Err)
+    }
+    image::report(events, &format!("downloading {}", wanted.packages.join(", ")));
+    let downloaded = ktcw_image::packages::download(&ktcw_image::cache_dir(), &plan.resolved.image.key, wanted);
+    downloaded.map(drop).map_err(|error| OpError::from(error).left("No changes were made."))
 }
 
 async fn check_registries(request: &UpRequest<'_>) -> Result<(), OpError> {

@@ -7,7 +7,7 @@ use crate::power::{self};
 use crate::preconditions::command_to_finish;
 use crate::session::Session;
 use crate::snapshot::golden_record;
-use crate::{apply, lab, network, snapshot};
+use crate::{addons, apply, lab, network, snapshot};
 use futures::future::{Either, select};
 use jiff::Timestamp;
 use ktcw_clients::libvirt::route::RouteConflict;
@@ -43,15 +43,16 @@ pub async fn verify(env: &Env) -> Result<Report, OpError> {
                 ktcw_health::machines::explain_unreachable(&mut report, &session.plan, &power.states());
             }
             checks.append(&mut report.checks);
+            // In a lab, a list of changes would give away what is broken.
+            let lists_changes = lab::record::load_lab_records(&session.dir)?.blocking_lab().is_none();
             if checks.iter().any(|check| check.group == Group::Apiserver && check.verdict == Verdict::Pass) {
-                for warning in crate::addons::missing(&session.api()?, &session.plan, session.plan.timers.probe_deadline()).await
-                {
-                    let check = host_check("addons.needed", warning.summary, Some(warning.hint));
-                    checks.push(Check { group: Group::Workers, verdict: Verdict::Pass, ..check });
+                let (api, plan) = (session.api()?, &session.plan);
+                checks.extend(notices("addons.needed", addons::missing(&api, plan, plan.timers.probe_deadline()).await));
+                if lists_changes {
+                    checks.extend(notices("addons.changed", addons::changed(&api, plan).await));
                 }
             }
-            // In a lab, this would give away what is broken.
-            if lab::record::load_lab_records(&session.dir)?.blocking_lab().is_none() {
+            if lists_changes {
                 let edited = apply::edited_files(&session.plan, &*session.guests()?, &session.keyring).await;
                 checks.extend(edited.into_iter().map(|(node, files)| files_as_planned(node, &files, cluster)));
             }
@@ -67,6 +68,12 @@ pub async fn verify(env: &Env) -> Result<Report, OpError> {
         checks.splice(0..0, network::disconnected(&session.plan).map(|summary| host_check("host.connected", summary, None)));
     }
     Ok(Report { cluster: cluster.to_string(), checks, elapsed: begin.elapsed() })
+}
+
+/// Checks that are shown, but pass.
+fn notices(id: &str, warnings: Vec<addons::Warning>) -> impl Iterator<Item = Check> {
+    let check = |warning: addons::Warning| host_check(id, warning.summary, Some(warning.hint));
+    warnings.into_iter().map(check).map(|check| Check { group: Group::Workers, verdict: Verdict::Pass, ..check })
 }
 
 /// Answers of the machines, or only libvirt's if no machine runs.

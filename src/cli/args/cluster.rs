@@ -4,7 +4,7 @@
 use super::hosts::PlacementArgs;
 use super::values::{count, setting};
 use clap::{Args, Subcommand, ValueEnum};
-use ktcw_model::spec::{AccelChoice, NodeName, RawSpec};
+use ktcw_model::spec::{AccelChoice, Cni, NodeName, RawSpec};
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Clone, Args)]
@@ -89,6 +89,12 @@ pub struct SpecArgs {
     /// Service network [default: 10.96.0.0/16]
     #[arg(long, value_name = "CIDR")]
     pub service_cidr: Option<String>,
+    /// Plugin for the pod network; with none, you install your own [default: bridge]
+    #[arg(long, value_enum)]
+    pub cni: Option<Cni>,
+    /// Make the control plane nodes Nodes, with kubeadm's label and taint
+    #[arg(long)]
+    pub controller_kubelet: bool,
     /// Memory of each control plane node [default: 2048]
     #[arg(long, value_name = "MIB", value_parser = setting("controller-mem"), allow_negative_numbers = true)]
     pub controller_mem: Option<u64>,
@@ -104,7 +110,7 @@ pub struct SpecArgs {
     /// Size of each root disk [default: 10]
     #[arg(long, value_name = "GIB", value_parser = setting("root-disk"), allow_negative_numbers = true)]
     pub root_disk: Option<u64>,
-    /// Optional add-ons: storage, metrics, network-policies, load-balancer, or none [default: storage]
+    /// Optional add-ons: storage, metrics, network-policies, load-balancer, ingress, or none [default: storage]
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     pub addons: Option<Vec<String>>,
     /// Additional name or address of the API server (can be repeated)
@@ -174,6 +180,8 @@ impl SpecArgs {
             isolated: self.isolated,
             pod_cidr: self.pod_cidr.clone(),
             service_cidr: self.service_cidr.clone(),
+            cni: self.cni,
+            controller_kubelet: self.controller_kubelet.then_some(true),
             controller_mem: self.controller_mem,
             worker_mem: self.worker_mem,
             cpus: self.cpus,

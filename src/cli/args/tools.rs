@@ -137,14 +137,23 @@ pub struct Proxy {
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "Example:\n  ktcw-vm open hello")]
 pub struct Open {
-    /// Service to open
-    pub service: String,
+    /// Service to open [default: the add-on ingress, with a list of its routes]
+    pub service: Option<String>,
     /// Namespace of the service
     #[arg(long, short, default_value = "default")]
     pub namespace: String,
     /// Port of the service [default: its first]
     #[arg(long, value_parser = |text: &str| count::<u16>(text, 1..=65_535))]
     pub port: Option<u16>,
+}
+
+#[derive(Debug, Clone, Subcommand)]
+pub enum AddonCommand {
+    /// Undo your changes to the objects of an add-on
+    Reset {
+        /// dns, witness, or one of --addons
+        name: String,
+    },
 }
 
 #[derive(Debug, Clone, Args)]
@@ -199,8 +208,11 @@ pub enum ImageCommand {
         after_help = "Examples:\n  ktcw-vm image load hello:1       # from docker, podman or containerd on this computer\n  ktcw-vm image load hello.tar     # from an archive"
     )]
     Load {
-        /// Name of the image, or an archive of it
+        /// Name of the image, an archive of it (plain, gzip or zstd), or - for standard input
         image: String,
+        /// Name for the only image in the archive, with a tag or a digest
+        #[arg(long)]
+        name: Option<String>,
     },
     /// List the container images that were loaded
     Loaded,

@@ -61,7 +61,7 @@ printf '#!/bin/sh\n[ "$*" = "image save hello:1" ] && cat hello.tar\n' >docker &
 echo sesame >passphrase"#;
 
 /// Writes the code blocks whose first line is a comment with a file name.
-fn write_files(page: &str, place: &Path) {
+pub fn write_files(page: &str, place: &Path) {
     for block in page.split("```").skip(1).step_by(2) {
         let Some((_language, content)) = block.split_once('\n') else { continue };
         if let Some(name) = content.lines().next().and_then(|line| line.strip_prefix("# ")) {

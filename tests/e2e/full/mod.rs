@@ -2,6 +2,7 @@
 //! Each test has a cluster of its own.
 
 mod backups;
+mod clients;
 mod docs;
 mod drills;
 mod forks;
@@ -9,7 +10,9 @@ mod growth;
 mod hosts;
 mod labs;
 mod memory_images;
+mod nodes;
 mod outages;
 mod sizes;
+mod software;
 mod upgrades;
 mod workloads;

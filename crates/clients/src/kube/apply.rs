@@ -2,25 +2,6 @@
 
 use super::ApiError;
 use serde_json::Value;
-use uuid::Uuid;
-
-/// Annotation with a digest of the document from which an object was applied.
-const SOURCE: &str = "ktcw-vm/source";
-
-/// Whether an object was applied from this version of its document. Ignores what users have changed since.
-pub(super) fn is_applied(document: &Value, object: &Value) -> bool {
-    object["metadata"]["annotations"][SOURCE] == digest(document)
-}
-
-/// The document as it is sent to the API, so that [`is_applied`] recognizes it.
-pub(super) fn annotated(mut document: Value) -> Value {
-    document["metadata"]["annotations"][SOURCE] = digest(&document).into();
-    document
-}
-
-fn digest(document: &Value) -> String {
-    Uuid::new_v5(&Uuid::nil(), document.to_string().as_bytes()).to_string()
-}
 
 /// The documents of a YAML manifest as JSON.
 pub(super) fn documents(manifest: &str) -> Result<Vec<Value>, ApiError> {
@@ -52,6 +33,9 @@ pub fn resource_path(object: &Value) -> Result<String, ApiError> {
         "StorageClass" => ("storageclasses", false),
         "ValidatingAdmissionPolicy" => ("validatingadmissionpolicies", false),
         "ValidatingAdmissionPolicyBinding" => ("validatingadmissionpolicybindings", false),
+        "IngressClass" => ("ingressclasses", false),
+        "GatewayClass" => ("gatewayclasses", false),
+        "Gateway" => ("gateways", true),
         "APIService" => ("apiservices", false),
         "CustomResourceDefinition" => ("customresourcedefinitions", false),
         "IPAddressPool" => ("ipaddresspools", true),
@@ -86,15 +70,8 @@ mod tests {
     }
 
     #[test]
-    fn an_object_is_outdated_when_its_document_changes() {
-        let document = |size| json!({"metadata": {"name": "a"}, "size": size});
-        let object = annotated(document(10));
-        assert!(is_applied(&document(10), &object) && !is_applied(&document(20), &object));
-    }
-
-    #[test]
     fn every_add_on_object_has_an_api_resource_path() {
-        let plan = ktcw_model::plan::samples::plan("lab", 1, 1, ktcw_model::plan::Accel::Tcg);
+        let plan = ktcw_model::plan::samples::plan_with_all_addons();
         for addon in &plan.addons {
             for object in documents(&addon.manifest).unwrap_or_else(|error| panic!("{}: {error}", addon.name)) {
                 resource_path(&object).unwrap_or_else(|error| panic!("{}: {error}", addon.name));

@@ -1,7 +1,10 @@
 //! A client for the cluster's API servers, addressed by IP. It authenticates with the admin certificate and trusts only the cluster's CA.
 
+mod addons;
 mod apply;
 mod drain;
+mod labels;
+mod merge;
 mod node_data;
 pub mod objects;
 mod requests;
@@ -15,9 +18,8 @@ pub use requests::{WaitingRequest, Written};
 pub use served::{is_certificate, served_certificate};
 pub use servers::ApiServers;
 
-use futures::future::try_join_all;
 use ktcw_model::cluster_time;
-use ktcw_model::plan::{AddonPlan, ELECTIONS, Plan, Workload};
+use ktcw_model::plan::ELECTIONS;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::secret::Secret;
 use ktcw_model::spec::NodeName;
@@ -151,45 +153,20 @@ impl Api {
         Ok(())
     }
 
-    /// Succeeds if all workloads of an add-on are ready.
-    pub async fn addon_ready(
-        &self,
-        address: Ipv4Addr,
-        addon: &AddonPlan,
-        workers: u32,
-        deadline: Duration,
-    ) -> Result<(), ApiError> {
-        let paths: Vec<String> = addon.workloads.iter().map(Workload::path).collect();
-        let objects = try_join_all(paths.iter().map(|path| self.get_json(address, path, deadline))).await?;
-        let mut seen = addon.workloads.iter().zip(&objects);
-        match seen.find(|(workload, object)| !objects::is_workload_ready(workload, object, workers.into())) {
-            None => Ok(()),
-            Some((workload, _)) => Err(ApiError::NotYet { what: format!("{} is not ready", workload.name) }),
+    /// The object at `path`, if it exists.
+    pub async fn find(&self, address: Ipv4Addr, path: &str, deadline: Duration) -> Result<Option<Value>, ApiError> {
+        match self.get_json(address, path, deadline).await {
+            Err(ApiError::Status { status: 404, .. }) => Ok(None),
+            other => other.map(Some),
         }
     }
 
-    /// Succeeds if all add-ons are ready.
-    pub async fn workloads_ready(&self, address: Ipv4Addr, plan: &Plan, deadline: Duration) -> Result<(), ApiError> {
-        let workers = u32::from(plan.spec.workers);
-        // One after the other: this is polled while the cluster is busy starting, and the status should not jump between add-ons.
-        for addon in &plan.addons {
-            self.addon_ready(address, addon, workers, deadline).await?;
-        }
-        Ok(())
-    }
-
-    /// Whether all objects in the plan's add-on manifests exist in their planned version. An object that cannot be read counts as
-    /// present: applying the add-ons again would overwrite the user's changes.
-    pub async fn addons_present(&self, address: Ipv4Addr, plan: &Plan, deadline: Duration) -> bool {
-        let manifests: Result<Vec<_>, _> = plan.addons.iter().map(|addon| apply::documents(&addon.manifest)).collect();
-        let Ok(manifests) = manifests else { return false };
-        let checks = manifests.concat().into_iter().map(|document| async move {
-            Ok::<_, ApiError>(match self.get_json(address, &resource_path(&document)?, deadline).await {
-                Ok(object) => apply::is_applied(&document, &object),
-                Err(error) => !matches!(error, ApiError::Status { status: 404, .. }),
-            })
-        });
-        try_join_all(checks).await.is_ok_and(|applied| !applied.contains(&false))
+    /// Replaces an object. Fails with status 409 unless `object` has the current resource version.
+    async fn replace(&self, address: Ipv4Addr, path: &str, object: &Value, deadline: Duration) -> Result<(), ApiError> {
+        let request = self.client.put(format!("https://{address}:6443{path}?fieldManager={FIELD_MANAGER}"));
+        self.request(request.header("content-type", "application/json").body(object.to_string()), address, deadline)
+            .await
+            .map(drop)
     }
 
     /// Deletes the object at `path`. Succeeds if it does not exist.
@@ -203,17 +180,21 @@ impl Api {
     /// Applies every document of a manifest in order (server-side apply).
     pub async fn apply(&self, address: Ipv4Addr, manifest: &str, deadline: Duration) -> Result<(), ApiError> {
         for document in apply::documents(manifest)? {
-            let path = resource_path(&document)?;
-            let request = self
-                .client
-                .patch(format!("https://{address}:6443{path}?fieldManager=ktcw-vm&force=true"))
-                .header("content-type", "application/apply-patch+yaml")
-                .body(apply::annotated(document).to_string());
-            self.request(request, address, deadline).await?;
+            self.apply_object(address, &document, true, deadline).await?;
         }
         Ok(())
     }
+
+    /// Without `force`, this fails with status 409 if somebody else has set one of the fields to another value.
+    async fn apply_object(&self, address: Ipv4Addr, object: &Value, force: bool, deadline: Duration) -> Result<(), ApiError> {
+        let url = format!("https://{address}:6443{}?fieldManager={FIELD_MANAGER}&force={force}", resource_path(object)?);
+        let request = self.client.patch(url).header("content-type", "application/apply-patch+yaml").body(object.to_string());
+        self.request(request, address, deadline).await.map(drop)
+    }
 }
+
+/// Our name in the `managedFields` of objects.
+const FIELD_MANAGER: &str = "ktcw-vm";
 
 /// Largest accepted response, in bytes. Far above any expected list; protects the host's memory.
 const MAX_RESPONSE_BYTES: usize = 8 << 20;

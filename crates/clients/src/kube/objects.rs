@@ -59,10 +59,15 @@ pub fn lease_identity(lease: &Value) -> Option<&str> {
     lease.pointer("/spec/holderIdentity")?.as_str().filter(|identity| !identity.is_empty())
 }
 
-/// Whether a Deployment has a ready pod, or a DaemonSet one on each of `workers` nodes.
+/// Whether a Deployment has a ready pod, or a DaemonSet one on each of `workers` nodes. The user may have asked for fewer.
 pub fn is_workload_ready(workload: &Workload, object: &Value, workers: u64) -> bool {
+    let pod = &object["spec"]["template"]["spec"];
+    let selects_nodes = pod["nodeSelector"].is_object() || pod["affinity"].is_object();
     let (field, wanted) = match workload.kind {
-        Kind::Deployment => ("/status/readyReplicas", 1),
+        Kind::Deployment => ("/status/readyReplicas", u64::from(object["spec"]["replicas"] != 0)),
+        Kind::DaemonSet if selects_nodes => {
+            ("/status/numberReady", object["status"]["desiredNumberScheduled"].as_u64().unwrap_or(workers))
+        }
         Kind::DaemonSet => ("/status/numberReady", workers),
     };
     object.pointer(field).and_then(Value::as_u64).unwrap_or(0) >= wanted

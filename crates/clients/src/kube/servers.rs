@@ -3,7 +3,7 @@
 use super::{Api, ApiError, Pods};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use ktcw_model::plan::Plan;
+use ktcw_model::plan::{AddonPlan, NodePlan, Plan};
 use ktcw_model::spec::NodeName;
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -17,7 +17,15 @@ pub trait ApiServers: Send + Sync {
     fn leaders_elected(&self, address: Ipv4Addr, deadline: Duration) -> Answer<'_>;
     fn workloads_ready<'a>(&'a self, address: Ipv4Addr, plan: &'a Plan, deadline: Duration) -> Answer<'a>;
     fn addons_present<'a>(&'a self, address: Ipv4Addr, plan: &'a Plan, deadline: Duration) -> Answer<'a, bool>;
-    fn apply<'a>(&'a self, address: Ipv4Addr, manifest: &'a str, deadline: Duration) -> Answer<'a>;
+    fn install_addon<'a>(
+        &'a self,
+        address: Ipv4Addr,
+        addon: &'a AddonPlan,
+        definitions: &'a str,
+        deadline: Duration,
+    ) -> Answer<'a>;
+    fn is_labelled<'a>(&'a self, plan: &'a Plan, node: &'a NodePlan, deadline: Duration) -> Answer<'a, bool>;
+    fn label_node<'a>(&'a self, plan: &'a Plan, node: &'a NodePlan, deadline: Duration) -> Answer<'a>;
     fn registered<'a>(&'a self, address: Ipv4Addr, node: &'a NodeName, deadline: Duration) -> Answer<'a, Result<bool, ApiError>>;
     fn cordon<'a>(&'a self, address: Ipv4Addr, node: &'a NodeName, cordoned: bool, deadline: Duration) -> Answer<'a>;
     fn evict<'a>(
@@ -46,8 +54,20 @@ impl ApiServers for Api {
     fn addons_present<'a>(&'a self, address: Ipv4Addr, plan: &'a Plan, deadline: Duration) -> Answer<'a, bool> {
         Api::addons_present(self, address, plan, deadline).boxed()
     }
-    fn apply<'a>(&'a self, address: Ipv4Addr, manifest: &'a str, deadline: Duration) -> Answer<'a> {
-        Api::apply(self, address, manifest, deadline).boxed()
+    fn install_addon<'a>(
+        &'a self,
+        address: Ipv4Addr,
+        addon: &'a AddonPlan,
+        definitions: &'a str,
+        deadline: Duration,
+    ) -> Answer<'a> {
+        Api::install_addon(self, address, addon, definitions, deadline).boxed()
+    }
+    fn is_labelled<'a>(&'a self, plan: &'a Plan, node: &'a NodePlan, deadline: Duration) -> Answer<'a, bool> {
+        Api::is_labelled(self, plan, node, deadline).boxed()
+    }
+    fn label_node<'a>(&'a self, plan: &'a Plan, node: &'a NodePlan, deadline: Duration) -> Answer<'a> {
+        Api::label_node(self, plan, node, deadline).boxed()
     }
     fn registered<'a>(&'a self, address: Ipv4Addr, node: &'a NodeName, deadline: Duration) -> Answer<'a, Result<bool, ApiError>> {
         Api::registered(self, address, node, deadline).boxed()

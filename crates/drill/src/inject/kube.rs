@@ -119,7 +119,7 @@ impl Kube for ApiProbes {
             let asked = join_all(servers.iter().map(|node| self.fresh.ready(node.ip, timeout))).await;
             let servers: Vec<(NodeName, Result<(), String>)> =
                 servers.iter().zip(asked).map(|(node, asked)| (node.name.clone(), asked.map_err(|e| e.to_string()))).collect();
-            let workers: Vec<NodeName> = self.plan.workers().map(|node| node.name.clone()).collect();
+            let workers: Vec<NodeName> = self.plan.kubelets().map(|node| node.name.clone()).collect();
             let unready = unready(&servers, &workers, &nodes, &leases);
             let holder = |(name, lease): (String, Lease)| Some((name, NodeName::parse(lease_holder(&lease.holder)).ok()?));
             Ok(KubeView {

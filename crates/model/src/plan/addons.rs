@@ -4,6 +4,7 @@
 use super::{AddressPlan, Versions};
 use crate::spec::ClusterSpec;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// What an add-on consists of.
 pub struct Addon {
@@ -76,6 +77,14 @@ pub const ADDONS: &[Addon] = &[
         manifest: manifest!("load-balancer.yaml"),
         workloads: &[(Kind::Deployment, "metallb-system", "controller"), (Kind::DaemonSet, "metallb-system", "speaker")],
     },
+    Addon {
+        name: "ingress",
+        about: "HTTP routing for Ingresses and the Gateway API (Traefik)",
+        optional: true,
+        default: false,
+        manifest: manifest!("ingress.yaml"),
+        workloads: &[(Kind::Deployment, "traefik", "traefik")],
+    },
 ];
 
 /// The names of the optional add-ons.
@@ -95,7 +104,7 @@ pub struct AddonPlan {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
     Deployment,
-    /// Runs on every worker.
+    /// Runs on every Node.
     DaemonSet,
 }
 
@@ -118,9 +127,9 @@ impl Workload {
     }
 }
 
-/// The add-ons of a cluster. Empty without workers, which would run them.
+/// The add-ons of a cluster. Empty without a kubelet, which would run them.
 pub(super) fn addons(spec: &ClusterSpec, addresses: &AddressPlan, versions: &Versions) -> Vec<AddonPlan> {
-    let wanted = |addon: &&Addon| !addon.optional || spec.settings.addons.iter().any(|name| name == addon.name);
+    let wanted = |addon: &&Addon| !addon.optional || spec.settings.has_addon(addon.name);
     let plan = |addon: &Addon| AddonPlan {
         name: addon.name.to_owned(),
         manifest: fill(addon.manifest, spec, addresses, versions),
@@ -130,7 +139,7 @@ pub(super) fn addons(spec: &ClusterSpec, addresses: &AddressPlan, versions: &Ver
             .map(|&(kind, namespace, name)| Workload { kind, namespace: namespace.to_owned(), name: name.to_owned() })
             .collect(),
     };
-    if spec.workers == 0 {
+    if spec.kubelet_nodes().is_empty() {
         return Vec::new();
     }
     ADDONS.iter().filter(wanted).map(plan).collect()
@@ -142,6 +151,8 @@ fn fill(manifest: &str, spec: &ClusterSpec, addresses: &AddressPlan, versions: &
     let failure_domain = if spec.placement.is_some() { "topology.kubernetes.io/zone" } else { "kubernetes.io/hostname" };
     let mut text = manifest
         .replace("{{ failure_domain }}", failure_domain)
+        .replace("{{ tolerations }}", &tolerations(spec).to_string())
+        .replace("{{ public_service_type }}", if spec.settings.has_addon("load-balancer") { "LoadBalancer" } else { "NodePort" })
         .replace("{{ dns_service }}", &addresses.dns_service().to_string())
         .replace("{{ load_balancer_addresses }}", &format!("{first}-{last}"))
         .replace("{{ root_disk_gib }}", &spec.machines.root_disk_gib.to_string())
@@ -153,13 +164,21 @@ fn fill(manifest: &str, spec: &ClusterSpec, addresses: &AddressPlan, versions: &
     text
 }
 
+/// Add-ons respect the configured taints, unless that would leave them no Node.
+fn tolerations(spec: &ClusterSpec) -> serde_json::Value {
+    let taints: Vec<_> = spec.kubelet_nodes().iter().map(|node| spec.taints_of(node)).collect();
+    let has_free_node = taints.iter().any(Vec::is_empty);
+    let keys: BTreeSet<&String> = taints.iter().flatten().filter(|_| !has_free_node).map(|taint| &taint.key).collect();
+    keys.into_iter().map(|key| serde_json::json!({ "key": key, "operator": "Exists" })).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use crate::plan::samples;
 
     #[test]
     fn every_variable_of_the_manifests_has_a_value() {
-        for addon in samples::plan("lab", 1, 1, samples::kvm()).addons {
+        for addon in samples::plan_with_all_addons().addons {
             let left: Vec<&str> = addon.manifest.lines().filter(|line| line.contains("{{ ")).collect();
             assert!(left.is_empty(), "{}: {left:?}", addon.name);
             assert!(!addon.workloads.is_empty(), "{}", addon.name);

@@ -1,6 +1,6 @@
 //! The address plan of a cluster. A node's address depends only on its role and index, so adding a node changes no other node.
 
-use crate::spec::{MAX_WORKERS, NetworkSpec, NodeName, Role};
+use crate::spec::{MAX_ETCD, MAX_WORKERS, NetworkSpec, NodeName, Role};
 use ipnet::Ipv4Net;
 use std::net::Ipv4Addr;
 
@@ -44,14 +44,15 @@ impl AddressPlan {
     pub fn load_balancer(&self) -> (Ipv4Addr, Ipv4Addr) {
         (self.host(201), self.host(250))
     }
-    /// `10.244.<101+i>.0/24` for worker *i*. Its third number equals the last number of the worker's address.
-    pub fn pods(&self, worker: u8) -> Ipv4Net {
+    /// A node's pod network, such as `10.244.101.0/24`. Its third number equals the last number of the node's address.
+    pub fn pods(&self, node: &NodeName) -> Ipv4Net {
         let [a, b, ..] = self.pod_cidr.network().octets();
-        Ipv4Net::new_assert(Ipv4Addr::new(a, b, 101 + worker, 0), 24)
+        Ipv4Net::new_assert(Ipv4Addr::new(a, b, self.node(node).octets()[3], 0), 24)
     }
-    /// Pod network and next hop for every possible worker, whether it exists or not. So adding a worker changes no routes.
+    /// Pod network and next hop for every possible node, whether it exists or not. So adding a node changes no routes.
     pub fn pod_routes(&self) -> Vec<(Ipv4Net, Ipv4Addr)> {
-        (0..MAX_WORKERS).map(|i| (self.pods(i), self.node(&NodeName::worker(i)))).collect()
+        let nodes = (0..MAX_WORKERS).map(NodeName::worker).chain((0..MAX_ETCD).map(NodeName::controller));
+        nodes.map(|node| (self.pods(&node), self.node(&node))).collect()
     }
     /// ClusterIP of the `kubernetes` service. The API server always uses the first address of the range.
     pub fn kubernetes_service(&self) -> Ipv4Addr {

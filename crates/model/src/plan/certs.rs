@@ -97,7 +97,8 @@ struct CaRow {
 enum Scope {
     Etcd,
     ControlPlane,
-    Worker,
+    Kubelet,
+    KubeProxy,
     Host,
 }
 
@@ -124,18 +125,10 @@ struct CertRow {
 }
 
 #[derive(Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum Server {
-    Local,
-    Vip,
-}
-
-#[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct KubeconfigRow {
     id: String,
     cert: String,
-    server: Server,
     at: Option<String>,
 }
 
@@ -152,9 +145,9 @@ pub(super) fn expand(spec: &ClusterSpec, addresses: &AddressPlan) -> (Vec<CertPl
     for row in &table.kubeconfig {
         let Some(of) = table.cert.iter().find(|cert| cert.id == row.cert) else { continue };
         for node in recipients(of.per, spec) {
-            let server = match row.server {
-                Server::Local => Ipv4Addr::LOCALHOST,
-                Server::Vip => addresses.vip(),
+            let server = match node.as_ref().map(NodeName::role) {
+                Some(Role::Controller) => Ipv4Addr::LOCALHOST,
+                Some(Role::Worker) | None => addresses.vip(),
             };
             kubeconfigs.push(KubeconfigPlan {
                 id: at_node(&row.id, node.as_ref()),
@@ -181,8 +174,11 @@ fn table() -> Table {
 pub fn certs_stored_on(workers: bool) -> Vec<String> {
     let Table { cert, kubeconfig, .. } = table();
     let in_config = |row: &CertRow| kubeconfig.iter().any(|config| config.cert == row.id && config.at.is_some());
-    let stored =
-        |row: &CertRow| row.per != Scope::Host && (row.per == Scope::Worker) == workers && (row.at.is_some() || in_config(row));
+    let stored = |row: &CertRow| {
+        row.per != Scope::Host
+            && matches!(row.per, Scope::Kubelet | Scope::KubeProxy) == workers
+            && (row.at.is_some() || in_config(row))
+    };
     cert.iter().filter(|row| stored(row)).map(|row| row.id.clone()).collect()
 }
 
@@ -191,7 +187,8 @@ fn recipients(per: Scope, spec: &ClusterSpec) -> Vec<Option<NodeName>> {
     match per {
         Scope::Etcd => some(spec.controllers()),
         Scope::ControlPlane => some(spec.control_plane_nodes()),
-        Scope::Worker => some(spec.nodes_of(Role::Worker)),
+        Scope::Kubelet => some(spec.kubelet_nodes()),
+        Scope::KubeProxy => some([spec.control_plane_nodes(), spec.nodes_of(Role::Worker)].concat()),
         Scope::Host => vec![None],
     }
 }

@@ -1,7 +1,7 @@
 //! The files of each node: container units, configuration, keys and certificates. The templates are in `cloud-init/`.
 //! Secrets appear only by name.
 
-use super::{AddressPlan, Ca, CertPlan, Content, FilePlan, KubeconfigPlan, PkiItem, Timers};
+use super::{AddressPlan, Ca, CertPlan, Content, FilePlan, KubeconfigPlan, PkiItem, Timers, arguments};
 use crate::spec::{ClusterSpec, Component, HostName, MachineSpec, NodeName, PlacedHost, Role};
 use crate::version::Releases;
 use askama::Template;
@@ -32,6 +32,14 @@ impl Facts<'_> {
         self.host(node).map_or(self.addresses.gateway(), |(_, host)| self.addresses.host_gateway(host.slot))
     }
 
+    /// A component's unit, with the user's arguments.
+    fn unit(&self, component: Component, template: impl Template) -> FilePlan {
+        plain(
+            &format!("{QUADLETS}/{}.container", component.program()),
+            arguments::merge(&render(template), component, &self.spec.settings),
+        )
+    }
+
     /// The kubelet's argument with the topology labels, as a further line of its command.
     fn topology(&self, node: &NodeName) -> String {
         let line = |(name, host): (&HostName, &PlacedHost)| {
@@ -59,7 +67,6 @@ struct Etcd<'a> {
 struct Apiserver<'a> {
     ip: Ipv4Addr,
     service_cidr: Ipv4Net,
-    args: String,
     timers: &'a Timers,
     versions: Releases,
 }
@@ -69,7 +76,6 @@ struct Apiserver<'a> {
 struct ControllerManager<'a> {
     pod_cidr: Ipv4Net,
     service_cidr: Ipv4Net,
-    args: String,
     timers: &'a Timers,
     versions: Releases,
 }
@@ -77,7 +83,6 @@ struct ControllerManager<'a> {
 #[derive(Template)]
 #[template(path = "kube-scheduler.container", escape = "none")]
 struct Scheduler<'a> {
-    args: String,
     timers: &'a Timers,
     versions: Releases,
 }
@@ -103,7 +108,7 @@ struct WatchApiserver<'a> {
 struct Kubelet<'a> {
     name: &'a NodeName,
     ip: Ipv4Addr,
-    args: String,
+    topology: String,
     versions: Releases,
 }
 
@@ -111,19 +116,16 @@ struct Kubelet<'a> {
 #[template(path = "kubelet.yaml", escape = "none")]
 struct KubeletConfig {
     dns_service: Ipv4Addr,
+    taints: serde_json::Value,
 }
 
 #[derive(Template)]
 #[template(path = "kube-proxy.container", escape = "none")]
 struct KubeProxy<'a> {
+    ip: Ipv4Addr,
+    pod_cidr: Ipv4Net,
     name: &'a NodeName,
     versions: Releases,
-}
-
-#[derive(Template)]
-#[template(path = "kube-proxy.yaml", escape = "none")]
-struct KubeProxyConfig {
-    pod_cidr: Ipv4Net,
 }
 
 #[derive(Template)]
@@ -175,14 +177,25 @@ pub(super) fn of_node(facts: &Facts, node: &NodeName, control_plane: bool) -> Ve
         ),
         plain("/etc/resolv.conf", format!("nameserver {}\n", facts.gateway(node))),
         plain("/etc/pam.d/sshd", include_str!("../../../../cloud-init/pam-sshd")),
+        plain("/etc/iscsi/initiatorname.iscsi", format!("InitiatorName=iqn.1993-08.org.debian:{}:{node}\n", facts.spec.name)),
+        plain(
+            "/etc/modules-load.d/ktcw.conf",
+            list("The modules in [debian] of the config file.", &facts.spec.settings.debian.modules),
+        ),
     ];
-    match node.role() {
-        Role::Controller => controller(facts, node, ip, control_plane, &mut files),
-        Role::Worker => worker(facts, node, ip, &mut files),
+    let runs = |component| facts.spec.runs(node, component);
+    if runs(Component::Etcd) {
+        controller(facts, node, ip, control_plane, &mut files);
+    }
+    if runs(Component::Kubelet) {
+        kubelet(facts, node, ip, &mut files);
+    }
+    if runs(Component::KubeProxy) {
+        let proxy = KubeProxy { name: node, ip, pod_cidr: facts.spec.network.pod_cidr, versions: facts.versions(node) };
+        files.push(facts.unit(Component::KubeProxy, proxy));
     }
     keys(facts, node, control_plane, &mut files);
-    let is_worker = node.role() == Role::Worker;
-    let own = facts.spec.settings.files.iter().filter(|file| if file.is_for_workers() { is_worker } else { control_plane });
+    let own = facts.spec.settings.files.iter().filter(|file| runs(file.component()));
     files.extend(own.map(|file| {
         let item = PkiItem::UserFile { sha256: file.sha256.clone() };
         FilePlan { path: file.path.clone(), mode: 0o600, content: Content::Pki { item } }
@@ -190,11 +203,9 @@ pub(super) fn of_node(facts: &Facts, node: &NodeName, control_plane: bool) -> Ve
     files
 }
 
-/// The user's arguments for a component, as further lines of a command in a unit.
-fn args(spec: &ClusterSpec, component: Component) -> String {
-    let plain = |arg: &str| arg.chars().all(|c| c.is_ascii_alphanumeric() || "-_=.,:/@+".contains(c));
-    let line = |arg: &String| if plain(arg) { format!(" \\\n  {arg}") } else { format!(" \\\n  \"{arg}\"") };
-    spec.settings.args.get(&component).into_iter().flatten().map(line).collect()
+/// A file with a comment, and one item on each further line.
+fn list<'a>(comment: &str, items: impl IntoIterator<Item = &'a String>) -> String {
+    items.into_iter().fold(format!("# {comment}\n"), |text, item| text + item + "\n")
 }
 
 /// etcd's default of 2 GiB, or 80 % of a disk too small for that, so that etcd raises its NOSPACE alarm before the disk is full.
@@ -221,7 +232,15 @@ fn controller(facts: &Facts, node: &NodeName, ip: Ipv4Addr, control_plane: bool,
         text("/etc/environment", 0o644, Environment { endpoints, control_plane }),
         plain("/etc/systemd/system/ktcw-etcd-disk.service", include_str!("../../../../cloud-init/etcd-disk.service")),
         plain("/etc/systemd/system/var-lib-etcd.mount", include_str!("../../../../cloud-init/var-lib-etcd.mount")),
-        text(&format!("{QUADLETS}/etcd.container"), 0o644, etcd),
+        facts.unit(Component::Etcd, etcd),
+        // etcd restarts when this file changes. Its unit also changes with the list of members, which needs no restart.
+        plain(
+            "/etc/etcd/arguments",
+            list(
+                "A copy of the arguments in [etcd] of the config file.",
+                spec.settings.args.get(&Component::Etcd).into_iter().flatten(),
+            ),
+        ),
     ]);
     if !control_plane {
         return;
@@ -229,33 +248,21 @@ fn controller(facts: &Facts, node: &NodeName, ip: Ipv4Addr, control_plane: bool,
     let others: Vec<_> = spec.control_plane_nodes().into_iter().filter(|other| other != node).collect();
     let network = &spec.network;
     files.extend([
-        text(
-            &format!("{QUADLETS}/kube-apiserver.container"),
-            0o644,
-            Apiserver {
-                ip,
-                service_cidr: network.service_cidr,
-                args: args(spec, Component::Apiserver),
-                timers: facts.timers,
-                versions: facts.versions(node),
-            },
+        facts.unit(
+            Component::Apiserver,
+            Apiserver { ip, service_cidr: network.service_cidr, timers: facts.timers, versions: facts.versions(node) },
         ),
-        text(
-            &format!("{QUADLETS}/kube-controller-manager.container"),
-            0o644,
+        facts.unit(
+            Component::ControllerManager,
             ControllerManager {
                 pod_cidr: network.pod_cidr,
                 service_cidr: network.service_cidr,
-                args: args(spec, Component::ControllerManager),
+
                 timers: facts.timers,
                 versions: facts.versions(node),
             },
         ),
-        text(
-            &format!("{QUADLETS}/kube-scheduler.container"),
-            0o644,
-            Scheduler { args: args(spec, Component::Scheduler), timers: facts.timers, versions: facts.versions(node) },
-        ),
+        facts.unit(Component::Scheduler, Scheduler { timers: facts.timers, versions: facts.versions(node) }),
         text(
             "/etc/keepalived/keepalived.conf",
             0o644,
@@ -277,20 +284,27 @@ fn joined_later(spec: &ClusterSpec, node: &NodeName) -> bool {
     spec.membership.joined.contains(node) || spec.membership.joining.as_ref() == Some(node)
 }
 
-fn worker(facts: &Facts, node: &NodeName, ip: Ipv4Addr, files: &mut Vec<FilePlan>) {
-    let pod_cidr = facts.spec.network.pod_cidr;
-    let args = facts.topology(node) + &args(facts.spec, Component::Kubelet);
-    let kubelet = Kubelet { name: node, ip, args, versions: facts.versions(node) };
-    let mtu = facts.spec.placement.as_ref().map(|placement| placement.mtu);
+fn kubelet(facts: &Facts, node: &NodeName, ip: Ipv4Addr, files: &mut Vec<FilePlan>) {
+    let spec = facts.spec;
+    let config = KubeletConfig { dns_service: facts.addresses.dns_service(), taints: serde_json::json!(spec.taints_of(node)) };
     files.extend([
-        text(&format!("{QUADLETS}/kubelet.container"), 0o644, kubelet),
-        text("/etc/kubernetes/kubelet.yaml", 0o644, KubeletConfig { dns_service: facts.addresses.dns_service() }),
-        text(&format!("{QUADLETS}/kube-proxy.container"), 0o644, KubeProxy { name: node, versions: facts.versions(node) }),
-        text("/etc/kubernetes/kube-proxy.yaml", 0o644, KubeProxyConfig { pod_cidr }),
+        facts
+            .unit(Component::Kubelet, Kubelet { name: node, ip, topology: facts.topology(node), versions: facts.versions(node) }),
+        text("/etc/kubernetes/kubelet.yaml", 0o644, config),
         plain("/etc/containerd/node.toml", include_str!("../../../../cloud-init/containerd.toml")),
         plain("/etc/systemd/system/containerd.service.d/ktcw.conf", include_str!("../../../../cloud-init/containerd.conf")),
-        text("/etc/cni/net.d/10-ktcw.conflist", 0o644, CniBridge { pod_subnet: facts.addresses.pods(node.index()), mtu }),
-        text("/etc/ktcw/pod-egress.nft", 0o644, PodEgress { pod_cidr }),
+    ]);
+    if !spec.network.cni.is_built_in() {
+        return;
+    }
+    let mtu = spec.placement.as_ref().map(|placement| placement.mtu);
+    let egress = PodEgress { pod_cidr: spec.network.pod_cidr };
+    if spec.settings.has_addon("network-policies") {
+        files.push(plain("/etc/ktcw/await-policies.nft", include_str!("../../../../cloud-init/await-policies.nft")));
+    }
+    files.extend([
+        text("/etc/cni/net.d/10-ktcw.conflist", 0o644, CniBridge { pod_subnet: facts.addresses.pods(node), mtu }),
+        text("/etc/ktcw/pod-egress.nft", 0o644, egress),
         plain("/etc/systemd/system/ktcw-pod-egress.service", include_str!("../../../../cloud-init/pod-egress.service")),
     ]);
 }

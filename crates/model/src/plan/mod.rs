@@ -3,6 +3,7 @@
 
 pub mod addons;
 mod addresses;
+mod arguments;
 pub mod certs;
 mod content;
 mod files;
@@ -23,7 +24,7 @@ pub use storage::{IMAGE_POOL, POOL_PREFIX, StoragePlan, is_disk, is_image};
 pub use units::{ELECTIONS, lease_holder};
 
 use crate::dilation::Dilation;
-use crate::spec::{ClusterName, ClusterSpec, HostName, Leaving, NodeName, Role};
+use crate::spec::{ClusterName, ClusterSpec, Component, HostName, Leaving, NodeName, Role};
 use crate::version::{Releases, VersionSpec};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -234,13 +235,20 @@ pub struct NodePlan {
     pub uuid: Uuid,
     pub mac: String,
     pub ip: Ipv4Addr,
-    /// Workers only: addresses of its pods, a /24.
+    /// Addresses of its pods, a /24. `None` without a kubelet.
     pub pod_subnet: Option<ipnet::Ipv4Net>,
     pub domain: DomainPlan,
     /// Files that cloud-init writes, in order.
     pub files: Vec<FilePlan>,
     /// systemd units in the order in which `up` starts them. After a reboot systemd starts them itself.
     pub units: Vec<String>,
+}
+
+impl NodePlan {
+    /// Whether it is a Node in Kubernetes, and can run pods.
+    pub fn has_kubelet(&self) -> bool {
+        self.pod_subnet.is_some()
+    }
 }
 
 /// A libvirt domain: everything in its XML except the ownership metadata.
@@ -321,12 +329,20 @@ impl Plan {
     pub fn workers(&self) -> impl Iterator<Item = &NodePlan> {
         self.nodes.iter().filter(|node| node.role == Role::Worker)
     }
+    /// The nodes that can run pods.
+    pub fn kubelets(&self) -> impl Iterator<Item = &NodePlan> {
+        self.nodes.iter().filter(|node| node.has_kubelet())
+    }
     /// Storage quota of each etcd member, MiB.
     pub fn etcd_quota_mib(&self) -> u32 {
-        u32::try_from(files::etcd_quota_bytes(&self.spec.machines) >> 20).unwrap_or(u32::MAX)
+        let chosen = self.spec.settings.arg(Component::Etcd, "quota-backend-bytes").and_then(|bytes| bytes.parse().ok());
+        u32::try_from(chosen.unwrap_or(files::etcd_quota_bytes(&self.spec.machines)) >> 20).unwrap_or(u32::MAX)
     }
-    /// Pod network and next hop for every possible worker. The same on all nodes.
-    pub fn pod_routes(&self) -> Vec<(ipnet::Ipv4Net, Ipv4Addr)> {
+    /// Pod network and next hop for every possible node. None on a node where the user's network plugin sets the routes.
+    pub fn pod_routes(&self, node: &NodePlan) -> Vec<(ipnet::Ipv4Net, Ipv4Addr)> {
+        if node.has_kubelet() && !self.spec.network.cni.is_built_in() {
+            return Vec::new();
+        }
         AddressPlan::new(self.network.subnet, &self.spec.network).pod_routes()
     }
     /// `https://<ip>:2379` for each member, in order.
@@ -363,7 +379,7 @@ pub fn plan(spec: &ClusterSpec, resolved: &Resolved) -> Plan {
         nodes,
         leaving,
         addons,
-        timers,
+        timers: units::effective_timers(&spec.settings),
         certs,
         kubeconfigs,
     }
@@ -414,7 +430,7 @@ fn node(facts: &files::Facts, resolved: &Resolved, cluster: &ClusterName, name: 
         control_plane,
         uuid,
         ip: facts.addresses.node(&name),
-        pod_subnet: (role == Role::Worker).then(|| facts.addresses.pods(name.index())),
+        pod_subnet: spec.runs(&name, Component::Kubelet).then(|| facts.addresses.pods(&name)),
         domain: DomainPlan {
             name: format!("{cluster}-{name}"),
             uuid,
@@ -430,7 +446,7 @@ fn node(facts: &files::Facts, resolved: &Resolved, cluster: &ClusterName, name: 
             host: spec.placement.as_ref().and_then(|placement| placement.nodes.get(&name)).cloned(),
         },
         files: files::of_node(facts, &name, control_plane),
-        units: units::of_role(role, control_plane),
+        units: units::of_node(spec, &name),
         mac,
         name,
     }

@@ -30,15 +30,16 @@ pub fn resolved(accel: Accel) -> Resolved {
     Resolved { subnet, accel, dilation: Dilation::NONE, image: image(), kernel: None, fork_of: None }
 }
 
-pub fn with_all_addons(mut spec: ClusterSpec) -> ClusterSpec {
-    spec.settings.addons = super::addons::optional().map(|addon| addon.name.to_owned()).collect();
+/// With the add-ons that the recorded clusters in `tests/fixtures` have: all but `ingress`.
+pub fn with_four_addons(mut spec: ClusterSpec) -> ClusterSpec {
+    spec.settings.addons = crate::spec::Settings::default().addons;
     spec
 }
 
 /// A plan with all add-ons, and otherwise with defaults except for the name, the number of nodes and the accelerator.
 pub fn plan(cluster: &str, etcd: u64, workers: u64, accel: Accel) -> Plan {
     let raw = RawSpec { cluster: Some(cluster.into()), etcd: Some(etcd), workers: Some(workers), ..RawSpec::default() };
-    super::plan(&with_all_addons(validate(&raw).expect("valid")), &resolved(accel))
+    super::plan(&with_four_addons(validate(&raw).expect("valid")), &resolved(accel))
 }
 
 /// KVM with the CPU model that the probe tries first.
@@ -59,4 +60,11 @@ pub fn spread(etcd: u64, workers: u64, hosts: &[&str]) -> ClusterSpec {
     let unallocated = placement.hosts.keys().map(|name| (name.clone(), 16 << 10)).collect();
     let spec = ClusterSpec { placement: Some(placement), ..plan("lab", etcd, workers, kvm()).spec };
     spec.with_nodes_placed(&unallocated).expect("a host")
+}
+
+/// A small cluster with every add-on.
+pub fn plan_with_all_addons() -> Plan {
+    let Plan { mut spec, resolved, .. } = plan("lab", 1, 1, kvm());
+    spec.settings.addons = super::addons::optional().map(|addon| addon.name.to_owned()).collect();
+    super::plan(&spec, &resolved)
 }

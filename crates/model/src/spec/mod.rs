@@ -1,8 +1,10 @@
 //! The cluster specification: validates flags and the `--config` file and reports all problems at once.
 //! Does not look at the host; the preflight checks do that.
 
+mod components;
 mod membership;
 mod names;
+mod nodes;
 mod placement;
 mod quorum;
 mod raw;
@@ -10,13 +12,15 @@ mod schema;
 pub mod settings;
 mod validate;
 
+pub use components::Component;
 pub use membership::{Leaving, Membership, RemovalError};
 pub use names::{ClusterName, HostName, NodeName, Role};
+pub use nodes::{CONTROL_PLANE_ROLE, NodeSettings, Taint};
 pub use placement::{EvacuationError, HostState, MAX_HOSTS, Move, PlacedHost, Placement, Strategy, Unallocated, UnsafeZone};
 pub use quorum::{failure_tolerance, quorum};
 pub use raw::{ConfigError, RawSpec, line_of, parse_config};
 pub use schema::schema;
-pub use settings::{Component, Settings, UserFile};
+pub use settings::{Settings, UserFile};
 pub use validate::{Problem, accepted, validate, validate_existing};
 
 use crate::dilation::Dilation;
@@ -75,6 +79,24 @@ pub struct NetworkSpec {
     pub pod_cidr: Ipv4Net,
     /// Service (ClusterIP) addresses, /12 to /24.
     pub service_cidr: Ipv4Net,
+    #[serde(default, skip_serializing_if = "Cni::is_built_in")]
+    pub cni: Cni,
+}
+
+/// The plugin for the pod network. With `none`, the user installs one.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum, schemars::JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Cni {
+    #[default]
+    Bridge,
+    None,
+}
+
+impl Cni {
+    /// If not, Nodes become Ready and add-ons start only after the user has installed a plugin, so no command may wait for that.
+    pub fn is_built_in(&self) -> bool {
+        *self == Cni::Bridge
+    }
 }
 
 /// Size of the machines.

@@ -1,8 +1,8 @@
 //! Settings as the user wrote them, before validation. Flags and the `--config` file use the same type, with every field
 //! optional.
 
-use super::settings::{Component, RawComponent, RawPullProxy, RawRegistry};
-use super::{AccelChoice, ClusterSpec, Strategy, accepted};
+use super::settings::{Debian, RawComponent, RawPullProxy, RawRegistry};
+use super::{AccelChoice, ClusterSpec, Cni, Component, NodeSettings, Strategy, accepted};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -33,6 +33,10 @@ pub struct RawSpec {
     pub pod_cidr: Option<String>,
     /// Service addresses, an IPv4 /12 to /24. Default 10.96.0.0/16.
     pub service_cidr: Option<String>,
+    /// `bridge` (default), or `none` to install your own pod network.
+    pub cni: Option<Cni>,
+    /// Run a kubelet on the control plane nodes, which makes them Nodes with kubeadm's label and taint. Default false.
+    pub controller_kubelet: Option<bool>,
     /// Memory of a controller in MiB, 768 to 65536.
     pub controller_mem: Option<u64>,
     /// Memory of a worker in MiB, 512 to 65536.
@@ -61,7 +65,7 @@ pub struct RawSpec {
     pub encrypt: Option<bool>,
     /// Accept that the loss of one host or zone costs etcd its quorum. Default false.
     pub allow_unsafe_placement: Option<bool>,
-    /// Optional add-ons: `storage`, `metrics`, `network-policies`, `load-balancer`, or `none`. Default: `storage`.
+    /// Optional add-ons: `storage`, `metrics`, `network-policies`, `load-balancer`, `ingress`, or `none`. Default: `storage`.
     pub addons: Option<Vec<String>>,
     /// Additional DNS names and IPv4 addresses in the API server's certificate.
     pub api_name: Option<Vec<String>>,
@@ -73,6 +77,15 @@ pub struct RawSpec {
     pub scheduler: Option<RawComponent>,
     /// Arguments and files of the kubelet.
     pub kubelet: Option<RawComponent>,
+    /// Arguments and files of kube-proxy.
+    pub kube_proxy: Option<RawComponent>,
+    /// Arguments and files of etcd. The file has them in a table `etcd`, whose key `members` is then the number of members.
+    #[serde(skip)]
+    pub etcd_table: Option<RawComponent>,
+    /// Labels and taints, by the name of a node, `controllers` or `workers`.
+    pub nodes: Option<BTreeMap<String, NodeSettings>>,
+    /// Debian packages and kernel modules for all nodes.
+    pub debian: Option<Debian>,
     /// Container registries by name, for example `docker.io`. `*` stands for all others.
     pub registries: Option<BTreeMap<String, RawRegistry>>,
     /// The proxy through which workers pull images.
@@ -118,6 +131,12 @@ impl RawSpec {
             controller_manager: self.controller_manager.or(other.controller_manager),
             scheduler: self.scheduler.or(other.scheduler),
             kubelet: self.kubelet.or(other.kubelet),
+            cni: self.cni.or(other.cni),
+            controller_kubelet: self.controller_kubelet.or(other.controller_kubelet),
+            kube_proxy: self.kube_proxy.or(other.kube_proxy),
+            etcd_table: self.etcd_table.or(other.etcd_table),
+            nodes: self.nodes.or(other.nodes),
+            debian: self.debian.or(other.debian),
             registries: self.registries.or(other.registries),
             pull_proxy: self.pull_proxy.or(other.pull_proxy),
         }
@@ -130,12 +149,21 @@ impl RawSpec {
             Component::ControllerManager => self.controller_manager.as_ref(),
             Component::Scheduler => self.scheduler.as_ref(),
             Component::Kubelet => self.kubelet.as_ref(),
+            Component::KubeProxy => self.kube_proxy.as_ref(),
+            Component::Etcd => self.etcd_table.as_ref(),
         }
     }
 
     /// All files that the settings name.
     pub fn files_mut(&mut self) -> Vec<&mut PathBuf> {
-        let components = [&mut self.apiserver, &mut self.controller_manager, &mut self.scheduler, &mut self.kubelet];
+        let components = [
+            &mut self.apiserver,
+            &mut self.controller_manager,
+            &mut self.scheduler,
+            &mut self.kubelet,
+            &mut self.kube_proxy,
+            &mut self.etcd_table,
+        ];
         let own = components.into_iter().flatten().flat_map(|component| &mut component.files);
         let registries = self.registries.iter_mut().flat_map(BTreeMap::values_mut);
         let registries = registries.flat_map(|registry| [&mut registry.ca, &mut registry.password_file].into_iter().flatten());
@@ -171,6 +199,7 @@ impl From<&ClusterSpec> for RawSpec {
             isolated: Some(network.isolated),
             pod_cidr: Some(network.pod_cidr.to_string()),
             service_cidr: Some(network.service_cidr.to_string()),
+            cni: Some(network.cni),
             controller_mem: Some(machines.controller_mem_mib.into()),
             worker_mem: Some(machines.worker_mem_mib.into()),
             cpus: Some(machines.cpus.into()),
@@ -202,12 +231,28 @@ pub fn parse_config(text: &str) -> (RawSpec, Vec<ConfigError>) {
         Ok(table) => table,
         Err(error) => {
             let line = error.span().map_or(0, |span| line_at(text, span.start));
-            return (RawSpec::default(), vec![ConfigError { line, message: error.message().to_owned() }]);
+            let mut message = error.message().to_owned();
+            if error.span().and_then(|span| text.get(span)) == Some("etcd") {
+                message.push_str("; with a table [etcd], write `members = N` in it instead of `etcd = N`");
+            }
+            return (RawSpec::default(), vec![ConfigError { line, message }]);
         }
     };
     let mut errors = Vec::new();
     let mut good = toml::Table::new();
-    for (key, value) in table {
+    let mut etcd_table = None;
+    for (key, mut value) in table {
+        if let ("etcd", toml::Value::Table(etcd)) = (key.get_ref().as_str(), &mut value) {
+            let members = etcd.remove("members");
+            match etcd.clone().try_into() {
+                Ok(table) => etcd_table = Some(table),
+                Err(error) => {
+                    errors.push(ConfigError { line: line_at(text, key.span().start), message: error.message().to_owned() })
+                }
+            }
+            let Some(members) = members else { continue };
+            value = members;
+        }
         let one = toml::Table::from_iter([(key.get_ref().clone(), value)]);
         match one.clone().try_into::<RawSpec>() {
             Ok(_) => good.extend(one),
@@ -219,7 +264,7 @@ pub fn parse_config(text: &str) -> (RawSpec, Vec<ConfigError>) {
         }
     }
     errors.sort_by_key(|error| error.line);
-    (good.try_into().unwrap_or_default(), errors)
+    (RawSpec { etcd_table, ..good.try_into().unwrap_or_default() }, errors)
 }
 
 /// The line (1-based) that sets `key`, for problems found after parsing.

@@ -41,7 +41,13 @@ fn constraints(key: &str) -> Map<String, Value> {
     let within = |bound: &Bound| json!({ "minimum": bound.low, "maximum": bound.high });
     let constraints = match key {
         "cluster" => json!({ "pattern": "^[a-z]([a-z0-9-]{0,29}[a-z0-9])?$", "maxLength": 31 }),
-        "etcd" => json!({ "enum": (1..=MAX_ETCD).step_by(2).collect::<Vec<_>>() }),
+        "etcd" => {
+            let members = json!({ "enum": (1..=MAX_ETCD).step_by(2).collect::<Vec<_>>() });
+            let [args, files] = ["args", "files"].map(|key| json!({ "$ref": format!("#/$defs/RawComponent/properties/{key}") }));
+            let properties = json!({ "members": members, "args": args, "files": files });
+            let table = json!({ "type": "object", "properties": properties, "additionalProperties": false });
+            json!({ "type": ["integer", "object"], "anyOf": [members, table] })
+        }
         "control-planes" => json!({ "minimum": 1, "maximum": MAX_ETCD }),
         "workers" => json!({ "minimum": 0, "maximum": MAX_WORKERS }),
         "controller-mem" => within(&CONTROLLER_MEMORY),
@@ -153,6 +159,9 @@ mod tests {
         "kernel = \"vmlinux\"\ninitrd = \"initrd.img\"\nkernel-args = \"quiet a=b ~\"",
         "kernel = \"vmlinux\"\nkernel-args = \"\"",
         "addons = [\"none\"]",
+        "etcd = { members = 1, args = { log-level = 'warn' } }",
+        "nodes.workers.taints = []",
+        "debian.packages = ['lvm2']",
         "addons = [\"storage\", \"metrics\"]",
         "api-name = [\"lab.example\"]",
         "[apiserver]\nargs = { v = 2, profiling = true, audit-log-path = \"-\" }\nfiles = [\"audit.yaml\"]",
@@ -161,7 +170,11 @@ mod tests {
     ];
 
     const BAD: &[&str] = &[
-        "addons = [\"ingress\"]",
+        "addons = [\"mesh\"]",
+        "etcd.members = 2",
+        "etcd.arg = {}",
+        "cni = 'calico'",
+        "debian.package = []",
         "addons = \"storage\"",
         "[apiserver]\narg = { v = 2 }",
         "[apiserver.args]\nv = 2.5",
@@ -279,7 +292,7 @@ mod tests {
         let schema = schema().to_value();
         assert_eq!(schema["additionalProperties"], false);
         let properties = schema["properties"].as_object().expect("properties");
-        assert_eq!(properties.len(), 32);
+        assert_eq!(properties.len(), 37);
         for (key, property) in properties {
             assert!(property["description"].is_string(), "{key}");
             assert!(!property.to_string().contains("null"), "{key}: {property}");

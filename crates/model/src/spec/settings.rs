@@ -2,6 +2,7 @@
 //! container registries. `RawSettings` types are tables of the config file; `Settings` is what a cluster stores.
 
 use super::validate::Problem;
+use super::{Component, NodeSettings};
 use crate::plan::addons;
 use crate::suggest::did_you_mean;
 use schemars::JsonSchema;
@@ -22,13 +23,33 @@ pub struct Settings {
     /// Arguments such as `--v=2`, in the order in which the component gets them.
     pub args: BTreeMap<Component, Vec<String>>,
     pub files: Vec<UserFile>,
+    /// Service account issuers that the user has replaced. Running pods still have their tokens.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub former_issuers: Vec<String>,
+    /// Whether control plane nodes run a kubelet. Once set, it stays set.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub controller_kubelet: bool,
+    /// By the name of a node, `controllers` or `workers`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub nodes: BTreeMap<String, NodeSettings>,
+    #[serde(skip_serializing_if = "Debian::is_empty")]
+    pub debian: Debian,
 }
 
 /// The values of settings that a stored specification leaves out. Existing clusters depend on them, so they must never change.
 impl Default for Settings {
     fn default() -> Settings {
         let addons = ["storage", "metrics", "network-policies", "load-balancer"].map(str::to_owned).into();
-        Settings { addons, api_names: Vec::new(), args: BTreeMap::new(), files: Vec::new() }
+        Settings {
+            addons,
+            api_names: Vec::new(),
+            args: BTreeMap::new(),
+            files: Vec::new(),
+            former_issuers: Vec::new(),
+            controller_kubelet: false,
+            nodes: BTreeMap::new(),
+            debian: Debian::default(),
+        }
     }
 }
 
@@ -42,6 +63,15 @@ impl Settings {
         *self == Settings::default()
     }
 
+    pub fn has_addon(&self, name: &str) -> bool {
+        self.addons.iter().any(|addon| addon == name)
+    }
+
+    /// The user's value for an argument, whose `name` has no leading dashes.
+    pub fn arg(&self, component: Component, name: &str) -> Option<&str> {
+        self.args.get(&component)?.iter().find_map(|arg| arg.strip_prefix(&format!("--{name}=")))
+    }
+
     /// The DNS names and the addresses among `api_names`.
     pub fn api_sans(&self) -> (Vec<String>, Vec<Ipv4Addr>) {
         let (ips, names): (Vec<&String>, Vec<&String>) = self.api_names.iter().partition(|name| name.parse::<Ipv4Addr>().is_ok());
@@ -49,62 +79,33 @@ impl Settings {
     }
 }
 
-/// A component with a table in the config file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Component {
-    Apiserver,
-    ControllerManager,
-    Scheduler,
-    Kubelet,
+/// Additional software on all nodes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct Debian {
+    /// Debian packages. The host downloads them.
+    pub packages: Vec<String>,
+    /// Kernel modules to load at every boot.
+    pub modules: Vec<String>,
+    /// URL of a Debian mirror. Default: the one that apt uses on the host.
+    #[schemars(with = "String")]
+    pub mirror: Option<String>,
 }
 
-impl Component {
-    pub const ALL: [Component; 4] =
-        [Component::Apiserver, Component::ControllerManager, Component::Scheduler, Component::Kubelet];
-
-    /// The name of its table.
-    pub fn table(self) -> &'static str {
-        match self {
-            Component::Apiserver => "apiserver",
-            Component::ControllerManager => "controller-manager",
-            Component::Scheduler => "scheduler",
-            Component::Kubelet => "kubelet",
-        }
+impl Debian {
+    pub fn is_empty(&self) -> bool {
+        self.packages.is_empty() && self.modules.is_empty()
     }
 
-    /// The name of its program.
-    pub fn program(self) -> &'static str {
-        match self {
-            Component::Apiserver => "kube-apiserver",
-            Component::ControllerManager => "kube-controller-manager",
-            Component::Scheduler => "kube-scheduler",
-            Component::Kubelet => "kubelet",
-        }
-    }
-
-    /// The directory on the nodes for its files.
-    pub fn directory(self) -> String {
-        format!("/etc/kubernetes/{}", self.table())
-    }
-
-    /// The unit that starts it, with the arguments that `ktcw-vm` sets.
-    fn unit(self) -> &'static str {
-        match self {
-            Component::Apiserver => include_str!("../../../../cloud-init/kube-apiserver.container"),
-            Component::ControllerManager => include_str!("../../../../cloud-init/kube-controller-manager.container"),
-            Component::Scheduler => include_str!("../../../../cloud-init/kube-scheduler.container"),
-            Component::Kubelet => include_str!("../../../../cloud-init/kubelet.container"),
-        }
-    }
-
-    /// Whether the cluster depends on the value of this argument.
-    fn needs(self, arg: &str) -> bool {
-        const FREE: [&str; 5] = ["allow-privileged", "enable-admission-plugins", "feature-gates", "profiling", "v"];
-        // Health checks ask without credentials, at the default ports.
-        const USED_BY_HEALTH_CHECKS: [&str; 4] = ["anonymous-auth", "secure-port", "healthz-port", "healthz-bind-address"];
-        let is_set = || [" ", "="].iter().any(|end| self.unit().contains(&format!(" --{arg}{end}")));
-        USED_BY_HEALTH_CHECKS.contains(&arg) || !FREE.contains(&arg) && is_set()
+    /// A problem for each name that is not plain. Valid names need no quoting in a shell.
+    pub(super) fn problems(&self) -> impl Iterator<Item = Problem> {
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || "+-._".contains(c);
+        // For apt, a dash at the end means "remove".
+        let is_name = move |name: &str| {
+            name.starts_with(|c: char| c.is_ascii_alphanumeric()) && !name.ends_with('-') && name.chars().all(is_plain)
+        };
+        let invalid = self.packages.iter().chain(&self.modules).filter(move |name| !is_name(name));
+        invalid.map(|name| Problem { field: "debian", message: format!("{name:?} is not the name of a package or module") })
     }
 }
 
@@ -120,9 +121,9 @@ pub struct UserFile {
 }
 
 impl UserFile {
-    /// Whether workers get the file. Otherwise, the nodes with a control plane do.
-    pub fn is_for_workers(&self) -> bool {
-        [Component::Apiserver, Component::ControllerManager, Component::Scheduler].iter().all(|one| one.table() != self.table)
+    /// The component on whose nodes the file belongs. containerd's files go where the kubelet's do.
+    pub fn component(&self) -> Component {
+        Component::ALL.into_iter().find(|component| component.table() == self.table).unwrap_or(Component::Kubelet)
     }
 }
 
@@ -132,7 +133,7 @@ impl UserFile {
 pub struct RawComponent {
     /// Command-line arguments without dashes, for example `v = 2`.
     pub args: BTreeMap<String, ArgValue>,
-    /// Files that the arguments refer to. The nodes have them in /etc/kubernetes/apiserver/ (or controller-manager, scheduler, kubelet).
+    /// Files that the arguments refer to. The nodes have them in /etc/kubernetes/TABLE/, and those of etcd in /etc/etcd/files/.
     pub files: Vec<PathBuf>,
 }
 
@@ -184,17 +185,25 @@ pub struct RawPullProxy {
     pub exclude: Vec<String>,
 }
 
-/// The arguments of a component as it gets them. Adds a problem for each that is invalid or that the cluster depends on.
+/// The arguments of a component as it gets them. Adds a problem for each that is invalid or would break the cluster.
 pub(super) fn args(component: Component, raw: &RawComponent, problems: &mut Vec<Problem>) -> Vec<String> {
     let mut reject = |message: String| problems.push(Problem { field: component.table(), message });
+    const WEBHOOK_FILE: &str = "authorization-webhook-config-file";
     let mut args = Vec::new();
     for (name, value) in &raw.args {
         let value = value.to_string();
         let is_name = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
         if !name.starts_with(|c: char| c.is_ascii_lowercase()) || !name.chars().all(is_name) {
             reject(format!("{name:?} is not the name of an argument; accepted: a name without leading dashes, such as v"));
-        } else if component.needs(name) {
-            reject(format!("--{name} cannot be changed, because the cluster depends on it"));
+        } else if let Some(harm) = component.harm(name, &value) {
+            reject(format!("--{name}={} would break the cluster: {harm}", value.escape_debug()));
+        } else if (component, name.as_str()) == (Component::Apiserver, "authorization-mode")
+            && value.contains("Webhook")
+            && !raw.args.contains_key(WEBHOOK_FILE)
+        {
+            reject(format!(
+                "the mode Webhook also needs the argument {WEBHOOK_FILE}; without it, the API server would not start"
+            ));
         } else if !value.chars().all(|c| matches!(c, ' '..='~') && !"\"\\$%`".contains(c)) {
             // systemd and Podman would interpret the others.
             reject(format!("the value of --{name} has unsupported characters; accepted: printable ASCII except \" \\ $ % and `"));
@@ -268,11 +277,17 @@ mod tests {
             ("controller-manager", "leader-elect"),
             ("scheduler", "kubeconfig"),
             ("kubelet", "node-ip"),
+            ("scheduler", "bind-address"),
+            ("apiserver", "authorization-mode"),
+            ("kube-proxy", "healthz-bind-address"),
         ] {
             messages.push(problems(&format!("[{table}.args]\n{arg} = \"x\"")));
         }
         messages.push(problems("[scheduler.args]\n\"--v\" = 2"));
         messages.push(problems("[scheduler.args]\nv = \"$(reboot)\""));
+        messages.push(problems("[etcd.args]\ndata-dir = \"/tmp\""));
+        messages.push(problems("[apiserver.args]\nauthorization-mode = \"Node,RBAC,Webhook\""));
+        messages.push(problems("[debian]\npackages = [\"a b\", \"udev-\"]"));
         insta::assert_snapshot!(messages.concat());
     }
 

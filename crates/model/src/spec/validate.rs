@@ -1,9 +1,9 @@
 //! Validates a `RawSpec` and converts it into a `ClusterSpec`. Reports every problem, not just the first.
 //! Does not check whether the host has enough resources; preflight does.
 
-use super::settings::{self, Component, Settings};
+use super::settings::{self, Settings};
 use super::{
-    AccelChoice, BASE_DISK_GIB, ClusterName, ClusterSpec, KernelSpec, MAX_ETCD, MAX_WORKERS, MachineSpec, Membership,
+    AccelChoice, BASE_DISK_GIB, ClusterName, ClusterSpec, Component, KernelSpec, MAX_ETCD, MAX_WORKERS, MachineSpec, Membership,
     NetworkSpec, RawSpec,
 };
 use crate::dilation::Dilation;
@@ -142,7 +142,13 @@ pub fn validate_existing(raw: &RawSpec, existing: Option<&ClusterSpec>) -> Resul
         etcd: small(etcd),
         control_planes: small(control_planes),
         workers: small(workers),
-        network: NetworkSpec { subnet, isolated: raw.isolated.unwrap_or(false), pod_cidr, service_cidr },
+        network: NetworkSpec {
+            subnet,
+            isolated: raw.isolated.unwrap_or(false),
+            pod_cidr,
+            service_cidr,
+            cni: raw.cni.unwrap_or_default(),
+        },
         machines: MachineSpec {
             controller_mem_mib: u32::try_from(controller_mem).unwrap_or(u32::MAX),
             worker_mem_mib: u32::try_from(worker_mem).unwrap_or(u32::MAX),
@@ -160,9 +166,19 @@ pub fn validate_existing(raw: &RawSpec, existing: Option<&ClusterSpec>) -> Resul
         // The caller places new nodes, because it can ask the hosts.
         placement: existing.and_then(|existing| existing.placement.clone()),
     };
-    let Some(existing) = existing else { return Ok(spec) };
+    let spec = match existing {
+        Some(existing) => resized(existing, &spec)?,
+        None => spec,
+    };
+    // Stored settings may name a node that has been removed since.
+    let problems = if raw.nodes.is_some() { spec.node_problems() } else { Vec::new() };
+    if problems.is_empty() { Ok(spec) } else { Err(problems) }
+}
+
+/// The wanted specification, in which the existing nodes keep their names.
+fn resized(existing: &ClusterSpec, wanted: &ClusterSpec) -> Result<ClusterSpec, Vec<Problem>> {
     let problem = |field, message| vec![Problem { field, message }];
-    let spec = existing.resized(&spec).map_err(|message| problem("etcd", message))?;
+    let spec = existing.resized(wanted).map_err(|message| problem("etcd", message))?;
     match spec.membership_problem() {
         Some(message) if spec.membership == existing.membership => {
             Err(problem("cluster", format!("invalid node list: {message}")))
@@ -187,6 +203,22 @@ fn settings(raw: &RawSpec, existing: Option<&Settings>, problems: &mut Vec<Probl
             args if args.is_empty() => drop(settings.args.remove(&component)),
             args => drop(settings.args.insert(component, args)),
         }
+    }
+    let issuer = |settings: &Settings| settings.arg(Component::Apiserver, "service-account-issuer").map(str::to_owned);
+    let current = issuer(&settings);
+    settings.former_issuers.extend(existing.and_then(issuer));
+    settings.former_issuers.retain(|former| Some(former) != current.as_ref());
+    if settings.controller_kubelet && raw.controller_kubelet == Some(false) {
+        let message = "cannot be switched off, because the controllers may have pods and volumes".to_owned();
+        problems.push(Problem { field: "controller-kubelet", message });
+    }
+    settings.controller_kubelet |= raw.controller_kubelet == Some(true);
+    if let Some(nodes) = &raw.nodes {
+        settings.nodes = nodes.clone();
+    }
+    if let Some(debian) = &raw.debian {
+        problems.extend(debian.problems());
+        settings.debian = if debian.is_empty() { Default::default() } else { debian.clone() };
     }
     settings
 }

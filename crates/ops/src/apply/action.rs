@@ -39,6 +39,8 @@ pub enum Action {
     SetClock,
     /// Wait until cloud-init has finished without errors.
     AwaitBoot,
+    /// Install the user's Debian packages and load the user's kernel modules.
+    InstallPackages,
     /// `read`: reload systemd first, because cloud-init writes unit files after systemd has started.
     StartUnits {
         units: Vec<String>,
@@ -55,6 +57,8 @@ pub enum Action {
     Addons,
     /// Restart a running kubelet if the API does not know its node, because it registers the node only at startup.
     Register,
+    /// Wait until the Node exists, and set its labels, taints and pod network.
+    LabelNode,
     AwaitNodeReady,
     /// Wait until DNS and the smoke-test pods are ready.
     AwaitWorkloads,
@@ -105,6 +109,8 @@ impl Action {
             Action::AwaitSsh => "waiting for SSH",
             Action::InstallReleases => "installing the chosen versions",
             Action::SetClock => "setting the clock",
+            Action::InstallPackages => "installing packages and modules",
+            Action::LabelNode => "setting labels, taints and the pod network",
             Action::AwaitBoot => "waiting for cloud-init",
             Action::StartUnits { .. } => "starting services",
             Action::LoadImages => "loading container images",

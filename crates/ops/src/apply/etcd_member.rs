@@ -96,3 +96,14 @@ pub(super) async fn remove(plan: &Plan, node: &NodePlan, world: &World) -> Resul
     }
     run_etcdctl(plan, world, via, via.ip, &format!("member remove {:x}", member.id.0)).await.map(drop).map_err(text)
 }
+
+/// Fails if this member works and another one does not, because restarting it could then cost the quorum.
+pub(super) async fn check_restart(plan: &Plan, node: &NodePlan, world: &World) -> Result<(), String> {
+    let health = |address| run_etcdctl(plan, world, node, address, "get ktcw-health --consistency=l");
+    if health(node.ip).await.is_ok() {
+        for other in permanent_members(plan).filter(|other| other.name != node.name) {
+            health(other.ip).await.map_err(|error| format!("{} does not answer: {error}", other.name))?;
+        }
+    }
+    Ok(())
+}

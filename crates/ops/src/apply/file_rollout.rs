@@ -17,6 +17,8 @@ pub(super) const RESTARTS_FILE: &str = "/etc/ktcw/owed";
 /// Required restarts and reloads, e.g. `restart kubelet.service`.
 pub(super) type Restarts = BTreeSet<String>;
 
+pub(super) const RESTART_ETCD: &str = "restart etcd.service";
+
 /// Files to compare. /etc/resolv.conf is excluded, because the running system manages it.
 fn compared(node: &NodePlan) -> impl Iterator<Item = &FilePlan> {
     node.files.iter().filter(|file| file.path != "/etc/resolv.conf")
@@ -105,8 +107,8 @@ pub async fn edited_files(plan: &Plan, guest: &dyn Guest, keyring: &Keyring) -> 
     edited.collect()
 }
 
-/// The restart or reload that makes a changed file effective. etcd never needs one: it reads its certificates at each handshake,
-/// and uses the member list in its unit only to bootstrap.
+/// The restart or reload that makes a changed file effective. etcd needs one only for the user's settings: it reads its
+/// certificates at each handshake, and uses the member list in its unit only to bootstrap.
 pub(super) fn effect(path: &str) -> Option<&'static str> {
     let component = path.strip_prefix(QUADLETS).and_then(|rest| rest.trim_start_matches('/').strip_suffix(".container"));
     match (component, path) {
@@ -118,9 +120,7 @@ pub(super) fn effect(path: &str) -> Option<&'static str> {
         (Some("kubelet"), _) | (_, "/etc/kubernetes/kubelet.kubeconfig" | "/etc/kubernetes/kubelet.yaml") => {
             Some("restart kubelet.service")
         }
-        (Some("kube-proxy"), _) | (_, "/etc/kubernetes/kube-proxy.kubeconfig" | "/etc/kubernetes/kube-proxy.yaml") => {
-            Some("restart kube-proxy.service")
-        }
+        (Some("kube-proxy"), _) | (_, "/etc/kubernetes/kube-proxy.kubeconfig") => Some("restart kube-proxy.service"),
         (_, "/etc/keepalived/keepalived.conf") => Some("reload keepalived.service"),
         // The API server check starts and stops with keepalived.
         (
@@ -134,6 +134,8 @@ pub(super) fn effect(path: &str) -> Option<&'static str> {
         }
         (_, path) if path.starts_with("/etc/kubernetes/apiserver/") => Some("restart kube-apiserver.service"),
         (_, path) if path.starts_with("/etc/kubernetes/controller-manager/") => Some("restart kube-controller-manager.service"),
+        (_, path) if path.starts_with("/etc/kubernetes/kube-proxy/") => Some("restart kube-proxy.service"),
+        (_, path) if path.starts_with("/etc/etcd/files/") || path == "/etc/etcd/arguments" => Some(RESTART_ETCD),
         (_, path) if path.starts_with("/etc/kubernetes/scheduler/") => Some("restart kube-scheduler.service"),
         (_, path) if path.starts_with("/etc/systemd/system/containerd.service.d/") || path == "/etc/containerd/node.toml" => {
             Some("restart containerd.service")
@@ -194,13 +196,15 @@ pub(super) fn restart_others(restarts: &Restarts, control_plane: bool) -> String
 
 /// Shell script that waits until a restarted unit answers. Fails with the last error in its log if it ends again and again, for example
 /// because it rejects its arguments or a file. `None`: nothing to wait for. `seconds`: the longest time.
-pub fn await_unit_script(unit: &str, seconds: u64) -> Option<String> {
+pub fn await_unit_script(node: &NodePlan, unit: &str, seconds: u64) -> Option<String> {
     let url = match unit {
+        "etcd.service" => "--cert /etc/etcd/pki/client.pem --key /etc/etcd/pki/client-key.pem https://127.0.0.1:2379/health",
         "kube-apiserver.service" => "https://127.0.0.1:6443/readyz",
         "kube-controller-manager.service" => "https://127.0.0.1:10257/healthz",
         "kube-scheduler.service" => "https://127.0.0.1:10259/healthz",
         "kubelet.service" => "http://127.0.0.1:10248/healthz",
-        "kube-proxy.service" => "http://127.0.0.1:10256/livez",
+        // Without a Node, kube-proxy waits 30 s for one before it answers. Its old rules keep working meanwhile.
+        "kube-proxy.service" if node.has_kubelet() => "http://127.0.0.1:10256/livez",
         _ => return None,
     };
     // `--insecure`: this only asks whether anything answers.
@@ -208,7 +212,7 @@ pub fn await_unit_script(unit: &str, seconds: u64) -> Option<String> {
         "for _ in $(seq {seconds}); do\n  \
            if curl --silent --fail --insecure --max-time 5 --output /dev/null {url}; then exit 0; fi\n  \
            if [ \"$(systemctl show --property NRestarts --value {unit})\" -ge 3 ]; then\n    \
-             journalctl --unit {unit} --lines 100 --output cat --no-pager | grep -E 'err=|Error:' | tail -n 1 >&2\n    \
+             journalctl --unit {unit} --lines 100 --output cat --no-pager | grep -E 'err=|Error:|\"error\":' | tail -n 1 >&2\n    \
              exit 1\n  \
            fi\n  \
            sleep 1\n\
@@ -236,6 +240,7 @@ mod tests {
             ("/etc/containers/systemd/etcd.container", None),
             ("/etc/etcd/pki/server.pem", None),
             ("/etc/environment", None),
+            ("/etc/etcd/arguments", Some(RESTART_ETCD)),
             ("/etc/kubernetes/admin.kubeconfig", None),
             ("/etc/containers/systemd/kube-apiserver.container", Some("restart kube-apiserver.service")),
             ("/etc/kubernetes/pki/apiserver-etcd-client.pem", Some("restart kube-apiserver.service")),

@@ -1,13 +1,14 @@
 //! Observes the current state of a cluster in libvirt, on its nodes and in the API.
 //! A query that fails counts as "missing". That is safe, because the step that follows is idempotent.
 
+use crate::apply::debian;
 use crate::apply::world::World;
 use crate::container_images;
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use ktcw_clients::libvirt::{DomainState, HostError, ObservedHost, blocking};
 use ktcw_clients::ssh::{Cmd, clock};
 use ktcw_model::plan::Plan;
-use ktcw_model::spec::{NodeName, Role};
+use ktcw_model::spec::NodeName;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -51,6 +52,10 @@ pub struct ObservedNode {
     pub apiserver_ready: bool,
     /// The Kubernetes node is Ready.
     pub ready: bool,
+    /// The Kubernetes node has its labels, taints and pod network.
+    pub labelled: bool,
+    /// It has the user's Debian packages and kernel modules.
+    pub has_packages: bool,
     /// Archives with container images that a worker does not have.
     pub missing_images: BTreeSet<String>,
     /// Files that differ from the plan. Empty until `observe_files` has checked them.
@@ -86,7 +91,7 @@ impl Inventory {
             leaving: plan.leaving.as_ref().map(|node| ObservedLeavingNode {
                 domain: seen.state_of(&node.domain).filter(|_| !plan.spec.is_lost(&node.name)),
                 volumes: node.domain.disks.iter().map(|disk| disk.volume.clone()).filter(|name| volumes.contains(name)).collect(),
-                registered: node.role == Role::Worker,
+                registered: node.has_kubelet(),
             }),
             volumes,
             ..Inventory::default()
@@ -120,9 +125,11 @@ pub async fn observe(plan: &Plan, world: &World) -> Result<Inventory, HostError>
         entry.clock_off = clock_off;
         if let Some(text) = text {
             read_inspection(&text, &node.units, entry);
+            let wanted = &plan.spec.settings.debian;
+            entry.has_packages = wanted.is_empty() || debian::is_installed(wanted, &**guest, &node.name, timeout).await;
         }
     }
-    let images = plan.workers().map(|worker| {
+    let images = plan.kubelets().map(|worker| {
         let running = inventory.node(&worker.name).ssh;
         async move {
             let missing = match running {
@@ -150,18 +157,22 @@ pub async fn observe(plan: &Plan, world: &World) -> Result<Inventory, HostError>
     {
         leaving.registered = world.api.registered(plan.network.vip, &node.name, timeout).await.unwrap_or(true);
     }
-    if inventory.vip_ready && plan.spec.workers > 0 {
+    if inventory.vip_ready && !plan.addons.is_empty() {
         let vip = plan.network.vip;
         // In parallel: just after an etcd member has lost power, any of these requests can stall.
         let (workloads, addons_applied, workers) = tokio::join!(
             world.api.workloads_ready(vip, plan, timeout),
             world.api.addons_present(vip, plan, timeout),
-            join_all(plan.workers().map(|node| world.api.node_ready(vip, &node.name, timeout))),
+            join_all(
+                plan.kubelets()
+                    .map(|node| join(world.api.node_ready(vip, &node.name, timeout), world.api.is_labelled(plan, node, timeout)))
+            ),
         );
-        inventory.workloads_ready = workloads.is_ok();
+        inventory.workloads_ready = addons_applied && workloads.is_ok();
         inventory.addons_applied = addons_applied;
-        for (node, ready) in plan.workers().zip(workers) {
-            inventory.nodes.entry(node.name.clone()).or_default().ready = ready.is_ok();
+        for (node, (ready, labelled)) in plan.kubelets().zip(workers) {
+            let entry = inventory.nodes.entry(node.name.clone()).or_default();
+            (entry.ready, entry.labelled) = (ready.is_ok(), labelled);
         }
     }
     Ok(inventory)

@@ -137,7 +137,7 @@ pub(super) fn leaving_steps(plan: &Plan, seen: &Inventory, rolled: &[StepId], li
     let mut add = |step: NodeStep, action, after: Vec<StepId>| {
         list.push(Step { id: step.of(name), stage: Stage::Workers, node: Some(name.clone()), action, after });
     };
-    if node.role == Role::Worker && observed.registered && observed.domain.is_some() {
+    if node.has_kubelet() && observed.registered && observed.domain.is_some() {
         // A VM that is off cannot confirm that its pods have ended.
         let awaited = observed.domain == Some(DomainState::Running);
         let mut after = vec![ClusterStep::VirtualAddress.into(), ClusterStep::Leaders.into()];
@@ -146,12 +146,16 @@ pub(super) fn leaving_steps(plan: &Plan, seen: &Inventory, rolled: &[StepId], li
         add(NodeStep::Drain, Action::Drain { awaited, force: leaving.force, pods: Pods::All }, after);
     }
     if node.role == Role::Controller {
-        add(NodeStep::Leave, Action::RemoveMember, [etcd_steps_of_members(plan), rolled.to_vec()].concat());
+        add(
+            NodeStep::Leave,
+            Action::RemoveMember,
+            [etcd_steps_of_members(plan), rolled.to_vec(), vec![NodeStep::Drain.of(name)]].concat(),
+        );
     }
     if observed.domain.is_some() || !observed.volumes.is_empty() {
         add(NodeStep::Remove, Action::RemoveMachine, vec![NodeStep::Drain.of(name), NodeStep::Leave.of(name)]);
     }
-    if node.role == Role::Worker && observed.registered {
+    if node.has_kubelet() && observed.registered {
         add(NodeStep::Unregister, Action::Unregister, vec![NodeStep::Remove.of(name), ClusterStep::VirtualAddress.into()]);
     }
 }

@@ -2,6 +2,7 @@
 //! Every step is idempotent and journalled before it changes anything.
 
 mod action;
+mod debian;
 mod etcd_member;
 mod file_rollout;
 mod inventory;
@@ -27,4 +28,5 @@ pub use rollout_effects::ensure_registered;
 pub use run::{Applied, ApplyError, Failure, mark_finished_steps, run};
 pub use seeds::{seed_documents, update_seeds};
 pub use step::{only, steps};
+pub(crate) use world::seen;
 pub use world::{StepError, World};

@@ -3,7 +3,7 @@
 use crate::apply::action::{Action, Step};
 use crate::apply::inventory::{INSPECT, cloud_init_errors};
 use crate::apply::world::{API_TIMEOUT, StepError, World, await_apiserver, await_leaders, seen, wait};
-use crate::apply::{etcd_member, rollout_effects};
+use crate::apply::{debian, etcd_member, rollout_effects};
 use crate::{container_images, versions};
 use ktcw_clients::libvirt::{Done, HostError, Progress, VolumeFormat, blocking, ensure_disks};
 use ktcw_clients::ssh::{Cmd, GuestError, clock};
@@ -112,6 +112,11 @@ async fn on_node(
         }
         Action::AwaitApiserver => await_apiserver(plan, node, step, world, events).await,
         Action::Register => rollout_effects::ensure_registered(plan, node, &*world.api, &*world.guest).await,
+        Action::InstallPackages => debian::install(plan, &*world.guest, &node.name).await,
+        Action::LabelNode => {
+            let label = || async { seen(world.api.label_node(plan, node, API_TIMEOUT).await) };
+            wait(step, events, format!("{} to register", node.name), timers.node_ready_deadline(), label).await
+        }
         Action::AwaitNodeReady => {
             let deadline = timers.node_ready_deadline();
             let vip = plan.network.vip;
@@ -304,7 +309,9 @@ async fn addons(plan: &Plan, world: &World, step: &Step, events: &Events) -> Res
     let deadline = plan.timers.apiserver_deadline();
     // A new API server rejects objects until it has created its default namespaces and roles, so retry.
     wait(step, events, "the API to accept the add-ons", deadline, || async {
-        let applying = plan.addons.iter().map(|addon| world.api.apply(vip, &addon.manifest, API_TIMEOUT * 2));
+        let applying = plan.addons.iter().map(|addon| async {
+            world.api.install_addon(vip, addon, &crate::addons::definitions(addon), API_TIMEOUT * 2).await
+        });
         seen(futures::future::join_all(applying).await.into_iter().collect())
     })
     .await

@@ -1,6 +1,7 @@
 //! Actions that change a running cluster: update files, restart services, drain a node, delete a VM.
 
 use crate::apply::action::Step;
+use crate::apply::etcd_member;
 use crate::apply::file_rollout as files;
 use crate::apply::world::{API_TIMEOUT, StepError, World, await_apiserver, await_leaders, wait};
 use ktcw_clients::kube::{ApiServers, Pods};
@@ -51,9 +52,23 @@ pub(super) async fn roll(
     world: &World,
     events: &Events,
 ) -> Result<bool, StepError> {
-    let restarts: files::Restarts = restarts.iter().cloned().collect();
+    let mut restarts: files::Restarts = restarts.iter().cloned().collect();
     let deadline = plan.timers.etcd_deadline() + Duration::from_secs(30);
     let others = plan.control_planes().count() > 1;
+    if restarts.remove(files::RESTART_ETCD) {
+        let is_spare = || async { to_readiness(etcd_member::check_restart(plan, node, world).await) };
+        wait(step, events, "the other etcd members to be healthy", plan.timers.etcd_deadline(), is_spare).await?;
+        // The node's API server cannot answer without this member.
+        let release_vip = if node.control_plane && others { "systemctl stop keepalived.service\n" } else { "" };
+        let script = format!(
+            "set -e\nsystemctl daemon-reload\n{release_vip}systemctl stop etcd.service\nsystemctl start --no-block etcd.service\n"
+        );
+        run_ok(&*world.guest, &node.name, Cmd::script(script, deadline)).await?;
+        await_unit("etcd.service", plan, node, world).await?;
+        if node.control_plane && !restarts.contains("restart kube-apiserver.service") {
+            await_apiserver(plan, node, step, world, events).await?;
+        }
+    }
     if let Some(script) = files::restart_apiserver(&restarts, others) {
         run_ok(&*world.guest, &node.name, Cmd::script(script, deadline)).await?;
         await_unit("kube-apiserver.service", plan, node, world).await?;
@@ -75,7 +90,7 @@ pub(super) async fn roll(
 /// Waits until a restarted unit answers, so that a setting that it cannot work with does not reach the next node.
 async fn await_unit(unit: &str, plan: &Plan, node: &NodePlan, world: &World) -> Result<(), StepError> {
     let deadline = plan.timers.apiserver_deadline();
-    let Some(script) = files::await_unit_script(unit, deadline.as_secs()) else { return Ok(()) };
+    let Some(script) = files::await_unit_script(node, unit, deadline.as_secs()) else { return Ok(()) };
     let output = world.guest.run(&node.name, Cmd::script(script, deadline * 2)).await?;
     if output.ok() {
         return Ok(());

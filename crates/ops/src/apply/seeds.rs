@@ -20,7 +20,7 @@ pub fn seed_documents(plan: &Plan, node: &NodePlan, keyring: &Keyring, ssh: &Ssh
     let keys =
         SeedKeys { authorized: ssh.client.public.clone(), host_private: host.private.clone(), host_public: host.public.clone() };
     let secrets = |item: &PkiItem| keyring.item(item).cloned();
-    user_data::seed(node, &plan.network, &plan.pod_routes(), &secrets, &keys).map_err(|error| error.to_string())
+    user_data::seed(node, &plan.network, &plan.pod_routes(node), &secrets, &keys).map_err(|error| error.to_string())
 }
 
 /// Makes the seed of one node, or of all nodes, match `plan`.

@@ -1,12 +1,13 @@
 //! Computes the steps that take a cluster from its observed state to its plan, with their dependencies.
 
 use crate::apply::action::{Action, Step, etcd_steps_of_members, is_joining};
+use crate::apply::file_rollout::RESTART_ETCD;
 use crate::apply::inventory::Inventory;
 use crate::apply::membership_steps;
 use ktcw_clients::libvirt::DomainState;
 use ktcw_model::event::Stage;
 use ktcw_model::plan::{NodePlan, Plan};
-use ktcw_model::spec::{NodeName, Role, quorum};
+use ktcw_model::spec::{NodeName, quorum};
 use ktcw_model::step::{ClusterStep, NodeStep, StepId};
 use std::collections::BTreeSet;
 
@@ -119,6 +120,14 @@ fn machine_steps(plan: &Plan, node: &NodePlan, seen: &Inventory, list: &mut Vec<
     if !observed.booted {
         add(NodeStep::Boot, Action::AwaitBoot, Stage::Machines, vec![NodeStep::Ssh.of(name)]);
     }
+    if !plan.spec.settings.debian.is_empty() && !observed.has_packages {
+        add(
+            NodeStep::Packages,
+            Action::InstallPackages,
+            Stage::Machines,
+            vec![NodeStep::Boot.of(name), NodeStep::Clock.of(name)],
+        );
+    }
 }
 
 fn units(
@@ -147,6 +156,10 @@ fn etcd_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) {
     for node in plan.controllers() {
         let name = &node.name;
         let clock = NodeStep::Clock.of(name);
+        // It may have failed because of its arguments. The rollout starts it once it has the corrected ones.
+        if seen.node(name).restarts.contains(RESTART_ETCD) && !plan.spec.membership.is_changing() {
+            continue;
+        }
         if !is_joining(plan, node) {
             units(Stage::Etcd, NodeStep::Etcd, node, seen, &["etcd.service"], vec![clock], list);
             continue;
@@ -184,7 +197,7 @@ fn control_plane_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) {
         // Start keepalived together with the API server, so that the VIP works as soon as the first API server answers. On a
         // joining node it starts later.
         let (apiserver, address) = ("kube-apiserver.service", ["keepalived.service", "ktcw-apiserver-ready.service"]);
-        let loops = ["kube-controller-manager.service", "kube-scheduler.service"];
+        let loops = ["kube-controller-manager.service", "kube-scheduler.service", "kube-proxy.service"];
         let (first, rest) = match is_joining(plan, node) {
             false => ([&[apiserver], &address[..]].concat(), loops.to_vec()),
             true => (vec![apiserver], [&address[..], &loops].concat()),
@@ -218,64 +231,54 @@ fn control_plane_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) {
         let (id, action) = (ClusterStep::Leaders.into(), Action::AwaitLeaders);
         list.push(Step { id, stage: Stage::ControlPlane, node: None, action, after });
     }
-    // Apply the addons again if their pods are not ready: they may have been modified.
-    if plan.spec.workers > 0 && !(seen.addons_applied && seen.workloads_ready) {
-        let images = plan.workers().map(|worker| NodeStep::Images.of(&worker.name));
+    if !plan.addons.is_empty() && !seen.addons_applied {
+        let images = plan.kubelets().map(|worker| NodeStep::Images.of(&worker.name));
         let after = images.chain([ClusterStep::VirtualAddress.into()]).collect();
         list.push(Step { id: ClusterStep::Addons.into(), stage: Stage::Workers, node: None, action: Action::Addons, after });
     }
 }
 
 fn worker_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) {
+    let has_pod_network = plan.spec.network.cni.is_built_in();
     let mut ready = vec![ClusterStep::Addons.into()];
-    for node in plan.nodes.iter().filter(|node| node.role == Role::Worker) {
-        let name = &node.name;
-        // containerd needs no API, so it starts in parallel with the control plane. The kubelet starts afterwards.
-        let runtime = ["containerd.service", "ktcw-pod-egress.service"];
-        units(Stage::Workers, NodeStep::Runtime, node, seen, &runtime, vec![NodeStep::Clock.of(name)], list);
+    for node in plan.kubelets() {
+        let (name, observed) = (&node.name, seen.node(&node.name));
+        let own = |steps: &[NodeStep]| -> Vec<StepId> { steps.iter().map(|step| step.of(name)).collect() };
+        let with_api = |steps: &[NodeStep]| [own(steps), vec![ClusterStep::VirtualAddress.into()]].concat();
+        let step = |id: NodeStep, action, after| Step {
+            id: id.of(name),
+            stage: Stage::Workers,
+            node: Some(name.clone()),
+            action,
+            after,
+        };
+
+        // containerd needs no API, so it starts in parallel with the control plane. On a controller, the step for etcd reloads systemd,
+        // and a rollout may bring containerd's files.
+        let after = own(&[NodeStep::Clock, NodeStep::Packages, NodeStep::Etcd, NodeStep::Roll]);
+        units(Stage::Workers, NodeStep::Runtime, node, seen, &["containerd.service", "ktcw-pod-egress.service"], after, list);
         // Before the kubelet, whose pods may need them.
-        if !seen.node(name).missing_images.is_empty() {
-            list.push(Step {
-                id: NodeStep::Images.of(name),
-                stage: Stage::Workers,
-                node: Some(name.clone()),
-                action: Action::LoadImages,
-                after: vec![NodeStep::Ssh.of(name), NodeStep::Runtime.of(name)],
-            });
+        if !observed.missing_images.is_empty() {
+            list.push(step(NodeStep::Images, Action::LoadImages, own(&[NodeStep::Ssh, NodeStep::Runtime, NodeStep::Roll])));
         }
-        let after = vec![
-            NodeStep::Runtime.of(name),
-            NodeStep::Clock.of(name),
-            NodeStep::Images.of(name),
-            ClusterStep::VirtualAddress.into(),
-        ];
+        let after = with_api(&[NodeStep::Runtime, NodeStep::Clock, NodeStep::Images, NodeStep::ApiserverReady]);
         units(Stage::Workers, NodeStep::Kubelet, node, seen, &["kubelet.service", "kube-proxy.service"], after, list);
-        if !seen.node(name).ready {
-            let id = NodeStep::Ready.of(name);
-            let mut after = vec![NodeStep::Kubelet.of(name)];
-            // A running kubelet does not register its node again if the API has lost it.
-            if seen.node(name).active_units.contains("kubelet.service") {
-                let (id, node, action) = (NodeStep::Register.of(name), Some(name.clone()), Action::Register);
-                list.push(Step {
-                    id: id.clone(),
-                    stage: Stage::Workers,
-                    node,
-                    action,
-                    after: vec![ClusterStep::VirtualAddress.into()],
-                });
-                after.push(id);
-            }
-            list.push(Step {
-                id: id.clone(),
-                stage: Stage::Workers,
-                node: Some(name.clone()),
-                action: Action::AwaitNodeReady,
-                after,
-            });
+
+        let awaits_ready = has_pod_network && !observed.ready;
+        // A running kubelet does not register its node again if the API has lost it.
+        if (awaits_ready || !observed.labelled) && observed.active_units.contains("kubelet.service") {
+            list.push(step(NodeStep::Register, Action::Register, with_api(&[])));
         }
-        ready.push(NodeStep::Ready.of(name));
+        let registered = own(&[NodeStep::Kubelet, NodeStep::Register]);
+        if !observed.labelled {
+            list.push(step(NodeStep::Labels, Action::LabelNode, registered.clone()));
+        }
+        if awaits_ready {
+            list.push(step(NodeStep::Ready, Action::AwaitNodeReady, registered));
+        }
+        ready.extend(own(&[NodeStep::Labels, NodeStep::Ready]));
     }
-    if plan.spec.workers > 0 && !seen.workloads_ready {
+    if has_pod_network && !plan.addons.is_empty() && !seen.workloads_ready {
         let (id, action) = (ClusterStep::Workloads.into(), Action::AwaitWorkloads);
         list.push(Step { id, stage: Stage::Workers, node: None, action, after: ready });
     }
@@ -315,7 +318,8 @@ mod tests {
                         boot_id: Some("x".into()),
                         active_units: node.units.iter().cloned().collect(),
                         apiserver_ready: node.control_plane,
-                        ready: node.role == Role::Worker,
+                        ready: node.has_kubelet(),
+                        labelled: node.has_kubelet(),
                         ..ObservedNode::default()
                     };
                     (node.name.clone(), observed)

@@ -63,6 +63,8 @@ pub enum StepError {
     Seed { node: NodeName, reason: String },
     #[error("{error}. The add-on {addon} is no longer in the cache; import it, or run: ktcw-vm image build --addons {addon}")]
     AddonNotBuilt { error: GuestError, addon: &'static str },
+    #[error("{node}: could not apply the table [debian] of the config file: {reason}")]
+    Debian { node: NodeName, reason: String },
     #[error("{node}: cloud-init reported errors: {errors}")]
     CloudInit { node: NodeName, errors: String },
     #[error("{node}: could not read its {what}: {reason}")]
@@ -148,7 +150,7 @@ pub(super) async fn await_leaders(plan: &Plan, step: &Step, world: &World, event
     wait(step, events, "the controller manager and scheduler to elect leaders", plan.timers.apiserver_deadline(), probe).await
 }
 
-pub(super) fn seen(result: Result<(), ApiError>) -> Readiness<()> {
+pub(crate) fn seen(result: Result<(), ApiError>) -> Readiness<()> {
     match result {
         Ok(()) => Readiness::Ready(()),
         Err(error) => Readiness::NotYet(error.to_string()),

@@ -67,7 +67,7 @@ async fn collect(context: &DrillContext, lock: &Lock, guests: &SshGuests) -> Res
 
     // A full disk would pause all VMs. The volumes are on it twice until the backup is complete.
     let images: Vec<LoadedArchive> = dir.load_images()?.unwrap_or_default();
-    let sizes = try_join_all(plan.workers().map(|worker| volumes::size(guests, &worker.name))).await?;
+    let sizes = try_join_all(plan.kubelets().map(|worker| volumes::size(guests, &worker.name))).await?;
     let parts = sizes.iter().chain(&sizes).copied().chain(images.iter().map(|archive| archive.bytes));
     let (needed, free) = (parts.fold(etcd.bytes + RESERVE, u64::saturating_add) >> 20, dir.free_bytes()? >> 20);
     if free < needed {
@@ -78,8 +78,8 @@ async fn collect(context: &DrillContext, lock: &Lock, guests: &SshGuests) -> Res
     }
 
     env.status("copying the volumes");
-    let archives = try_join_all(plan.workers().map(|worker| volumes::download(guests, &worker.name, dir.path()))).await?;
-    files.extend(plan.workers().map(|worker| volumes::path(&worker.name)).zip(archives));
+    let archives = try_join_all(plan.kubelets().map(|worker| volumes::download(guests, &worker.name, dir.path()))).await?;
+    files.extend(plan.kubelets().map(|worker| volumes::path(&worker.name)).zip(archives));
 
     let image_files = images.iter().map(|archive| dir.images().join(&archive.file));
     for path in image_files.chain(context.machines.keyring.irreplaceable_files()) {

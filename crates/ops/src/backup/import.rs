@@ -153,7 +153,7 @@ async fn restore(
         events.send(Event::Note { text: "restoring the volumes".to_owned() });
         let (session, _lock) = Session::open(env)?.lock(Command::Import.words(), |_| Ok(()))?;
         let guests = session.guests()?;
-        try_join_all(session.plan.workers().map(|worker| volumes::upload(&*guests, &worker.name, session.dir.path()))).await?;
+        try_join_all(session.plan.kubelets().map(|worker| volumes::upload(&*guests, &worker.name, session.dir.path()))).await?;
     }
     etcd::restore_for(Command::Import, env, &manifest.etcd, false).await?;
     Ok(changed)

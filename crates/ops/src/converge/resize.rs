@@ -103,7 +103,7 @@ impl Run {
                 });
                 self.resize(dir, plan, node, world, events).await?;
             }
-            if name.role() == Role::Worker {
+            if plan.node(&name).is_some_and(NodePlan::has_kubelet) {
                 allow_pods(plan, &name, world).await?;
             }
             self.journal.done(NodeStep::Resize.of(&name), Some(&name))?;
@@ -123,8 +123,8 @@ impl Run {
         if node.role == Role::Controller && plan.spec.etcd > 1 {
             check_quorum(plan, world, name).await?;
         }
-        // Pods of a single worker have nowhere to go.
-        if node.role == Role::Worker && plan.spec.workers > 1 {
+        // Drain only if the pods have somewhere to go.
+        if node.has_kubelet() && plan.kubelets().any(|other| other.name != *name && plan.spec.taints_of(&other.name).is_empty()) {
             // Pods without a controller restart with the VM.
             let drain = Step {
                 id: NodeStep::Drain.of(name),

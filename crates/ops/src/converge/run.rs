@@ -16,6 +16,7 @@ use ktcw_model::event::{Event, Events, Stage};
 use ktcw_model::host_time;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
+use ktcw_model::step::ClusterStep;
 use ktcw_pki::{Keyring, Lifetimes};
 use ktcw_state::journal::{History, Journal};
 use ktcw_state::{ClusterDir, Lock, SshKey, SshKeys};
@@ -196,7 +197,12 @@ impl Run {
 async fn explain_with_host(plan: &Plan, host: Arc<dyn Host>, error: ApplyError) -> OpError {
     let ApplyError::Failed { failures, .. } = &error else { return explain(plan, error) };
     let timed_out = failures.iter().any(|failure| matches!(failure.error, apply::StepError::TimedOut(_)));
+    let awaited_addons = failures.iter().any(|failure| failure.step == ClusterStep::Workloads);
     let mut explained = explain(plan, error);
+    if awaited_addons {
+        let reset = format!("if you have changed that add-on: ktcw-vm addon reset NAME -c {}", plan.cluster);
+        explained.hint = explained.hint.map(|hint| format!("{reset}; {hint}"));
+    }
     match blocking(move || host.observe()).await {
         Ok(seen) => {
             let power = Power::of(plan, &seen);

@@ -176,7 +176,7 @@ impl DrillContext {
                     return Readiness::NotYet(format!("{}: {error}", node.name));
                 }
             }
-            for node in self.plan.workers() {
+            for node in self.plan.kubelets().filter(|_| self.plan.spec.network.cni.is_built_in()) {
                 if let Err(error) = self.kube.fresh.node_ready(self.plan.network.vip, &node.name, deadline).await {
                     return Readiness::NotYet(format!("{}: {error}", node.name));
                 }

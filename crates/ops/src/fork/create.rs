@@ -2,7 +2,7 @@
 
 use crate::context::{LockedCluster, or_interrupted};
 use crate::env::Env;
-use crate::error::{Kind, OpError};
+use crate::error::OpError;
 use crate::fork::{check, copy, identity, namespace, sharing};
 use crate::power::clocks::sync_clocks_after_boot;
 use crate::preconditions::{self, Command, is_interrupted_fork};
@@ -16,7 +16,6 @@ use ktcw_health::{Report, Since};
 use ktcw_model::event::Events;
 use ktcw_model::spec::{ClusterName, NodeName};
 use ktcw_model::step::ClusterStep;
-use ktcw_model::wait::{Readiness, until};
 use ktcw_state::ClusterDir;
 use std::time::Duration;
 
@@ -115,21 +114,7 @@ async fn lock_origin(env: &Env, snapshot: &Name) -> Result<LockedCluster, OpErro
         check_same_program(&session.plan, MIGRATE)?;
         preconditions::check(Command::Fork, &session.dir).and_then(|()| check::has_machines(&session.dir, snapshot))
     };
-    let locking = until(
-        "the cluster's lock",
-        LOCK_TIMEOUT,
-        Duration::from_millis(250),
-        |text| env.status(text),
-        || async {
-            match LockedCluster::new(env, &format!("fork {snapshot}"), check) {
-                Err(error) if error.kind == Kind::Busy => Readiness::NotYet(format!("waiting: {}", error.message)),
-                result => Readiness::Ready(result),
-            }
-        },
-    );
-    or_interrupted(&env.frontend.interrupted(), "No changes were made.", locking)
-        .await?
-        .map_err(|late| OpError::busy(format!("cluster {} is still busy after {} s", env.cluster, late.after.as_secs())))?
+    LockedCluster::when_free(env, &format!("fork {snapshot}"), LOCK_TIMEOUT, check).await
 }
 
 /// Deletes the cluster of `env` if it is an incomplete fork.

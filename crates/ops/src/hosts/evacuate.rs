@@ -23,6 +23,7 @@ use ktcw_drill::model::injector::FaultLog as _;
 use ktcw_model::event::{Event, Events};
 use ktcw_model::host_time;
 use ktcw_model::plural::counted;
+use ktcw_model::spec::Component;
 use ktcw_model::spec::{
     ClusterName, ClusterSpec, EvacuationError, HostName, HostState, MAX_ETCD, MAX_WORKERS, Move, NodeName, Role, quorum,
 };
@@ -174,7 +175,7 @@ async fn check(env: &Env, dir: &ClusterDir, request: &Evacuation) -> Result<usiz
     if request.lost {
         ensure_silent(&session, &nodes).await?;
     }
-    for worker in nodes.iter().filter(|node| node.role() == Role::Worker && !request.lost) {
+    for worker in nodes.iter().filter(|node| session.plan.spec.runs(node, Component::Kubelet) && !request.lost) {
         let removal = RemoveRequest { node: (*worker).clone(), force: request.force, verify: false };
         let with_force = |error: OpError| match error.reason {
             Some(Reason::WouldLoseData) => error.hint("copy what you need, then add --force"),

@@ -95,10 +95,12 @@ fn script_succeeds(body: &str) -> bool {
 #[test]
 fn the_next_boot_check_rejects_an_invalid_kube_proxy_mode() {
     let place = tempfile::tempdir().expect("a directory");
-    let file = place.path().join("kube-proxy.yaml");
+    let file = place.path().join("kube-proxy.container");
     let judged = |mode: &str| {
-        std::fs::write(&file, format!("mode: {mode}\n")).expect("written");
-        passes("kube-proxy-rules", "next boot", |run| run.replace("/etc/kubernetes/kube-proxy.yaml", &file.display().to_string()))
+        std::fs::write(&file, format!("  --proxy-mode={mode} \\\n")).expect("written");
+        passes("kube-proxy-rules", "next boot", |run| {
+            run.replace("/etc/containers/systemd/kube-proxy.container", &file.display().to_string())
+        })
     };
     assert!(judged("nftables") && judged("iptables") && !judged("userspace"));
 }

@@ -12,7 +12,7 @@ use ktcw_model::cluster_time;
 use ktcw_model::cluster_time::Instant;
 use ktcw_model::plan::Plan;
 use ktcw_model::sanitize::one_line;
-use ktcw_model::spec::{NodeName, Role, quorum};
+use ktcw_model::spec::{Component, NodeName, Role, quorum};
 use ktcw_model::step::{NodeStep, StepId};
 use ktcw_state::journal::{Entry, History, Journal, Record};
 use serde::Serialize;
@@ -162,8 +162,11 @@ async fn power_off(
         journal.begin_with(NodeStep::Stop.of(&node), Some(&node), serde_json::json!({ "resident_mib": bytes >> 20 }))?;
     }
     let begin = Instant::now();
+    let has_pods = |node: &NodeName| machines.plan.spec.runs(node, Component::Kubelet);
     let mut requested: BTreeMap<NodeName, (StopMethod, Option<String>)> = BTreeMap::new();
-    for (node, refused) in join_all(on.iter().map(|node| async move { (node, request_shutdown(guest, node).await) })).await {
+    for (node, refused) in
+        join_all(on.iter().map(|node| async move { (node, request_shutdown(guest, node, has_pods(node)).await) })).await
+    {
         let how = match refused {
             None => (StopMethod::Clean, None),
             Some(why) => {
@@ -174,7 +177,7 @@ async fn power_off(
         };
         requested.insert(node.clone(), how);
     }
-    let workers = on.iter().filter(|node| node.role() == Role::Worker);
+    let workers = on.iter().filter(|node| has_pods(node));
     join_all(workers.map(|node| pods::wait_until_pods_ended(machines, guest, node, on_progress))).await;
     let ended = Instant::now();
     for node in &on {
@@ -231,8 +234,8 @@ pub async fn finish_stops(
 
 /// Shuts a node down over SSH. Returns the reason if that failed. A lost connection counts as success, because the shutdown ends
 /// it.
-async fn request_shutdown(guest: &dyn Guest, node: &NodeName) -> Option<String> {
-    let command = if node.role() == Role::Worker { pods::shutdown_command() } else { "systemctl poweroff".to_owned() };
+async fn request_shutdown(guest: &dyn Guest, node: &NodeName, has_pods: bool) -> Option<String> {
+    let command = if has_pods { pods::shutdown_command() } else { "systemctl poweroff".to_owned() };
     match guest.run(node, Cmd::new(command, REQUEST_TIMEOUT)).await {
         Ok(output) if output.ok() => None,
         Ok(output) => Some(format!("systemctl poweroff: {}", one_line(&output.stderr_text()))),

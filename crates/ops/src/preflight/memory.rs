@@ -8,7 +8,7 @@ use crate::snapshot::golden_record;
 use crate::snapshot::record::Record;
 use ktcw_clients::libvirt::{DomainState, HostFacts, MemberFacts, ObservedDomain, ObservedHost, Owner};
 use ktcw_model::plan::{NodePlan, Plan};
-use ktcw_model::spec::{NodeName, Role};
+use ktcw_model::spec::NodeName;
 use ktcw_model::step::{NodeStep, StepId};
 use ktcw_state::ClusterDir;
 use ktcw_state::journal::{Entry, History, Phase};
@@ -23,7 +23,7 @@ const CONTROLLER_AT_REST_MIB: u32 = 1280;
 /// Up to half of a controller's memory is a reserve for peaks. It does not count, because guests return unused memory to the host.
 pub fn resident_mib(node: &NodePlan) -> u64 {
     let (domain, size) = (&node.domain, node.domain.memory_mib);
-    let guest = if node.role == Role::Controller { CONTROLLER_AT_REST_MIB.clamp(size / 2, size) } else { size };
+    let guest = if !node.has_kubelet() { CONTROLLER_AT_REST_MIB.clamp(size / 2, size) } else { size };
     u64::from(guest) + QEMU_OVERHEAD_MIB + domain.translations_mib.map_or(0, u64::from)
 }
 

@@ -311,17 +311,26 @@ pub(crate) async fn restore_for(
     Ok(report)
 }
 
-/// Restarts the kubelet and kube-proxy of every worker, because a watch from before the restore may stay silent.
+/// Restarts every kubelet and kube-proxy, because a watch from before the restore may stay silent.
 /// It also registers the workers that were added after the snapshot.
 async fn restart_node_agents(context: &DrillContext) -> Result<(), OpError> {
     let (plan, api, guest) = (&context.plan, &context.kube.fresh, &*context.machines.guest);
-    let restart = |node| async move {
+    let deadline = plan.timers.node_ready_deadline();
+    let restart = async |node: &NodePlan| {
         // This waits for the API, and restarts the kubelet of a node that the API does not know.
-        let has_restarted = apply::ensure_registered(plan, node, api, guest).await.map_err(OpError::failed)?;
-        let line = format!("systemctl restart kube-proxy.service{}", if has_restarted { "" } else { " kubelet.service" });
-        run_ok(guest, &node.name, Cmd::new(&line, plan.timers.node_ready_deadline())).await.map_err(OpError::failed)
+        let is_done = !node.has_kubelet() || apply::ensure_registered(plan, node, api, guest).await.map_err(OpError::failed)?;
+        let line = format!("systemctl restart kube-proxy.service{}", if is_done { "" } else { " kubelet.service" });
+        run_ok(guest, &node.name, Cmd::new(&line, deadline)).await.map_err(OpError::failed)?;
+        if node.has_kubelet() {
+            let label = || async { apply::seen(api.label_node(plan, node, plan.timers.probe_deadline()).await) };
+            wait::until(format!("{} to register", node.name), deadline, Duration::from_secs(1), |_| (), label)
+                .await
+                .map_err(OpError::failed)?;
+        }
+        Ok::<_, OpError>(())
     };
-    let restarted = try_join_all(plan.workers().map(restart)).await;
+    let with_agents = plan.nodes.iter().filter(|node| node.units.iter().any(|unit| unit == "kube-proxy.service"));
+    let restarted = try_join_all(with_agents.map(|node| restart(node))).await;
     restarted.map(drop).map_err(|error| error.left("etcd's data is restored.").hint(format!("ktcw-vm up -c {}", plan.cluster)))
 }
 

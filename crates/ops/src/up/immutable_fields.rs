@@ -70,6 +70,7 @@ fn settings(old: &Plan, new: &Plan) -> Vec<String> {
     check(wanted.network.service_cidr == services, "service-cidr", services.to_string());
     check(wanted.machines.etcd_disk_gib == disk, "etcd-disk", format!("{disk} GiB"));
     check(wanted.network.isolated == current.network.isolated, "isolated", current.network.isolated.to_string());
+    check(wanted.network.cni == current.network.cni, "cni", format!("{:?}", current.network.cni).to_lowercase());
     check(wanted.accel == current.accel, "accel", format!("{:?}", current.accel).to_lowercase());
     check(wanted.time_dilation == current.time_dilation, "time-dilation", old.resolved.dilation.to_string());
     let image = || "the image's kernel".to_owned();

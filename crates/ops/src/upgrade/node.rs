@@ -42,8 +42,8 @@ impl NodeUpgrader<'_> {
         versions::install(&*self.context.machines.guest, &step.node, step.product(), step.to).await?;
         let evidence = match step.phase {
             Phase::Etcd => self.etcd(step).await,
-            Phase::ControlPlane => self.control_plane(step).await,
-            Phase::Worker => self.worker(step).await,
+            Phase::ControlPlane if !self.plan.spec.settings.controller_kubelet => self.control_plane(step).await,
+            Phase::ControlPlane | Phase::Worker => self.node_with_pods(step).await,
         }?;
         journal.done(step.id(), Some(&step.node))?;
         Ok(format!("{}: {evidence}", step.node))
@@ -78,7 +78,7 @@ impl NodeUpgrader<'_> {
         .await
     }
 
-    /// The controller manager and scheduler use only their own node's API server, so they are never newer than it.
+    /// The node's other components use only its own API server, so they are never newer than it.
     async fn control_plane(&mut self, step: &Step) -> Result<String, OpError> {
         let (api, node, timers) = (&self.context.kube.fresh, &step.node, &self.context.plan.timers);
         self.release_vip(node).await?;
@@ -104,7 +104,7 @@ impl NodeUpgrader<'_> {
         Ok(())
     }
 
-    async fn worker(&mut self, step: &Step) -> Result<String, OpError> {
+    async fn node_with_pods(&mut self, step: &Step) -> Result<String, OpError> {
         let (context, node) = (self.context, &step.node);
         let (api, vip) = (&context.kube.fresh, context.plan.network.vip);
         let (timeout, deadline) = (context.plan.timers.probe_deadline(), context.plan.timers.node_ready_deadline());
@@ -126,10 +126,16 @@ impl NodeUpgrader<'_> {
                 return cordon(was_cordoned).await.and(Err(error));
             }
         }
-        self.replace_containers(step).await?;
+        if step.phase == Phase::ControlPlane {
+            self.control_plane(step).await?;
+        } else {
+            self.replace_containers(step).await?;
+        }
         let evidence =
             self.await_version("kubelet", step, || api.node(vip, node, timeout), "/status/nodeInfo/kubeletVersion").await?;
-        wait(format!("{node} to be Ready"), deadline, || api.node_ready(vip, node, timeout)).await?;
+        if self.plan.spec.network.cni.is_built_in() {
+            wait(format!("{node} to be Ready"), deadline, || api.node_ready(vip, node, timeout)).await?;
+        }
         cordon(was_cordoned).await?;
 
         // Otherwise the next drain could evict the last ready replica of a workload without a disruption budget.
@@ -145,7 +151,7 @@ impl NodeUpgrader<'_> {
 
     /// Writes the new units and restarts their containers.
     async fn replace_containers(&mut self, step: &Step) -> Result<(), OpError> {
-        let (node, containers) = (&step.node, step.containers());
+        let (node, containers) = (&step.node, step.containers(&self.plan));
         // The plan and the seed go first. If the node reboots from here on, cloud-init writes the new units.
         self.store(step.applied_to(&self.plan))?;
         update_seeds(self.cluster, &self.plan, Some(node)).await?;
@@ -179,7 +185,11 @@ impl NodeUpgrader<'_> {
             self.boot(node).await?;
         }
         for name in containers {
-            if let Some(script) = await_unit_script(&format!("{name}.service"), self.plan.timers.apiserver_deadline().as_secs()) {
+            if let Some(script) = await_unit_script(
+                self.cluster.session.node(node)?,
+                &format!("{name}.service"),
+                self.plan.timers.apiserver_deadline().as_secs(),
+            ) {
                 let output =
                     self.context.machines.guest.run(node, Cmd::script(script, self.plan.timers.apiserver_deadline() * 2)).await?;
                 if !output.ok() {

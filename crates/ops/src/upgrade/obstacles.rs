@@ -15,6 +15,7 @@ use ktcw_drill::run::etcd::EtcdCluster;
 use ktcw_model::event::Events;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::Component;
+use ktcw_model::version::Product;
 use ktcw_model::version::Version;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,11 +55,16 @@ impl Inspection<'_> {
             if !self.ignore_requests && !self.upgrade.rollback && !is_midway {
                 found.push(self.requests(&removed).await);
             }
-            found.extend([Ok(self.configured_apis(&removed)), Ok(settings::rejected_args(&plan.spec, &programs))]);
-            if !is_midway && plan.workers().any(|node| self.upgrade.drains(plan, &node.name)) {
+            found.extend([
+                Ok(self.configured_apis(&removed)),
+                Ok(settings::rejected_args(&plan.spec, Product::Kubernetes, &programs)),
+            ]);
+            if !is_midway && plan.kubelets().any(|node| self.upgrade.drains(plan, &node.name)) {
                 found.push(self.disruption_budgets().await);
             }
         }
+        let etcd = versions::programs(&plan.resolved.image, Product::Etcd, target.etcd);
+        found.extend(etcd.map(|programs| Ok(settings::rejected_args(&plan.spec, Product::Etcd, &programs))));
         Ok(found.into_iter().flat_map(|found| found.unwrap_or_else(|error| vec![error])).collect())
     }
 

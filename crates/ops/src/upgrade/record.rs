@@ -47,9 +47,11 @@ impl Upgrade {
         if self.rollback { self.to } else { self.from }
     }
 
-    /// Whether another worker accepts the pods of `node`. If not, they keep running while its kubelet restarts.
+    /// Whether another node accepts the pods of `node`. If not, they keep running while its kubelet restarts.
     pub fn drains(&self, plan: &Plan, node: &NodeName) -> bool {
-        plan.workers().any(|other| other.name != *node && !self.cordoned.contains(&other.name))
+        plan.kubelets().any(|other| {
+            other.name != *node && plan.spec.taints_of(&other.name).is_empty() && !self.cordoned.contains(&other.name)
+        })
     }
 
     /// Name of the snapshot that is taken first.

@@ -6,7 +6,7 @@ use crate::upgrade::record::Upgrade;
 use crate::versions::products_of;
 use ktcw_image::release;
 use ktcw_model::plan::Plan;
-use ktcw_model::spec::{NodeName, Role};
+use ktcw_model::spec::{Component, NodeName, Role};
 use ktcw_model::step::{NodeStep, StepId};
 use ktcw_model::version::{Product, Releases, Skew, Version, VersionRequest, check_skew};
 use serde::Serialize;
@@ -101,12 +101,9 @@ impl Step {
     }
 
     /// The containers that are replaced, in the order in which they start.
-    pub(super) fn containers(&self) -> &'static [&'static str] {
-        match self.phase {
-            Phase::Etcd => &["etcd"],
-            Phase::ControlPlane => &["kube-apiserver", "kube-controller-manager", "kube-scheduler"],
-            Phase::Worker => &["kubelet", "kube-proxy"],
-        }
+    pub(super) fn containers(&self, plan: &Plan) -> Vec<&'static str> {
+        let is_replaced = |component: &Component| component.product() == self.product() && plan.spec.runs(&self.node, *component);
+        Component::ALL.into_iter().filter(is_replaced).map(Component::program).collect()
     }
 
     /// The plan after this step.

@@ -453,7 +453,7 @@ impl Lab {
             "kube-apiserver.service" if !self.quorum() => Some("etcd has no leader"),
             "kube-controller-manager.service" | "kube-scheduler.service" if !self.serves(node) => Some("no API server here"),
             "kubelet.service" if !self.active(node, "containerd.service") => Some("no container runtime"),
-            "kubelet.service" | "kube-proxy.service" if !self.vip_answers() => Some("no API"),
+            "kubelet.service" | "kube-proxy.service" if !self.vip_answers() && !self.serves(node) => Some("no API"),
             _ => None,
         }
     }
@@ -481,7 +481,7 @@ impl Lab {
         }
         let answered = self.change(what, |inside| {
             if units.iter().any(|unit| unit == "kubelet.service") {
-                inside.registered.entry(node.name.clone()).or_insert(Registered { cordoned: false, pods: 2 });
+                inside.registered.entry(node.name.clone()).or_insert(Registered { cordoned: false, labelled: false, pods: 2 });
             }
             if units.iter().any(|unit| unit == "etcd.service") {
                 if inside.members.is_empty() {

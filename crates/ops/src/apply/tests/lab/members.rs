@@ -80,7 +80,7 @@ impl Lab {
                     _ => machine.units.insert(unit.to_owned()),
                 };
                 if (verb, unit) == ("restart", "kubelet.service") {
-                    inside.registered.entry(name.clone()).or_insert(Registered { cordoned: false, pods: 2 });
+                    inside.registered.entry(name.clone()).or_insert(Registered { cordoned: false, labelled: false, pods: 2 });
                 }
                 machine.behind.remove(&format!("{verb} {unit}"));
                 if verb == "start" {

@@ -4,7 +4,7 @@ use super::Lab;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use ktcw_clients::kube::{ApiError, ApiServers, Pods};
-use ktcw_model::plan::{NodePlan, Plan};
+use ktcw_model::plan::{AddonPlan, NodePlan, Plan};
 use ktcw_model::spec::NodeName;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -16,6 +16,7 @@ use std::time::Duration;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct Registered {
     pub cordoned: bool,
+    pub labelled: bool,
     pub pods: u8,
 }
 
@@ -59,18 +60,36 @@ impl ApiServers for Servers {
         self.when(self.answers(address) && elected && !self.0.broken("leaders"), "leaders")
     }
     fn workloads_ready<'a>(&'a self, address: Ipv4Addr, _: &'a Plan, _: Duration) -> BoxFuture<'a, Result<(), ApiError>> {
-        let all = self.0.plan.workers().all(|node| self.joined(node));
+        let all = self.0.plan.kubelets().all(|node| self.joined(node));
         self.when(self.answers(address) && self.present() && all && !self.0.broken("workloads"), "workloads")
     }
     fn addons_present<'a>(&'a self, address: Ipv4Addr, _: &'a Plan, _: Duration) -> BoxFuture<'a, bool> {
         ready(self.answers(address) && self.present()).boxed()
     }
-    fn apply<'a>(&'a self, address: Ipv4Addr, manifest: &'a str, _: Duration) -> BoxFuture<'a, Result<(), ApiError>> {
+    fn is_labelled<'a>(&'a self, _: &'a Plan, node: &'a NodePlan, _: Duration) -> BoxFuture<'a, bool> {
+        ready(self.0.lock().registered.get(&node.name).is_some_and(|known| known.labelled)).boxed()
+    }
+    fn label_node<'a>(&'a self, plan: &'a Plan, node: &'a NodePlan, _: Duration) -> BoxFuture<'a, Result<(), ApiError>> {
+        let known = self.0.lock().registered.contains_key(&node.name);
+        let answered = known
+            && self.answers(plan.network.vip)
+            && self.0.change(format!("label {}", node.name), |inside| {
+                inside.registered.entry(node.name.clone()).and_modify(|known| known.labelled = true);
+            });
+        self.when(answered, "the node")
+    }
+    fn install_addon<'a>(
+        &'a self,
+        address: Ipv4Addr,
+        addon: &'a AddonPlan,
+        _: &'a str,
+        _: Duration,
+    ) -> BoxFuture<'a, Result<(), ApiError>> {
         if !self.answers(address) || self.0.broken("addons") {
             return self.when(false, "the namespace");
         }
         let answered = self.0.change("manifest".to_owned(), |inside| {
-            inside.manifests.insert(manifest.to_owned());
+            inside.manifests.insert(addon.manifest.clone());
         });
         self.when(answered, "an answer")
     }

@@ -1,0 +1,91 @@
+//! Gives a Node its planned labels, taints and pod network. A kubelet can set only some of them, and only when it registers.
+
+use super::{Api, ApiError, node_path};
+use ktcw_model::plan::{NodePlan, Plan};
+use ktcw_model::spec::Taint;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Annotation with the last [`Applied`]. Only later changes of the plan are made, so the user's `kubectl label` and `kubectl taint` stay.
+const APPLIED: &str = "ktcw-vm/applied";
+
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+struct Applied {
+    labels: BTreeMap<String, String>,
+    taints: Vec<Taint>,
+}
+
+impl Api {
+    /// Whether the Node exists and [`Api::label_node`] would change nothing.
+    pub async fn is_labelled(&self, plan: &Plan, node: &NodePlan, deadline: Duration) -> bool {
+        self.node(plan.network.vip, &node.name, deadline).await.is_ok_and(|live| patch(plan, node, &live).is_none())
+    }
+
+    /// Fails with status 404 until the node is registered, and with 409 if it changes at the same time.
+    pub async fn label_node(&self, plan: &Plan, node: &NodePlan, deadline: Duration) -> Result<(), ApiError> {
+        let vip = plan.network.vip;
+        let Some(patch) = patch(plan, node, &self.node(vip, &node.name, deadline).await?) else { return Ok(()) };
+        let request = self.client.patch(format!("https://{vip}:6443{}", node_path(&node.name)));
+        self.request(request.header("content-type", "application/merge-patch+json").body(patch.to_string()), vip, deadline)
+            .await
+            .map(drop)
+    }
+}
+
+/// A JSON merge patch for the Node, unless it is up to date.
+fn patch(plan: &Plan, node: &NodePlan, live: &Value) -> Option<Value> {
+    let new = Applied { labels: plan.spec.labels_of(&node.name), taints: plan.spec.taints_of(&node.name) };
+    let old: Option<Applied> = live["metadata"]["annotations"][APPLIED].as_str().and_then(|text| serde_json::from_str(text).ok());
+    if old.as_ref() == Some(&new) {
+        return None;
+    }
+    let old = old.unwrap_or_default();
+    let changed = old.labels.keys().chain(new.labels.keys()).filter(|key| old.labels.get(*key) != new.labels.get(*key));
+    let labels: BTreeMap<_, _> = changed.map(|key| (key, new.labels.get(key))).collect();
+
+    let added = new.taints.iter().filter(|taint| !old.taints.contains(taint));
+    let removed = old.taints.iter().filter(|taint| !new.taints.contains(taint));
+    let mut taints = live["spec"]["taints"].as_array().cloned().unwrap_or_default();
+    for Taint { key, effect, .. } in removed.chain(added.clone()) {
+        taints.retain(|taint| taint["key"] != *key || taint["effect"] != *effect);
+    }
+    taints.extend(added.map(|taint| json!(taint)));
+
+    let mut spec = json!({ "taints": taints });
+    if live["spec"]["podCIDR"].is_null() {
+        spec["podCIDR"] = json!(node.pod_subnet);
+    }
+    // The patch replaces all taints, so it must fail if a controller has just changed one.
+    let version = &live["metadata"]["resourceVersion"];
+    Some(
+        json!({ "metadata": { "resourceVersion": version, "labels": labels, "annotations": { APPLIED: json!(new).to_string() } }, "spec": spec }),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ktcw_model::plan::samples;
+    use ktcw_model::spec::parse_config;
+
+    #[test]
+    fn only_changes_of_the_plan_reach_the_node() {
+        let patch_for = |settings: &str, live: &Value| {
+            let mut plan = samples::plan("lab", 1, 1, samples::kvm());
+            plan.spec.settings.nodes = parse_config(&format!("nodes.workers = {settings}")).0.nodes.unwrap();
+            patch(&plan, &plan.nodes[1], live)
+        };
+        let taint = |key| json!({ "key": key, "effect": "NoSchedule" });
+        let first = "{ labels = { a = '1', b = '1' }, taints = ['a:NoSchedule', 'b:NoSchedule'] }";
+        let mut live = patch_for(first, &json!({ "spec": { "taints": [taint("a")] } })).unwrap();
+        assert_eq!(live["spec"], json!({ "podCIDR": "10.244.101.0/24", "taints": [taint("a"), taint("b")] }));
+
+        live["spec"]["taints"] = json!([taint("b"), taint("users")]);
+        assert_eq!(patch_for(first, &live), None);
+        let second = patch_for("{ labels = { a = '1', c = '1' }, taints = ['a:NoSchedule', 'c:NoSchedule'] }", &live).unwrap();
+        assert_eq!(second["metadata"]["labels"], json!({ "b": null, "c": "1" }));
+        assert_eq!(second["spec"], json!({ "taints": [taint("users"), taint("c")] }));
+    }
+}

@@ -1,0 +1,160 @@
+//! Which nodes are Nodes in Kubernetes, and their labels and taints.
+
+use super::{ClusterSpec, Component, NodeName, Problem, Role};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The key of the label and the taint that kubeadm gives to control plane nodes.
+pub const CONTROL_PLANE_ROLE: &str = "node-role.kubernetes.io/control-plane";
+
+/// Labels and taints of one node, or of a group of nodes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct NodeSettings {
+    /// Added to the labels of the node's group.
+    pub labels: BTreeMap<String, String>,
+    /// Each is `KEY[=VALUE]:EFFECT`. They replace the taints of the node's group.
+    #[schemars(with = "Vec<String>")]
+    pub taints: Option<Vec<String>>,
+}
+
+/// A taint in the form that the API uses.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Taint {
+    pub key: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub value: String,
+    pub effect: String,
+}
+
+impl Taint {
+    /// Parses `KEY[=VALUE]:EFFECT`, as `kubectl taint` does.
+    pub fn parse(text: &str) -> Option<Taint> {
+        let (label, effect) = text.split_once(':')?;
+        let (key, value) = label.split_once('=').unwrap_or((label, ""));
+        let is_valid = is_label(key, value) && ["NoSchedule", "PreferNoSchedule", "NoExecute"].contains(&effect);
+        is_valid.then(|| Taint { key: key.to_owned(), value: value.to_owned(), effect: effect.to_owned() })
+    }
+}
+
+/// Source: "Syntax and character set" in Kubernetes' documentation of labels.
+fn is_label(key: &str, value: &str) -> bool {
+    let is_word = |word: &str, punctuation: &[char]| {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || punctuation.contains(&c);
+        (1..=63).contains(&word.len()) && word.chars().all(is_allowed) && word.trim_matches(punctuation) == word
+    };
+    let is_name = |name| is_word(name, &['-', '_', '.']);
+    let is_domain = |domain: &str| {
+        domain.len() <= 253 && domain == domain.to_lowercase() && domain.split('.').all(|part| is_word(part, &['-']))
+    };
+    key.split_once('/').map_or(is_name(key), |(domain, name)| is_domain(domain) && is_name(name))
+        && (value.is_empty() || is_name(value))
+}
+
+impl ClusterSpec {
+    /// The nodes that run a kubelet, controllers first.
+    pub fn kubelet_nodes(&self) -> Vec<NodeName> {
+        let controllers = self.controllers().into_iter().filter(|node| self.runs(node, Component::Kubelet));
+        controllers.chain(self.nodes_of(Role::Worker)).collect()
+    }
+
+    /// Whether a node runs a component. API servers need kube-proxy to reach a ClusterIP.
+    pub fn runs(&self, node: &NodeName, component: Component) -> bool {
+        let is_leaving_control_plane =
+            self.membership.leaving.iter().any(|leaving| leaving.node == *node && leaving.control_plane);
+        let (worker, control_plane) =
+            (node.role() == Role::Worker, is_leaving_control_plane || self.control_plane_nodes().contains(node));
+        match component {
+            Component::Etcd => !worker,
+            Component::Apiserver | Component::ControllerManager | Component::Scheduler => control_plane,
+            Component::Kubelet => worker || control_plane && self.settings.controller_kubelet,
+            Component::KubeProxy => worker || control_plane,
+        }
+    }
+
+    /// The settings that apply to a node, the most specific last.
+    fn node_settings(&self, node: &NodeName) -> impl Iterator<Item = &NodeSettings> {
+        [format!("{}s", node.role().as_str()), node.to_string()].into_iter().filter_map(|name| self.settings.nodes.get(&name))
+    }
+
+    pub fn labels_of(&self, node: &NodeName) -> BTreeMap<String, String> {
+        let role = (node.role() == Role::Controller).then(|| (CONTROL_PLANE_ROLE.to_owned(), String::new()));
+        role.into_iter().chain(self.node_settings(node).flat_map(|settings| settings.labels.clone())).collect()
+    }
+
+    pub fn taints_of(&self, node: &NodeName) -> Vec<Taint> {
+        let default = Vec::from_iter((node.role() == Role::Controller).then(|| format!("{CONTROL_PLANE_ROLE}:NoSchedule")));
+        let chosen = self.node_settings(node).filter_map(|settings| settings.taints.as_ref()).last();
+        chosen.unwrap_or(&default).iter().filter_map(|text| Taint::parse(text)).collect()
+    }
+
+    /// What is wrong in the table `nodes`.
+    pub(super) fn node_problems(&self) -> Vec<Problem> {
+        let mut known: Vec<String> = self.kubelet_nodes().iter().map(ToString::to_string).collect();
+        known.extend(self.settings.controller_kubelet.then(|| "controllers".to_owned()));
+        known.push("workers".to_owned());
+        let mut messages = Vec::new();
+        for (name, settings) in &self.settings.nodes {
+            if name.starts_with("controller") && !self.settings.controller_kubelet {
+                messages.push(format!("{name:?} needs controller-kubelet = true; without a kubelet, a controller is not a Node"));
+            } else if !known.contains(name) {
+                messages.push(format!("there is no Node {name:?}; accepted: {}", known.join(", ")));
+            }
+            for (key, value) in settings.labels.iter().filter(|(key, value)| !is_label(key, value)) {
+                messages.push(format!(
+                    "{key:?} = {value:?} is not a valid label; accepted: for example \"example.org/disk\" = \"ssd\""
+                ));
+            }
+            let mut seen = Vec::new();
+            for text in settings.taints.iter().flatten() {
+                match Taint::parse(text).map(|taint| (taint.key, taint.effect)) {
+                    None => messages.push(format!(
+                        "{text:?} is not a taint; accepted: KEY[=VALUE]:EFFECT, with NoSchedule, PreferNoSchedule or NoExecute"
+                    )),
+                    Some(taint) if seen.contains(&taint) => {
+                        messages.push(format!("{text:?} has the same key and effect as another taint"))
+                    }
+                    Some(taint) => seen.push(taint),
+                }
+            }
+        }
+        messages.into_iter().map(|message| Problem { field: "nodes", message }).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::spec::{parse_config, validate};
+
+    #[test]
+    fn a_node_adds_to_the_labels_of_its_group_and_replaces_its_taints() {
+        let config = "controller-kubelet = true
+            nodes.workers = { labels = { a = '1', b = '1' }, taints = ['a=1:NoExecute'] }
+            nodes.worker-0.labels.b = '2'
+            nodes.controller-0.taints = []";
+        let spec = validate(&parse_config(config).0).unwrap();
+        assert!(spec.labels_of(&NodeName::worker(0)).values().eq(["1", "2"]));
+        assert!(spec.labels_of(&NodeName::controller(0)).keys().eq([CONTROL_PLANE_ROLE]));
+        let keys = |node: &NodeName| spec.taints_of(node).into_iter().map(|taint| taint.key).collect::<String>();
+        assert!(spec.kubelet_nodes().iter().map(keys).eq(["", CONTROL_PLANE_ROLE, CONTROL_PLANE_ROLE, "a", "a"]));
+    }
+
+    #[test]
+    fn what_the_api_would_refuse_is_refused_first() {
+        for setting in [
+            "controllers = {}",
+            "worker-2 = {}",
+            "workers.labels.a = 'b c'",
+            "workers.labels.'A/b' = ''",
+            "workers.labels.a- = ''",
+            "workers.taints = ['a']",
+            "workers.taints = ['a:Never']",
+            "workers.taints = ['a:NoSchedule', 'a=b:NoSchedule']",
+        ] {
+            let problems = validate(&parse_config(&format!("nodes.{setting}")).0).expect_err(setting);
+            assert!(matches!(problems[..], [Problem { field: "nodes", .. }]), "{setting}");
+        }
+    }
+}
