@@ -50,14 +50,14 @@ pub async fn run(global: &Global, command: &ImageCommand) -> Result<u8, OpError>
                 Format::Json => serde_json::to_string(&archive).unwrap_or_default(),
                 Format::Text => {
                     let names: Vec<&str> = archive.images.iter().map(|image| image.name.as_str()).collect();
-                    format!("loaded {} ({} MiB) onto all workers", names.join(", "), archive.bytes >> 20)
+                    format!("loaded {} ({} MiB) onto all nodes that run pods", names.join(", "), archive.bytes >> 20)
                 }
             });
         }
         ImageCommand::Loaded => loaded(global)?,
         ImageCommand::Unload { image } => {
             container_images::unload(&global.env()?, image).await?;
-            render::print_line(&format!("removed {image} from all workers"));
+            render::print_line(&format!("removed {image} from all nodes that run pods"));
         }
         ImageCommand::Prune => {
             let pruned = prune(&global.env()?)?;

@@ -4,6 +4,7 @@ use super::args::{Format, Global, Open};
 use super::{exit, render};
 use ktcw_ops::open::routes::{self, Route, TRAEFIK};
 use ktcw_ops::{OpError, open};
+use std::net::SocketAddr;
 
 pub async fn run(global: &Global, args: &Open) -> Result<u8, OpError> {
     let env = global.env()?;
@@ -23,12 +24,22 @@ pub async fn run(global: &Global, args: &Open) -> Result<u8, OpError> {
         }
         Format::Text => render::print_line(&url),
     }
-    for Route { object, host, path } in routes.iter().filter(|_| global.format == Format::Text) {
-        let header = host.as_ref().map(|host| format!(" -H 'Host: {}'", host.replace('*', "any"))).unwrap_or_default();
-        render::print_line(&format!("  {object}: curl{header} {scheme}://{}{path}", opened.at));
+    if global.format == Format::Text && args.service.is_none() {
+        let lines: Vec<String> =
+            routes.iter().map(|route| format!("  {}: {}", route.object, curl(route, scheme, opened.at))).collect();
+        render::print_line(&if lines.is_empty() { "  Traefik has accepted no route".to_owned() } else { lines.join("\n") });
     }
     if let Some(forward) = opened.forward {
         open::serve(&env, forward).await?;
     }
     Ok(exit::OK)
+}
+
+/// A command that requests a route. Unlike a Host header, `--connect-to` also sends the name that selects the certificate.
+fn curl(route: &Route, scheme: &str, at: SocketAddr) -> String {
+    let curl = if scheme == "https" { "curl --insecure" } else { "curl" };
+    match &route.host {
+        Some(host) => format!("{curl} --connect-to ::{at} {scheme}://{}{}", host.replace('*', "any"), route.path),
+        None => format!("{curl} {scheme}://{at}{}", route.path),
+    }
 }

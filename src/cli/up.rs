@@ -32,6 +32,12 @@ pub async fn run(global: &Global, up: &Up) -> Result<u8, OpError> {
     }
     // Lock now: the settings above were read from this cluster, and connecting to libvirt can take a while.
     let existing = existing.map(|dir| dir.lock(Command::Up.words()).map(|lock| (dir, lock))).transpose()?;
+    let nodes = spec.kubelet_nodes();
+    if !nodes.is_empty() && nodes.iter().all(|node| spec.taints_of(node).iter().any(|taint| taint.effect != "PreferNoSchedule")) {
+        env.status(
+            "note: the settings give every Node a taint, which ordinary pods do not tolerate; see [nodes] in the config file",
+        );
+    }
     let env = &env;
     let work = |events| async move { create_or_update(env, &request, existing, &events).await };
     let result = shown(global, &spec.name, up.timings, work).await;

@@ -223,6 +223,10 @@ fn addon(plan: &Plan, seen: &Observed, addon: &AddonPlan) -> Finding {
         let mut replies =
             plan.control_planes().filter_map(|node| seen.answers(&node.name, API).ok()?.get(&request_name(workload)));
         if replies.any(|reply| matches!(reply.answer, Ok((404, _)))) {
+            if addon.name == "network-policies" && plan.spec.network.cni.is_built_in() {
+                let finding = Finding::fail("its DaemonSet was deleted; after a boot, pods get no connections without it");
+                return finding.hint(hint(plan, "addon reset network-policies"));
+            }
             return Finding::pass(format!("{} was deleted", workload.name));
         }
         match first_answer::<Value>(plan, seen, &request_name(workload)) {

@@ -58,7 +58,7 @@ pub fn decompressed<'a>(mut from: impl Read + 'a) -> io::Result<Box<dyn Read + '
     })
 }
 
-/// Reads a whole uncompressed archive once. `name` replaces the name of its only image.
+/// Reads a whole uncompressed archive once. `name` is an additional name for its only image.
 ///
 /// # Errors
 /// The archive cannot be used: see [`ArchiveError`].
@@ -175,6 +175,12 @@ impl Entries {
                 return Err(Problem::Damaged(format!("{} is not a valid image name", image.name)));
             }
             image.reference.take_if(|_| name.is_some());
+        }
+        if name.is_some() {
+            // containerd also imports the names in the archive.
+            let mut own = self.images(None).unwrap_or_default();
+            own.retain(|own| images.iter().all(|image| image.name != own.name));
+            images.extend(own);
         }
         images.sort();
         images.dedup();
@@ -407,6 +413,8 @@ mod tests {
         let entries = Entries::read(&archive(&of_docker("amd64", &Value::Null))[..]).unwrap();
         let named = ArchivedImage { name: full_name("a:1"), ..ArchivedImage::default() };
         assert_eq!(entries.images(Some("a:1")), Ok(vec![named]));
+        let entries = Entries::read(&archive(&of_docker("amd64", &json!(["a:1", "b:1"])))[..]).unwrap();
+        assert_eq!(entries.images(Some("a:1")).unwrap().len(), 2);
     }
 
     #[test]

@@ -6,7 +6,7 @@ WORK=$(realpath "$WORK")
 archives=$WORK/var/cache/apt/archives
 mkdir -p "$WORK/etc/apt/apt.conf.d" "$WORK/etc/apt/preferences.d" "$WORK/var/lib/apt/lists/partial" "$archives/partial"
 cp "$STATUS" "$WORK/status"
-for suite in "$SUITE" "$SUITE-updates"; do echo "deb [signed-by=$KEYRING] $MIRROR $suite main"; done >"$WORK/etc/apt/sources.list"
+for release in "$SUITE" "$SUITE-updates"; do echo "deb [signed-by=$KEYRING] $MIRROR $release main"; done >"$WORK/etc/apt/sources.list"
 export APT_CONFIG="$WORK/apt.conf" LC_ALL=C.UTF-8
 cat >"$APT_CONFIG" <<CONFIG
 Dir "$WORK";

@@ -12,6 +12,7 @@ use jiff::Timestamp;
 use ktcw_clients::ssh::{Cmd, Guest, GuestError, quote, run_ok, succeeded};
 use ktcw_image::archive::{self, ArchivedImage};
 use ktcw_model::plan::Plan;
+use ktcw_model::plural::counted;
 use ktcw_model::spec::NodeName;
 use ktcw_state::{ClusterDir, Lock};
 use serde::{Deserialize, Serialize};
@@ -63,7 +64,7 @@ async fn open(env: &Env) -> Result<LockedCluster, OpError> {
 }
 
 /// Loads an archive, or an image of docker, podman or containerd on this host, onto all workers. The source `-` is standard input.
-/// `name` replaces the name of the only image in the archive.
+/// `name` is an additional name for the only image in the archive.
 pub async fn load(env: &Env, source: &str, name: Option<&str>) -> Result<LoadedArchive, OpError> {
     if let Some(name) = name.filter(|name| !archive::is_reference(name)) {
         return Err(OpError::usage(format!("--name: {name:?} is not valid; accepted: NAME[:TAG][@sha256:DIGEST]")));
@@ -82,7 +83,7 @@ pub async fn load(env: &Env, source: &str, name: Option<&str>) -> Result<LoadedA
     let before: Vec<LoadedArchive> = dir.load_images()?.unwrap_or_default();
     dir.keep_image_archive(lock, &path, &archive.file)?;
 
-    env.status(&format!("loading {} MiB onto {} workers", archive.bytes >> 20, plan.kubelets().count()));
+    env.status(&format!("loading {} MiB onto {}", archive.bytes >> 20, counted(plan.kubelets().count(), "node")));
     let importing = import_on_all(&*guests, &plan, dir, &archive);
     let imported = or_interrupted(&opened.stop, "Some workers may have the image.", importing).await;
     let done = imported.as_ref().is_ok_and(Vec::is_empty);
@@ -112,7 +113,11 @@ pub async fn unload(env: &Env, name: &str) -> Result<(), OpError> {
     archives.retain(|archive| !archive.images.is_empty());
     save(dir, &opened.lock, &archives)?;
     let guests = opened.session.guests()?;
-    let unused: Vec<String> = before.difference(&all_names(&archives)).map(|name| quote(name)).collect();
+    let needed = all_names(&[archives, crate::addons::archives(plan)].concat());
+    let unused: Vec<String> = before.difference(&needed).map(|name| quote(name)).collect();
+    if unused.is_empty() {
+        return Ok(());
+    }
     let line = format!("ctr -n k8s.io images rm {}", unused.join(" "));
     let removals = plan.kubelets().map(|worker| run_ok(&*guests, &worker.name, Cmd::new(&line, plan.timers.probe_deadline())));
     join_all(removals).await.into_iter().try_for_each(|removed| removed.map(drop)).map_err(|error| {

@@ -118,11 +118,12 @@ pub async fn converge(env: &Env, request: ConvergeRequest, events: &Events) -> R
     }
     let mut last = None;
     for plan in plans {
+        let before = dir.spec().clone();
         dir.save_target(&lock, &plan)?;
         let world = match run.apply_plan(&dir, &lock, &plan, events).await {
             Ok(world) => world,
             Err(error) => {
-                let error = run.undo_unfinished_drain(&mut dir, &lock, &plan, error).await;
+                let error = run.undo_unfinished_drain(&mut dir, &lock, &plan, before, error).await;
                 return Err(lab::open::blame_open_lab(&dir, error));
             }
         };

@@ -229,9 +229,11 @@ impl From<ImageError> for OpError {
         let kind = match &error {
             ImageError::BadMirror { .. } | ImageError::UnknownVersion { .. } => Kind::Usage,
             ImageError::Busy { .. } => Kind::Busy,
-            ImageError::Unavailable { .. } | ImageError::Tool { .. } | ImageError::Io { .. } | ImageError::Bundle(_) => {
-                Kind::Failed
-            }
+            ImageError::Unavailable { .. }
+            | ImageError::Packages { .. }
+            | ImageError::Tool { .. }
+            | ImageError::Io { .. }
+            | ImageError::Bundle(_) => Kind::Failed,
             // The rest are unmet host requirements: tools, namespaces, disk space.
             _ => Kind::Host,
         };

@@ -8,8 +8,9 @@ use crate::preconditions::command_to_finish;
 use crate::session::Session;
 use crate::snapshot::golden_record;
 use crate::{addons, apply, lab, network, snapshot};
-use futures::future::{Either, select};
+use futures::future::{Either, join_all, select};
 use jiff::Timestamp;
+use ktcw_clients::kube::Api;
 use ktcw_clients::libvirt::route::RouteConflict;
 use ktcw_clients::libvirt::{DomainState, blocking};
 use ktcw_clients::ssh::Guest;
@@ -50,6 +51,7 @@ pub async fn verify(env: &Env) -> Result<Report, OpError> {
                 checks.extend(notices("addons.needed", addons::missing(&api, plan, plan.timers.probe_deadline()).await));
                 if lists_changes {
                     checks.extend(notices("addons.changed", addons::changed(&api, plan).await));
+                    checks.extend(notices("workers.labels", unlabelled_nodes(&api, plan).await));
                 }
             }
             if lists_changes {
@@ -68,6 +70,18 @@ pub async fn verify(env: &Env) -> Result<Report, OpError> {
         checks.splice(0..0, network::disconnected(&session.plan).map(|summary| host_check("host.connected", summary, None)));
     }
     Ok(Report { cluster: cluster.to_string(), checks, elapsed: begin.elapsed() })
+}
+
+/// A Node that was deleted and has registered again has only what its kubelet sets.
+async fn unlabelled_nodes(api: &Api, plan: &Plan) -> Vec<addons::Warning> {
+    let warnings = plan.kubelets().map(|node| async move {
+        let live = api.node(plan.network.vip, &node.name, plan.timers.probe_deadline()).await.ok()?;
+        live["spec"]["podCIDR"].is_null().then(|| addons::Warning {
+            summary: format!("{} lacks its podCIDR and its configured labels", node.name),
+            hint: format!("ktcw-vm start -c {}", plan.cluster),
+        })
+    });
+    join_all(warnings).await.into_iter().flatten().collect()
 }
 
 /// Checks that are shown, but pass.

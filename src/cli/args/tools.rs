@@ -210,7 +210,7 @@ pub enum ImageCommand {
     Load {
         /// Name of the image, an archive of it (plain, gzip or zstd), or - for standard input
         image: String,
-        /// Name for the only image in the archive, with a tag or a digest
+        /// Additional name for the only image in the archive, with a tag or a digest
         #[arg(long)]
         name: Option<String>,
     },

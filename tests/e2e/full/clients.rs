@@ -23,7 +23,7 @@ fn helm_installs_upgrades_and_removes_a_chart_with_a_claim_and_routes() {
         routes
             .lines()
             .filter_map(|line| line.split_once(": curl"))
-            .map(|(_, args)| command("sh", &["-c", &format!("curl -m 5{args}")]).out)
+            .map(|(_, args)| command("sh", &["-c", &format!("curl --noproxy '*' -m 5{args}")]).out)
             .collect()
     };
     let chart = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/chart");
@@ -59,6 +59,7 @@ fn prometheus_scrapes_every_component_as_the_documentation_describes() {
         let mut jobs: Vec<_> = targets
             .filter_map(|target| target[if target["health"] == "up" { "scrapePool" } else { "lastError" }].as_str())
             .collect();
+        jobs.retain(|job| !job.is_empty());
         jobs.sort_unstable();
         if std::mem::replace(&mut last, jobs.join(" ")) != last {
             step(&last);

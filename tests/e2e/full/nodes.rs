@@ -76,11 +76,21 @@ fn three_controllers_are_a_complete_cluster() {
     passing_report(&rig, "leader-kill", &[]);
 
     step("a setting that etcd refuses at its start stops at the first member");
-    rig.configure("etcd.args.heartbeat-interval = 900").exits(1).mentions("controller-0: etcd.service");
+    rig.configure("etcd.args.tls-min-version = 'none'").exits(1).mentions("controller-0: etcd.service");
     assert_eq!(rig.kubectl("get --raw /readyz"), "ok");
     rig.configure("etcd.args.heartbeat-interval = 150").exits(0);
     rig.on("controller-2", "pgrep --list-full --exact etcd | grep heartbeat-interval=150");
 
+    step("a stopped cluster gets such a setting on all members at once");
+    let stopped = rig.run(&["stop"]).exits(0);
+    assert!(!stopped.err.contains("cutting its power"), "{}", stopped.err);
+    rig.configure("etcd.args.tls-min-version = 'none'").exits(1);
+    rig.configure("[etcd]").exits(0);
+
+    rig.kubectl("create poddisruptionbudget web --selector=app=web --min-available=3");
+    rig.interrupted_at(&["node", "remove", "controller-2", "--yes"], "to be drained");
+    assert_eq!(rig.plan()["spec"]["etcd"], 3, "a blocked drain cancels the removal");
+    rig.kubectl("delete poddisruptionbudget web");
     rig.run(&["node", "remove", "controller-2", "--yes"]).exits(0);
     await_pods();
     assert_eq!(rig.kubectl("get nodes -o jsonpath={.items[*].metadata.name}{..taints}"), "controller-0 controller-1");
@@ -111,4 +121,15 @@ fn node_port_answers_on_localhost(rig: &Rig, node: &str) {
     eventually("the NodePort answers on localhost", SOON, || {
         rig.run(&["ssh", node, "--", "curl -fm 2 127.0.0.1:30500"]).code == 0
     });
+}
+
+#[test]
+fn an_upgrade_includes_the_kubelet_and_kube_proxy_of_a_controller() {
+    let rig = Rig::native("single");
+    let _guard = Remove(&rig);
+    rig.configure(&format!("{SINGLE_VM}kubernetes = '1.36'")).exits(0);
+    let old_containers = || rig.on("controller-0", "podman ps --format '{{.Image}}'").matches("hyperkube:v1.36").count();
+    assert_eq!(old_containers(), 5);
+    rig.run(&["upgrade", "--yes"]).exits(0);
+    assert_eq!(old_containers(), 0);
 }

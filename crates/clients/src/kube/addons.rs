@@ -69,7 +69,9 @@ impl Api {
         if installed == addon.manifest {
             return Ok(());
         }
-        self.create_missing(address, definitions, deadline).await?;
+        if installed.is_empty() {
+            self.create_missing(address, definitions, deadline).await?;
+        }
         let installed = documents(&installed)?;
         for new in documents(&addon.manifest)? {
             let path = resource_path(&new)?;

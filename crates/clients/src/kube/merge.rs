@@ -26,16 +26,29 @@ pub(super) fn is_edited(live: &Value, document: &Value) -> bool {
     !contains(live, document) || others.flatten().any(|(field, _)| field != "f:metadata" && field != "f:status")
 }
 
-/// A three-way merge: makes the changes from `old` to `new`, except where `live` no longer matches `old`. A list is one value.
+/// A three-way merge: makes the changes from `old` to `new`, except where `live` no longer matches `old`.
+/// A list is one value, unless its elements have names that stay the same, as containers do.
 pub(super) fn update(live: &mut Value, old: &Value, new: &Value) {
     if let (Value::Object(live), Value::Object(before), Value::Object(after)) = (&mut *live, old, new) {
         for key in before.keys().chain(after.keys().filter(|key| !before.contains_key(*key))) {
             update(live.entry(key).or_insert(Value::Null), &old[key], &new[key]);
         }
         live.retain(|_, value| !value.is_null());
+    } else if let (Value::Array(live), Some(before)) = (&mut *live, names(old))
+        && names(new).as_ref() == Some(&before)
+    {
+        for element in live {
+            if let Some(at) = before.iter().position(|name| element["name"] == *name) {
+                update(element, &old[at], &new[at]);
+            }
+        }
     } else if old != new && contains(live, old) {
         live.clone_from(new);
     }
+}
+
+fn names(list: &Value) -> Option<Vec<&str>> {
+    list.as_array()?.iter().map(|element| element["name"].as_str()).collect()
 }
 
 #[cfg(test)]
@@ -68,5 +81,12 @@ mod tests {
                 "{spec}"
             );
         }
+    }
+
+    #[test]
+    fn an_edited_container_gets_its_new_image() {
+        let mut live = json!([{ "name": "sidecar" }, { "name": "a", "image": 1, "env": [9] }]);
+        update(&mut live, &json!([{ "name": "a", "image": 1 }]), &json!([{ "name": "a", "image": 2 }]));
+        assert_eq!(live, json!([{ "name": "sidecar" }, { "name": "a", "image": 2, "env": [9] }]));
     }
 }

@@ -33,6 +33,7 @@ fn replaces(users: &str, ours: &str) -> bool {
     match (name(users), name(ours)) {
         // The API server refuses to start with both.
         ("--authorization-config", "--authorization-mode") => true,
+        ("--disable-admission-plugins", "--enable-admission-plugins") => users.contains("NodeRestriction"),
         (users, ours) => users == ours && !ADDITIVE.contains(&ours),
     }
 }

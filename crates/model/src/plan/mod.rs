@@ -336,7 +336,8 @@ impl Plan {
     /// Storage quota of each etcd member, MiB.
     pub fn etcd_quota_mib(&self) -> u32 {
         let chosen = self.spec.settings.arg(Component::Etcd, "quota-backend-bytes").and_then(|bytes| bytes.parse().ok());
-        u32::try_from(chosen.unwrap_or(files::etcd_quota_bytes(&self.spec.machines)) >> 20).unwrap_or(u32::MAX)
+        u32::try_from(chosen.filter(|bytes| *bytes > 0).unwrap_or(files::etcd_quota_bytes(&self.spec.machines)) >> 20)
+            .unwrap_or(u32::MAX)
     }
     /// Pod network and next hop for every possible node. None on a node where the user's network plugin sets the routes.
     pub fn pod_routes(&self, node: &NodePlan) -> Vec<(ipnet::Ipv4Net, Ipv4Addr)> {

@@ -122,6 +122,10 @@ impl Component {
             (ControllerManager | Scheduler, "leader-elect") => {
                 (OneOf(&["true"]), "all instances would act at once, and `up` would wait for a leader")
             }
+            (ControllerManager | Scheduler, "leader-elect-resource-name" | "leader-elect-resource-namespace") => {
+                (Nothing, "`up` and the drills would not find its lease")
+            }
+            (KubeProxy, "proxy-mode") => (OneOf(&["nftables", "iptables", "ipvs"]), "it would not start"),
             (Kubelet, "register-node") => (OneOf(&["true"]), "new nodes would not join the cluster"),
             (Etcd, "force-new-cluster") => (OneOf(&["false"]), "each member would form a cluster of its own"),
             (Etcd, "initial-cluster" | "initial-cluster-state" | "config-file") => {

@@ -89,6 +89,12 @@ impl ClusterSpec {
         chosen.unwrap_or(&default).iter().filter_map(|text| Taint::parse(text)).collect()
     }
 
+    /// Whether the pods of `node` can move to `other`, as far as the configured taints show.
+    pub fn can_take_over(&self, other: &NodeName, node: &NodeName) -> bool {
+        let tolerated = self.taints_of(node);
+        other != node && self.taints_of(other).iter().all(|taint| taint.effect == "PreferNoSchedule" || tolerated.contains(taint))
+    }
+
     /// What is wrong in the table `nodes`.
     pub(super) fn node_problems(&self) -> Vec<Problem> {
         let mut known: Vec<String> = self.kubelet_nodes().iter().map(ToString::to_string).collect();
@@ -139,6 +145,8 @@ mod tests {
         assert!(spec.labels_of(&NodeName::controller(0)).keys().eq([CONTROL_PLANE_ROLE]));
         let keys = |node: &NodeName| spec.taints_of(node).into_iter().map(|taint| taint.key).collect::<String>();
         assert!(spec.kubelet_nodes().iter().map(keys).eq(["", CONTROL_PLANE_ROLE, CONTROL_PLANE_ROLE, "a", "a"]));
+        let takes_over = |other: &NodeName| spec.can_take_over(other, &NodeName::controller(1));
+        assert!(spec.kubelet_nodes().iter().map(takes_over).eq([true, false, true, false, false]));
     }
 
     #[test]

@@ -188,7 +188,6 @@ pub struct RawPullProxy {
 /// The arguments of a component as it gets them. Adds a problem for each that is invalid or would break the cluster.
 pub(super) fn args(component: Component, raw: &RawComponent, problems: &mut Vec<Problem>) -> Vec<String> {
     let mut reject = |message: String| problems.push(Problem { field: component.table(), message });
-    const WEBHOOK_FILE: &str = "authorization-webhook-config-file";
     let mut args = Vec::new();
     for (name, value) in &raw.args {
         let value = value.to_string();
@@ -197,13 +196,6 @@ pub(super) fn args(component: Component, raw: &RawComponent, problems: &mut Vec<
             reject(format!("{name:?} is not the name of an argument; accepted: a name without leading dashes, such as v"));
         } else if let Some(harm) = component.harm(name, &value) {
             reject(format!("--{name}={} would break the cluster: {harm}", value.escape_debug()));
-        } else if (component, name.as_str()) == (Component::Apiserver, "authorization-mode")
-            && value.contains("Webhook")
-            && !raw.args.contains_key(WEBHOOK_FILE)
-        {
-            reject(format!(
-                "the mode Webhook also needs the argument {WEBHOOK_FILE}; without it, the API server would not start"
-            ));
         } else if !value.chars().all(|c| matches!(c, ' '..='~') && !"\"\\$%`".contains(c)) {
             // systemd and Podman would interpret the others.
             reject(format!("the value of --{name} has unsupported characters; accepted: printable ASCII except \" \\ $ % and `"));
@@ -211,7 +203,33 @@ pub(super) fn args(component: Component, raw: &RawComponent, problems: &mut Vec<
             args.push(format!("--{name}={value}"));
         }
     }
+    conflict(component, raw).into_iter().for_each(|message| reject(message.to_owned()));
     args
+}
+
+/// What is wrong with a combination of arguments that are valid on their own.
+fn conflict(component: Component, raw: &RawComponent) -> Option<&'static str> {
+    let value = |name: &str| raw.args.get(name).map(ToString::to_string);
+    let number = |name, default: u32| value(name).and_then(|value| value.parse().ok()).unwrap_or(default);
+    let uses_webhook = value("authorization-mode").is_some_and(|modes| modes.contains("Webhook"));
+    match component {
+        Component::Apiserver if uses_webhook && value("authorization-webhook-config-file").is_none() => Some(
+            "the mode Webhook also needs the argument authorization-webhook-config-file; without it, the API server would not start",
+        ),
+        Component::Apiserver
+            if value("service-account-signing-key-file").is_some() && value("service-account-key-file").is_none() =>
+        {
+            Some("a new signing key also needs service-account-key-file; without it, the API server would reject its own tokens")
+        }
+        Component::Etcd
+            if !(number("heartbeat-interval", 100).saturating_mul(5)..=50_000).contains(&number("election-timeout", 1000)) =>
+        {
+            Some(
+                "etcd would not start: election-timeout (default 1000) must be between 5 times heartbeat-interval (default 100) and 50000",
+            )
+        }
+        _ => None,
+    }
 }
 
 /// Checks the names of the optional add-ons. `existing`: those of the cluster, which stay.
@@ -288,6 +306,7 @@ mod tests {
         messages.push(problems("[etcd.args]\ndata-dir = \"/tmp\""));
         messages.push(problems("[apiserver.args]\nauthorization-mode = \"Node,RBAC,Webhook\""));
         messages.push(problems("[debian]\npackages = [\"a b\", \"udev-\"]"));
+        messages.push(problems("etcd.args.election-timeout = 100"));
         insta::assert_snapshot!(messages.concat());
     }
 

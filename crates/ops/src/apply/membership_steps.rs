@@ -14,14 +14,20 @@ use ktcw_model::step::{ClusterStep, NodeStep, StepId};
 /// the files of the other nodes change afterwards. Returns the last steps, for others to depend on.
 ///
 /// If an API server is not ready, its certificate may have expired, and waiting for it would never end. New certificates then go
-/// to all nodes at once, before anything else. Old and new certificates work together, because the CA stays the same.
+/// to all nodes at once, before anything else. Old and new certificates work together, because the CA stays the same. The same
+/// goes for etcd's settings if no member runs, because a single corrected member would have no quorum.
 pub(super) fn roll_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) -> Vec<StepId> {
     let all_serve = seen.vip_ready && plan.control_planes().all(|node| seen.node(&node.name).apiserver_ready);
     let is_changing = plan.spec.membership.is_changing();
     let is_stale = |node: &&NodePlan| !seen.node(&node.name).stale.is_empty();
     let has_certificate = |node: &NodePlan| seen.node(&node.name).stale.iter().any(|path| is_credential(path));
-    let certificates_first = !is_changing && !all_serve && plan.nodes.iter().any(has_certificate);
-    let mut after = if certificates_first {
+    let has_etcd = plan.controllers().any(|node| seen.node(&node.name).active_units.contains("etcd.service"));
+    let changes_etcd = |node: &NodePlan| {
+        file_rollout::required_restarts(node, &seen.node(&node.name).stale).contains(file_rollout::RESTART_ETCD)
+    };
+    let is_needed_first = |node: &NodePlan| has_certificate(node) || !has_etcd && changes_etcd(node);
+    let files_first = !is_changing && !all_serve && plan.nodes.iter().any(is_needed_first);
+    let mut after = if files_first {
         plan.nodes.iter().filter(is_stale).map(|node| NodeStep::Files.of(&node.name)).collect()
     } else if !is_changing && !all_serve {
         // An API server may need these files, and the others must not get them before it works with them.
@@ -29,6 +35,8 @@ pub(super) fn roll_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) ->
     } else {
         control_plane_ready(plan)
     };
+    // A blocked drain cancels the removal, so nothing may change before it.
+    after.extend(plan.leaving.iter().filter(|node| node.control_plane).map(|node| NodeStep::Drain.of(&node.name)));
     // Stop keepalived on the leaving node first: once the others drop it as a peer, two nodes would hold the VIP.
     if let (Some(node), Some(observed)) = (&plan.leaving, &seen.leaving)
         && node.control_plane
@@ -48,7 +56,7 @@ pub(super) fn roll_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) ->
         let mut add = |step: NodeStep, action| {
             let id = step.of(&node.name);
             let before = match step {
-                NodeStep::Files if certificates_first => vec![NodeStep::Ssh.of(&node.name)],
+                NodeStep::Files if files_first => vec![NodeStep::Ssh.of(&node.name)],
                 _ => std::mem::replace(&mut after, vec![id.clone()]),
             };
             list.push(Step { id, stage, node: Some(node.name.clone()), action, after: before });
@@ -142,7 +150,7 @@ pub(super) fn leaving_steps(plan: &Plan, seen: &Inventory, rolled: &[StepId], li
         let awaited = observed.domain == Some(DomainState::Running);
         let mut after = vec![ClusterStep::VirtualAddress.into(), ClusterStep::Leaders.into()];
         // Add-ons that ran on a failed worker become ready only after it is gone.
-        after.extend((awaited && !leaving.force).then_some(StepId::from(ClusterStep::Workloads)));
+        after.extend((awaited && !leaving.force && node.role == Role::Worker).then_some(StepId::from(ClusterStep::Workloads)));
         add(NodeStep::Drain, Action::Drain { awaited, force: leaving.force, pods: Pods::All }, after);
     }
     if node.role == Role::Controller {

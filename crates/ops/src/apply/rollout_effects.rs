@@ -41,6 +41,10 @@ pub(super) async fn put_files(
         let text = files::text(file, &world.keyring).ok_or_else(missing)?;
         put(&*world.guest, &node.name, &file.path, text.expose().as_bytes(), file.mode, deadline).await?;
     }
+    if restarts.contains(files::RESTART_ETCD) {
+        // A member that keeps failing then uses the new unit at its next attempt.
+        run_ok(&*world.guest, &node.name, Cmd::new("systemctl daemon-reload", deadline)).await?;
+    }
     Ok(true)
 }
 

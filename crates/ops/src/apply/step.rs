@@ -1,7 +1,7 @@
 //! Computes the steps that take a cluster from its observed state to its plan, with their dependencies.
 
 use crate::apply::action::{Action, Step, etcd_steps_of_members, is_joining};
-use crate::apply::file_rollout::RESTART_ETCD;
+use crate::apply::file_rollout::{RESTART_ETCD, required_restarts};
 use crate::apply::inventory::Inventory;
 use crate::apply::membership_steps;
 use ktcw_clients::libvirt::DomainState;
@@ -157,7 +157,10 @@ fn etcd_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) {
         let name = &node.name;
         let clock = NodeStep::Clock.of(name);
         // It may have failed because of its arguments. The rollout starts it once it has the corrected ones.
-        if seen.node(name).restarts.contains(RESTART_ETCD) && !plan.spec.membership.is_changing() {
+        let observed = seen.node(name);
+        let is_restarted =
+            observed.restarts.contains(RESTART_ETCD) || required_restarts(node, &observed.stale).contains(RESTART_ETCD);
+        if is_restarted && !plan.spec.membership.is_changing() {
             continue;
         }
         if !is_joining(plan, node) {

@@ -285,8 +285,8 @@ fn up_recovers_from_a_lost_answer_to_any_change_in_a_node_or_the_api() {
                 runs.lab.fail_inside(k, strike);
                 let ran = runs.up();
                 let effect = runs.lab.effects()[k - 1].clone();
-                // Applying addons is retried; a change on a node fails the step.
-                if effect == "manifest" {
+                // Writes to the API are retried; a change on a node fails the step.
+                if effect == "manifest" || effect.starts_with("label ") {
                     assert!(ran.result.is_ok(), "{about}");
                 } else {
                     let (step, node) = ran.failed_once(&runs.history(), &about);

@@ -1,16 +1,26 @@
-//! Cancels the removal of a worker whose drain was blocked or interrupted. Nothing of the node has been deleted at that point.
+//! Cancels the removal of a node whose drain was blocked or interrupted. Nothing of the node has been deleted at that point.
 
 use super::resize::allow_pods;
 use super::run::Run;
 use crate::error::OpError;
 use ktcw_model::plan::Plan;
+use ktcw_model::spec::ClusterSpec;
 use ktcw_model::step::NodeStep;
 use ktcw_state::{ClusterDir, Lock};
 
 impl Run {
     /// Returns `error` with what was undone. If that fails, the removal stays unfinished, as `error` already says.
-    pub(super) async fn undo_unfinished_drain(&self, dir: &mut ClusterDir, lock: &Lock, plan: &Plan, error: OpError) -> OpError {
-        let (Some(leaving), Some(spec)) = (&plan.leaving, plan.spec.with_leaving_worker_kept()) else { return error };
+    /// `before`: the specification that `plan` has replaced.
+    pub(super) async fn undo_unfinished_drain(
+        &self,
+        dir: &mut ClusterDir,
+        lock: &Lock,
+        plan: &Plan,
+        before: ClusterSpec,
+        error: OpError,
+    ) -> OpError {
+        let kept = plan.spec.with_leaving_worker_kept().or((!before.membership.is_changing()).then_some(before));
+        let (Some(leaving), Some(spec)) = (&plan.leaving, kept) else { return error };
         let (node, cluster) = (&leaving.name, &plan.cluster);
         let step = NodeStep::Drain.of(node);
         if !dir.history().is_ok_and(|history| history.is_unfinished(&step)) {

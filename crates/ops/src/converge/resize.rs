@@ -124,7 +124,7 @@ impl Run {
             check_quorum(plan, world, name).await?;
         }
         // Drain only if the pods have somewhere to go.
-        if node.has_kubelet() && plan.kubelets().any(|other| other.name != *name && plan.spec.taints_of(&other.name).is_empty()) {
+        if node.has_kubelet() && plan.kubelets().any(|other| plan.spec.can_take_over(&other.name, name)) {
             // Pods without a controller restart with the VM.
             let drain = Step {
                 id: NodeStep::Drain.of(name),

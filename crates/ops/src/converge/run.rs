@@ -198,7 +198,16 @@ async fn explain_with_host(plan: &Plan, host: Arc<dyn Host>, error: ApplyError) 
     let ApplyError::Failed { failures, .. } = &error else { return explain(plan, error) };
     let timed_out = failures.iter().any(|failure| matches!(failure.error, apply::StepError::TimedOut(_)));
     let awaited_addons = failures.iter().any(|failure| failure.step == ClusterStep::Workloads);
+    let blames_settings = failures.iter().any(|failure| match failure.error {
+        apply::StepError::Unit { .. } => !plan.spec.settings.args.is_empty(),
+        apply::StepError::Debian { .. } => true,
+        _ => false,
+    });
     let mut explained = explain(plan, error);
+    if blames_settings {
+        explained.hint =
+            explained.hint.map(|hint| format!("if a setting is the cause, correct it and repeat `up --config`; {hint}"));
+    }
     if awaited_addons {
         let reset = format!("if you have changed that add-on: ktcw-vm addon reset NAME -c {}", plan.cluster);
         explained.hint = explained.hint.map(|hint| format!("{reset}; {hint}"));

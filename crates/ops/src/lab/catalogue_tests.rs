@@ -117,6 +117,8 @@ fn the_lease_check_passes_only_if_the_lease_is_renewed_during_the_check() {
 fn the_firewall_check_fails_if_the_rules_cannot_be_read() {
     let judged = |nft: &str| passes("partitioned-leader", "no rule", |run| format!("nft() {{ {nft}; }}\n{run}"));
     assert!(judged("echo 'table ip kube-proxy'") && judged("true"));
+    let proxy = r"printf 'table ip kube-proxy {\n drop\n}\n'";
+    assert!(judged(proxy) && !judged(&format!("{proxy}; echo drop")));
     assert!(!judged("echo 'tcp dport 2380 drop'") && !judged("return 1"));
 }
 

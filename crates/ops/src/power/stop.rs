@@ -66,7 +66,10 @@ pub fn shutdown_phases(plan: &Plan, only: Option<&NodeName>) -> Vec<ShutdownPhas
     if !workers.is_empty() {
         phases.push(ShutdownPhase::PowerOff(workers));
     }
-    phases.push(ShutdownPhase::StopUnits(plan.control_planes().map(|node| node.name.clone()).collect()));
+    // Pods on controllers may need the API while they end.
+    if !plan.spec.settings.controller_kubelet {
+        phases.push(ShutdownPhase::StopUnits(plan.control_planes().map(|node| node.name.clone()).collect()));
+    }
     phases.push(ShutdownPhase::PowerOff(names(Role::Controller)));
     phases
 }

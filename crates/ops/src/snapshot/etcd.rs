@@ -300,6 +300,7 @@ pub(crate) async fn restore_for(
     stage("waiting for the API servers, the nodes, the controller manager and the scheduler");
     restart_node_agents(&context).await?;
     delete_removed_nodes(env, &context).await?;
+    update_addons(&context).await?;
     context.settle().await?;
     let report = match verify {
         false => None,
@@ -330,8 +331,31 @@ async fn restart_node_agents(context: &DrillContext) -> Result<(), OpError> {
         Ok::<_, OpError>(())
     };
     let with_agents = plan.nodes.iter().filter(|node| node.units.iter().any(|unit| unit == "kube-proxy.service"));
-    let restarted = try_join_all(with_agents.map(|node| restart(node))).await;
+    let restarted = try_join_all(with_agents.map(&restart)).await;
     restarted.map(drop).map_err(|error| error.left("etcd's data is restored.").hint(format!("ktcw-vm up -c {}", plan.cluster)))
+}
+
+/// Repeats the changes that `up` has made to the add-ons since the snapshot.
+async fn update_addons(context: &DrillContext) -> Result<(), OpError> {
+    let (plan, api) = (&context.plan, &context.kube.fresh);
+    for addon in &plan.addons {
+        let definitions = crate::addons::definitions(addon);
+        let install = || async {
+            apply::seen(api.install_addon(plan.network.vip, addon, &definitions, plan.timers.probe_deadline()).await)
+        };
+        let installed = wait::until(
+            "the API to accept the add-ons",
+            plan.timers.apiserver_deadline(),
+            Duration::from_secs(1),
+            |_| (),
+            install,
+        )
+        .await;
+        installed.map_err(|error| {
+            OpError::failed(error).left("etcd's data is restored.").hint(format!("ktcw-vm up -c {}", plan.cluster))
+        })?;
+    }
+    Ok(())
 }
 
 /// Deletes the Node objects of the workers that were removed after the snapshot.

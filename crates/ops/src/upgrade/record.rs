@@ -49,9 +49,7 @@ impl Upgrade {
 
     /// Whether another node accepts the pods of `node`. If not, they keep running while its kubelet restarts.
     pub fn drains(&self, plan: &Plan, node: &NodeName) -> bool {
-        plan.kubelets().any(|other| {
-            other.name != *node && plan.spec.taints_of(&other.name).is_empty() && !self.cordoned.contains(&other.name)
-        })
+        plan.kubelets().any(|other| plan.spec.can_take_over(&other.name, node) && !self.cordoned.contains(&other.name))
     }
 
     /// Name of the snapshot that is taken first.

@@ -72,6 +72,7 @@ impl ApiServers for Servers {
     fn label_node<'a>(&'a self, plan: &'a Plan, node: &'a NodePlan, _: Duration) -> BoxFuture<'a, Result<(), ApiError>> {
         let known = self.0.lock().registered.contains_key(&node.name);
         let answered = known
+            && !self.0.broken(&format!("labels {}", node.name))
             && self.answers(plan.network.vip)
             && self.0.change(format!("label {}", node.name), |inside| {
                 inside.registered.entry(node.name.clone()).and_modify(|known| known.labelled = true);
