@@ -16,7 +16,7 @@ case $target in /*) ;; *) target=$root/$target ;; esac
 
 # Runs a private libvirt. The tests need several.
 # shellcheck disable=SC2034
-daemons=$root/crates/ops/src/private_libvirt/daemons.sh
+daemons=$root/crates/commands/src/hosts/private_libvirt/daemons.sh
 
 # Host requirements not met: the same exit code as ktcw-vm's (EX_UNAVAILABLE in sysexits.h).
 readonly EX_HOST=69

@@ -25,7 +25,7 @@ select_host() {
   namespace=ktcw-nuc$1-$(cksum <<<"$dir" | cut -d ' ' -f 1)
 }
 
-private() { "$setup/../crates/ops/src/private_libvirt/daemons.sh" "$namespace" "$home/libvirt" "$@"; }
+private() { "$setup/../crates/commands/src/hosts/private_libvirt/daemons.sh" "$namespace" "$home/libvirt" "$@"; }
 
 create_lan() {
   [ -e "$dir/key" ] || ssh-keygen -q -t ed25519 -N '' -C '' -f "$dir/key"

@@ -1,4 +1,6 @@
-//! The `ktcw-vm` command-line program. The work itself is in the `ktcw_ops` crate.
+//! The `ktcw-vm` command-line program. The work itself is in the `ktcw_commands` crate.
+
+#![recursion_limit = "256"] // the futures of commands are deeply nested
 
 pub mod cli;
 pub mod progress;

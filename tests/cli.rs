@@ -4,10 +4,12 @@
 
 #![expect(clippy::expect_used, reason = "tests panic on failure")]
 
+use kept::kept_cluster;
+use ktcw_engine::lab_format::catalogue::{self, Lab};
+use ktcw_engine::records::lab::{LabRecords, Open, Phase};
+use ktcw_engine::records::snapshot::{Compatibility, Name, Record, State};
 use ktcw_image::{FileRecord, Image, Inputs, Suite, Versions};
 use ktcw_model::step::StepId;
-use ktcw_ops::lab::{LabRecords, Open, Phase};
-use ktcw_ops::snapshot::{Compatibility, Name, Record, State};
 use ktcw_state::ClusterDir;
 use ktcw_state::journal::Journal;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +19,6 @@ use trycmd::TestCases;
 
 #[path = "fixtures/kept_cluster.rs"]
 mod kept;
-use kept::kept_cluster;
 
 /// Transcripts that are isolated from the host's tools, images, clusters, libvirt and current user.
 fn cases(glob: &str, connect: &str, cache: &Path) -> TestCases {
@@ -327,8 +328,7 @@ fn with_a_lab_that_is_open() {
         let begun = Record::begun(name.clone(), compatibility.clone(), BTreeMap::new(), jiff::Timestamp::now());
         dir.save_snapshot(&lock, name.as_str(), &Record { state: State::Complete, ..begun }).expect("saved");
     }
-    let lab =
-        ktcw_ops::lab::catalogue::labs(None).expect("labs").into_iter().find(|lab| lab.name == "full-disk").expect("it exists");
+    let lab = catalogue::labs(None).expect("labs").into_iter().find(|lab| lab.name == "full-disk").expect("it exists");
     let (phase, begun) = (Phase::Open, jiff::Timestamp::now());
     let open = Open { lab, phase, seed: 1, hit: vec![], begun, hints: 0, looks: 0, best: 0, solved: None };
     let records = LabRecords { open: Some(open), ..LabRecords::default() };
@@ -344,9 +344,9 @@ fn with_a_custom_lab_whose_start_was_interrupted() {
     let parent = tempfile::tempdir().expect("a directory");
     let dir = kept_cluster(parent.path());
     let lock = dir.lock("lab start").expect("the lock is free");
-    let labs = ktcw_ops::lab::catalogue::labs(None).expect("labs");
+    let labs = catalogue::labs(None).expect("labs");
     let lab = labs.into_iter().find(|lab| lab.name == "full-disk").expect("it exists");
-    let lab = ktcw_ops::lab::catalogue::Lab { name: "mine".to_owned(), ..lab };
+    let lab = Lab { name: "mine".to_owned(), ..lab };
     let (phase, begun) = (Phase::Breaking, jiff::Timestamp::now());
     let open = Open { lab, phase, seed: 1, hit: vec![], begun, hints: 0, looks: 0, best: 0, solved: None };
     dir.save_labs(&lock, &LabRecords { open: Some(open), ..LabRecords::default() }).expect("saved");
@@ -361,7 +361,7 @@ fn with_a_lab_whose_reset_was_interrupted() {
     let dir = kept_cluster(parent.path());
     add_snapshots(&dir);
     let lock = dir.lock("lab reset").expect("the lock is free");
-    let labs = ktcw_ops::lab::catalogue::labs(None).expect("labs");
+    let labs = catalogue::labs(None).expect("labs");
     let lab = labs.into_iter().find(|lab| lab.name == "nospace").expect("it exists");
     let snapshot = lab.snapshot();
     let (phase, begun) = (Phase::Rewinding, jiff::Timestamp::now());

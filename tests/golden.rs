@@ -1,13 +1,12 @@
 //! Golden tests for plans: the files in `tests/snapshots/` show how a code change affects a cluster.
 
-use ktcw_clients::libvirt::Owner;
 use ktcw_clients::libvirt::xml::{Layout, domain_xml};
+use ktcw_engine::apply::{Inventory, render, steps};
 use ktcw_model::dilation::Dilation;
+use ktcw_model::host::Owner;
 use ktcw_model::plan::user_data::preview;
 use ktcw_model::plan::{Accel, Content, CpuModel, Plan, plan, samples};
 use ktcw_model::spec::{NodeName, RawSpec, validate};
-use ktcw_ops::apply::render;
-use ktcw_ops::apply::{Inventory, steps};
 use std::collections::BTreeSet;
 
 fn sample(etcd: u64, workers: u64, accel: Accel) -> Plan {

@@ -11,7 +11,10 @@ mod host_plan;
 use host_plan::{network, storage};
 use ktcw_clients::libvirt::client::LibvirtHost;
 use ktcw_clients::libvirt::fake::FakeHost;
-use ktcw_clients::libvirt::{DomainState, Done, Host, HostError, Owner, VolumeFormat, describe_owner};
+use ktcw_clients::libvirt::{Host, describe_owner};
+use ktcw_engine::apply;
+use ktcw_model::host::HostError;
+use ktcw_model::host::{DomainState, Done, Owner, VolumeFormat};
 use ktcw_model::plan::{Accel, CpuModel, DiskKind, DiskPlan, DomainPlan, NetworkPlan, StoragePlan, identity};
 use ktcw_model::spec::{ClusterName, NodeName};
 use std::io::Write as _;
@@ -335,7 +338,7 @@ fn foreign_objects_with_our_name_and_uuid_or_our_prefix_are_untouched() {
         assert_eq!(all(), before, "{call}");
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
-    let removed = runtime.block_on(ktcw_ops::apply::remove(host.clone(), mark, |_| ())).expect("nothing to remove");
+    let removed = runtime.block_on(apply::remove(host.clone(), mark, |_| ())).expect("nothing to remove");
     assert!(removed.is_empty(), "{removed:?}");
     assert_eq!(all(), before, "down");
     assert_eq!(host.definitions(mark).expect("read").iter().filter(|(name, _)| !name.contains("images")).count(), 0);

@@ -1,5 +1,5 @@
 //! Tests the libvirt host and the acceleration probe against a real daemon and a real guest. A private libvirtd
-//! (`crates/ops/src/private_libvirt/daemons.sh`) runs in its own namespace, so the system's libvirt is not touched.
+//! (`crates/commands/src/hosts/private_libvirt/daemons.sh`) runs in its own namespace, so the system's libvirt is not touched.
 //!
 //! Needs root, libvirtd, QEMU and qemu-img, and reports clearly if any is missing. Run with
 //! `cargo test --test libvirt_real -- --ignored`. The guest runs `KTCW_TEST_KERNEL` under KVM if that boots, and otherwise
@@ -16,8 +16,10 @@ mod host_plan;
 use echo_guest::initrd;
 use host_plan::{network, storage};
 use ktcw_clients::libvirt::client::LibvirtHost;
-use ktcw_clients::libvirt::{Console, DomainState, Done, Host, HostError, Owner, UPLOAD_TAKEN_OVER, VolumeFormat};
+use ktcw_clients::libvirt::{Console, Host};
 use ktcw_image::accel::{self, Verdict};
+use ktcw_model::host::{DomainState, Done, Owner, VolumeFormat};
+use ktcw_model::host::{HostError, UPLOAD_TAKEN_OVER};
 use ktcw_model::plan::{Accel, DiskKind, DiskPlan, DomainPlan, identity};
 use ktcw_model::spec::{ClusterName, NodeName};
 use std::path::{Path, PathBuf};
@@ -48,7 +50,7 @@ impl Private {
         self.dir.path().join("libvirt")
     }
     fn run(&self, verb: &str) {
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/ops/src/private_libvirt/daemons.sh");
+        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/commands/src/hosts/private_libvirt/daemons.sh");
         let status = Command::new(script).arg(&self.namespace).arg(self.state()).arg(verb).status().expect("bash");
         assert!(status.success(), "daemons.sh {verb}: {status} (this test needs root, libvirtd and QEMU)");
     }

@@ -1,6 +1,6 @@
 //! Exit codes. Scripts depend on them; `docs/formats.md` documents them.
 
-use ktcw_ops::Kind;
+use ktcw_engine::Kind;
 
 pub const OK: u8 = 0;
 /// An operation failed. The message says what it left behind.

@@ -2,9 +2,9 @@
 
 use super::args::Global;
 use super::{render, signals};
+use ktcw_engine::env::{RealSystems, Stop, check_address, default_state_dir};
+use ktcw_engine::{Env, Frontend, OpError};
 use ktcw_model::spec::ClusterName;
-use ktcw_ops::env::{RealSystems, Stop, check_address, default_state_dir};
-use ktcw_ops::{Env, Frontend, OpError};
 use std::sync::Arc;
 
 struct Terminal {

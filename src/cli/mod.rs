@@ -1,50 +1,29 @@
 //! The command line: parses arguments, runs one file per command, prints the result and returns the exit code.
-//! Only this module prints or reads arguments. The work itself is in `ktcw_ops`.
+//! Only this module prints or reads arguments. The work itself is in `ktcw_commands`.
 
-mod addon;
+pub mod access;
 mod args;
-mod backup;
-mod certs;
+pub mod cluster;
 mod columns;
 mod completions;
 mod config;
-mod doctor;
-mod down;
-mod drill;
 pub mod exit;
-mod fork;
 mod frontend;
-mod hosts;
-mod image;
-mod lab;
-mod libvirt;
-mod list;
-mod logs;
-mod node;
-mod open;
-mod plan;
-mod power;
-mod proxy;
+pub mod hosts;
+pub mod inspect;
+pub mod practice;
 mod render;
 mod signals;
-mod snapshot;
 mod spec;
-mod ssh;
-mod status;
-mod support;
+pub mod state;
 mod terminal;
-mod tools;
-mod top;
-mod tour;
-mod up;
-mod upgrade;
-mod verify;
 
 use args::{CertsCommand, Cli, DrillCommand, ImageCommand, LabCommand, SnapshotCommand, Verb};
 use clap::Parser;
-use ktcw_ops::OpError;
-use ktcw_ops::fork::namespace;
-use ktcw_ops::hosts::state_copy;
+use hosts::host;
+use hosts::libvirt::enter_if_needed;
+use ktcw_engine::OpError;
+use ktcw_engine::cluster::{fork_namespace, state_copy};
 use std::process::ExitCode;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
@@ -68,12 +47,12 @@ fn run(cli: &Cli) -> Result<u8, OpError> {
         cli.global.check_address()?;
     }
     // Before tokio starts: a network namespace belongs to a thread, and new threads inherit it.
-    namespace::leave()
+    fork_namespace::leave()
         .map_err(|error| OpError::failed(format!("the `ktcw-vm run` that started this command has ended: {error}")))?;
-    libvirt::enter_if_needed(cli)?;
+    enter_if_needed(cli)?;
     if connects_to_nodes(&cli.verb) {
         // A wrong name or directory is reported by the command itself.
-        cli.global.env().map_or(Ok(()), |env| namespace::enter(&env))?;
+        cli.global.env().map_or(Ok(()), |env| fork_namespace::enter(&env))?;
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().map_err(OpError::failed)?;
     let result = runtime.block_on(dispatch(cli));
@@ -160,47 +139,47 @@ fn wants_json() -> bool {
 async fn dispatch(cli: &Cli) -> Result<u8, OpError> {
     let global = &cli.global;
     match &cli.verb {
-        Verb::Up(args) => up::run(global, args).await,
-        Verb::Plan(args) => plan::run(global, args),
-        Verb::Upgrade(args) => upgrade::run(global, args).await,
-        Verb::Libvirt(args) => libvirt::run(&args.command),
-        Verb::Versions => upgrade::versions(global),
-        Verb::Verify => verify::run(global).await,
-        Verb::Down(down) => down::run(global, down).await,
-        Verb::Stop(args) => power::stop(global, args).await,
-        Verb::Start(args) => up::start(global, args).await,
-        Verb::Pause(args) => power::pause(global, args).await,
-        Verb::Resume(args) => power::resume(global, args).await,
-        Verb::Node(args) => node::run(global, &args.command).await,
-        Verb::Host(args) => hosts::run(global, &args.command).await,
-        Verb::Adopt(args) => hosts::adopt(global, args).await,
-        Verb::Snapshot(args) => snapshot::run(global, &args.command).await,
-        Verb::Fork(args) => fork::fork(global, args).await,
-        Verb::Run(args) => fork::run(global, args).await,
-        Verb::Drill(args) => drill::run(global, &args.command).await,
-        Verb::Top(args) => top::run(global, args).await,
-        Verb::Tour(args) => tour::run(global, args).await,
-        Verb::Lab(args) => lab::run(global, args).await,
-        Verb::Addon(command) => addon::run(global, command).await,
-        Verb::Image(args) => image::run(global, &args.command).await,
+        Verb::Up(args) => cluster::up::run(global, args).await,
+        Verb::Plan(args) => cluster::plan::run(global, args),
+        Verb::Upgrade(args) => cluster::upgrade::run(global, args).await,
+        Verb::Libvirt(args) => hosts::libvirt::run(&args.command),
+        Verb::Versions => cluster::upgrade::versions(global),
+        Verb::Verify => inspect::verify::run(global).await,
+        Verb::Down(down) => cluster::down::run(global, down).await,
+        Verb::Stop(args) => cluster::power::stop(global, args).await,
+        Verb::Start(args) => cluster::up::start(global, args).await,
+        Verb::Pause(args) => cluster::power::pause(global, args).await,
+        Verb::Resume(args) => cluster::power::resume(global, args).await,
+        Verb::Node(args) => cluster::node::run(global, &args.command).await,
+        Verb::Host(args) => host::run(global, &args.command).await,
+        Verb::Adopt(args) => host::adopt(global, args).await,
+        Verb::Snapshot(args) => state::snapshot::run(global, &args.command).await,
+        Verb::Fork(args) => state::fork::fork(global, args).await,
+        Verb::Run(args) => state::fork::run(global, args).await,
+        Verb::Drill(args) => practice::drill::run(global, &args.command).await,
+        Verb::Top(args) => inspect::top::run(global, args).await,
+        Verb::Tour(args) => practice::tour::run(global, args).await,
+        Verb::Lab(args) => practice::lab::run(global, args).await,
+        Verb::Addon(command) => cluster::addon::run(global, command).await,
+        Verb::Image(args) => access::image::run(global, &args.command).await,
         Verb::Completions { shell } => {
             render::print(&completions::script(*shell));
             Ok(exit::OK)
         }
-        Verb::Status(output) => status::status(global, output).await,
-        Verb::List(output) => list::run(global, output),
-        Verb::Ssh(args) => ssh::ssh(global, args).await,
-        Verb::Logs(args) => logs::run(global, args).await,
-        Verb::Console { node } => ssh::console(global, node).await,
-        Verb::Kubectl(args) => tools::kubectl(global, args).await,
-        Verb::Etcdctl(args) => tools::etcdctl(global, args).await,
-        Verb::Kubeconfig(args) => tools::kubeconfig(global, args),
-        Verb::Certs(args) => certs::run(global, args.command.clone()).await,
-        Verb::Proxy(args) => proxy::run(global, args).await,
-        Verb::Open(args) => open::run(global, args).await,
-        Verb::Doctor(args) if args.running => doctor::running(global).await,
-        Verb::Doctor(args) => doctor::run(global, &args.spec),
-        Verb::Support(args) => support::run(global, &args.command).await,
+        Verb::Status(output) => inspect::status::status(global, output).await,
+        Verb::List(output) => inspect::list::run(global, output),
+        Verb::Ssh(args) => access::ssh::ssh(global, args).await,
+        Verb::Logs(args) => inspect::logs::run(global, args).await,
+        Verb::Console { node } => access::ssh::console(global, node).await,
+        Verb::Kubectl(args) => access::tools::kubectl(global, args).await,
+        Verb::Etcdctl(args) => access::tools::etcdctl(global, args).await,
+        Verb::Kubeconfig(args) => access::tools::kubeconfig(global, args),
+        Verb::Certs(args) => cluster::certs::run(global, args.command.clone()).await,
+        Verb::Proxy(args) => access::proxy::run(global, args).await,
+        Verb::Open(args) => access::open::run(global, args).await,
+        Verb::Doctor(args) if args.running => inspect::doctor::running(global).await,
+        Verb::Doctor(args) => inspect::doctor::run(global, &args.spec),
+        Verb::Support(args) => inspect::support::run(global, &args.command).await,
     }
 }
 

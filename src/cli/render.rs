@@ -3,7 +3,7 @@
 
 use super::exit;
 use comfy_table::{ContentArrangement, Table, presets};
-use ktcw_ops::{OpError, Reason};
+use ktcw_engine::{OpError, Reason};
 use std::io::{self, IsTerminal, Write};
 use std::sync::OnceLock;
 

@@ -2,11 +2,12 @@
 
 use crate::cli::args::{Global, SpecArgs};
 use crate::cli::config::Config;
+use ktcw_engine::images::versions;
+use ktcw_engine::preflight::settings::{self, SettingsFiles};
+use ktcw_engine::preflight::{placement, resolve};
+use ktcw_engine::provision::{ClusterDir, existing};
+use ktcw_engine::{OpError, Reason};
 use ktcw_model::spec::{ClusterName, ClusterSpec, RawSpec};
-use ktcw_ops::hosts::place;
-use ktcw_ops::settings::{self, SettingsFiles};
-use ktcw_ops::up::{ClusterDir, existing};
-use ktcw_ops::{OpError, Reason, resolve, versions};
 
 /// What a command was asked for.
 pub struct RequestedSpec {
@@ -43,7 +44,7 @@ pub fn spec_of(global: &Global, args: &SpecArgs) -> Result<RequestedSpec, OpErro
     messages.extend(problems.iter().map(|problem| with_line(problem).unwrap_or_else(|| problem.to_string())));
     match wanted {
         Ok((spec, files)) if messages.is_empty() => {
-            let spec = place::choose(&global.env_of(spec.name.clone())?, &raw, spec, cluster.as_ref())?;
+            let spec = placement::choose(&global.env_of(spec.name.clone())?, &raw, spec, cluster.as_ref())?;
             Ok(RequestedSpec { spec, existing: cluster, files })
         }
         _ => {

@@ -1,7 +1,7 @@
 //! Connects the serial console of a VM to the user's terminal in raw mode.
 
-use ktcw_ops::OpError;
-use ktcw_ops::shell::Console;
+use ktcw_commands::access::ssh::Console;
+use ktcw_engine::OpError;
 use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
 use std::io::{IsTerminal, Read, Write};
 use std::sync::Arc;

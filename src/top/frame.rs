@@ -1,6 +1,6 @@
 //! Draws the state of a cluster into a buffer. It fits a terminal of 80 × 24; a larger one shows more events.
 
-use ktcw_ops::top::state::{Node, NodeHealth, Reading, State};
+use ktcw_commands::inspect::top::state::{Node, NodeHealth, Reading, State};
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style};
@@ -213,5 +213,4 @@ fn recent_events(state: &State, max_rows: usize) -> Paragraph<'static> {
 }
 
 #[cfg(test)]
-#[path = "frame_tests.rs"]
 mod tests;

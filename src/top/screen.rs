@@ -1,7 +1,7 @@
 //! The full-screen terminal of `ktcw-vm top`.
 
 use super::frame::{footer, frame};
-use ktcw_ops::top::state::State;
+use ktcw_commands::inspect::top::state::State;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use ratatui::{DefaultTerminal, Frame};
 use std::io;

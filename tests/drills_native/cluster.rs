@@ -4,8 +4,9 @@
 
 use crate::process::{self, Process};
 use ktcw_drill::model::injector::Environment;
+use ktcw_drill::model::record::Endpoint;
 use ktcw_drill::model::time_bounds::Timing;
-use ktcw_drill::run::etcd::{Endpoint, EtcdCluster};
+use ktcw_drill::run::etcd::EtcdCluster;
 use ktcw_model::spec::NodeName;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::{Signal, kill};

@@ -4,10 +4,11 @@
 //! the suggested command, and checks that packets pass.
 
 use crate::cluster::run_checked;
-use ktcw_clients::libvirt::firewall::{self, Backend};
-use ktcw_clients::libvirt::route::route_conflict;
+use ktcw_clients::hosts::firewall::{self, Backend};
+use ktcw_clients::hosts::route::route_conflict;
+use ktcw_engine::preflight::firewall::{Obstacle, Setting, judge};
+use ktcw_engine::samples::cluster_dir;
 use ktcw_model::plan::{Accel, Plan};
-use ktcw_ops::preflight::firewall::{Obstacle, Setting, judge};
 use nix::sched::{CloneFlags, setns};
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -241,7 +242,7 @@ fn a_conflicting_route_is_named_and_the_hint_fixes_it() {
 #[test]
 fn commands_that_cannot_reach_machines_name_the_conflicting_route() {
     let (test_host, home) = (TestHost::new(), tempfile::tempdir().expect("a directory"));
-    ktcw_ops::samples::cluster_dir(&home.path().join("clusters"), &test_host.plan);
+    cluster_dir(&home.path().join("clusters"), &test_host.plan);
     let printed = |arguments: &[&str]| {
         let mut command = Command::new("timeout");
         command

@@ -1,7 +1,7 @@
 //! Invalid requests: each fails with a clear error and its documented exit code, and creates nothing.
 
 use crate::rig::{JSON, libvirt_names, program, step, virsh};
-use ktcw_ops::Reason;
+use ktcw_engine::Reason;
 
 #[test]
 fn invalid_input_is_refused_before_anything_is_created() {

@@ -2,7 +2,7 @@
 
 use crate::kernel_crashes::healthy;
 use crate::rig::{Ran, Rig, command, eventually, step};
-use ktcw_ops::Reason;
+use ktcw_engine::Reason;
 use serde_json::Value;
 use std::time::{Duration, Instant};
 

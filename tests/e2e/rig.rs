@@ -1,7 +1,7 @@
 //! Runs the program as a user would, and inspects the host.
 
+use ktcw_engine::Reason;
 use ktcw_model::step::StepId;
-use ktcw_ops::Reason;
 use ktcw_state::journal::{self, Entry, Phase, Record};
 use serde_json::Value;
 use std::io::{BufRead, BufReader};

@@ -124,7 +124,7 @@ fn the_fuzz_lock_file_matches_the_main_lock_file() {
         all
     };
     let (program, fuzz) = (packages("Cargo.lock"), packages("fuzz/Cargo.lock"));
-    assert!(fuzz.contains_key("ktcw-ops"), "the fuzz targets must depend on the program's crates");
+    assert!(fuzz.contains_key("ktcw-commands"), "the fuzz targets must depend on the program's crates");
     for (name, versions) in &fuzz {
         // Some packages, such as libFuzzer, are only in the fuzz targets' lock file.
         let Some(known) = program.get(name) else { continue };
@@ -139,10 +139,11 @@ fn the_fuzz_lock_file_matches_the_main_lock_file() {
 /// reaching the parser.
 fn put_state(put: &dyn Fn(&str, &str, &[u8]), spec: &ktcw_model::spec::ClusterSpec, plan: &ktcw_model::plan::Plan) {
     use ktcw_clients::libvirt::{Host, fake::FakeHost};
+    use ktcw_engine::lab_format::catalogue;
+    use ktcw_engine::records::lab::{LabRecords, Open, Phase};
+    use ktcw_engine::records::snapshot::{Compatibility, Name, Record};
     use ktcw_health::ObservedMember;
     use ktcw_model::spec::NodeName;
-    use ktcw_ops::lab::{LabRecords, Open, Phase, catalogue};
-    use ktcw_ops::snapshot::{Compatibility, Name, Record};
     let now = jiff::Timestamp::UNIX_EPOCH;
     let temp_dir = tempfile::tempdir().expect("a directory");
     let (dir, lock) = ktcw_state::ClusterDir::create(&temp_dir.path().join("clusters"), spec, "corpus", now).expect("created");

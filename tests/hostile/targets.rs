@@ -2,14 +2,19 @@
 //! accepts must be meaningful. `tests/hostile` feeds them corrupted samples, and `fuzz/` feeds them whatever libFuzzer finds.
 //! This module has no samples and no state.
 
-use ktcw_clients::libvirt::{Owner, xml};
+use ktcw_clients::libvirt::xml;
 use ktcw_clients::ssh::client::{SshGuests, Target};
 use ktcw_clients::ssh::{clock, keys};
+use ktcw_engine::lab_format::catalogue;
+use ktcw_engine::lab_format::templates::Placeholders;
+use ktcw_engine::records::lab::LabRecords;
+use ktcw_engine::records::snapshot;
 use ktcw_health::certs::Trust;
 use ktcw_health::observe::{Link, ObservedNode};
 use ktcw_health::sections::Sections;
 use ktcw_health::{BatchReply, Observed, Reply, judge};
 use ktcw_model::event::Verdict;
+use ktcw_model::host::Owner;
 use ktcw_model::plan::{Accel, Ca, Plan, plan, samples, user_data};
 use ktcw_model::secret::Secret;
 use ktcw_model::spec::{ClusterName, NodeName, RawSpec, parse_config, validate};
@@ -131,20 +136,20 @@ fn stored_plan(bytes: &[u8]) {
 
 /// A snapshot's record: its name must be a valid file name.
 fn snapshot(bytes: &[u8]) {
-    use ktcw_ops::snapshot::{Name, Record};
+    use ktcw_engine::records::snapshot::{Name, Record};
     match ktcw_state::parse_snapshot::<Record>(&String::from_utf8_lossy(bytes)) {
         Err(error) => assert!(!error.to_string().is_empty()),
         Ok(record) => {
             assert_eq!(Name::parse(record.name.as_str()).as_ref(), Ok(&record.name));
             let all = [record.clone(), record];
-            assert_eq!(ktcw_ops::snapshot::tree(&all).len(), 2, "the tree must list each record once");
+            assert_eq!(snapshot::tree(&all).len(), 2, "the tree must list each record once");
         }
     }
 }
 
 /// `labs.json`: any open lab can be queried, give hints and be closed.
 fn book(bytes: &[u8]) {
-    let Ok(mut book) = ktcw_state::parse_progress::<ktcw_ops::lab::LabRecords>(&String::from_utf8_lossy(bytes)) else { return };
+    let Ok(mut book) = ktcw_state::parse_progress::<LabRecords>(&String::from_utf8_lossy(bytes)) else { return };
     let _ = (book.may_start("nospace"), book.may_reset(true, false, false), book.may_reset(false, true, true));
     if let Ok(open) = book.running_mut() {
         let _ = open.next_hint();
@@ -161,11 +166,11 @@ fn drill(bytes: &[u8]) {
 
 /// The placeholders of any accepted lab can be expanded for a cluster.
 fn lab(bytes: &[u8]) {
-    match ktcw_ops::lab::catalogue::parse(&String::from_utf8_lossy(bytes)) {
+    match catalogue::parse(&String::from_utf8_lossy(bytes)) {
         Err(message) => assert!(!message.is_empty()),
         Ok(lab) => {
             let hit = [NodeName::controller(0)];
-            let placeholders = ktcw_ops::lab::words::Placeholders { plan: small_plan(), hit: &hit };
+            let placeholders = Placeholders { plan: small_plan(), hit: &hit };
             assert!(lab.solution.iter().any(|step| !step.run.is_empty()) && !lab.hints.is_empty());
             lab.solution.iter().for_each(|step| drop(placeholders.commands(step)));
         }

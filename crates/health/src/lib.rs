@@ -9,7 +9,6 @@ pub mod election;
 pub mod etcd;
 mod exec;
 mod https;
-pub mod machines;
 mod members;
 pub mod observe;
 pub mod render;
@@ -19,6 +18,7 @@ mod script;
 pub mod sections;
 #[cfg(test)]
 mod tests;
+pub mod vms;
 mod workers;
 
 pub use exec::{Exec, ExecResult};
@@ -64,7 +64,7 @@ pub async fn verify(
 
 /// Evaluates all checks.
 pub fn judge(plan: &Plan, seen: &Observed, trust: certs::Trust<'_>) -> Vec<Check> {
-    let mut checks = machines::judge(plan, seen);
+    let mut checks = vms::judge(plan, seen);
     checks.extend(etcd::judge(plan, seen));
     checks.extend(apiserver::judge(plan, seen));
     checks.extend(election::judge(plan, seen));

@@ -8,12 +8,12 @@ mod tls;
 use super::certs::{Problem, Trust};
 use super::render::{self, Show};
 use super::{BatchReply, Exec, ExecResult, NodeHttp, Replies, Reply, Report, RequestBatch, Since, verify};
+use crate::vms::{self, may_be_crash_looping};
 use changes::{MEMBER_2, down, no_systemd, restarted, unreachable};
 use futures::future::BoxFuture;
 use jiff::Timestamp;
-use ktcw_clients::ssh::clock;
 use ktcw_clients::ssh::systemd::{Service, Unit, Units};
-use ktcw_clients::ssh::{Cmd, Guest, GuestError, Output, Tunnel};
+use ktcw_clients::ssh::{Cmd, Guest, GuestError, Output, Tunnel, clock};
 use ktcw_model::event::{Event, Events, Verdict};
 use ktcw_model::plan::{CertPlan, Content, NodePlan, PkiItem, Plan, plan, samples};
 use ktcw_model::spec::{NodeName, RawSpec, Role, validate};
@@ -527,7 +527,7 @@ async fn a_unit_with_many_restarts_passes_with_a_hint() {
 
 #[test]
 fn a_crash_loop_is_detected_from_restarts_and_uptime() {
-    use super::machines::may_be_crash_looping;
+    use may_be_crash_looping;
     for (restarts, up_s, uptime_s, expected) in [
         (7, 37.0, 300.0, true),
         (600, 59.0, 36_000.0, true),
@@ -559,7 +559,7 @@ async fn a_clock_read_over_a_slow_connection_is_unknown() {
     assert_eq!(reads.into_inner(), 6, "read three times, twice each");
     let seen = seen.expect("a clock");
     assert!((seen.uncertain_s - 1.5).abs() < 1e-6 && seen.ahead_s < 0.0, "{seen:?}");
-    let finding = super::machines::clock(&cluster.plan, &cluster.plan.nodes[0], &Ok(seen), false);
+    let finding = vms::clock(&cluster.plan, &cluster.plan.nodes[0], &Ok(seen), false);
     assert_eq!(finding.verdict, Verdict::Unknown, "{finding:?}");
 }
 

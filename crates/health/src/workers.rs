@@ -8,7 +8,7 @@ use super::observe::Observed;
 use super::report::{Check, Finding, Group, count, list};
 use super::requests::{API, LOG, NAMESPACE, WITNESS, WITNESS_NAME, request_name};
 use ktcw_clients::kube::objects::{Condition, find_ready, is_workload_ready};
-use ktcw_model::plan::{AddonPlan, NodePlan, Plan, addons};
+use ktcw_model::plan::{AddonPlan, NodePlan, Plan};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
 use serde::Deserialize;
@@ -202,7 +202,7 @@ pub fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
         Err(why) => Finding::unknown(format!("could not list the nodes: {why}")),
     };
     checks.push(finding.hint(hint(plan, "kubectl get nodes -o wide")).into_check(Group::Workers, "workers.expected", None));
-    for own in plan.addons.iter().filter(|own| addons::optional().any(|optional| optional.name == own.name)) {
+    for own in plan.addons.iter().filter(|own| ktcw_model::addons::optional().any(|optional| optional.name == own.name)) {
         checks.push(addon(plan, seen, own).into_check(Group::Workers, format!("addon.{}", own.name), None));
     }
     checks

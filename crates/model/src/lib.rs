@@ -1,10 +1,12 @@
 //! Data types shared by all crates: the specification, the plan, steps and events, plus small helpers.
 //! Planning is deterministic: nothing here uses random numbers, environment variables, libvirt or the network.
 
+pub mod addons;
 pub mod cluster_time;
 pub mod digest;
 pub mod dilation;
 pub mod event;
+pub mod host;
 pub mod host_time;
 pub mod input_file;
 pub mod plan;

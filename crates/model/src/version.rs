@@ -1,8 +1,6 @@
 //! Versions of Kubernetes and etcd, and the rules for changing them.
 
-use crate::spec::NodeName;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
@@ -149,31 +147,6 @@ impl Releases {
 impl fmt::Display for Releases {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Kubernetes {} and etcd {}", self.kubernetes, self.etcd)
-    }
-}
-
-/// The versions that a cluster runs.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VersionSpec {
-    /// `None`: those of the node image.
-    pub cluster: Option<Releases>,
-    /// During an upgrade: the nodes that run other versions.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub nodes: BTreeMap<NodeName, Releases>,
-}
-
-impl VersionSpec {
-    /// All nodes run `releases`. `image`: the versions in the node image.
-    pub fn uniform(releases: Releases, image: Releases) -> VersionSpec {
-        VersionSpec { cluster: (releases != image).then_some(releases), nodes: BTreeMap::new() }
-    }
-
-    pub fn is_default(&self) -> bool {
-        *self == VersionSpec::default()
-    }
-
-    pub fn of(&self, node: &NodeName, image: Releases) -> Releases {
-        self.nodes.get(node).copied().or(self.cluster).unwrap_or(image)
     }
 }
 

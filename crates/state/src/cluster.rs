@@ -10,15 +10,14 @@ use super::ssh::{self, SshKey, SshKeys};
 use super::staging::{StagingKind, check_tree, finish_removals, remove_tree};
 use super::{Class, StoreError, failpoint};
 use jiff::Timestamp;
-use ktcw_clients::libvirt::Owner;
+use ktcw_model::host::Owner;
 use ktcw_model::plan::Plan;
 use ktcw_model::secret::Secret;
 use ktcw_model::spec::{ClusterName, ClusterSpec, NodeName, RawSpec, validate_existing};
 use serde::{Deserialize, Serialize};
 use std::ffi::OsString;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 use uuid::Uuid;
 
 pub(super) const METADATA: &str = "cluster.json";

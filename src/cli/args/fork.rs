@@ -2,8 +2,8 @@
 
 use super::values::count;
 use clap::{ArgGroup, Args};
+use ktcw_engine::records::snapshot::Name;
 use ktcw_model::spec::ClusterName;
-use ktcw_ops::snapshot::Name;
 use std::ffi::OsString;
 
 #[derive(Debug, Clone, Args)]

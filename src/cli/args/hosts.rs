@@ -1,8 +1,8 @@
 //! Options of `host` and `adopt`, and those that place a cluster on hosts.
 
 use clap::{Args, Subcommand};
+use ktcw_commands::hosts::host::SshUri;
 use ktcw_model::spec::{HostName, Strategy};
-use ktcw_ops::hosts::SshUri;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 

@@ -5,7 +5,7 @@ use super::fork::ForkArgs;
 use super::output::Output;
 use super::values::{count, number, tour_step};
 use clap::{Args, Subcommand};
-use ktcw_ops::snapshot::Name;
+use ktcw_engine::records::snapshot::Name;
 use std::path::PathBuf;
 
 #[derive(Debug, Clone, Args)]

@@ -1,8 +1,8 @@
 //! Options of `upgrade`.
 
 use clap::Args;
+use ktcw_commands::cluster::upgrade::Wanted;
 use ktcw_model::version::VersionRequest;
-use ktcw_ops::upgrade::Wanted;
 use std::num::NonZeroUsize;
 
 #[derive(Debug, Clone, Args)]

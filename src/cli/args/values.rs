@@ -1,5 +1,6 @@
 //! Parsers for single option values. clap puts the option and the value before their messages.
 
+use ktcw_commands::practice::tour;
 use ktcw_model::spec::accepted;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -21,7 +22,7 @@ pub fn count<T: TryFrom<u64>>(text: &str, range: RangeInclusive<u64>) -> Result<
 
 /// The number of a tour step.
 pub fn tour_step(text: &str) -> Result<u16, String> {
-    count(text, 1..=ktcw_ops::tour::steps().map_or(u64::from(u16::MAX), |steps| steps.len() as u64))
+    count(text, 1..=tour::steps().map_or(u64::from(u16::MAX), |steps| steps.len() as u64))
 }
 
 pub fn address(text: &str) -> Result<SocketAddr, String> {
@@ -31,6 +32,7 @@ pub fn address(text: &str) -> Result<SocketAddr, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ktcw_commands::practice::tour;
 
     #[test]
     fn an_invalid_count_is_answered_with_the_range() {
@@ -40,7 +42,7 @@ mod tests {
             assert_eq!(count::<u8>(bad, 1..=50), Err(error.clone()), "{bad}");
         }
         insta::assert_snapshot!(error);
-        let steps = ktcw_ops::tour::steps().expect("steps").len();
+        let steps = tour::steps().expect("steps").len();
         for bad in ["0", "99", "x"] {
             assert_eq!(tour_step(bad), Err(count::<u16>("0", 1..=steps as u64).expect_err("too small")), "{bad}");
         }

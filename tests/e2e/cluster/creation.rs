@@ -3,7 +3,7 @@
 use super::{Cluster, NODES, SIZE, ready};
 use crate::identities::{all_differ, lease_holders, of_machines};
 use crate::rig::{Rig, clocks_are_right, program, step};
-use ktcw_ops::Reason;
+use ktcw_engine::Reason;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;

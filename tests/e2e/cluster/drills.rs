@@ -8,7 +8,7 @@ use crate::killed_drills::{Next, killed_and_repaired};
 use crate::rig::{keep, step};
 use crate::running_drill::{RunningDrill, residue};
 use ktcw_drill::run::options::HOLDING;
-use ktcw_ops::Reason;
+use ktcw_engine::Reason;
 
 #[test]
 fn refused_drills_inject_nothing() {

@@ -2,7 +2,7 @@
 
 use super::{Cluster, ready};
 use crate::rig::Ran;
-use ktcw_ops::Reason;
+use ktcw_engine::Reason;
 use std::path::Path;
 
 /// Runs `up` with a config file in the directory `place`.

@@ -5,7 +5,7 @@ use crate::kernel_crashes::healthy;
 use crate::random::{drawn_since_restore, have_nothing_in_common, start_drawing};
 use crate::rig::{JSON, clocks_are_right, command, step, virsh};
 use crate::writer::{get, put};
-use ktcw_ops::Reason;
+use ktcw_engine::Reason;
 use serde_json::Value;
 
 const CONTROLLERS: [&str; 3] = [NODES[0], NODES[1], NODES[2]];

@@ -3,8 +3,8 @@
 use super::{NODES, ready};
 use crate::rig::{artefacts, command, command_with, eventually, step};
 use ktcw_clients::ssh::quote;
-use ktcw_ops::Reason;
-use ktcw_ops::node_memory::Memory;
+use ktcw_engine::Reason;
+use ktcw_engine::observe::node_memory::Memory;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::fs::PermissionsExt;

@@ -3,7 +3,7 @@
 use crate::evidence::Remove;
 use crate::rig::{ALL_ADDONS, Rig, step};
 use crate::shop::{self, Shop};
-use ktcw_ops::Reason;
+use ktcw_engine::Reason;
 
 #[test]
 fn an_application_moves_to_a_new_cluster() {

@@ -7,7 +7,7 @@ use crate::random::{drawn_since_restore, have_nothing_in_common, start_drawing};
 use crate::rig::{Rig, command, eventually, libvirt_names, program, step, virsh};
 use crate::running_drill::CONTROLLERS;
 use crate::writer::{get, put};
-use ktcw_ops::Reason;
+use ktcw_engine::Reason;
 use serde_json::Value;
 use std::time::Duration;
 

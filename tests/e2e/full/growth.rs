@@ -3,7 +3,7 @@
 use crate::evidence::Remove;
 use crate::rig::{Rig, eventually, host_time, libvirt_names, step};
 use crate::writer::{all_kept, all_there, api_written_while, there_in, written_while};
-use ktcw_ops::Reason;
+use ktcw_engine::Reason;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;

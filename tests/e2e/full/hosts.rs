@@ -6,7 +6,7 @@ use crate::kernel_crashes::healthy;
 use crate::lan::{Lan, THREE, full_size_packets_pass, host_command, placement};
 use crate::rig::{JSON, Rig, command, eventually, program, step};
 use crate::writer::{get, put};
-use ktcw_ops::Reason;
+use ktcw_engine::Reason;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

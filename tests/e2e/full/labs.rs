@@ -4,8 +4,8 @@ use crate::evidence::Remove;
 use crate::kernel_crashes::healthy;
 use crate::lab_runs::solved;
 use crate::rig::{Rig, eventually, keep, step};
+use ktcw_engine::Reason;
 use ktcw_model::step::{ClusterStep, NamedStep};
-use ktcw_ops::Reason;
 use serde_json::Value;
 use std::time::Duration;
 

@@ -5,7 +5,7 @@ use crate::evidence::Remove;
 use crate::kernel_crashes::healthy;
 use crate::rig::{Ran, Rig, clocks_are_right, eventually, step, virsh};
 use crate::writer::{get, put};
-use ktcw_ops::Reason;
+use ktcw_engine::Reason;
 use std::time::{Duration, Instant};
 
 #[test]

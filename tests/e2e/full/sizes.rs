@@ -3,7 +3,7 @@
 use crate::evidence::Remove;
 use crate::kernel_crashes::Consoles;
 use crate::rig::{Rig, eventually, step, virsh};
-use ktcw_ops::Reason;
+use ktcw_engine::Reason;
 use std::time::Duration;
 
 /// Brings the cluster up and verifies it.

@@ -5,7 +5,7 @@ use crate::evidence::Remove;
 use crate::kernel_crashes::healthy;
 use crate::rig::{Rig, command, eventually, timeout_flag, virsh};
 use crate::upgrade::{OLD, create, kubectl, runs, there_and_back, upgrade};
-use ktcw_ops::Reason;
+use ktcw_engine::Reason;
 use serde_json::{Value, json};
 use std::time::Duration;
 

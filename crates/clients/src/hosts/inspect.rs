@@ -2,12 +2,13 @@
 
 use super::Shell;
 use crate::faketime;
-use crate::libvirt::firewall::Rules;
-use crate::libvirt::subnet::parse_routes;
-use crate::libvirt::{HostError, HostRoute, client};
+use crate::hosts::firewall::Rules;
+use crate::hosts::subnet::{HostRoute, parse_routes};
 use crate::ssh::quote;
 use jiff::Timestamp;
+use ktcw_model::host::HostError;
 use std::collections::BTreeMap;
+use std::path::Path;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SystemFacts {
@@ -31,11 +32,11 @@ pub struct SystemFacts {
     pub network_conf: String,
 }
 
-pub fn inspect(shell: &Shell) -> Result<SystemFacts, HostError> {
+pub fn inspect(shell: &Shell, pool_root: &Path) -> Result<SystemFacts, HostError> {
     let script = format!(
         "{}inspect {} {}",
         include_str!("inspect.sh"),
-        quote(&client::system_pool_root().to_string_lossy()),
+        quote(&pool_root.to_string_lossy()),
         quote(&faketime::test_command())
     );
     let before = Timestamp::now().as_millisecond();
@@ -70,7 +71,7 @@ mod tests {
 
     #[test]
     fn the_script_describes_this_computer() {
-        let facts = inspect(&Shell::Local).expect("facts");
+        let facts = inspect(&Shell::Local, Path::new("/")).expect("facts");
         assert_eq!((facts.architecture.as_str(), facts.clock_ahead_ms), (std::env::consts::ARCH, 0));
         assert!(facts.free_disk_mib.is_some() && facts.cpuinfo.contains("processor") && !facts.boot_id.is_empty(), "{facts:?}");
     }

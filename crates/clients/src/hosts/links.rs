@@ -1,7 +1,7 @@
 //! The network between hosts: which addresses they use, and which packets get through.
 
 use super::{Shell, try_in_parallel};
-use crate::libvirt::HostError;
+use ktcw_model::host::HostError;
 use ktcw_model::plan::overlay::{ETHERNET_MTU, VXLAN_OVERHEAD, WIREGUARD_OVERHEAD};
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 

@@ -1,21 +1,25 @@
 //! Other physical hosts, reached with the user's own `ssh`. libvirt manages their VMs; the shell scripts here do what libvirt cannot.
 
+pub mod firewall;
 mod inspect;
 pub mod links;
 pub mod overlay;
+pub mod program;
 mod resume_guard;
+pub mod route;
 mod shell;
 mod speed;
 mod ssh;
 pub mod stored_state;
+pub mod subnet;
 
 pub use inspect::{SystemFacts, inspect};
 pub use resume_guard::ResumeGuard;
 pub use shell::Shell;
 pub use speed::Cpus;
-pub use ssh::{Cause, HostKey, SshUri};
+pub use ssh::{HostKey, SshUri};
 
-use crate::libvirt::HostError;
+use ktcw_model::host::HostError;
 use ktcw_model::spec::HostName;
 use serde::{Deserialize, Serialize};
 use std::net::Ipv4Addr;

@@ -5,9 +5,10 @@
 
 use super::links::{self, Endpoint};
 use super::{Shell, try_in_parallel};
-use crate::libvirt::{Done, HostError, Owner};
 use crate::ssh::quote;
 use ktcw_model::digest::hex;
+use ktcw_model::host::HostError;
+use ktcw_model::host::{Done, Owner};
 use ktcw_model::plan::overlay::VXLAN_OVERHEAD;
 use ktcw_model::plan::{NetworkPlan, OverlayPlan, identity};
 use sha2::{Digest, Sha256};

@@ -1,7 +1,7 @@
 //! A dead man's switch on a host: it resumes the cluster's VMs if this computer stops sending heartbeats while it has them paused.
 
 use super::Shell;
-use crate::libvirt::HostError;
+use ktcw_model::host::HostError;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::Stdio;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};

@@ -1,8 +1,7 @@
 //! Runs shell scripts as root, on another host or on this computer. Scripts are arguments, so they must not contain secrets.
 
-use super::Cause;
-use crate::libvirt::HostError;
 use crate::ssh::quote;
+use ktcw_model::host::{Cause, HostError};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::HostName;
 use nix::sys::signal::{Signal, kill};

@@ -2,7 +2,7 @@
 //! does. It runs on several cores at once, so the result includes CPU quotas and the load of other programs.
 
 use super::Shell;
-use crate::libvirt::HostError;
+use ktcw_model::host::HostError;
 
 /// The result of `speed.sh` on an idle core of the reference host, an AMD EPYC (Zen 3) in a cloud VM.
 const REFERENCE_ROUNDS: f64 = 2600.0;

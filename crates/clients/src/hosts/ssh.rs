@@ -3,10 +3,10 @@
 
 use super::shell::run_with_timeout;
 use super::{HostEntry, Shell};
-use crate::libvirt::HostError;
 use crate::ssh::quote;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
+use ktcw_model::host::{Cause, HostError};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::HostName;
 use reqwest::Url;
@@ -176,59 +176,6 @@ impl HostEntry {
         };
         let wrapper: String = self.wrapper(dir).as_os_str().as_encoded_bytes().iter().map(encode).collect();
         format!("qemu+ssh://{}/system?no_tty=1&command={wrapper}", self.uri.host())
-    }
-}
-
-/// Why a host is unreachable.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Cause {
-    NoAnswer,
-    /// It is on, but its SSH server is not running.
-    Refused,
-    /// Its key is not the pinned one.
-    HostKey,
-    Login,
-    /// SSH works, but libvirt does not.
-    Libvirt,
-    /// The user has declared that it is off for good.
-    Lost,
-}
-
-impl Cause {
-    /// The error for a failed connection. libvirt's message includes the error output of `ssh`.
-    pub fn classify(host: &HostName, message: &str) -> HostError {
-        let mentions = |words: &[&str]| words.iter().any(|word| message.contains(word));
-        let of_ssh = |from: &str| message.find(from).and_then(|at| message[at..].lines().next());
-        let (cause, detail) = if mentions(&["Host key verification failed", "no matching host key type"]) {
-            (Cause::HostKey, "its SSH host key has changed")
-        } else if mentions(&["Permission denied ("]) {
-            (Cause::Login, "it refuses the SSH login")
-        } else if let Some(line) = of_ssh("ssh: ").filter(|_| !mentions(&["virt-ssh-helper"])) {
-            let cause = if line.contains("Connection refused") { Cause::Refused } else { Cause::NoAnswer };
-            (cause, line.trim_end_matches(": Connection reset by peer").trim_end_matches(": Input/output error"))
-        } else if message.trim().is_empty()
-            || mentions(&["timed out", "not responding", "Connection closed", "Connection reset by 1"])
-        {
-            (Cause::NoAnswer, "the SSH connection timed out or was closed")
-        } else {
-            (Cause::Libvirt, message)
-        };
-        HostError::HostUnreachable { host: host.clone(), cause, detail: one_line(detail.trim()) }
-    }
-
-    /// What the user can do about it.
-    pub fn hint(self, host: &HostName) -> String {
-        match self {
-            Cause::NoAnswer => {
-                format!("switch {host} on, or check its cable; if it is gone for good: ktcw-vm host remove {host} --lost")
-            }
-            Cause::Refused => format!("wait until {host} has booted, or start its SSH server"),
-            Cause::HostKey => format!("ktcw-vm host add {host} shows the new key, and how to accept it"),
-            Cause::Login => format!("load your key with ssh-add, or install it on {host} with ssh-copy-id"),
-            Cause::Libvirt => format!("on {host}: sudo systemctl restart libvirtd; ktcw-vm host add {host} checks its setup"),
-            Cause::Lost => format!("to finish its removal: ktcw-vm host remove {host} --lost"),
-        }
     }
 }
 

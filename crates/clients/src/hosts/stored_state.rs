@@ -1,9 +1,10 @@
 //! The file on each host that holds the encrypted copy of a cluster's directory.
 
 use super::Shell;
-use crate::libvirt::{HostError, Owner};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ktcw_model::host::HostError;
+use ktcw_model::host::Owner;
 use ktcw_model::spec::ClusterName;
 
 const DIRECTORY: &str = "/var/lib/libvirt/ktcw-vm";

@@ -1,8 +1,8 @@
 //! Reads common facts from Kubernetes objects and node output: readiness, lease holders and the VIP.
 
 use jiff::Timestamp;
+use ktcw_model::addons::Kind;
 use ktcw_model::plan::Workload;
-use ktcw_model::plan::addons::Kind;
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeSet;

@@ -15,16 +15,16 @@ mod volumes;
 
 pub(super) use volumes::lock_for_upload;
 
-use super::{
-    Console, Done, Host, HostError, HostFacts, ObservedHost, ObservedNetwork, Owner, Progress, SnapshotSize, VolumeFormat,
-    watch::{self, tracked_call},
-    xml::{self, Layout},
-};
+use super::watch::{self, tracked_call};
+use super::xml::{self, Layout};
+use super::{Console, Host, HostFacts, Progress};
 use crate::faketime;
 use crate::netns::{Namespace, NetnsError};
 pub use address::check as check_address;
 use connection::Connections;
 pub use connection::is_local;
+use ktcw_model::host::HostError;
+use ktcw_model::host::{Done, ObservedHost, ObservedNetwork, Owner, SnapshotSize, VolumeFormat};
 use ktcw_model::plan::{DomainPlan, NetworkPlan, StoragePlan};
 use ktcw_model::spec::NodeName;
 use std::io::Write;

@@ -7,7 +7,9 @@ mod host_impl;
 
 pub use fleet::{entry, fleet};
 
-use super::{Console, DomainState, Done, HostError, HostFacts, ObservedNetwork, Owner, check_owner};
+use super::{Console, HostFacts, check_owner};
+use ktcw_model::host::HostError;
+use ktcw_model::host::{DomainState, Done, ObservedNetwork, Owner};
 use ktcw_model::plan::{DomainPlan, NetworkPlan, StoragePlan};
 use ktcw_model::spec::NodeName;
 use serde::{Deserialize, Serialize};

@@ -8,9 +8,11 @@ mod host_impl;
 #[cfg(test)]
 mod tests;
 
-use super::{Host, HostError, HostFacts, ObservedHost, ObservedPool};
+use super::{Host, HostFacts};
 use crate::hosts::links::{self, Endpoint};
-use crate::hosts::{self, Cause, HostEntry, Shell, SystemFacts, in_parallel};
+use crate::hosts::{self, HostEntry, Shell, SystemFacts, in_parallel};
+use ktcw_model::host::{HostError, Outage};
+use ktcw_model::host::{ObservedHost, ObservedNetwork, ObservedPool};
 use ktcw_model::host_time;
 use ktcw_model::plan::IMAGE_POOL;
 use ktcw_model::spec::HostName;
@@ -23,23 +25,6 @@ const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// Opens the connection to a host's libvirt.
 pub type Connector = Box<dyn Fn() -> Result<Arc<dyn Host>, HostError> + Send + Sync>;
-
-/// Why a host does not answer.
-#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
-pub struct Outage {
-    pub cause: Cause,
-    pub detail: String,
-}
-
-impl Outage {
-    pub fn error(&self, host: &HostName) -> HostError {
-        HostError::HostUnreachable { host: host.clone(), cause: self.cause, detail: self.detail.clone() }
-    }
-
-    fn lost() -> Outage {
-        Outage { cause: Cause::Lost, detail: "it was declared lost".to_owned() }
-    }
-}
 
 /// Facts about one host of a fleet.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -109,7 +94,7 @@ impl Member {
         let system = match self.system.get() {
             Some(system) => system,
             None => {
-                let inspected = hosts::inspect(&self.shell)?;
+                let inspected = hosts::inspect(&self.shell, &super::client::system_pool_root())?;
                 self.system.get_or_init(|| inspected)
             }
         };
@@ -228,7 +213,7 @@ fn merge_observations((members, unreachable): Answers<ObservedHost>) -> Observed
         merged.domains.extend(seen.domains.iter().cloned());
         for network in &seen.networks {
             let is_active = |host: &ObservedHost| host.networks.iter().any(|same| same.uuid == network.uuid && same.active);
-            merged.networks.push(super::ObservedNetwork { active: members.values().all(is_active), ..network.clone() });
+            merged.networks.push(ObservedNetwork { active: members.values().all(is_active), ..network.clone() });
         }
         for pool in &seen.pools {
             match merged.pools.iter_mut().find(|same| same.uuid == pool.uuid) {

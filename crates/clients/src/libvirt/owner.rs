@@ -1,19 +1,13 @@
 //! Ownership checks: whether this cluster may change a libvirt resource.
 //! Both the libvirt client and the fake call `check_owner` before every change.
 
-use super::{HostError, Owner};
+use ktcw_model::host::HostError;
+use ktcw_model::host::Owner;
 use ktcw_model::plan::is_disk;
 use ktcw_model::spec::NodeName;
 
 /// Volume that holds the ownership mark as JSON. It is informational: ownership follows from the pool's path.
 pub const MARK_VOLUME: &str = "ktcw-mark.json";
-
-impl Owner {
-    /// Same cluster name and instance. The state directory is ignored, because it may have been moved.
-    pub fn owns(&self, other: &Owner) -> bool {
-        self.cluster == other.cluster && self.instance == other.instance
-    }
-}
 
 /// Whether a volume in the cluster's pool was created for the cluster, judged by its name: the mark, a node's disk, an unfinished
 /// copy of one, or a console log (also rotated by virtlogd). Users may have put other files into the pool.

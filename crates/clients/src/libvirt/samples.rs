@@ -1,7 +1,7 @@
 //! Test data: a cluster `lab` with one controller, its network and storage.
 
-use super::Owner;
 use super::xml::Layout;
+use ktcw_model::host::Owner;
 use ktcw_model::plan::{Accel, DiskKind, DiskPlan, DomainPlan, NetworkPlan, StoragePlan, identity};
 use ktcw_model::spec::{ClusterName, NodeName};
 use uuid::Uuid;

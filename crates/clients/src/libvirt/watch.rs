@@ -2,8 +2,7 @@
 //! libvirt's keepalives detect a daemon that is completely stuck. These timeouts also detect one that answers keepalives while
 //! the worker thread of a single call hangs.
 
-use super::HostError;
-use super::errors::TIMED_OUT;
+use ktcw_model::host::{HostError, TIMED_OUT};
 use ktcw_model::host_time;
 use std::cell::RefCell;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -4,9 +4,10 @@ mod parse;
 
 pub use parse::{DomainXml, EmulatorXml, NetworkXml, PoolXml, VolumeXml, domain, emulator, kvm_listed, network, pool, volume};
 
-use super::{HostError, Owner, VolumeFormat};
 use crate::faketime;
 use askama::Template;
+use ktcw_model::host::HostError;
+use ktcw_model::host::{Owner, VolumeFormat};
 use ktcw_model::plan::{Accel, CpuModel, DiskKind, DomainPlan, NetworkPlan, StoragePlan};
 use ktcw_model::spec::NodeName;
 use sha2::{Digest, Sha256};

@@ -1,8 +1,9 @@
 //! Converts a plan to the `EtcdCluster` that a drill needs.
 
 use crate::model::injector::Environment;
+use crate::model::record::Endpoint;
 use crate::model::time_bounds::Timing;
-use crate::run::etcd::{Endpoint, EtcdCluster};
+use crate::run::etcd::EtcdCluster;
 use ktcw_clients::etcd::link::Tls;
 use ktcw_model::plan::{Accel, Ca, Plan};
 use ktcw_pki::Keyring;

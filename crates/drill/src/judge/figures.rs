@@ -6,7 +6,7 @@ use crate::judge::upgrade::UpgradeFigures;
 use crate::judge::windows::{Leader, Leadership, leaderships};
 use crate::model::clock::{At, Gap};
 use crate::model::history::Session;
-use crate::model::record::{ClaimCheck, Record};
+use crate::model::record::{ClaimCheck, Record, has_alarm};
 use crate::model::script_actions::Claim;
 use ktcw_clients::etcd::Id;
 use ktcw_model::event::Verdict;
@@ -111,10 +111,11 @@ pub(super) fn observed(record: &Record, claim: &Claim) -> (bool, String) {
             }
         }
         Claim::Alarm { name } => {
-            let raised =
-                record.samples.iter().filter(|sample| sample.at > marks.inject && sample.at < marks.repair).any(|sample| {
-                    sample.status.as_ref().is_some_and(|status| crate::run::admin::has_alarm(&status.errors, name))
-                });
+            let raised = record
+                .samples
+                .iter()
+                .filter(|sample| sample.at > marks.inject && sample.at < marks.repair)
+                .any(|sample| sample.status.as_ref().is_some_and(|status| has_alarm(&status.errors, name)));
             (raised, if raised { "reported by the members".to_owned() } else { "no member reported it".to_owned() })
         }
         Claim::NewIdentity { node } => {

@@ -9,7 +9,6 @@ use crate::model::script::Script;
 use crate::model::script_actions::Claim;
 use crate::model::target::{Chosen, ClusterView};
 use crate::model::upgrade::UpgradeRecord;
-use crate::run::etcd::Endpoint;
 use ktcw_clients::etcd::{self, Id, Status};
 use ktcw_model::spec::NodeName;
 use schemars::JsonSchema;
@@ -262,4 +261,20 @@ fn boot<'a>(
         None => &processes.as_ref().ok()?.iter().find(|process| process.node == *node)?.incarnation,
     };
     seen.split_whitespace().next()
+}
+
+/// Addresses of an etcd member.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Endpoint {
+    #[schemars(with = "String")]
+    pub node: NodeName,
+    /// `https://192.168.122.10:2379`
+    pub client_url: String,
+    /// `https://192.168.122.10:2380`
+    pub peer_url: String,
+}
+
+/// Whether a member's status reports an alarm.
+pub fn has_alarm(errors: &[String], alarm: &str) -> bool {
+    errors.iter().any(|error| error.contains(alarm))
 }

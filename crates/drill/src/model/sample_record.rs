@@ -7,12 +7,13 @@ use crate::model::clock::At;
 use crate::model::drill::Process;
 use crate::model::history::{Answer, Change, Kind, Member, Op, Outcome, Session};
 use crate::model::injector::{Environment, ObservedProcess, Proof};
-use crate::model::record::{Baseline, ClaimCheck, FinalState, Hashed, LogSource, Marks, Note, Record, Sample, WatchLog};
+use crate::model::record::{
+    Baseline, ClaimCheck, Endpoint, FinalState, Hashed, LogSource, Marks, Note, Record, Sample, WatchLog,
+};
 use crate::model::script::script;
 use crate::model::script_actions::Claim;
 use crate::model::target::{Chosen, ClusterView, MemberView};
 use crate::model::time_bounds::Timing;
-use crate::run::etcd::Endpoint;
 use ktcw_clients::etcd::{self, Id, Status};
 use ktcw_model::spec::NodeName;
 use std::time::Duration;

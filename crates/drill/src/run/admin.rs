@@ -3,14 +3,14 @@
 
 use crate::model::drill::Process;
 use crate::model::injector::{InjectError, Injector};
+use crate::model::record::has_alarm;
 use crate::model::script_actions::Act;
 use crate::model::target::leader_among;
 use crate::run::etcd::{EtcdCluster, disagreement, statuses};
 use etcd_client::{AlarmAction, AlarmType, CompactionOptions, DeleteOptions, MemberAddOptions};
 use ktcw_clients::etcd::link::{EtcdError, Link};
 use ktcw_clients::etcd::{Id, Member};
-use ktcw_model::cluster_time;
-use ktcw_model::cluster_time::sleep;
+use ktcw_model::cluster_time::{self, sleep};
 use ktcw_model::spec::NodeName;
 use ktcw_model::wait::{self, Readiness};
 use std::path::{Path, PathBuf};
@@ -220,11 +220,6 @@ async fn fill(etcd_cluster: &EtcdCluster) -> Result<(), String> {
         }
     };
     until("every etcd member to report the NOSPACE alarm", recovery_timeout(etcd_cluster), probe).await
-}
-
-/// Whether a member's status reports an alarm.
-pub fn has_alarm(errors: &[String], alarm: &str) -> bool {
-    errors.iter().any(|error| error.contains(alarm))
 }
 
 async fn free_space(etcd_cluster: &EtcdCluster) -> Result<(), String> {

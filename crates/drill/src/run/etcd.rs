@@ -2,6 +2,7 @@
 
 use crate::model::history::Change;
 use crate::model::injector::Environment;
+use crate::model::record::Endpoint;
 use crate::model::target::MemberView;
 use etcd_client::{EventType, GetOptions, WatchOptions};
 use futures::future::join_all;
@@ -9,21 +10,8 @@ use ktcw_clients::etcd::link::{EtcdError, Link, Tls};
 use ktcw_clients::etcd::{Id, Status};
 use ktcw_model::cluster_time;
 use ktcw_model::spec::NodeName;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Addresses of an etcd member.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Endpoint {
-    #[schemars(with = "String")]
-    pub node: NodeName,
-    /// `https://192.168.122.10:2379`
-    pub client_url: String,
-    /// `https://192.168.122.10:2380`
-    pub peer_url: String,
-}
 
 /// The cluster being drilled, as reached from the host.
 #[derive(Clone)]

@@ -3,9 +3,10 @@
 
 use crate::model::injector::{Environment, InjectError, Injector, Leftover, Proof};
 use crate::model::kube::{ApiEndpoint, Kube, KubeSample, KubeView, ObservedPod};
+use crate::model::record::Endpoint;
 use crate::model::script_actions::{Act, Claim};
 use crate::model::time_bounds::Timing;
-use crate::run::etcd::{Endpoint, EtcdCluster};
+use crate::run::etcd::EtcdCluster;
 use crate::run::options::{Options, Stage};
 use bytes::Bytes;
 use futures::FutureExt as _;
@@ -13,8 +14,7 @@ use futures::future::BoxFuture;
 use h2::RecvStream;
 use h2::server::{self, SendResponse};
 use http::{HeaderMap, Request, Response};
-use ktcw_model::cluster_time;
-use ktcw_model::cluster_time::sleep;
+use ktcw_model::cluster_time::{self, sleep};
 use ktcw_model::spec::NodeName;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};

@@ -2,10 +2,10 @@
 //! memory or files.
 
 use super::*;
-use crate::machines::explain_unreachable;
-use ktcw_clients::libvirt::DomainState;
+use crate::vms::explain_unreachable;
 use ktcw_clients::ssh::client::{SshGuests, Target};
 use ktcw_clients::ssh::keys;
+use ktcw_model::host::DomainState;
 use ktcw_model::secret::Secret;
 use ktcw_state::crash;
 use proptest::prelude::*;

@@ -1,7 +1,7 @@
 //! The test VM's `/init`: a hand-written ELF program of 188 bytes that prints one line on the console and powers off. It is
 //! appended to the cluster's initrd, so the test covers the initrd too. This way the test needs no compiler, busybox or disk.
 
-use ktcw_clients::libvirt::HostError;
+use ktcw_model::host::HostError;
 use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};

@@ -10,8 +10,9 @@ mod remote;
 pub use qemu::{Refusal, check_qemu};
 
 use attempt::{Attempt, Outcome};
+use ktcw_clients::libvirt::HostFacts;
 use ktcw_clients::libvirt::client::is_local;
-use ktcw_clients::libvirt::{HostError, HostFacts};
+use ktcw_model::host::HostError;
 use ktcw_model::plan::CpuModel;
 use serde::{Deserialize, Serialize};
 use std::path::Path;

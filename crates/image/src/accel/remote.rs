@@ -3,8 +3,9 @@
 use super::attempt::Attempt;
 use super::cache::Key;
 use super::{Boot, DEADLINE, MODELS, Verdict, init, try_models};
-use ktcw_clients::libvirt::{HostError, HostFacts, MemberFacts};
+use ktcw_clients::libvirt::{HostFacts, MemberFacts};
 use ktcw_clients::ssh::quote;
+use ktcw_model::host::HostError;
 use ktcw_model::spec::HostName;
 use std::path::{Path, PathBuf};
 

@@ -24,8 +24,9 @@ pub use storage::{IMAGE_POOL, POOL_PREFIX, StoragePlan, is_disk, is_image};
 pub use units::{ELECTIONS, lease_holder};
 
 use crate::dilation::Dilation;
+use crate::spec::versions::VersionSpec;
 use crate::spec::{ClusterName, ClusterSpec, Component, HostName, Leaving, NodeName, Role};
-use crate::version::{Releases, VersionSpec};
+use crate::version::Releases;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

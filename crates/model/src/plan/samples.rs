@@ -3,6 +3,7 @@
 #![expect(clippy::expect_used, reason = "used only by tests")]
 
 use super::{Accel, CpuModel, ImageRef, Plan, Resolved, Versions};
+use crate::addons;
 use crate::dilation::Dilation;
 use crate::spec::{ClusterSpec, HostName, Placement, RawSpec, validate};
 
@@ -65,6 +66,6 @@ pub fn spread(etcd: u64, workers: u64, hosts: &[&str]) -> ClusterSpec {
 /// A small cluster with every add-on.
 pub fn plan_with_all_addons() -> Plan {
     let Plan { mut spec, resolved, .. } = plan("lab", 1, 1, kvm());
-    spec.settings.addons = super::addons::optional().map(|addon| addon.name.to_owned()).collect();
+    spec.settings.addons = addons::optional().map(|addon| addon.name.to_owned()).collect();
     super::plan(&spec, &resolved)
 }

@@ -11,6 +11,7 @@ mod raw;
 mod schema;
 pub mod settings;
 mod validate;
+pub mod versions;
 
 pub use components::Component;
 pub use membership::{Leaving, Membership, RemovalError};
@@ -24,10 +25,10 @@ pub use settings::{Settings, UserFile};
 pub use validate::{Problem, accepted, validate, validate_existing};
 
 use crate::dilation::Dilation;
-use crate::version::VersionSpec;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
+use versions::VersionSpec;
 
 /// Maximum number of controllers. etcd recommends at most seven members.
 pub const MAX_ETCD: u8 = 7;

@@ -3,7 +3,6 @@
 
 use super::validate::{Bound, CONTROLLER_MEMORY, CPUS, ETCD_DISK, ROOT_DISK, TIME_DILATION, WORKER_MEMORY};
 use super::{MAX_ETCD, MAX_WORKERS, RawSpec};
-use crate::plan::addons;
 use serde_json::{Map, Value, json};
 
 /// Printed by `ktcw-vm plan --config-schema`.
@@ -57,7 +56,7 @@ fn constraints(key: &str) -> Map<String, Value> {
         "root-disk" => within(&ROOT_DISK),
         "time-dilation" => within(&TIME_DILATION),
         "addons" => {
-            let names: Vec<&str> = addons::optional().map(|addon| addon.name).chain(["none"]).collect();
+            let names: Vec<&str> = crate::addons::optional().map(|addon| addon.name).chain(["none"]).collect();
             json!({ "items": { "enum": names } })
         }
         "subnet" => json!({ "pattern": format!("^(10\\.{OCTET}|{PRIVATE_172_PREFIX}|192\\.168)\\.{OCTET}\\.0/24$") }),

@@ -3,7 +3,6 @@
 
 use super::validate::Problem;
 use super::{Component, NodeSettings};
-use crate::plan::addons;
 use crate::suggest::did_you_mean;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -55,7 +54,7 @@ impl Default for Settings {
 
 impl Settings {
     pub(super) fn of_new_cluster() -> Settings {
-        let addons = addons::optional().filter(|addon| addon.default).map(|addon| addon.name.to_owned()).collect();
+        let addons = crate::addons::optional().filter(|addon| addon.default).map(|addon| addon.name.to_owned()).collect();
         Settings { addons, ..Settings::default() }
     }
 
@@ -235,7 +234,7 @@ fn conflict(component: Component, raw: &RawComponent) -> Option<&'static str> {
 /// Checks the names of the optional add-ons. `existing`: those of the cluster, which stay.
 pub(super) fn addons(names: &[String], existing: &[String], problems: &mut Vec<Problem>) -> Vec<String> {
     let mut reject = |message: String| problems.push(Problem { field: "addons", message });
-    let known: Vec<&str> = addons::optional().map(|addon| addon.name).collect();
+    let known: Vec<&str> = crate::addons::optional().map(|addon| addon.name).collect();
     let wanted: Vec<&str> = names.iter().map(String::as_str).filter(|name| *name != "none").collect();
     for name in wanted.iter().filter(|name| !known.contains(name)) {
         let suggestion = did_you_mean(name, known.iter().copied());

@@ -4,8 +4,8 @@ use crate::cluster::{NODES, ready};
 use crate::kernel_crashes::healthy;
 use crate::rig::{eventually, step, virsh};
 use crate::writer::{all_kept, get, put, there, written_while};
+use ktcw_engine::Reason;
 use ktcw_model::step::ClusterStep;
-use ktcw_ops::Reason;
 use std::time::Duration;
 
 /// All VMs lose power while a client writes. libvirt's network and pools are stopped too, as after a reboot of the host.

@@ -2,7 +2,7 @@
 
 use super::{Cluster, ready};
 use crate::rig::{Ran, command, eventually, step, virsh};
-use ktcw_ops::Reason;
+use ktcw_engine::Reason;
 use serde_json::{Value, json};
 use std::time::Duration;
 

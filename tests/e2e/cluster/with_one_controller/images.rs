@@ -3,7 +3,7 @@
 use super::{Cluster, ready};
 use crate::image_archives::save_image;
 use crate::rig::timeout_flag;
-use ktcw_ops::Reason;
+use ktcw_engine::Reason;
 use serde_json::json;
 use std::path::Path;
 

@@ -2,7 +2,7 @@
 
 use super::ready;
 use crate::rig::{Rig, command, eventually};
-use ktcw_ops::Reason;
+use ktcw_engine::Reason;
 use std::time::Duration;
 
 /// How long a pod may take to start, or a worker's machine to come back.

@@ -1,7 +1,7 @@
 //! Validates libvirt URIs without opening a connection.
 //! libvirt would treat `http://x/` or `qemu://system` as remote hosts and try to reach them for minutes.
 
-use crate::libvirt::HostError;
+use ktcw_model::host::HostError;
 
 /// Valid URI schemes: `uriSchemes` in the sources of libvirt 11.
 const DRIVERS: [&str; 24] = [

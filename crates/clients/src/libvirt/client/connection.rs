@@ -2,7 +2,7 @@
 //! `Connections::run` may run a call twice, so all calls must be idempotent. A daemon that does not respond is detected by a
 //! timeout while connecting, and by libvirt's keepalives afterwards.
 
-use crate::libvirt::HostError;
+use ktcw_model::host::HostError;
 use std::sync::{Condvar, Mutex, MutexGuard, Once, PoisonError, mpsc};
 use std::time::Duration;
 use virt::connect::Connect;

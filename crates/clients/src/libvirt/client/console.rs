@@ -2,7 +2,9 @@
 
 use super::connection::{if_exists, libvirt_error};
 use super::{domains, pools, transfer, volumes};
-use crate::libvirt::{Console, HostError, Owner, xml};
+use crate::libvirt::{Console, xml};
+use ktcw_model::host::HostError;
+use ktcw_model::host::Owner;
 use ktcw_model::plan::{DomainPlan, StoragePlan};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

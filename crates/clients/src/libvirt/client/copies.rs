@@ -3,7 +3,8 @@
 use super::connection::sleep;
 use super::pools;
 use crate::libvirt::qcow2::Snapshot;
-use crate::libvirt::{Done, HostError, Owner, SnapshotSize};
+use ktcw_model::host::HostError;
+use ktcw_model::host::{Done, Owner, SnapshotSize};
 use ktcw_model::host_time;
 use ktcw_model::plan::StoragePlan;
 use std::fs::File;

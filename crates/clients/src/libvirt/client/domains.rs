@@ -1,7 +1,9 @@
 //! Lists, defines, starts, stops and removes domains. Every change first checks the ownership mark.
 
 use super::connection::{if_exists, invalid_xml, is_not_found, libvirt_error, retry_schema_load, sleep};
-use crate::libvirt::{DomainState, Done, HostError, ObservedDomain, Owner, check_owner, xml};
+use crate::libvirt::{check_owner, xml};
+use ktcw_model::host::HostError;
+use ktcw_model::host::{DomainState, Done, ObservedDomain, Owner};
 use ktcw_model::host_time;
 use ktcw_model::plan::DomainPlan;
 use std::time::Duration;

@@ -2,8 +2,9 @@
 
 use super::connection::{invalid_xml, is_local, libvirt_error};
 use crate::faketime;
-use crate::libvirt::program;
-use crate::libvirt::{HostError, HostFacts, xml};
+use crate::hosts::program;
+use crate::libvirt::{HostFacts, xml};
+use ktcw_model::host::HostError;
 use std::collections::BTreeMap;
 use std::ffi::CStr;
 use virt::connect::Connect;

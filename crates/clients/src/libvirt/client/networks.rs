@@ -2,7 +2,9 @@
 //! An active network is never restarted, because that would disconnect its VMs.
 
 use super::connection::{if_exists, invalid_xml, is_not_found, libvirt_error, retry_schema_load};
-use crate::libvirt::{Done, HostError, ObservedNetwork, Owner, check_owner, xml};
+use crate::libvirt::{check_owner, xml};
+use ktcw_model::host::HostError;
+use ktcw_model::host::{Done, ObservedNetwork, Owner};
 use ktcw_model::plan::NetworkPlan;
 use virt::connect::Connect;
 use virt::error::ErrorNumber;

@@ -3,7 +3,9 @@
 
 use super::connection::{if_exists, invalid_xml, is_not_found, libvirt_error, retry_schema_load, sleep};
 use super::{transfer, volumes};
-use crate::libvirt::{Done, HostError, MARK_VOLUME, ObservedPool, Owner, check_owner, describe_owner, is_cluster_volume, xml};
+use crate::libvirt::{MARK_VOLUME, check_owner, describe_owner, is_cluster_volume, xml};
+use ktcw_model::host::HostError;
+use ktcw_model::host::{Done, ObservedPool, Owner};
 use ktcw_model::host_time;
 use ktcw_model::plan::{IMAGE_POOL, POOL_PREFIX, StoragePlan};
 use ktcw_model::spec::ClusterName;

@@ -3,7 +3,9 @@
 
 use super::connection::{if_exists, libvirt_error, retry_schema_load};
 use super::domains::{self, KIND};
-use crate::libvirt::{DomainState, Done, HostError, Owner, xml};
+use crate::libvirt::xml;
+use ktcw_model::host::HostError;
+use ktcw_model::host::{DomainState, Done, Owner};
 use ktcw_model::plan::DomainPlan;
 use virt::connect::Connect;
 use virt::domain::Domain;

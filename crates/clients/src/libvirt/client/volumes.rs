@@ -4,9 +4,10 @@
 use super::connection::{if_exists, invalid_xml, is_not_found, libvirt_error, sleep};
 use super::pools;
 use super::transfer::{self, UploadError};
-use crate::libvirt::errors::UPLOAD_TAKEN_OVER;
+use crate::libvirt::Progress;
 use crate::libvirt::xml::{self, NewVolume};
-use crate::libvirt::{Done, HostError, ObservedVolume, Owner, Progress, VolumeFormat};
+use ktcw_model::host::{Done, ObservedVolume, Owner, VolumeFormat};
+use ktcw_model::host::{HostError, UPLOAD_TAKEN_OVER};
 use ktcw_model::host_time;
 use ktcw_model::plan::{StoragePlan, is_image};
 use sha2::{Digest, Sha256};

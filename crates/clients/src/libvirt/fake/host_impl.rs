@@ -1,9 +1,11 @@
 //! The `Host` implementation of `FakeHost`.
 
 use super::{Echo, FakeDomain, FakeHost, FakeNetwork, FakePool, FakeVolume, RESIDENT_BYTES, ensure_disk, libvirt_error, missing};
-use crate::libvirt::{
-    Console, DomainState, Done, Host, HostError, HostFacts, MARK_VOLUME, ObservedDomain, ObservedHost, ObservedNetwork,
-    ObservedPool, ObservedVolume, Owner, Progress, SnapshotSize, VolumeFormat, check_owner, is_cluster_volume,
+use crate::libvirt::{Console, Host, HostFacts, MARK_VOLUME, Progress, check_owner, is_cluster_volume};
+use ktcw_model::host::HostError;
+use ktcw_model::host::{
+    DomainState, Done, ObservedDomain, ObservedHost, ObservedNetwork, ObservedPool, ObservedVolume, Owner, SnapshotSize,
+    VolumeFormat,
 };
 use ktcw_model::plan::{DomainPlan, NetworkPlan, StoragePlan};
 use ktcw_model::spec::NodeName;

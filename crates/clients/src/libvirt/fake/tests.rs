@@ -1,8 +1,9 @@
 //! The fake host enforces the same rules as libvirt.
 
 use super::*;
+use crate::libvirt::Host;
 use crate::libvirt::samples::{controller, mark_in, network, storage};
-use crate::libvirt::{Host, ObservedHost, VolumeFormat};
+use ktcw_model::host::{ObservedHost, VolumeFormat};
 use ktcw_model::plan::Accel;
 use std::path::Path;
 

@@ -1,11 +1,14 @@
 //! Sends each call of `Host` to one host of the fleet, or to all of them.
 
 use super::{Fleet, merge_facts, merge_observations};
+use crate::hosts::Shell;
+use crate::hosts::links::Endpoint;
 use crate::hosts::overlay::{self, Peer};
-use crate::hosts::{Shell, links::Endpoint};
 use crate::libvirt::client::lock_for_upload;
 use crate::libvirt::watch::{CALL_TIMEOUT, LONG_CALL_TIMEOUT, tracked_call};
-use crate::libvirt::{Console, Done, Host, HostError, HostFacts, ObservedHost, Owner, Progress, SnapshotSize, VolumeFormat};
+use crate::libvirt::{Console, Host, HostFacts, Progress};
+use ktcw_model::host::HostError;
+use ktcw_model::host::{Done, ObservedHost, Owner, SnapshotSize, VolumeFormat};
 use ktcw_model::plan::{DomainPlan, NetworkPlan, StoragePlan};
 use ktcw_model::spec::{HostName, NodeName};
 use std::collections::BTreeMap;

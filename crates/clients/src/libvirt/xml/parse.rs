@@ -1,8 +1,8 @@
 //! Parses XML from libvirt: names, paths, sizes, and ownership marks in the metadata. Unknown elements are ignored.
 
 use super::NAMESPACE;
-use crate::libvirt::Owner;
 use ipnet::Ipv4Net;
+use ktcw_model::host::Owner;
 use ktcw_model::spec::{ClusterName, NodeName};
 use roxmltree::{Document, Node};
 use std::net::Ipv4Addr;

@@ -1,0 +1,231 @@
+//! Detects routes that send packets for a cluster's VMs to another interface than the cluster's bridge, usually a VPN.
+//! Queries the kernel for each address, because policy routing rules (such as WireGuard's) take precedence over the main table.
+
+use super::program;
+use crate::hosts::subnet::interface_exists;
+use ipnet::Ipv4Net;
+use ktcw_model::plan::NetworkPlan;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::Ipv4Addr;
+
+/// Routes with a shorter prefix (in bits) are default routes, or the halves and quarters of the address space that VPN clients
+/// add in place of one.
+const SPECIFIC_BITS: u8 = 8;
+
+/// A route as `ip -json route get fibmatch` prints it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+struct Route {
+    /// A network, an address, or `default`.
+    dst: String,
+    #[serde(default)]
+    dev: String,
+    /// Name or number of the routing table. `None`: the main table.
+    table: Option<String>,
+    /// Who added the route. `kernel`: it follows from the interface's own address, as for a local network.
+    protocol: Option<String>,
+}
+
+/// The kernel's decision about one address.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Decision {
+    Route(Route),
+    /// There is no route, or one of type `unreachable`, `blackhole` or `prohibit`. Holds the kernel's error message.
+    Refused(String),
+}
+
+/// Routes that send packets for the cluster's VMs to another interface than the cluster's bridge.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct RouteConflict {
+    /// Interfaces of these routes. Empty: the kernel has no usable route.
+    pub interfaces: Vec<String>,
+    /// Destinations of these routes: networks, or `default`.
+    pub routes: Vec<String>,
+    /// The cluster's own network.
+    pub subnet: Ipv4Net,
+    pub message: String,
+    pub hint: String,
+}
+
+impl fmt::Display for RouteConflict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+/// Routes that prevent this host from reaching the VMs at `addresses`. `None`: there are none, or `ip` failed.
+///
+/// Always `None` for a fork: its network namespace has no other interface.
+/// Only meaningful when the cluster's libvirt runs on this host.
+pub fn route_conflict(network: &NetworkPlan, addresses: &[Ipv4Addr]) -> Option<RouteConflict> {
+    if network.namespace {
+        return None;
+    }
+    let bridge_exists = interface_exists(&network.bridge);
+    let decisions: BTreeSet<Decision> = addresses.iter().map_while(|address| query_route(*address)).collect();
+    find_conflict(network, bridge_exists, &decisions)
+}
+
+/// `None`: `ip` is not installed, timed out, or printed something unexpected.
+fn query_route(address: Ipv4Addr) -> Option<Decision> {
+    let output = program::output("ip", &["-json", "route", "get", "fibmatch", &address.to_string()])?;
+    if output.success { parse(&output.stdout).map(Decision::Route) } else { refusal(&output.stderr).map(Decision::Refused) }
+}
+
+fn parse(text: &str) -> Option<Route> {
+    let routes: Vec<Route> = serde_json::from_str(text).ok()?;
+    routes.into_iter().next()
+}
+
+/// The kernel's error message in the output of `ip`. `None`: the error is about `ip` itself.
+fn refusal(stderr: &str) -> Option<String> {
+    stderr.lines().find_map(|line| line.strip_prefix("RTNETLINK answers: ")).map(|reason| reason.trim().to_owned())
+}
+
+fn find_conflict(network: &NetworkPlan, bridge_exists: bool, decisions: &BTreeSet<Decision>) -> Option<RouteConflict> {
+    let subnet = network.subnet;
+    // While the VMs are off there is no bridge and no route for it. That route will be more specific than wider ones.
+    let as_specific = |route: &Route| route.table.is_none() && prefix(&route.dst) >= subnet.prefix_len();
+    let conflicts = |route: &&Route| route.dev != network.bridge && (bridge_exists || as_specific(route));
+    let routes: Vec<&Route> = decisions
+        .iter()
+        .filter_map(|decision| match decision {
+            Decision::Route(route) => Some(route),
+            Decision::Refused(_) => None,
+        })
+        .filter(conflicts)
+        .collect();
+    let refused = decisions.iter().find_map(|decision| match decision {
+        Decision::Refused(reason) if bridge_exists => Some(reason),
+        _ => None,
+    });
+    let unreachable = "the cluster's VMs cannot be reached from this host";
+    if routes.is_empty() {
+        let reason = refused?;
+        return Some(RouteConflict {
+            interfaces: Vec::new(),
+            routes: Vec::new(),
+            subnet,
+            message: format!("this host has no usable route to {subnet} ({reason}); {unreachable}"),
+            hint: format!("check `ip rule` and `ip route show table all`; exclude {subnet} from a VPN client's kill switch"),
+        });
+    }
+    let interfaces: BTreeSet<&str> = routes.iter().map(|route| route.dev.as_str()).collect();
+    let destinations: BTreeSet<&str> = routes.iter().map(|route| route.dst.as_str()).collect();
+    let part = destinations.iter().all(|dst| **dst != subnet.to_string());
+    let overlap = if part { format!(", which overlaps the cluster's network {subnet}") } else { String::new() };
+    let destination = |route: &Route| if prefix(&route.dst) == 0 { "all addresses".to_owned() } else { route.dst.clone() };
+    let conflicts: Vec<String> =
+        routes.iter().map(|route| format!("{} has the route to {}", route.dev, destination(route))).collect();
+    let deletions: Option<Vec<String>> = routes.iter().map(|route| delete_command(route)).collect();
+    let exclude = format!("disconnect that network (a VPN?) or exclude {subnet} from it");
+    Some(RouteConflict {
+        interfaces: interfaces.into_iter().map(str::to_owned).collect(),
+        routes: destinations.into_iter().map(str::to_owned).collect(),
+        subnet,
+        message: format!("{}{overlap}; {unreachable}", conflicts.join(", ")),
+        hint: match deletions {
+            Some(deletions) => format!("{exclude}; temporary fix until it reconnects: {}", deletions.join("; ")),
+            None => exclude,
+        },
+    })
+}
+
+/// The command that deletes a route. `None`: a VPN would lose its only route, or this host its local network.
+fn delete_command(route: &Route) -> Option<String> {
+    let removable = prefix(&route.dst) >= SPECIFIC_BITS && route.protocol.as_deref() != Some("kernel");
+    let table = route.table.as_ref().map_or_else(String::new, |table| format!(" table {table}"));
+    removable.then(|| format!("sudo ip route delete {} dev {}{table}", route.dst, route.dev))
+}
+
+/// Prefix length of a destination in bits: 32 for a single address, 0 for `default`.
+fn prefix(dst: &str) -> u8 {
+    match dst.parse::<Ipv4Net>() {
+        Ok(net) => net.prefix_len(),
+        Err(_) if dst.parse::<Ipv4Addr>().is_ok() => 32,
+        Err(_) => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::libvirt::samples;
+
+    fn detour_for(bridge_exists: bool, decisions: &[Decision]) -> Option<RouteConflict> {
+        find_conflict(&samples::network(false), bridge_exists, &decisions.iter().cloned().collect())
+    }
+
+    /// `printed` is what `ip -json route get fibmatch` printed.
+    fn route(printed: &str) -> Decision {
+        Decision::Route(parse(printed).expect("a route"))
+    }
+
+    fn own() -> Decision {
+        let network = samples::network(false);
+        route(&format!(
+            r#"[{{"dst":"{}","dev":"{}","protocol":"kernel","scope":"link","prefsrc":"{}","flags":[]}}]"#,
+            network.subnet, network.bridge, network.gateway
+        ))
+    }
+
+    #[test]
+    fn a_route_through_the_bridge_is_not_reported() {
+        assert_eq!(detour_for(true, &[own()]), None);
+        assert_eq!(detour_for(true, &[]), None, "ip is not installed");
+    }
+
+    #[test]
+    fn a_conflicting_route_is_reported_with_the_command_that_deletes_it() {
+        let half = route(r#"[{"dst":"192.168.77.0/25","dev":"vpn0","scope":"link","flags":[]}]"#);
+        for bridge_exists in [true, false] {
+            let conflict = detour_for(bridge_exists, &[own(), half.clone()]).expect("a detour");
+            assert_eq!((conflict.interfaces, conflict.routes), (vec!["vpn0".to_owned()], vec!["192.168.77.0/25".to_owned()]));
+            assert!(conflict.message.contains("vpn0") && conflict.message.contains("192.168.77.0/25"), "{}", conflict.message);
+            assert!(conflict.hint.contains("sudo ip route delete 192.168.77.0/25 dev vpn0"), "{}", conflict.hint);
+        }
+    }
+
+    #[test]
+    fn a_policy_rule_for_all_traffic_matters_only_while_the_bridge_exists() {
+        let all = route(r#"[{"dst":"default","dev":"wg0","table":"51820","scope":"link","flags":[]}]"#);
+        let conflict = detour_for(true, std::slice::from_ref(&all)).expect("a detour");
+        insta::assert_snapshot!(conflict.message);
+        assert!(!conflict.hint.contains("ip route delete"), "the VPN would lose its only route: {}", conflict.hint);
+        assert_eq!(detour_for(false, &[all]), None, "the VMs are off, and this is the default route");
+        let own_table = route(r#"[{"dst":"192.168.0.0/16","dev":"wg0","table":"51820","flags":[]}]"#);
+        let conflict = detour_for(true, &[own_table]).expect("a detour");
+        assert!(conflict.hint.contains("sudo ip route delete 192.168.0.0/16 dev wg0 table 51820"), "{}", conflict.hint);
+    }
+
+    /// A laptop has joined a wireless network with the same addresses.
+    #[test]
+    fn the_hint_never_deletes_the_route_of_a_local_network() {
+        let local = r#"[{"dst":"192.168.77.0/24","dev":"wlan0","protocol":"kernel","scope":"link","prefsrc":"192.168.77.31","flags":[]}]"#;
+        let conflict = detour_for(true, &[route(local)]).expect("a detour");
+        insta::assert_snapshot!(conflict.message);
+        assert!(!conflict.hint.contains("ip route delete"), "{}", conflict.hint);
+    }
+
+    #[test]
+    fn a_missing_route_is_reported_only_while_the_bridge_exists() {
+        let refused = refusal("RTNETLINK answers: No route to host\n").map(Decision::Refused).expect("the kernel's reason");
+        let conflict = detour_for(true, std::slice::from_ref(&refused)).expect("blocked");
+        assert!(conflict.message.contains("No route to host") && conflict.interfaces.is_empty(), "{}", conflict.message);
+        assert_eq!(detour_for(false, &[refused]), None, "without a bridge there is no route yet");
+        assert_eq!(refusal("Command \"fibmatch\" is unknown\n"), None);
+    }
+
+    /// A company's VPN routes all of 192.168.0.0/16. The bridge's route is more specific and wins as soon as it exists.
+    #[test]
+    fn wider_routes_do_not_matter_while_the_vms_are_off() {
+        for wider in ["192.168.0.0/16", "128.0.0.0/1", "default"] {
+            let decision = route(&format!(r#"[{{"dst":"{wider}","dev":"tun0","flags":[]}}]"#));
+            assert_eq!(detour_for(false, &[decision]), None, "{wider}");
+        }
+        for (dst, bits) in [("10.0.0.0/8", 8), ("192.168.77.11", 32), ("default", 0), ("0.0.0.0/1", 1)] {
+            assert_eq!(prefix(dst), bits, "{dst}");
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! Exports the node image, finds out which clusters use which node image, and deletes unused images.
+
+pub mod load;
+
+use ktcw_engine::env::Env;
+use ktcw_engine::error::OpError;
+use ktcw_engine::error::reason::Reason;
+use ktcw_engine::records::upgrade::Upgrade;
+use ktcw_image::{BuildOptions, FileRecord, ImageEvent, Pruned, addons, bundle};
+use ktcw_model::host::ObservedHost;
+use ktcw_model::spec::ClusterName;
+use ktcw_model::version::{Product, Version};
+use ktcw_state::ClusterDir;
+use std::path::{Path, PathBuf};
+
+/// Builds releases and add-ons that are not part of the node image. Returns their directories.
+pub fn build_extras(
+    options: &BuildOptions,
+    releases: &[(Product, Version)],
+    addons: impl IntoIterator<Item = &'static str>,
+    on: &mut dyn FnMut(ImageEvent),
+) -> Result<Vec<PathBuf>, OpError> {
+    let mut directories = Vec::new();
+    for &(product, version) in releases {
+        directories.push(ktcw_image::build_release(options, product, version, on)?);
+    }
+    for addon in addons {
+        directories.push(ktcw_image::build_addon(options, addon, on)?);
+    }
+    Ok(directories)
+}
+
+/// Writes the node image, all add-ons and these releases to a new file. Builds what is missing. Returns the file's size and digest.
+pub fn export(
+    options: &BuildOptions,
+    releases: &[(Product, Version)],
+    file: &Path,
+    on: &mut dyn FnMut(ImageEvent),
+) -> Result<FileRecord, OpError> {
+    // Check the destination before a build of many minutes.
+    if file.symlink_metadata().is_ok() {
+        let error = OpError::usage(format!("{} already exists", file.display()));
+        return Err(error.reason(Reason::AlreadyExists).hint("delete it, or choose another name"));
+    }
+    nix::unistd::access(&file.with_file_name("."), nix::unistd::AccessFlags::W_OK)
+        .map_err(|error| OpError::usage(format!("cannot create {}: {}", file.display(), error.desc())))?;
+    let image = ktcw_image::find(&options.cache)?.map_or_else(|| ktcw_image::build(options, on), Ok)?;
+    let extras = build_extras(options, releases, addons::ON_DEMAND, on)?;
+    Ok(bundle::export(&options.cache, &image, &extras, file, on)?)
+}
+
+/// Deletes images that neither this program nor any cluster uses.
+pub fn prune(env: &Env) -> Result<Pruned, OpError> {
+    let mut used = users(&env.state_dir)?;
+    // Clusters in other state directories are found by the owner marks of their machines.
+    if let Some(seen) = env.connect().ok().and_then(|host| host.observe().ok()) {
+        used.extend(users_in_other_state_dirs(&env.state_dir, &seen)?);
+    }
+    let in_use: Vec<String> = used.into_iter().flat_map(|user| user.release_keys.into_iter().chain([user.key])).collect();
+    Ok(ktcw_image::prune(&ktcw_image::cache_dir(), true, &in_use)?)
+}
+
+/// A cluster and the key of its VM image, which contains its kubectl and etcdctl.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct User {
+    pub cluster: ClusterName,
+    pub key: String,
+    /// Keys of its versions of Kubernetes and etcd, and of those before and after its last upgrade.
+    release_keys: Vec<String>,
+}
+
+/// The clusters of a state directory. Fails if one is unreadable, because it may use any image.
+pub fn users(parent: &Path) -> Result<Vec<User>, OpError> {
+    let mut users = Vec::new();
+    for listed in ktcw_state::list(parent)? {
+        users.extend(user(listed.name, listed.opened)?);
+    }
+    Ok(users)
+}
+
+/// Clusters of other state directories with machines in this libvirt. Skips directories that are missing or belong to other users, who have
+/// their own image cache.
+fn users_in_other_state_dirs(parent: &Path, seen: &ObservedHost) -> Result<Vec<User>, OpError> {
+    let marks = (seen.domains.iter().map(|domain| &domain.mark)).chain(seen.pools.iter().map(|pool| &pool.mark));
+    let mut others: Vec<(&str, &ClusterName)> =
+        marks.flatten().map(|mark| (mark.state_dir.as_str(), &mark.cluster)).filter(|(dir, _)| Path::new(dir).is_dir()).collect();
+    others.sort();
+    others.dedup();
+    let mut users = Vec::new();
+    for (dir, name) in others {
+        let Some(above) = Path::new(dir).parent().filter(|above| *above != parent) else { continue };
+        if ClusterDir::exists(above, name) && std::fs::read_dir(dir).is_ok() {
+            users.extend(user(name.clone(), ClusterDir::open(above, name))?);
+        }
+    }
+    Ok(users)
+}
+
+fn user(cluster: ClusterName, opened: Result<ClusterDir, ktcw_state::StoreError>) -> Result<Option<User>, OpError> {
+    match opened.and_then(|dir| Ok((dir.load_plan()?, dir.history()?))) {
+        Ok((plan, history)) => Ok(plan.map(|plan| {
+            let needed = Upgrade::newest_first(&history).flat_map(|upgrade| [upgrade.from, upgrade.to]).chain([plan.releases()]);
+            let keys =
+                needed.flat_map(|releases| Product::ALL.map(|product| ktcw_image::release::key(product, releases.get(product))));
+            User { cluster, release_keys: keys.flatten().collect(), key: plan.resolved.image.key }
+        })),
+        Err(error) => {
+            let error = OpError::from(error);
+            let message = format!("could not find out which image cluster {cluster} uses: {}", error.message);
+            let hint = format!("repair the file, or delete the cluster: ktcw-vm down -c {cluster}");
+            Err(OpError { message, left: Some("No changes were made.".to_owned()), hint: Some(hint), ..error })
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ktcw_clients::libvirt::Host;
+    use ktcw_clients::libvirt::fake::FakeHost;
+    use ktcw_model::plan::{Accel, samples};
+
+    fn cluster(parent: &Path, name: &str) -> ClusterDir {
+        let plan = samples::plan(name, 3, 2, Accel::Tcg);
+        let (dir, lock) = ClusterDir::create(parent, &plan.spec, "up", jiff::Timestamp::UNIX_EPOCH).expect("made");
+        dir.save_plan(&lock, &plan).expect("saved");
+        dir
+    }
+
+    fn names(users: &[User]) -> Vec<&str> {
+        assert!(users.iter().all(|user| user.key == samples::image().key));
+        users.iter().map(|user| user.cluster.as_str()).collect()
+    }
+
+    #[test]
+    fn an_unreadable_cluster_prevents_pruning() {
+        let parent = tempfile::tempdir().expect("a directory");
+        assert_eq!(users(parent.path()).expect("none"), []);
+        cluster(parent.path(), "one");
+        let two = cluster(parent.path(), "two");
+        assert_eq!(names(&users(parent.path()).expect("read")), ["one", "two"]);
+        std::fs::write(two.path().join("plan.json"), "{").expect("written");
+        let error = users(parent.path()).expect_err("unreadable");
+        insta::assert_snapshot!(error.text().replace(&parent.path().display().to_string(), "DIR"));
+    }
+
+    #[test]
+    fn clusters_of_other_state_directories_are_found_by_their_machines() {
+        let (here, there) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+        let host = FakeHost::new();
+        for dir in [cluster(here.path(), "one"), cluster(there.path(), "two"), cluster(there.path(), "gone")] {
+            let (plan, mark) = (dir.load_plan().expect("readable").expect("a plan"), dir.mark());
+            host.ensure_pools(&plan.storage, &mark).expect("made");
+            let node = &plan.nodes[0];
+            host.ensure_domain(&node.domain, &plan.storage, &node.name, &mark).expect("made");
+        }
+        std::fs::remove_dir_all(there.path().join("gone")).expect("removed");
+        let seen = host.observe().expect("observed");
+        assert_eq!(names(&users_in_other_state_dirs(here.path(), &seen).expect("read")), ["two"]);
+    }
+}

@@ -1,0 +1,77 @@
+//! `ktcw-vm kubectl` and `etcdctl`: run the image's programs on the host. Keys are passed as files, never on a command line.
+
+use ktcw_engine::cluster::routes;
+use ktcw_engine::cluster::session::Session;
+use ktcw_engine::cluster::tools::{no_proxy_variables, pki_path, program, var};
+use ktcw_engine::error::OpError;
+use ktcw_engine::power::Machines;
+use ktcw_engine::power::state::ClusterPower;
+use ktcw_model::plan::{Ca, PkiItem};
+use ktcw_model::{cluster_time, host_time};
+use std::process::Command;
+use std::time::Duration;
+
+/// Timeout for libvirt, which these programs do not need.
+const LIBVIRT: Duration = Duration::from_secs(1);
+
+/// `kubectl` of the image, with the admin kubeconfig.
+pub async fn kubectl(session: &Session, args: &[String]) -> Result<Command, OpError> {
+    note_if_stopped(session).await;
+    let kubeconfig = pki_path(session, &PkiItem::Kubeconfig { id: "admin".to_owned() })?;
+    let mut command = Command::new(program(session, "kubectl")?);
+    command.env("KUBECONFIG", kubeconfig).envs(no_proxy_variables(&session.plan, var)).args(args);
+    Ok(command)
+}
+
+/// `etcdctl` of the image, with every member's endpoint and the host's own client certificate.
+pub async fn etcdctl(session: &Session, args: &[String]) -> Result<Command, OpError> {
+    note_if_stopped(session).await;
+    let mut command = Command::new(program(session, "etcdctl")?);
+    // etcdctl refuses a flag and its variable together.
+    let given = |flag: &str| {
+        let value_follows = format!("{flag}=");
+        args.iter().any(|arg| arg == flag || arg.starts_with(&value_follows))
+    };
+    if !given("--endpoints") {
+        command.env("ETCDCTL_ENDPOINTS", session.plan.etcd_endpoints().join(","));
+    }
+    // etcdctl's default timeouts, in cluster time.
+    for (flag, variable, seconds) in
+        [("--dial-timeout", "ETCDCTL_DIAL_TIMEOUT", 2), ("--command-timeout", "ETCDCTL_COMMAND_TIMEOUT", 5)]
+    {
+        // `snapshot save` has no timeout unless one is set.
+        if !given(flag) && !given("snapshot") && var(variable).is_none() {
+            command.env(variable, format!("{}s", cluster_time::to_host(Duration::from_secs(seconds)).as_secs()));
+        }
+    }
+    let admin = || "etcd-admin".to_owned();
+    for (flag, variable, item) in [
+        ("--cacert", "ETCDCTL_CACERT", PkiItem::CaCert { ca: Ca::Etcd }),
+        ("--cert", "ETCDCTL_CERT", PkiItem::Cert { id: admin() }),
+        ("--key", "ETCDCTL_KEY", PkiItem::Key { id: admin() }),
+    ] {
+        if !given(flag) {
+            command.env(variable, pki_path(session, &item)?);
+        }
+    }
+    command.envs(no_proxy_variables(&session.plan, var)).args(args);
+    Ok(command)
+}
+
+/// Warns if the machines are paused or off, because both programs would wait long without saying why. They run anyway: for example
+/// `kubectl version --client` needs no cluster.
+async fn note_if_stopped(session: &Session) {
+    let env = &session.env;
+    // Asking other hosts would delay every call, by seconds if one is down.
+    if session.plan.spec.placement.is_some() {
+        return routes::disconnected(&session.plan).iter().for_each(|message| env.status(message));
+    }
+    let Ok(host) = env.connect_to(&session.dir) else { return };
+    let machines = Machines { plan: session.plan.clone(), host, mark: session.mark() };
+    let Ok(Ok(power)) = host_time::timeout(LIBVIRT, machines.power()).await else { return };
+    if let (whole @ (ClusterPower::Paused | ClusterPower::Off), Some(verb)) = (power.summary(), power.summary().command_to_run())
+    {
+        let name = &session.plan.cluster;
+        env.status(&format!("the VMs of cluster {name} are {whole}\nhint: ktcw-vm {verb} -c {name}"));
+    }
+}

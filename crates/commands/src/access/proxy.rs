@@ -1,0 +1,42 @@
+//! `ktcw-vm proxy`: forwards a local port to the API, without terminating TLS.
+//! Uses SSH through a controller if the host cannot reach the VIP.
+
+use ktcw_engine::certs::stored::item;
+use ktcw_engine::cluster::session::Session;
+use ktcw_engine::env::Env;
+use ktcw_engine::error::OpError;
+use ktcw_engine::port_forward::{Target, first_request, forward_all, listen_for_user};
+use ktcw_model::plan::{Ca, PkiItem};
+use ktcw_state::files;
+use std::net::SocketAddr;
+use tokio::net::TcpListener;
+
+/// A local address that is bound.
+pub struct Proxy {
+    session: Session,
+    listener: TcpListener,
+    pub at: SocketAddr,
+    /// The first request to type.
+    pub request: String,
+}
+
+pub fn bind(env: &Env, listen: SocketAddr) -> Result<Proxy, OpError> {
+    let session = Session::open(env)?;
+    let ca = item(&session.keyring, &PkiItem::CaCert { ca: Ca::Kubernetes })?;
+    let ca_path = session.dir.path().join("ca.pem");
+    files::write_atomic(&ca_path, ca.expose().as_bytes(), 0o644).map_err(OpError::failed)?;
+    let listener = listen_for_user(listen).map_err(|error| {
+        OpError::failed(format!("--listen {}: {error}", listen)).hint("choose another port: --listen 127.0.0.1:16443")
+    })?;
+    let at = listener.local_addr().map_err(OpError::failed)?;
+    let (us, typed_by) = (nix::unistd::geteuid().as_raw(), std::env::var("SUDO_UID").ok());
+    let request = first_request(at, &ca_path, us, typed_by.and_then(|uid| uid.parse().ok()));
+    Ok(Proxy { session, listener, at, request })
+}
+
+/// Serves until Ctrl-C.
+pub async fn serve(env: &Env, proxy: Proxy) -> Result<(), OpError> {
+    let Proxy { session, listener, .. } = proxy;
+    let via = session.plan.control_planes().map(|node| node.name.clone()).collect();
+    forward_all(env, &session, listener, Target { address: session.plan.network.vip, port: 6443, direct: true, via }).await
+}

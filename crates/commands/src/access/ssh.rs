@@ -1,0 +1,60 @@
+//! Interactive access to a node, over SSH or its serial console. Does not need a local `ssh` or `virsh`.
+
+use ktcw_clients::ssh::{GuestError, quote};
+use ktcw_engine::cluster::session::Session;
+use ktcw_engine::env::Env;
+use ktcw_engine::error::OpError;
+use ktcw_model::spec::NodeName;
+use std::sync::Arc;
+
+pub use ktcw_clients::libvirt::Console;
+pub use ktcw_clients::ssh::Exit;
+
+/// Runs a login shell, or a command with our standard streams. Returns its exit status.
+pub async fn ssh(env: &Env, node: &NodeName, command: &[String]) -> Result<Exit, OpError> {
+    let session = Session::open(env)?;
+    let host = session.node(node)?.domain.host.clone();
+    let guests = session.guests()?;
+    let line = match command {
+        [] => None,
+        // A single argument is a shell command line, as with ssh. Several arguments are quoted, so that they form one command.
+        [line] => Some(line.clone()),
+        words => Some(words.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" ")),
+    };
+    match (guests.interactive(node, line.as_deref()).await, host) {
+        (Err(error @ GuestError::Connect { .. }), Some(host)) => {
+            Err(OpError::from(error).hint(format!("ktcw-vm status shows whether {node} and its host {host} are running")))
+        }
+        (exit, _) => ended(exit),
+    }
+}
+
+/// A closed output pipe, for example by `head`, is not an error.
+fn ended(exit: Result<Exit, GuestError>) -> Result<Exit, OpError> {
+    match exit {
+        Err(GuestError::OutputClosed { .. }) => Ok(Exit::Code(0)),
+        exit => Ok(exit?),
+    }
+}
+
+/// Opens the node's serial console.
+pub async fn console(env: &Env, node: &NodeName) -> Result<Arc<dyn Console>, OpError> {
+    let session = Session::open(env)?;
+    let domain = session.node(node)?.domain.clone();
+    let (host, mark) = (env.connect_to_reachable(&session.dir)?, session.mark());
+    Ok(tokio::task::spawn_blocking(move || host.open_console(&domain, &mark)).await.map_err(OpError::failed)??)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_closed_output_pipe_is_not_an_error() {
+        let node = NodeName::controller(0);
+        assert!(matches!(ended(Err(GuestError::OutputClosed { node: node.clone() })), Ok(Exit::Code(0))));
+        assert!(matches!(ended(Ok(Exit::Code(7))), Ok(Exit::Code(7))));
+        let full = GuestError::Local { node, reason: "No space left on device".to_owned() };
+        assert!(ended(Err(full)).expect_err("a fault of ours").message.contains("No space left"));
+    }
+}

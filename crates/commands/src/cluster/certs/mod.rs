@@ -1,0 +1,187 @@
+//! `ktcw-vm certs`: compares and renews certificates. Private keys are never changed.
+
+use ktcw_engine::apply::outcome::Outcome;
+use ktcw_engine::cluster::locked::LockedCluster;
+use ktcw_engine::cluster::preconditions::{self, Command};
+use ktcw_engine::cluster::session::Session;
+use ktcw_engine::converge::{ConvergeRequest, converge};
+use ktcw_engine::env::Env;
+use ktcw_engine::error::OpError;
+use ktcw_engine::observe::health::run_checks;
+use ktcw_engine::preflight::resolve;
+use ktcw_engine::records::unfinished;
+use ktcw_health::{Check, Group, Report};
+use ktcw_model::event::{Events, Verdict};
+use ktcw_model::plan::{Ca, CertPlan, Plan};
+use ktcw_model::step::ClusterStep;
+use ktcw_pki::check::{Finding, Problem};
+use ktcw_pki::{Keyring, Lifetimes};
+pub use sign::answer_all;
+
+pub mod sign;
+pub mod user;
+
+/// Checks the CAs and client certificates in the cluster directory, with their keys.
+fn check_local_certs(keyring: &Keyring, plan: &Plan, now: jiff::Timestamp) -> Check {
+    let own: Vec<CertPlan> = plan.certs.iter().filter(|cert| cert.node.is_none()).cloned().collect();
+    let (soon, wrong): (Vec<Finding>, Vec<Finding>) =
+        keyring.check(&own, now).into_iter().partition(|finding| finding.problem.is_warning());
+    let names: Vec<&str> = Ca::ALL.iter().map(|ca| ca.common_name()).chain(own.iter().map(|cert| cert.id.as_str())).collect();
+    let of = |finding: &Finding, name: &str| finding.cert.strip_prefix("private key ").unwrap_or(&finding.cert) == name;
+    let good = names.iter().filter(|name| !wrong.iter().any(|finding| of(finding, name))).map(|name| format!("{name}: valid"));
+    let evidence: Vec<String> = wrong.iter().chain(&soon).map(ToString::to_string).chain(good).collect();
+    let summary = match (wrong.as_slice(), soon.as_slice()) {
+        ([], []) => format!("{} certificates in the cluster directory are valid", names.len()),
+        ([], [first, ..]) => format!("{} certificates in the cluster directory are valid; {first}", names.len()),
+        ([only], _) => only.to_string(),
+        ([first, rest @ ..], _) => format!("{first} (and {} more)", rest.len()),
+    };
+    // Only expired certificates can be renewed. For other problems `up` creates missing files or explains the error.
+    let old =
+        |finding: &Finding| matches!(finding.problem, Problem::Expired { .. }) && own.iter().any(|cert| cert.id == finding.cert);
+    let verb = if wrong.iter().all(old) { "certs renew" } else { "up" };
+    Check {
+        id: "certs.here".to_owned(),
+        group: Group::Certificates,
+        node: None,
+        verdict: if wrong.is_empty() { Verdict::Pass } else { Verdict::Fail },
+        summary,
+        evidence: evidence.join("\n"),
+        hint: (!wrong.is_empty()).then(|| format!("ktcw-vm {verb} -c {}", plan.cluster)),
+    }
+}
+
+/// The certificate checks of `verify`, preceded by a check of the cluster directory.
+pub async fn compare(env: &Env) -> Result<Report, OpError> {
+    let session = Session::open(env)?;
+    let guests = session.guests()?;
+    let mut report = run_checks(&session.plan, &session.keyring, &*guests, &Events::discard()).await;
+    report.checks.retain(|check| check.group == Group::Certificates);
+    report.checks.insert(0, check_local_certs(&session.keyring, &session.plan, jiff::Timestamp::now()));
+    Ok(report)
+}
+
+/// Selects the certificates to renew and locks the cluster.
+///
+/// `within`: only certificates that expire within this many days. Returns `None` if there are none and no interrupted renewal.
+pub async fn prepare_renewal(env: &Env, within: Option<u16>) -> Result<Option<Renewal>, OpError> {
+    let precheck = |session: &Session| preconditions::check(Command::RenewCerts, &session.dir);
+    let opened = LockedCluster::new(env, "certs renew", precheck)?;
+    let (plan, now) = (opened.session.plan.clone(), jiff::Timestamp::now());
+    let rows = opened.session.keyring.list(&plan.certs, now);
+    // With expired certificates the cluster may not start, so then its machines need not run.
+    if rows.iter().all(|row| row.not_after > now) {
+        opened.check_machines(Command::RenewCerts, &opened.machines.power().await?)?;
+    }
+    let soon = |cert: &&CertPlan| match within {
+        None => true,
+        Some(days) => rows.iter().any(|row| row.id == cert.id && row.days_left <= i64::from(days)),
+    };
+    let chosen: Vec<CertPlan> = plan.certs.iter().filter(soon).cloned().collect();
+    let open = unfinished::certificates_pending(&opened.session.dir.history()?);
+    Ok((!chosen.is_empty() || open).then_some(Renewal { opened, chosen, now }))
+}
+
+/// Certificates to renew, with the locked cluster.
+pub struct Renewal {
+    opened: LockedCluster,
+    chosen: Vec<CertPlan>,
+    now: jiff::Timestamp,
+}
+
+/// Signs the certificates, copies them to the nodes and restarts the services that use them.
+pub async fn renew(env: &Env, renewal: Renewal, verify: bool, events: &Events) -> Result<Outcome, OpError> {
+    let Renewal { opened, chosen, now } = renewal;
+    let (journal, _) = opened.journal("certs")?;
+    let LockedCluster { session: Session { dir, plan, mut keyring, .. }, lock, host, .. } = opened;
+    if !chosen.is_empty() {
+        let ids: Vec<&String> = chosen.iter().map(|cert| &cert.id).collect();
+        journal
+            .begin_with(ClusterStep::RenewCertificates, None, serde_json::json!({ "certificates": ids }))
+            .map_err(OpError::failed)?;
+        keyring.renew(&chosen, now, Lifetimes::default().leaf).map_err(|error| {
+            OpError::from(error)
+                .left("Some certificates are renewed, and the others are unchanged.")
+                .hint(format!("ktcw-vm certs renew -c {}", plan.cluster))
+        })?;
+        events.send(ktcw_model::event::Event::Note { text: format!("renewed {} certificates", chosen.len()) });
+    }
+    drop(journal);
+    let files = resolve::cached_files(&plan);
+    let request = ConvergeRequest {
+        dir,
+        lock,
+        plans: vec![plan],
+        host,
+        files,
+        command: Command::RenewCerts,
+        only: None,
+        verify,
+        golden: false,
+    };
+    converge(env, request, events).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ktcw_model::plan::{Accel, Usage, samples};
+    use std::path::Path;
+
+    fn now() -> jiff::Timestamp {
+        jiff::Timestamp::from_second(1_795_000_000).expect("a time")
+    }
+
+    fn later(days: i64) -> jiff::Timestamp {
+        now().checked_add(jiff::SignedDuration::from_hours(24 * days)).expect("a time")
+    }
+
+    /// Loads the files again, like `certs check`.
+    fn local_check(dir: &Path, plan: &Plan, now: jiff::Timestamp) -> Check {
+        check_local_certs(&Keyring::load(dir, &plan.certs, &plan.kubeconfigs).expect("loaded"), plan, now)
+    }
+
+    #[test]
+    fn certificates_in_the_cluster_directory_are_checked() {
+        let place = tempfile::tempdir().expect("a directory");
+        let dir = place.path().join("pki");
+        let plan = samples::plan("lab", 1, 0, Accel::Tcg);
+        Keyring::ensure(&dir, &plan.certs, &plan.kubeconfigs, now(), Lifetimes::default()).expect("keys");
+
+        let check = local_check(&dir, &plan, now());
+        assert_eq!((check.verdict, check.hint.as_deref()), (Verdict::Pass, None), "{check:?}");
+        let mut checks = vec![check];
+
+        let check = local_check(&dir, &plan, later(360));
+        assert_eq!(check.verdict, Verdict::Pass, "{check:?}");
+        checks.push(check);
+
+        let check = local_check(&dir, &plan, later(366));
+        assert_eq!((check.verdict, check.hint.as_deref()), (Verdict::Fail, Some("ktcw-vm certs renew -c lab")), "{check:?}");
+        checks.push(check);
+
+        // Another key usage than planned.
+        let mut other = plan.clone();
+        other.certs.iter_mut().filter(|cert| cert.id == "admin").for_each(|cert| cert.usages = vec![Usage::Server]);
+        let check = local_check(&dir, &other, now());
+        assert_eq!((check.verdict, check.hint.as_deref()), (Verdict::Fail, Some("ktcw-vm up -c lab")));
+        checks.push(check);
+
+        // Signed by another CA, for another key.
+        let (admin, etcd) = (dir.join("admin.pem"), dir.join("etcd-admin.pem"));
+        let kept = std::fs::read(&admin).expect("read");
+        std::fs::copy(&etcd, &admin).expect("copied");
+        let check = local_check(&dir, &plan, now());
+        assert_eq!(check.verdict, Verdict::Fail, "{check:?}");
+        checks.push(check);
+        std::fs::write(&admin, kept).expect("put back");
+
+        std::fs::remove_file(dir.join("etcd-admin-key.pem")).expect("removed");
+        let check = local_check(&dir, &plan, now());
+        assert_eq!(check.verdict, Verdict::Fail, "{check:?}");
+        checks.push(check);
+
+        let texts: Vec<String> = checks.iter().map(|check| format!("== {}\n{}", check.summary, check.evidence)).collect();
+        insta::assert_snapshot!(texts.join("\n"));
+    }
+}

@@ -1,0 +1,131 @@
+//! `ktcw-vm certs sign`: signs approved CertificateSigningRequests with the CA's key on the host.
+//! Does not approve requests, and ignores custom signers.
+
+use ktcw_clients::kube::{WaitingRequest, Written, retry_read};
+use ktcw_engine::cluster::session::Session;
+use ktcw_engine::env::Env;
+use ktcw_engine::error::OpError;
+use ktcw_model::host_time;
+use ktcw_model::sanitize::one_line;
+use ktcw_pki::{Request, RequestError, Signer};
+use serde::Serialize;
+use std::fmt;
+use std::time::Duration;
+
+/// Polling interval with `--watch`.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Attempts for a request that another client changes at the same time.
+const ATTEMPTS: usize = 3;
+
+/// Result of one request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Answered {
+    /// Name of the CertificateSigningRequest.
+    pub request: String,
+    #[serde(flatten)]
+    pub answer: Answer,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(tag = "result", rename_all = "kebab-case")]
+pub enum Answer {
+    Issued { subject: String, not_after: jiff::Timestamp },
+    Failed { reason: String },
+}
+
+impl fmt::Display for Answered {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let request = one_line(&self.request);
+        match &self.answer {
+            Answer::Issued { subject, not_after } => {
+                write!(f, "certificate issued for request {request}: {}, valid until {not_after}", one_line(subject))
+            }
+            Answer::Failed { reason } => write!(f, "request {request} failed: {}", one_line(reason)),
+        }
+    }
+}
+
+/// Signs until Ctrl-C. Reports once if the API does not answer, and keeps retrying.
+pub async fn keep_signing(env: &Env, session: &Session, report: impl Fn(Answered)) -> Result<(), OpError> {
+    let mut stop = env.frontend.interrupted();
+    let mut tick = host_time::interval(POLL_INTERVAL);
+    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut last_error = None;
+    loop {
+        tokio::select! {
+            _ = tick.tick() => {}
+            _ = stop.changed() => return Ok(()),
+        }
+        // Ctrl-C does not interrupt a request that is being answered.
+        let result = answer_all(session, &report);
+        let error = result.await.err().map(|error| error.message);
+        if error != last_error {
+            env.status(error.as_deref().unwrap_or("the API answers again"));
+            last_error = error;
+        }
+    }
+}
+
+/// Issues or fails every approved request of the built-in signers. Calls `report` for each.
+pub async fn answer_all(session: &Session, mut report: impl FnMut(Answered)) -> Result<(), OpError> {
+    let (api, plan) = (session.api()?, &session.plan);
+    let (vip, deadline) = (plan.network.vip, plan.timers.probe_deadline());
+    for _ in 0..ATTEMPTS {
+        let mut conflicts = false;
+        for request in retry_read(|| api.waiting_requests(vip, deadline)).await? {
+            let Some(signer) = Signer::from_name(&request.signer) else { continue };
+            let now = jiff::Timestamp::now();
+            let (written, answer) = match issue(session, signer, &request, now) {
+                Ok((certificate, answer)) => (api.issue_certificate(vip, &request, &certificate, deadline).await?, answer),
+                Err(RequestError::Refused(refusal)) => {
+                    let reason = refusal.to_string();
+                    (api.fail_request(vip, &request, &reason, now, deadline).await?, Answer::Failed { reason })
+                }
+                Err(RequestError::Pki(error)) => return Err(error.into()),
+            };
+            match written {
+                Written::Yes => report(Answered { request: request.name, answer }),
+                Written::Conflict => conflicts = true,
+            }
+        }
+        if !conflicts {
+            break;
+        }
+    }
+    Ok(())
+}
+
+fn issue(
+    session: &Session,
+    signer: Signer,
+    request: &WaitingRequest,
+    now: jiff::Timestamp,
+) -> Result<(String, Answer), RequestError> {
+    let request = Request { signer, pem: &request.pem, usages: &request.usages, lifetime: request.lifetime };
+    let issued = session.keyring.issue_requested(&request, now)?;
+    Ok((issued.cert, Answer::Issued { subject: issued.subject, not_after: issued.not_after }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_is_a_sentence_as_text_and_fields_as_json() {
+        let not_after = jiff::Timestamp::from_second(1_795_000_000).expect("a time");
+        let issued = Answered { request: "me".to_owned(), answer: Answer::Issued { subject: "CN=me".to_owned(), not_after } };
+        insta::assert_snapshot!(issued.to_string());
+        let expected =
+            serde_json::json!({ "request": "me", "result": "issued", "subject": "CN=me", "not_after": "2026-11-18T11:06:40Z" });
+        assert_eq!(serde_json::to_value(&issued).expect("JSON"), expected);
+    }
+
+    /// The subject is the requester's text, and it is printed on the administrator's terminal.
+    #[test]
+    fn control_characters_of_a_request_do_not_reach_the_terminal() {
+        let reason = "the usage \u{1b}[2J is unknown\nsecond line".to_owned();
+        let failed = Answered { request: "x".to_owned(), answer: Answer::Failed { reason } };
+        assert!(failed.to_string().contains("the usage [2J is unknown second line"), "{failed}");
+    }
+}

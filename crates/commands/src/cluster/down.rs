@@ -1,0 +1,138 @@
+//! `ktcw-vm down`: asks the user, then deletes clusters or shuts one down to its golden snapshot. It can be repeated after an interruption.
+
+use ktcw_clients::libvirt::blocking;
+use ktcw_engine::apply;
+use ktcw_engine::cluster::locked::LockedCluster;
+use ktcw_engine::cluster::preconditions::{self, Command};
+use ktcw_engine::cluster::session::Session;
+use ktcw_engine::cluster::{fork_namespace, memory_sharing, tools};
+use ktcw_engine::env::Env;
+use ktcw_engine::error::OpError;
+use ktcw_engine::provision::teardown::remove;
+use ktcw_engine::records::adoptions::ensure_not_adopted;
+use ktcw_engine::records::{etcd_snapshot, golden_record};
+use ktcw_engine::snapshot::{self, golden};
+use ktcw_model::host::Owner;
+use ktcw_model::spec::ClusterName;
+use ktcw_state::{ClusterDir, Lock};
+
+/// What `down` has deleted.
+pub enum DownOutcome {
+    Cluster(apply::Removed),
+    /// The cluster has no directory. `found`: leftovers in libvirt, now deleted.
+    Orphans {
+        found: Vec<apply::Removed>,
+        /// Why libvirt could not be searched.
+        libvirt_error: Option<String>,
+    },
+}
+
+/// Deletes the cluster after asking the user.
+pub async fn down(env: &Env) -> Result<DownOutcome, OpError> {
+    let (name, parent) = (&env.cluster, &env.state_dir);
+    // An interrupted removal may have left keys.
+    ktcw_state::finish_removals(parent)?;
+    if !ClusterDir::exists(parent, name) {
+        return orphans(env).await;
+    }
+    let (dir, lock) = ClusterDir::open_locked(parent, name, "down")?;
+    if !env.frontend.approves(&format!("delete cluster {name} (VMs, disks{} and keys)?", etcd_snapshot::count_suffix(&dir)))? {
+        return Err(OpError::failed("the cluster was not deleted")
+            .hint(format!("to delete it without a question: ktcw-vm down -c {name} --yes")));
+    }
+    Ok(DownOutcome::Cluster(remove_confirmed(env, dir, lock).await?))
+}
+
+/// Deletes all clusters whose names start with `prefix`, after one question. Continues after a failure, and returns each result.
+pub async fn down_by_prefix(env: &Env, prefix: &str) -> Result<Vec<(ClusterName, Result<apply::Removed, OpError>)>, OpError> {
+    ktcw_state::finish_removals(&env.state_dir)?;
+    let names = ktcw_state::list(&env.state_dir)?.into_iter().map(|listed| listed.name);
+    let names: Vec<ClusterName> = names.filter(|name| name.as_str().starts_with(prefix)).collect();
+    let list = names.iter().map(ClusterName::as_str).collect::<Vec<_>>().join(", ");
+    if !names.is_empty() && !env.frontend.approves(&format!("delete {list} (VMs, disks and keys)?"))? {
+        return Err(OpError::failed("no cluster was deleted"));
+    }
+    let mut results = Vec::new();
+    for name in names {
+        let result = match ClusterDir::open_locked(&env.state_dir, &name, "down") {
+            Ok((dir, lock)) => remove_confirmed(&env.of(&name), dir, lock).await,
+            Err(error) => Err(error.into()),
+        };
+        results.push((name, result));
+    }
+    Ok(results)
+}
+
+async fn remove_confirmed(env: &Env, dir: ClusterDir, lock: Lock) -> Result<apply::Removed, OpError> {
+    let is_fork = dir.load_plan().ok().flatten().is_some_and(|plan| plan.resolved.fork_of.is_some());
+    let host = env.connect_to_reachable(&dir)?;
+    ensure_not_adopted(&dir, &*host)?;
+    let removed = remove(env, dir, lock, host.clone(), tools::users_kubeconfig().ok().as_deref()).await?;
+    if is_fork {
+        memory_sharing::end_if_unused(env, &*host);
+    }
+    Ok(removed)
+}
+
+/// Shuts the cluster down to its golden snapshot after asking the user. Returns the size of the remaining disks in bytes.
+pub async fn keep_golden(env: &Env) -> Result<u64, OpError> {
+    let name = &env.cluster;
+    let precheck = |session: &Session| preconditions::check(Command::DownKeepGolden, &session.dir);
+    let opened = LockedCluster::new(env, "down --keep-golden", precheck)?;
+    let Some(record) = golden_record::record(&opened.session.dir)? else {
+        return Err(OpError::failed(format!("cluster {name} has no golden snapshot")).left("No changes were made.").hint(
+            format!("to save one: ktcw-vm up -c {name} without --no-golden; to delete the cluster: ktcw-vm down -c {name}"),
+        ));
+    };
+    golden::ensure_restorable(&opened.machines, &opened.host, &record).await?;
+    let taken = golden::taken(&record);
+    let also_lost = golden::Discarded::of(&opened.session.dir)?;
+    if env.frontend.assumes_yes() {
+        env.status(&format!("shutting down cluster {name} and discarding its changes since {taken}{also_lost}"));
+    } else if !env.frontend.confirm(&format!("shut down cluster {name} and discard its changes since {taken}{also_lost}?"))? {
+        return Err(OpError::failed("the cluster was not shut down")
+            .hint(format!("to shut it down without a question: ktcw-vm down -c {name} --keep-golden --yes")));
+    }
+    let (journal, _) = opened.journal("down")?;
+    let on_progress: &(dyn Fn(&str) + Sync) = &|text| env.status(text);
+    let (machines, dir, lock) = (&opened.machines, &opened.session.dir, &opened.lock);
+    let context = snapshot::SnapshotContext { machines, dir, lock, journal: &journal, on_progress };
+    golden::shut_down_to_snapshot(&context).await.map_err(|error| {
+        let again = format!("to continue: ktcw-vm down -c {name} --keep-golden; to restore the cluster: ktcw-vm up -c {name}");
+        error.left("Some VMs may still be running.").hint(again)
+    })
+}
+
+/// Deletes what libvirt still has of a cluster whose directory no longer exists.
+async fn orphans(env: &Env) -> Result<DownOutcome, OpError> {
+    let (name, parent) = (&env.cluster, &env.state_dir);
+    let host = match env.connect() {
+        Ok(host) => host,
+        Err(error) => return Ok(DownOutcome::Orphans { found: Vec::new(), libvirt_error: Some(error.message) }),
+    };
+    let observer = host.clone();
+    let seen = blocking(move || observer.observe()).await?;
+    let directory = parent.join(name.as_str()).display().to_string();
+    let marks = (seen.domains.iter().map(|d| &d.mark))
+        .chain(seen.networks.iter().map(|n| &n.mark))
+        .chain(seen.pools.iter().map(|p| &p.mark));
+    let mut orphans: Vec<&Owner> = marks.flatten().filter(|mark| mark.cluster == *name && mark.state_dir == directory).collect();
+    orphans.sort_by_key(|mark| mark.instance);
+    orphans.dedup();
+    if orphans.is_empty() {
+        return Ok(DownOutcome::Orphans { found: Vec::new(), libvirt_error: None });
+    }
+    let question =
+        format!("{directory} no longer exists; delete the VMs, disks and network that cluster {name} has left in libvirt?");
+    if !env.frontend.approves(&question)? {
+        return Err(OpError::failed("the cluster was not deleted")
+            .hint(format!("to delete it without a question: ktcw-vm down -c {name} --yes")));
+    }
+    let mut found = Vec::new();
+    for mark in orphans {
+        let removed = apply::remove(host.clone(), mark, |text| env.status(text)).await?;
+        fork_namespace::remove(env, None, mark)?;
+        found.push(removed);
+    }
+    Ok(DownOutcome::Orphans { found, libvirt_error: None })
+}

@@ -1,0 +1,46 @@
+//! Previews what `up` would do: the plan, its steps, and assumptions that only `up` can verify. Changes nothing.
+
+use ktcw_engine::apply::{Inventory, Step, steps};
+use ktcw_engine::env::Env;
+use ktcw_engine::error::OpError;
+use ktcw_engine::preflight::firewall::Obstacle;
+use ktcw_engine::preflight::{network, resolve};
+use ktcw_engine::provision::immutable_fields;
+use ktcw_model::plan::{Plan, plan};
+use ktcw_model::spec::ClusterSpec;
+use ktcw_state::ClusterDir;
+use serde::Serialize;
+
+#[derive(Serialize)]
+pub struct Planned {
+    pub plan: Plan,
+    pub steps: Vec<Step>,
+    pub notes: Vec<String>,
+}
+
+/// `existing`: the cluster that `spec` changes. Its recorded settings are kept, as in `up`.
+pub fn preview(env: &Env, spec: &ClusterSpec, existing: Option<&ClusterDir>) -> Result<Planned, OpError> {
+    let old = existing.map(ClusterDir::load_plan).transpose()?.flatten();
+    let mut host = None;
+    let (resolved, mut notes) = match &old {
+        Some(old) => (resolve::recorded(old), Vec::new()),
+        None => {
+            host = env.connect_for(spec).ok().and_then(|host| Some((host.facts().ok()?, host.networks().ok()?)));
+            resolve::estimate(spec, host.as_ref().map(|(facts, networks)| (facts, networks.as_slice())))?
+        }
+    };
+    // Plan for the state after all node changes.
+    let end = existing.and_then(|dir| dir.spec().steps_to(spec).pop()).map(|last| last.settled());
+    let plan = plan(end.as_ref().unwrap_or(spec), &resolved);
+    if let (Some(old), Some(dir)) = (&old, existing) {
+        immutable_fields::check(old, dir.spec(), &plan)?;
+    }
+    if let Some((facts, networks)) = &host {
+        notes.extend(network::obstacles(facts, networks, &plan).into_iter().map(|Obstacle { prevents, refusal, .. }| {
+            let consequence = if prevents { "`up` will refuse this cluster: " } else { "" };
+            format!("{consequence}{}; {}", refusal.message, refusal.hint)
+        }));
+    }
+    let steps = steps(&plan, &Inventory::default());
+    Ok(Planned { plan, steps, notes })
+}

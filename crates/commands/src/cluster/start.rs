@@ -1,0 +1,57 @@
+//! Starts the VMs of a stopped cluster, also after a host reboot, and verifies it.
+//! Works like `up`, but with the stored plan: it reads no specification and makes no new plan.
+
+use ktcw_clients::libvirt::blocking;
+use ktcw_engine::apply::outcome::Outcome;
+use ktcw_engine::cluster::locked::known;
+use ktcw_engine::cluster::preconditions::{self, Command};
+use ktcw_engine::cluster::session::Session;
+use ktcw_engine::converge::{ConvergeRequest, converge};
+use ktcw_engine::env::Env;
+use ktcw_engine::error::OpError;
+use ktcw_engine::faults::context::DrillContext;
+use ktcw_engine::power::Machines;
+use ktcw_engine::preflight::memory::Measured;
+use ktcw_engine::preflight::{self, network, refuse, resolve};
+use ktcw_model::event::Events;
+use ktcw_model::spec::NodeName;
+use ktcw_state::ClusterDir;
+use std::sync::Arc;
+
+/// Starts all VMs, or only that of `node`.
+pub async fn start(env: &Env, node: Option<&NodeName>, verify: bool, events: &Events) -> Result<Outcome, OpError> {
+    let check = |session: &Session| known(session, node).and_then(|()| preconditions::check(Command::Start, &session.dir));
+    let (opened, lock) = Session::open(env)?.lock("start", check)?;
+    let (dir, plan): (ClusterDir, _) = (opened.dir.clone(), opened.plan.clone());
+    let host = env.connect_to_reachable(&dir)?;
+    let (observer, mark) = (host.clone(), dir.mark());
+    let (facts, seen) = blocking(move || Ok((observer.facts()?, observer.observe()?))).await?;
+    // Without any host there is nothing to start, and no facts to check.
+    if let Some(outage) = seen.outages().next().filter(|_| seen.members.is_empty()) {
+        return Err(outage.into());
+    }
+    if node.is_some() {
+        Machines { plan: plan.clone(), host: host.clone(), mark: mark.clone() }.ensure_reachable(node).await?;
+    }
+    let only = node.map(|node| opened.node(node)).transpose()?;
+    let measured = Measured::at_stop(&dir.history()?);
+    let mut refusals = preflight::judge_start(&plan, &facts, &seen, Some(&mark), &measured, only);
+    refusals.extend(network::refusals(&host, &facts, &seen.networks, &plan, true, events).await?);
+    refuse(&refusals)?;
+    resolve::dilation::estimate_start(plan.resolved.dilation, events);
+    DrillContext::repair_after_a_crash(env, &dir, &lock, host.clone(), "start").await?;
+    // The image files are needed only if the volumes in libvirt are missing.
+    let files = resolve::cached_files(&plan);
+    let request = ConvergeRequest {
+        dir,
+        lock,
+        plans: vec![Arc::clone(&plan)],
+        host,
+        files,
+        command: Command::Start,
+        only: node.cloned(),
+        verify,
+        golden: false,
+    };
+    converge(env, request, events).await
+}

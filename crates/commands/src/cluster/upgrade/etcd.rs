@@ -1,0 +1,59 @@
+//! What etcd needs before and after a member changes its version.
+
+use ktcw_clients::etcd::etcdctl;
+use ktcw_clients::etcd::version::{self, MemberVersions};
+use ktcw_clients::ssh::{Cmd, run_ok};
+use ktcw_drill::model::script_actions::Act;
+use ktcw_drill::model::target::leader_among;
+use ktcw_drill::run::admin::perform;
+use ktcw_drill::run::etcd::{EtcdCluster, statuses, views};
+use ktcw_engine::faults::context::DrillContext;
+use ktcw_model::spec::NodeName;
+use ktcw_model::version::Minor;
+
+pub async fn versions(context: &DrillContext, member: &NodeName) -> Result<MemberVersions, String> {
+    version::versions(&*context.machines.guest, member, context.plan.timers.probe_deadline()).await
+}
+
+pub async fn leader(etcd: &EtcdCluster) -> Option<NodeName> {
+    leader_among(&views(etcd, &statuses(etcd).await)).map(|(_, member)| member.node.clone())
+}
+
+/// Succeeds once `member` can stop: all others answer, and one of them leads. A leader with open watches would keep its role for
+/// several seconds after SIGTERM.
+pub async fn release(context: &DrillContext, member: &NodeName) -> Result<(), String> {
+    let etcd = &context.etcd_cluster;
+    let (mut leads, mut successor) = (false, None);
+    for (node, status) in etcd.nodes().into_iter().zip(statuses(etcd).await) {
+        if node == *member {
+            leads = status.is_ok_and(|status| status.is_leader());
+        } else {
+            status.map_err(|error| format!("etcd on {node} does not answer: {error}"))?;
+            successor.get_or_insert(node);
+        }
+    }
+    let Some(to) = successor.filter(|_| leads) else { return Ok(()) };
+    perform(etcd, &context.machines, &Act::MoveLeader { from: member.clone(), to }).await.map_err(|error| error.to_string())
+}
+
+/// Succeeds once a server of the `older` version can start on the data of `member`. Starts etcd's own downgrade if necessary.
+pub async fn lower_storage_version(context: &DrillContext, member: &NodeName, older: Minor) -> Result<(), String> {
+    let mut answers = Vec::new();
+    let mut member_answers = Ok(());
+    for node in context.plan.controllers() {
+        match versions(context, &node.name).await {
+            Err(error) if node.name == *member && context.plan.spec.etcd > 1 => member_answers = Err(error),
+            answer => answers.push((node, answer?)),
+        }
+    }
+    // If the member never started with the new version, the cluster version has not risen.
+    let Some((node, now)) = answers.iter().find(|(_, now)| now.cluster.max(now.storage).minor > older) else { return Ok(()) };
+    // Only a running member converts its data.
+    member_answers?;
+    if now.cluster.minor > older {
+        let enable =
+            Cmd::script(etcdctl::script(node.ip, &format!("downgrade enable {older}")), context.plan.timers.probe_deadline());
+        run_ok(&*context.machines.guest, &node.name, enable).await.map_err(|error| error.to_string())?;
+    }
+    Err(format!("{} has storage version {}", node.name, now.storage.minor))
+}

@@ -1,0 +1,193 @@
+//! Turns a request into the steps and obstacles of an upgrade, or undoes the last upgrade with its snapshot.
+
+use crate::cluster::upgrade::etcd;
+use crate::cluster::upgrade::obstacles::Inspection;
+use crate::cluster::upgrade::steps::{Leaders, Phase, Step, Wanted, steps};
+use ktcw_clients::kube::retry_read;
+use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
+use ktcw_engine::cluster::preconditions::{self, ClusterState, Command};
+use ktcw_engine::cluster::session::{Session, check_same_program};
+use ktcw_engine::env::Env;
+use ktcw_engine::error::reason::Reason;
+use ktcw_engine::error::{Kind, OpError};
+use ktcw_engine::faults::context::DrillContext;
+use ktcw_engine::records::restore::open_restore;
+use ktcw_engine::records::upgrade::Upgrade;
+use ktcw_engine::snapshot::lookup::shown_time;
+use ktcw_engine::snapshot::restore::{Restored, may_restore, restore_record};
+use ktcw_model::plan::Plan;
+use ktcw_model::spec::{NodeName, failure_tolerance};
+use ktcw_state::journal::History;
+use std::collections::BTreeSet;
+
+const UNCHANGED: &str = "No changes were made.";
+const USE_SAME_PROGRAM: &str = "use the version of ktcw-vm that began the upgrade";
+
+#[derive(Debug, Clone, Copy)]
+pub enum Goal {
+    /// Upgrade, or continue an unfinished upgrade.
+    Versions(Wanted),
+    /// Return to the versions before the last upgrade, and keep the data.
+    Rollback,
+}
+
+/// An upgrade that is ready to run if it has no obstacles. Holds the cluster's lock.
+pub struct Prepared {
+    pub(super) cluster: LockedCluster,
+    pub upgrade: Upgrade,
+    /// An earlier command has begun the upgrade, and has not finished it.
+    pub is_midway: bool,
+    pub steps: Vec<Step>,
+    pub obstacles: Vec<OpError>,
+}
+
+impl Prepared {
+    pub fn takes_snapshot(&self) -> bool {
+        !self.is_midway && !self.upgrade.rollback
+    }
+
+    /// Whether a step stops the only API server, or a member that etcd needs for its quorum.
+    pub fn interrupts_api(&self) -> bool {
+        let plan = &self.cluster.session.plan;
+        self.steps.iter().any(|step| match step.phase {
+            Phase::Etcd => failure_tolerance(plan.controllers().count()) == 0,
+            Phase::ControlPlane => plan.control_planes().count() == 1,
+            Phase::Worker => false,
+        })
+    }
+
+    /// Fails with the list of obstacles, if there are any.
+    pub fn check(&self) -> Result<(), OpError> {
+        if self.obstacles.is_empty() {
+            return Ok(());
+        }
+        let entry = |error: &OpError| match &error.hint {
+            Some(hint) => format!("\n  - {}\n    hint: {hint}", error.message),
+            None => format!("\n  - {}", error.message),
+        };
+        let list: String = self.obstacles.iter().map(entry).collect();
+        Err(OpError::new(Kind::CheckFailed, format!("cannot change the versions:{list}")).left(UNCHANGED))
+    }
+
+    pub fn is_up_to_date(&self) -> bool {
+        self.steps.is_empty() && !self.is_midway
+    }
+}
+
+/// Builds the new versions if necessary, but does not change the cluster.
+pub async fn prepare(env: &Env, goal: Goal, ignore_requests: bool) -> Result<Prepared, OpError> {
+    let cluster = LockedCluster::new(env, Command::Upgrade.words(), |_| Ok(()))?;
+    let (plan, history) = (cluster.session.plan.clone(), cluster.session.dir.history()?);
+    let mut upgrade = decide(goal, &plan, &history).map_err(|error| error.left(UNCHANGED))?;
+    let is_midway = Upgrade::unfinished(&history).is_some();
+    if upgrade.from == upgrade.to {
+        return Ok(Prepared { cluster, upgrade, is_midway, steps: Vec::new(), obstacles: Vec::new() });
+    }
+    let inspecting = inspect(&cluster, &mut upgrade, &history, ignore_requests);
+    let (leaders, obstacles) = or_interrupted(&cluster.stop, UNCHANGED, inspecting).await??;
+    let steps = steps(&plan, &upgrade, &leaders, |step| history.is_unfinished(step));
+    Ok(Prepared { cluster, upgrade, is_midway, steps, obstacles })
+}
+
+/// Finds the leaders and the obstacles, and notes in a new `upgrade` which workers are cordoned.
+async fn inspect(
+    cluster: &LockedCluster,
+    upgrade: &mut Upgrade,
+    history: &History,
+    ignore_requests: bool,
+) -> Result<(Leaders, Vec<OpError>), OpError> {
+    let Session { dir, plan, env, .. } = &cluster.session;
+    let unfinished = Upgrade::unfinished(history);
+    let continues = unfinished.as_ref() == Some(upgrade);
+    check_settled(plan, history).map_err(|error| error.left(UNCHANGED))?;
+    let mut obstacles: Vec<OpError> = preconditions::check(Command::Upgrade, dir).err().into_iter().collect();
+    if let Err(error) = cluster.check_machines(Command::Upgrade, &cluster.machines.power().await?) {
+        // An upgrade that continues starts the VMs itself.
+        obstacles.extend((!continues).then_some(error));
+        return Ok((Leaders::default(), obstacles));
+    }
+    if unfinished.is_none() {
+        match cordoned_workers(&cluster.session).await {
+            Ok(cordoned) => upgrade.cordoned = cordoned,
+            Err(error) => obstacles.push(error),
+        }
+    }
+    let context = drill_context(cluster)?;
+    // An interrupted step must be finished first, and its node may not answer.
+    let is_between_steps = steps(plan, upgrade, &Leaders::default(), |step| history.is_unfinished(step))
+        .first()
+        .is_some_and(|step| !history.is_unfinished(&step.id()));
+    if !continues || is_between_steps {
+        env.status("checking the cluster");
+        let (guests, etcd) = (&*context.machines.guest, &context.etcd_cluster);
+        obstacles.extend(Inspection { cluster, guests, etcd, upgrade, ignore_requests }.obstacles(unfinished.is_some()).await?);
+    }
+    Ok((Leaders { etcd: etcd::leader(&context.etcd_cluster).await, vip: context.kube.vip_holder().await }, obstacles))
+}
+
+/// `upgrade --back`: restores the snapshot that the last upgrade took. Asks first if that upgrade is finished, because it may be old.
+pub async fn restore_snapshot(env: &Env) -> Result<Restored, OpError> {
+    let command = Command::UndoUpgrade;
+    let cluster = LockedCluster::new(env, command.words(), |session| preconditions::check(command, &session.dir))?;
+    let Session { plan, dir, .. } = &cluster.session;
+    let history = dir.history()?;
+    let name = upgrade_to_undo(plan, &history)?.snapshot().map_err(OpError::failed)?;
+    check_same_program(plan, USE_SAME_PROGRAM)?;
+    let keep_data =
+        format!("to return to the old versions without the snapshot: ktcw-vm upgrade --back --keep-data -c {}", plan.cluster);
+    let record = may_restore(&cluster, &name).await.map_err(|error| error.hint(keep_data))?;
+    let is_midway = Upgrade::unfinished(&history).is_some() || open_restore(&history).is_some();
+    if !is_midway && !env.frontend.assumes_yes() {
+        let (versions, taken) = (record.restored_plan(plan).releases(), shown_time(record.taken));
+        if !env.frontend.confirm(&format!("return to {versions} and discard everything written since {taken}?"))? {
+            return Err(OpError::failed("the upgrade was not undone")
+                .hint(format!("ktcw-vm upgrade --back --keep-data -c {} keeps the data", plan.cluster)));
+        }
+    }
+    restore_record(&cluster, record, true).await
+}
+
+pub(super) fn drill_context(cluster: &LockedCluster) -> Result<DrillContext, OpError> {
+    DrillContext::new(Session::open(&cluster.session.env)?, &cluster.lock, cluster.host.clone(), Command::Upgrade.words())
+}
+
+fn decide(goal: Goal, plan: &Plan, history: &History) -> Result<Upgrade, OpError> {
+    let Goal::Versions(wanted) = goal else { return Ok(Upgrade { rollback: true, ..upgrade_to_undo(plan, history)? }) };
+    let (from, cluster) = (plan.releases(), plan.cluster.as_str());
+    match Upgrade::unfinished(history) {
+        None => Ok(Upgrade { from, to: wanted.target(from, cluster)?, rollback: false, cordoned: BTreeSet::new() }),
+        Some(open) if wanted.requests().iter().all(|(product, request)| request.matches(open.target().get(*product))) => Ok(open),
+        Some(open) => Err(OpError::usage(format!("the change to {} is not finished", open.target()))
+            .reason(Reason::Unfinished)
+            .hint(preconditions::unfinished_upgrade_hint(cluster))),
+    }
+}
+
+/// The last upgrade that has not been undone.
+fn upgrade_to_undo(plan: &Plan, history: &History) -> Result<Upgrade, OpError> {
+    let restoring = open_restore(history).map(|open| open.snapshot);
+    let in_effect = |last: &Upgrade| last.to == plan.releases() || last.snapshot().ok().map(String::from) == restoring;
+    Upgrade::unfinished(history).or_else(|| Upgrade::newest_first(history).find(in_effect)).ok_or_else(|| {
+        OpError::usage(format!("there is no upgrade to undo; cluster {} runs {}", plan.cluster, plan.releases()))
+            .reason(Reason::NotFound)
+            .hint(format!("ktcw-vm snapshot list -c {}", plan.cluster))
+    })
+}
+
+/// An upgrade replaces only the versions, so everything else must match the plan.
+fn check_settled(plan: &Plan, history: &History) -> Result<(), OpError> {
+    let hint = match Upgrade::unfinished(history) {
+        Some(_) => USE_SAME_PROGRAM,
+        None => "move its data to a new cluster with `snapshot export` and `snapshot import`, then upgrade that one",
+    };
+    check_same_program(plan, hint)?;
+    preconditions::allowed(Command::Upgrade, &ClusterState::unfinished_changes(&plan.spec, history), plan.cluster.as_str())
+}
+
+async fn cordoned_workers(session: &Session) -> Result<BTreeSet<NodeName>, OpError> {
+    let (plan, path) = (&session.plan, "/api/v1/nodes?fieldSelector=spec.unschedulable%3Dtrue");
+    let api = session.api()?;
+    let list = retry_read(|| api.get_json(plan.network.vip, path, plan.timers.probe_deadline())).await?;
+    let nodes = list["items"].as_array().into_iter().flatten();
+    Ok(nodes.filter_map(|node| NodeName::parse(node["metadata"]["name"].as_str()?).ok()).collect())
+}

@@ -1,0 +1,160 @@
+//! Runs a prepared upgrade: takes the snapshot, performs the steps under load, saves the report, and verifies the cluster.
+
+use crate::cluster::upgrade::node::NodeUpgrader;
+use crate::cluster::upgrade::prepare::{Prepared, drill_context};
+use crate::cluster::upgrade::steps::Step;
+use futures::future::try_join_all;
+use ktcw_drill::inject::kube::ApiProbes;
+use ktcw_drill::judge::DrillOutcome;
+use ktcw_drill::report::Report;
+use ktcw_drill::run::options::RunError;
+use ktcw_engine::apply::update_seeds;
+use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
+use ktcw_engine::cluster::preconditions::{Command, unfinished_upgrade_hint};
+use ktcw_engine::error::{Kind, OpError};
+use ktcw_engine::faults::runs::{RunObserver, cancel_on_interrupt, judged, options};
+use ktcw_engine::observe::health::await_healthy;
+use ktcw_engine::records::upgrade::Upgrade;
+use ktcw_engine::snapshot;
+use ktcw_engine::snapshot::lookup::{context, named};
+use ktcw_engine::snapshot::save::{SaveRequest, save_opened};
+use ktcw_health::Since;
+use ktcw_model::event::{Events, Verdict};
+use ktcw_model::spec::versions::VersionSpec;
+use ktcw_model::step::ClusterStep;
+use std::sync::Arc;
+
+#[derive(Debug, Clone, Copy)]
+pub struct RunOptions {
+    /// Stop after this many steps, and leave the cluster with mixed versions.
+    pub stop_after: Option<usize>,
+    /// In each phase, one node loses its power while its new containers start.
+    pub cut_power: bool,
+}
+
+pub struct Upgraded {
+    pub remaining_steps: usize,
+    /// The result of the report's checks; `None`: no step was left to measure.
+    pub measured: Option<DrillOutcome>,
+    pub health: ktcw_health::Report,
+}
+
+/// # Errors
+/// There are obstacles, or a step failed. The same command continues after a failed step.
+pub async fn run(prepared: &Prepared, options: RunOptions, observer: &mut dyn RunObserver) -> Result<Upgraded, OpError> {
+    prepared.check()?;
+    let Prepared { cluster, upgrade, steps, .. } = prepared;
+    let session = &cluster.session;
+    let suspended_ms = if prepared.takes_snapshot() { Some(save_snapshot(cluster, upgrade).await?) } else { None };
+    let context = drill_context(cluster)?;
+    upgrade.begin(&context.log.journal)?;
+    let (steps, later) = steps.split_at(options.stop_after.unwrap_or(usize::MAX).min(steps.len()));
+    let power_cuts = steps.iter().map(|step| step.phase).filter(|_| options.cut_power).collect();
+    let mut upgrader = NodeUpgrader { cluster, context: &context, upgrade, plan: (*session.plan).clone(), power_cuts };
+
+    let unfinished = "The upgrade is not finished.";
+    let work = async {
+        let steps = if prepared.is_midway {
+            or_interrupted(&cluster.stop, unfinished, recover(&mut upgrader, steps)).await??
+        } else {
+            // A large cluster may need a moment after the snapshot.
+            or_interrupted(&cluster.stop, unfinished, context.settle()).await??;
+            steps
+        };
+        if steps.is_empty() { Ok(None) } else { measure(&mut upgrader, steps, suspended_ms, observer).await.map(Some) }
+    };
+    let measured =
+        work.await.map_err(|error| error.left(unfinished).hint(unfinished_upgrade_hint(session.plan.cluster.as_str())))?;
+    if later.is_empty() {
+        upgrader
+            .store(session.plan.with_versions(VersionSpec::uniform(upgrade.target(), session.plan.resolved.image.releases())))?;
+        context.log.journal.done(ClusterStep::Upgrade, None)?;
+    }
+
+    session.env.status("verifying the cluster");
+    let events = Events::discard();
+    let verifying = await_healthy(&upgrader.plan, &session.keyring, &*context.machines.guest, Since::default(), &events);
+    let health = or_interrupted(&cluster.stop, "The steps are done, but the cluster is not verified.", verifying).await??;
+    Ok(Upgraded { remaining_steps: later.len(), measured, health })
+}
+
+/// Replaces the snapshot of an earlier upgrade from the same versions. Returns how long the VMs were suspended, in ms of cluster time.
+async fn save_snapshot(cluster: &LockedCluster, upgrade: &Upgrade) -> Result<u64, OpError> {
+    let (name, env) = (upgrade.snapshot().map_err(OpError::failed)?, &cluster.session.env);
+    if named(&cluster.session.dir, &name).is_ok() {
+        let (journal, _) = cluster.journal(Command::Upgrade.words())?;
+        snapshot::remove(&context(cluster, &journal, &|text| env.status(text)), &name).await?;
+    }
+    let request = SaveRequest { name, note: Some(format!("before the upgrade to {}", upgrade.to)), force: true };
+    let saved = save_opened(cluster, &request).await?;
+    env.status(&saved.line());
+    Ok(saved.record.stood_ms / u64::from(cluster.session.plan.resolved.dilation.factor()))
+}
+
+/// Makes the cluster healthy after an interruption, which measurements require. Returns the steps that are left.
+async fn recover<'a>(upgrader: &mut NodeUpgrader<'_>, mut steps: &'a [Step]) -> Result<&'a [Step], OpError> {
+    let (context, power) = (upgrader.context, upgrader.cluster.machines.power().await?);
+    // A crash may have truncated one.
+    update_seeds(upgrader.cluster, &upgrader.plan, None).await?;
+    try_join_all(power.not_running().map(|(node, _)| {
+        context.env.status(&format!("starting {node}"));
+        upgrader.boot(node)
+    }))
+    .await?;
+    if let Some((first, rest)) = steps.split_first()
+        && context.dir.history()?.is_unfinished(&first.id())
+    {
+        context.env.status(&format!("finishing the interrupted step, without measurements: {first}"));
+        upgrader.perform(first).await?;
+        steps = rest;
+    }
+    context.settle().await?;
+    // Deletes what the test clients of a killed run have written.
+    context.repair().await?;
+    Ok(steps)
+}
+
+async fn measure(
+    upgrader: &mut NodeUpgrader<'_>,
+    steps: &[Step],
+    suspended_ms: Option<u64>,
+    observer: &mut dyn RunObserver,
+) -> Result<DrillOutcome, OpError> {
+    let (context, upgrade) = (upgrader.context, upgrader.upgrade);
+    let name = if upgrade.rollback { "rollback" } else { "upgrade" };
+    let suffix = if upgrader.power_cuts.is_empty() { "" } else { "-power-loss" };
+    let drill = ktcw_drill::model::upgrade::drill(
+        &format!("{name}{suffix}"),
+        format!("from {} to {}", upgrade.source(), upgrade.target()),
+    );
+    let mut options = options(context, &drill, 0, &cancel_on_interrupt(upgrader.cluster.stop.clone()));
+    // Probes of an API server that is starting would slow it down.
+    options.kube = Some(Arc::new(ApiProbes { only_vip: true, ..(*context.kube).clone() }));
+    let perform = async |step: &Step| upgrader.perform(step).await.map_err(|error| error.message);
+    let etcd = context.current_etcd_cluster();
+    let mut record = match ktcw_drill::run::upgrade::measure(&drill, &etcd, &context.machines, &options, steps, perform).await {
+        Ok(record) => record,
+        Err(RunError::NotStarted | RunError::Interrupted) => return Err(OpError::new(Kind::Interrupted, "interrupted")),
+        Err(RunError::Unhealthy(why) | RunError::Leftovers(why)) => {
+            return Err(OpError::failed(format!("the cluster is not healthy: {why}")));
+        }
+        Err(error) => return Err(OpError::failed(error)),
+    };
+    if let Some(upgrade) = &mut record.upgrade {
+        upgrade.suspended_ms = suspended_ms;
+    }
+    let report = Report::new(record);
+    let (failure, outcome) = (report.record.aborted.clone(), outcome(&report));
+    judged(&context.env, observer, &context.dir, report);
+    failure.map_or(Ok(outcome), |why| Err(OpError::failed(why)))
+}
+
+/// Ignores check V2, whether the load ran on time: a busy host spoils the measured gaps, but not the upgrade.
+fn outcome(report: &Report) -> DrillOutcome {
+    let any = |verdict| report.judgement.checks.iter().any(|check| check.id != "V2" && check.verdict == verdict);
+    match (any(Verdict::Fail), any(Verdict::Unknown)) {
+        (true, _) => DrillOutcome::Fail,
+        (false, true) => DrillOutcome::Invalid,
+        (false, false) => DrillOutcome::Pass,
+    }
+}

@@ -1,0 +1,33 @@
+//! `ktcw-vm versions`: the versions of Kubernetes and etcd that can be installed.
+
+use ktcw_image::{cache_dir, release};
+use ktcw_model::version::{Product, Version};
+use serde::Serialize;
+use std::collections::BTreeSet;
+
+/// A line of `ktcw-vm versions`.
+#[derive(Debug, Serialize)]
+pub struct Available {
+    pub product: Product,
+    pub version: Version,
+    pub default: bool,
+    /// Pinned in the repository. Other patch releases are listed once they are built.
+    pub tested: bool,
+    pub built: bool,
+}
+
+/// All tested or built versions of a product, the newest first.
+pub fn list(product: Product) -> Vec<Available> {
+    let (pinned, default) = (release::pinned(product), release::defaults().get(product));
+    let mut built = release::built(&cache_dir(), product);
+    built.extend(ktcw_image::find(&cache_dir()).ok().flatten().map(|_| default));
+    let all: BTreeSet<Version> = pinned.iter().chain(&built).copied().collect();
+    let line = |version| Available {
+        product,
+        version,
+        default: version == default,
+        tested: pinned.contains(&version),
+        built: built.contains(&version),
+    };
+    all.into_iter().rev().map(line).collect()
+}

@@ -1,0 +1,113 @@
+//! `ktcw-vm adopt`: restores a cluster's directory from the copies on its hosts, and connects this computer to its network.
+
+use age::pq::Identity;
+use jiff::Timestamp;
+use ktcw_clients::hosts::{HostEntry, in_parallel, stored_state};
+use ktcw_clients::libvirt::blocking;
+use ktcw_engine::cluster::session::Session;
+use ktcw_engine::cluster::state_copy::{self, StateCopy, parse_key};
+use ktcw_engine::env::Env;
+use ktcw_engine::error::OpError;
+use ktcw_engine::error::reason::Reason;
+use ktcw_engine::preflight;
+use ktcw_engine::records::host_registry::Registry;
+use ktcw_model::input_file;
+use ktcw_model::secret::Secret;
+use ktcw_model::spec::HostName;
+use ktcw_state::ClusterDir;
+use serde::Serialize;
+use std::path::Path;
+
+#[derive(Debug, Serialize)]
+pub struct Adopted {
+    /// When the newest copy was made.
+    pub stored: Timestamp,
+    /// The hosts that this computer did not know.
+    pub added_hosts: Vec<HostName>,
+}
+
+/// Adopts the cluster of `env`. At least one of its hosts must have been added.
+pub async fn adopt(env: &Env, key_file: &Path) -> Result<Adopted, OpError> {
+    let name = &env.cluster;
+    if ClusterDir::exists(&env.state_dir, name) {
+        return Err(OpError::usage(format!("cluster {name} already exists on this computer"))
+            .reason(Reason::AlreadyExists)
+            .hint(format!("to connect to its network again: ktcw-vm start -c {name}")));
+    }
+    let bad_key = |why: String| OpError::usage(format!("--key: {}: {why}", key_file.display()));
+    let key = input_file::read_text(key_file, 64 << 10).map(Secret::from).map_err(|error| bad_key(error.to_string()))?;
+    let identity = parse_key(key.expose()).map_err(bad_key)?;
+    let known = Registry::load(&env.state_dir)?;
+    let mut copy = newest(env, &identity, &known.hosts)?;
+    let unknown =
+        |copy: &StateCopy| copy.registry.hosts.iter().filter(|entry| known.find(&entry.name).is_none()).cloned().collect();
+    // A known host may have missed the last changes.
+    let others: Vec<HostEntry> = unknown(&copy);
+    if let Some(newer) = newest(env, &identity, &others).ok().filter(|other| other.stored > copy.stored) {
+        copy = newer;
+    }
+    copy.registry.hosts.iter().try_for_each(|theirs| ensure_same_host(env, known.find(&theirs.name), theirs))?;
+    copy.count_adoption();
+    let added: Vec<HostEntry> = unknown(&copy);
+    Registry::edit(&env.state_dir, |registry| added.iter().cloned().for_each(|entry| registry.put(entry)))?;
+    ClusterDir::from_portable_files(&env.state_dir, name, &copy.files)?;
+    state_copy::store_after_command(env);
+    connect(env).await.map_err(|error| {
+        let hint =
+            format!("{}then: ktcw-vm start -c {name}", error.hint.as_ref().map_or_else(String::new, |hint| format!("{hint}; ")));
+        error.left(format!("Cluster {name} is adopted, but this computer is not connected to its network.")).hint(hint)
+    })?;
+    Ok(Adopted { stored: copy.stored, added_hosts: added.into_iter().map(|entry| entry.name).collect() })
+}
+
+/// Refuses a name that means another machine on this computer: `start` would create the cluster's VMs a second time there.
+fn ensure_same_host(env: &Env, known: Option<&HostEntry>, theirs: &HostEntry) -> Result<(), OpError> {
+    let Some(known) = known.filter(|known| (&known.host_key, known.address) != (&theirs.host_key, theirs.address)) else {
+        return Ok(());
+    };
+    // A host may get a new key or address. If it still has a copy of the cluster's state, it has the VMs too.
+    if !stored_state::read_all(&env.member(known)?.shell, &env.cluster)?.is_empty() {
+        return Ok(());
+    }
+    let name = &known.name;
+    Err(OpError::usage(format!("the host that this computer calls {name} is not the cluster's {name}, or it was reinstalled"))
+        .reason(Reason::AlreadyExists)
+        .hint(format!("ktcw-vm host remove {name}, then adopt again; you can add that host under another name")))
+}
+
+/// The newest copy on these hosts that the key decrypts. Reports the hosts that could not be used.
+fn newest(env: &Env, identity: &Identity, hosts: &[HostEntry]) -> Result<StateCopy, OpError> {
+    let members = hosts.iter().map(|entry| env.member(entry)).collect::<Result<Vec<_>, _>>()?;
+    let (mut copies, mut errors) = (Vec::new(), Vec::new());
+    for (member, read) in members.iter().zip(in_parallel(&members, |member| stored_state::read_all(&member.shell, &env.cluster)))
+    {
+        let on_host = |error: OpError| OpError { message: format!("host {}: {}", member.name(), error.message), ..error };
+        match read {
+            Err(error) => errors.push(OpError::from(error)),
+            Ok(all) => all.iter().for_each(|bytes| match StateCopy::decrypt(identity, bytes) {
+                Ok(copy) => copies.push(copy),
+                Err(error) => errors.push(on_host(error)),
+            }),
+        }
+    }
+    let newest = copies.into_iter().max_by_key(|copy| copy.stored);
+    let last = if newest.is_none() { errors.pop() } else { None };
+    errors.iter().for_each(|error| env.status(&format!("warning: {}", error.message)));
+    newest.ok_or_else(|| {
+        last.unwrap_or_else(|| {
+            OpError::usage(format!("no added host has the state of a cluster named {}", env.cluster))
+                .reason(Reason::NotFound)
+                .hint("add one of the cluster's hosts with ktcw-vm host add; -c selects another cluster")
+        })
+    })
+}
+
+/// The hosts then accept the packets of this computer instead of the previous one's.
+async fn connect(env: &Env) -> Result<(), OpError> {
+    let (session, _lock) = Session::open(env)?.lock("adopt", |_| Ok(()))?;
+    let (host, plan, mark) = (env.connect_to_reachable(&session.dir)?, session.plan.clone(), session.mark());
+    let encrypt = plan.network.overlay.as_ref().is_some_and(|overlay| overlay.encrypt);
+    preflight::refuse(preflight::hosts::own_programs(encrypt).as_slice())?;
+    blocking(move || host.ensure_network(&plan.network, &mark)).await?;
+    Ok(())
+}

@@ -1,0 +1,314 @@
+//! `ktcw-vm host drain` and `host remove`: replaces the nodes of a host with new nodes on other hosts.
+//!
+//! The host's state and the cluster's size are stored in the specification first. `ClusterSpec::next_move` derives each change from
+//! them, so the same command continues after an interruption.
+
+use futures::future::join_all;
+use ktcw_drill::inject::log::{JournalLog, open as open_faults};
+use ktcw_drill::model::injector::FaultLog as _;
+use ktcw_engine::apply;
+use ktcw_engine::apply::outcome::Outcome;
+use ktcw_engine::cluster::preconditions::{self, Command};
+use ktcw_engine::cluster::session::{MIGRATE, Session, check_same_program};
+use ktcw_engine::env::Env;
+use ktcw_engine::error::OpError;
+use ktcw_engine::error::reason::Reason;
+use ktcw_engine::observe::health::members;
+use ktcw_engine::preflight::settings::SettingsFiles;
+use ktcw_engine::preflight::{placement, resolve};
+use ktcw_engine::provision::data_loss::{self, RemoveRequest};
+use ktcw_engine::provision::{self, create_or_update, remove_node};
+use ktcw_engine::records::host_registry::{self, Abandoned, Registry};
+use ktcw_engine::snapshot::lookup::node_change_warning;
+use ktcw_model::event::{Event, Events};
+use ktcw_model::host_time;
+use ktcw_model::plural::counted;
+use ktcw_model::spec::{
+    ClusterName, ClusterSpec, Component, EvacuationError, HostName, HostState, MAX_ETCD, MAX_WORKERS, Move, NodeName, Role,
+    quorum,
+};
+use ktcw_state::{ClusterDir, Lock};
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpStream;
+
+const UNCHANGED: &str = "No changes were made.";
+
+#[derive(Debug, Clone)]
+pub struct Evacuation {
+    /// Hosts that were lost together must be named together, because every move needs all other hosts.
+    pub hosts: Vec<HostName>,
+    /// The hosts are off for good: their nodes are dropped without asking them.
+    pub lost: bool,
+    /// Hosts that the clusters should use from now on.
+    pub to: Vec<HostName>,
+    /// Remove workers even if data or pods exist only there.
+    pub force: bool,
+    pub allow_unsafe: bool,
+}
+
+impl Evacuation {
+    fn words(&self) -> &'static str {
+        if self.lost { "host remove" } else { "host drain" }
+    }
+
+    /// `nuc1, nuc2`
+    fn names(&self) -> String {
+        self.hosts.iter().map(HostName::as_str).collect::<Vec<_>>().join(", ")
+    }
+
+    /// The cluster's specification at the start of the evacuation.
+    fn begun(&self, env: &Env, dir: &ClusterDir) -> Result<ClusterSpec, OpError> {
+        let state = if self.lost { HostState::Lost } else { HostState::Draining };
+        let mut spec = self.hosts.iter().fold(dir.spec().clone(), |spec, host| spec.with_host_state(host, state));
+        if let Some(placement) = &mut spec.placement
+            && !is_being_deleted(dir)?
+        {
+            self.to.iter().try_for_each(|to| placement::join(env, dir, placement, to))?;
+        }
+        Ok(spec)
+    }
+}
+
+/// Checks that every cluster can leave the hosts, asks the user, and marks the hosts as drained. Returns the clusters to evacuate.
+pub async fn prepare(env: &Env, request: &Evacuation) -> Result<Vec<ClusterName>, OpError> {
+    let (names, registry) = (request.names(), Registry::load(&env.state_dir)?);
+    let mut clusters = host_registry::placed_clusters(&env.state_dir)?;
+    clusters.retain(|dir| request.hosts.iter().any(|host| host_registry::uses_host(dir, host)));
+    for host in &request.hosts {
+        let member = env.member(registry.get(host)?)?;
+        if request.to.contains(host) {
+            return Err(OpError::usage("--to must name another host"));
+        }
+        let is_in_use = clusters.iter().any(|dir| host_registry::uses_host(dir, host) && !is_lost_in(dir, host));
+        if request.lost && is_in_use && member.libvirt().is_ok() {
+            return Err(OpError::usage(format!("host {host} answers, so it is not lost"))
+                .left(UNCHANGED)
+                .hint(format!("ktcw-vm host drain {host}")));
+        }
+    }
+    let mut nodes = 0;
+    for dir in &clusters {
+        if !(request.lost && is_being_deleted(dir)?) {
+            nodes += check(&env.of(dir.name()), dir, request).await?;
+        }
+    }
+    let nodes = counted(nodes, "node");
+    let question = match request.lost {
+        true => format!("declare {names} lost, and replace {nodes} without their data? Agree only if the power is off"),
+        false => format!("replace {nodes} on {names} with new nodes on other hosts?"),
+    };
+    if !clusters.is_empty() && !env.frontend.approves(&question)? {
+        return Err(OpError::failed(UNCHANGED));
+    }
+    Registry::edit(&env.state_dir, |registry| {
+        for entry in registry.hosts.iter_mut().filter(|entry| request.hosts.contains(&entry.name)) {
+            entry.drained = true;
+            for dir in clusters.iter().filter(|dir| request.lost && host_registry::uses_host(dir, &entry.name)) {
+                let left = Abandoned::new(dir, entry);
+                if !registry.abandoned.contains(&left) {
+                    registry.abandoned.push(left);
+                }
+            }
+        }
+    })?;
+    Ok(clusters.iter().map(|dir| dir.name().clone()).collect())
+}
+
+fn is_lost_in(dir: &ClusterDir, host: &HostName) -> bool {
+    dir.spec().lost_hosts().any(|lost| lost == host)
+}
+
+fn is_being_deleted(dir: &ClusterDir) -> Result<bool, OpError> {
+    Ok(preconditions::is_being_deleted(&dir.history()?))
+}
+
+/// Refuses an evacuation that cannot be finished, or that loses data or the tolerance of a failure. Returns the number of nodes.
+async fn check(env: &Env, dir: &ClusterDir, request: &Evacuation) -> Result<usize, OpError> {
+    let (cluster, spec) = (dir.name(), request.begun(env, dir)?);
+    let delete = format!("to delete the cluster: ktcw-vm down -c {cluster}, then repeat this command");
+    let or_delete = |error: OpError| match (&error.hint, request.lost) {
+        (Some(hint), true) => {
+            OpError { hint: Some(format!("{hint}. That may not work without the lost host; {delete}")), ..error }
+        }
+        _ => error,
+    };
+    preconditions::check(Command::DrainHost, dir).map_err(or_delete)?;
+    let Some(placement) = &spec.placement else { return Ok(0) };
+    let nodes: Vec<&NodeName> = request.hosts.iter().flat_map(|host| placement.nodes_on(host)).collect();
+    let unallocated = placement::unallocated(env, &env.fleet(placement)?).map_err(|error| match error.reason {
+        Some(Reason::Unreachable) if request.lost => {
+            error.hint("switch that host on; if it is lost too, add its name to this command")
+        }
+        _ => error,
+    })?;
+    let cannot_move = |why: &dyn Display, reason| {
+        OpError::usage(format!("cannot move cluster {cluster} off {}: {why}", request.names())).reason(reason).left(UNCHANGED)
+    };
+    let end = spec.after_all_moves(&unallocated).map_err(|why| {
+        let other_host = if why == EvacuationError::NoOtherHost { "name a new host with --to; " } else { "" };
+        cannot_move(&why, Reason::NotRemovable).hint(format!("{other_host}{delete}"))
+    })?;
+    if dir.load_plan()?.is_none() {
+        return Err(cannot_move(&"`up` has not created it yet", Reason::Unfinished).hint(delete));
+    }
+    let session = Session::open(env)?;
+    check_same_program(&session.plan, MIGRATE)?;
+    // A lost host is fenced off for good, so refuse while the cluster may still need its members for a quorum.
+    let (answered, _) = members(&session.plan, &session.keyring, &*session.guests()?).await;
+    let needed = quorum(session.plan.controllers().count());
+    if answered.len() < needed {
+        let why = format!("etcd needs {needed} members for any change, but has {}", answered.len());
+        return Err(cannot_move(&why, Reason::NotRunning).hint(format!("ktcw-vm start -c {cluster}; {delete}")));
+    }
+    if !request.to.is_empty() && resolve::cached_files(&session.plan).is_none() {
+        return Err(cannot_move(&"a new host needs its VM image, which this computer lacks", Reason::NotFound)
+            .hint("ktcw-vm image build, with the version of ktcw-vm that created the cluster"));
+    }
+    if !request.allow_unsafe && nodes.iter().any(|node| node.role() == Role::Controller) {
+        placement::ensure_safe(&end.without_emptied_hosts(), "name a host in another zone with --to")?;
+    }
+    if end.control_planes < spec.control_planes && end.control_planes < end.etcd {
+        env.status(&format!("cluster {cluster} will have only {}", counted(end.control_planes.into(), "control plane")));
+    }
+    if request.lost {
+        ensure_silent(&session, &nodes).await?;
+    }
+    for worker in nodes.iter().filter(|node| session.plan.spec.runs(node, Component::Kubelet) && !request.lost) {
+        let removal = RemoveRequest { node: (*worker).clone(), force: request.force, verify: false };
+        let with_force = |error: OpError| match error.reason {
+            Some(Reason::WouldLoseData) => error.hint("copy what you need, then add --force"),
+            _ => error,
+        };
+        data_loss::check(&session, &removal).await.map_err(with_force)?;
+    }
+    if let Some(cost) = node_change_warning(dir, true)? {
+        env.status(&format!("cluster {cluster}: {cost}"));
+    }
+    Ok(nodes.len())
+}
+
+/// Refuses to replace VMs that are running: only their host's SSH or libvirt may be broken.
+async fn ensure_silent(session: &Session, nodes: &[&NodeName]) -> Result<(), OpError> {
+    let planned = nodes.iter().filter_map(|name| session.plan.node(name));
+    let answers = join_all(planned.map(|node| async move {
+        let connected = host_time::timeout(Duration::from_secs(3), TcpStream::connect((node.ip, 22))).await;
+        matches!(connected, Ok(Ok(_))).then_some(&node.name)
+    }));
+    let Some(node) = answers.await.into_iter().flatten().next() else { return Ok(()) };
+    Err(OpError::usage(format!("{node} of cluster {} still answers, so its host is running", session.plan.cluster))
+        .left(UNCHANGED)
+        .hint("switch the host off first; ktcw-vm host list shows why it is unreachable"))
+}
+
+/// Stores the host's new state in the cluster of `env`. Returns `false` if the cluster is being deleted, and so needs no new nodes.
+pub fn begin(env: &Env, request: &Evacuation) -> Result<bool, OpError> {
+    let (mut dir, lock) = ClusterDir::open_locked(&env.state_dir, &env.cluster, request.words())?;
+    let spec = request.begun(env, &dir)?;
+    dir.save_hosts(&lock, &spec)?;
+    forget_faults_of_lost_nodes(&dir, &lock, request)?;
+    Ok(!is_being_deleted(&dir)?)
+}
+
+/// A drill whose host never came back cannot be repaired.
+fn forget_faults_of_lost_nodes(dir: &ClusterDir, lock: &Lock, request: &Evacuation) -> Result<(), OpError> {
+    let (journal, history) = dir.journal(lock, ktcw_state::random_id(), request.words())?;
+    let log = JournalLog { journal: Arc::new(journal), path: dir.journal_path() };
+    for fault in open_faults(&history).map_err(OpError::failed)? {
+        let nodes: Vec<&NodeName> = fault.repair.iter().flat_map(|act| act.nodes()).collect();
+        if !nodes.is_empty() && nodes.into_iter().all(|node| dir.spec().is_lost(node)) {
+            log.clear(&fault.run).map_err(OpError::failed)?;
+        }
+    }
+    Ok(())
+}
+
+/// Makes all moves in the cluster of `env`, deletes what it has left on the host, and verifies it.
+pub async fn finish(env: &Env, request: &Evacuation, events: &Events) -> Result<Outcome, OpError> {
+    moves(env, request, events).await.map_err(|error| {
+        let again = format!("to continue, repeat `{}`", request.words());
+        let hint = error.hint.as_ref().map_or_else(|| again.clone(), |hint| format!("{again}; {hint}"));
+        error.left(format!("Cluster {} still uses {}.", env.cluster, request.names())).hint(hint)
+    })
+}
+
+async fn moves(env: &Env, request: &Evacuation, events: &Events) -> Result<Outcome, OpError> {
+    let (note, mut changed) = (|text: String| events.send(Event::Note { text }), 0);
+    for _ in 0..=2 * (MAX_ETCD + MAX_WORKERS) + 1 {
+        let (dir, lock) = ClusterDir::open_locked(&env.state_dir, &env.cluster, request.words())?;
+        let spec = dir.spec().clone();
+        let outcome = match (spec.next_move(), spec.membership.joining.clone()) {
+            // etcd accepts no new member while another one is unreachable. The node is added again later.
+            (Some(Move::Remove(lost)), Some(node)) if spec.is_lost(&lost) => {
+                remove_node::remove_confirmed(env, lock, RemoveRequest { node, force: true, verify: false }, events).await
+            }
+            _ if spec.membership.is_changing() => update(env, (dir, lock), &spec, false, events).await,
+            (Some(Move::Add(role)), _) => {
+                let larger = spec.with_one_more(role).map_err(OpError::failed)?;
+                let placed = placement::place_new_nodes(env, &larger, true)?;
+                for node in larger.unplaced_nodes() {
+                    let host = placed.placement.as_ref().and_then(|placement| placement.nodes.get(&node));
+                    note(format!("adding {node} on {}", host.map_or("", HostName::as_str)));
+                }
+                update(env, (dir, lock), &placed, false, events).await
+            }
+            (Some(Move::Remove(node)), _) => {
+                note(format!("removing {node}"));
+                let force = request.force || spec.is_lost(&node);
+                remove_node::remove_confirmed(env, lock, RemoveRequest { node, force, verify: false }, events).await
+            }
+            (None, _) => {
+                remove_remains(env, &dir, &note).await?;
+                let outcome = update(env, (dir, lock), &spec.without_emptied_hosts(), true, events).await?;
+                return Ok(Outcome { changed: changed + outcome.changed, ..outcome });
+            }
+        };
+        changed += outcome?.changed;
+    }
+    Err(OpError::failed(format!("could not move all nodes off {}", request.names())))
+}
+
+async fn update(
+    env: &Env,
+    cluster: (ClusterDir, Lock),
+    spec: &ClusterSpec,
+    is_last: bool,
+    events: &Events,
+) -> Result<Outcome, OpError> {
+    let files = SettingsFiles::default();
+    let mut request = provision::request(&cluster.0, spec, &files, is_last);
+    request.golden &= is_last;
+    Box::pin(create_or_update(env, &request, Some(cluster), events)).await
+}
+
+/// Deletes the cluster's network and pool on the drained hosts.
+async fn remove_remains(env: &Env, dir: &ClusterDir, note: &(dyn Fn(String) + Sync)) -> Result<(), OpError> {
+    let registry = Registry::load(&env.state_dir)?;
+    for (name, host) in dir.spec().placement.iter().flat_map(|placement| &placement.hosts) {
+        if host.state == HostState::Draining {
+            let member = env.member(registry.get(name)?)?;
+            apply::remove_from_member(Arc::new(member), &dir.mark(), &|text: &str| note(text.to_owned())).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Removes a host from the registry. Refuses one that a cluster still needs.
+pub fn forget(env: &Env, host: &HostName) -> Result<(), OpError> {
+    let entry = Registry::load(&env.state_dir)?.get(host)?.clone();
+    for dir in host_registry::placed_clusters(&env.state_dir)? {
+        if host_registry::uses_host(&dir, host) && !(is_lost_in(&dir, host) && is_being_deleted(&dir)?) {
+            return Err(OpError::usage(format!("cluster {} uses host {host}", dir.name()))
+                .reason(Reason::NotRemovable)
+                .left(UNCHANGED)
+                .hint(format!("ktcw-vm host drain {host}; if it is gone for good: ktcw-vm host remove {host} --lost")));
+        }
+    }
+    Registry::edit(&env.state_dir, |registry| registry.hosts.retain(|other| other.name != *host))?;
+    for (path, ..) in entry.ssh_files(&host_registry::ensure_ssh_dir(&env.state_dir)?) {
+        // They are harmless, and exist only if the host was used.
+        let _ = std::fs::remove_file(path);
+    }
+    Ok(())
+}

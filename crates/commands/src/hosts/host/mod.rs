@@ -1,0 +1,7 @@
+//! `ktcw-vm host`: manages other physical hosts.
+
+pub mod add;
+pub mod evacuate;
+pub mod list;
+
+pub use ktcw_clients::hosts::SshUri;

@@ -1,0 +1,178 @@
+//! A libvirt of our own, for hosts where no systemd starts one, such as containers. `daemons.sh` runs it in its own network and mount
+//! namespaces. The tests use the same script for their libvirts.
+
+use ktcw_clients::netns::CALLER_NETNS_VAR;
+use ktcw_engine::env::Env;
+use ktcw_engine::error::OpError;
+use ktcw_image::distro::{self, Init};
+use ktcw_state::ClusterDir;
+use nix::fcntl::OFlag;
+use nix::sys::stat::Mode;
+use std::convert::Infallible;
+use std::ffi::OsString;
+use std::os::fd::AsRawFd;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+const RUN_DIR: &str = "/run/libvirt";
+
+/// What `daemons.sh` creates in the directory.
+const SUBDIRECTORIES: [&str; 6] = ["lib", "log", "cache", "run", "etc", "pids"];
+
+pub struct PrivateLibvirt {
+    /// Name of its network namespace: `$KTCW_NETNS`, or `ktcw`.
+    pub namespace: String,
+    /// Holds its configuration and the disks of its VMs: `$KTCW_LIBVIRT_DIR`, or `/var/lib/ktcw-vm/libvirt`.
+    pub directory: PathBuf,
+}
+
+impl PrivateLibvirt {
+    pub fn from_environment() -> Self {
+        let variable = |name, default: &str| std::env::var(name).ok().filter(|value| !value.is_empty()).unwrap_or(default.into());
+        Self {
+            namespace: variable("KTCW_NETNS", "ktcw"),
+            directory: variable("KTCW_LIBVIRT_DIR", "/var/lib/ktcw-vm/libvirt").into(),
+        }
+    }
+
+    /// Whether it was started and not deleted. After a restart of the host, it exists but does not run.
+    pub fn exists(&self) -> bool {
+        ["etc/host-uuid", "pids"].iter().all(|name| self.directory.join(name).exists())
+    }
+
+    /// Whether a command must run inside it. `may_create`: the command needs a libvirt even if there is no cluster yet.
+    pub fn must_enter(&self, may_create: bool) -> bool {
+        let is_needed =
+            || distro::init_system() == Init::None && !system_libvirt_is_usable() && ktcw_image::installed("libvirtd");
+        nix::unistd::geteuid().is_root() && !is_inside() && (self.exists() || (may_create && is_needed()))
+    }
+
+    /// Starts the daemons that do not run, and returns when libvirt answers.
+    pub fn start(&self) -> Result<(), OpError> {
+        let is_new = !self.exists();
+        let mut names = std::fs::read_dir(&self.directory).into_iter().flatten().flatten().map(|entry| entry.file_name());
+        if is_new && names.any(|name| name != "lock" && name != "lost+found") {
+            let error =
+                OpError::usage(format!("{} contains other files than those of a private libvirt", self.directory.display()));
+            return Err(error.hint("set KTCW_LIBVIRT_DIR to a new directory"));
+        }
+        let hint = "this needs root, and a container must be privileged; to use another libvirt: --connect URI";
+        let started = self.run(&["start"]);
+        if started.is_err() && is_new && self.exists() {
+            // Otherwise all later commands would try to enter it. The first error explains more than one from here.
+            let _ = self.remove();
+        }
+        started.map(drop).map_err(|error| error.hint(hint))
+    }
+
+    /// Stops and deletes it, unless it has VMs. Returns their names.
+    pub fn remove_if_empty(&self) -> Result<Vec<String>, OpError> {
+        self.start()?;
+        let names = self.run(&["exec", "virsh", "-q", "-c", "qemu:///system", "list", "--all", "--name"])?;
+        let names: Vec<String> = names.split_whitespace().map(str::to_owned).collect();
+        if names.is_empty() {
+            self.remove()?;
+        }
+        Ok(names)
+    }
+
+    /// Stops it, and deletes only its own files.
+    fn remove(&self) -> Result<(), OpError> {
+        self.run(&["stop"])?;
+        for path in SUBDIRECTORIES.map(|name| self.directory.join(name)).iter().filter(|path| path.exists()) {
+            std::fs::remove_dir_all(path)
+                .map_err(|error| OpError::failed(format!("could not delete {}: {error}", path.display())))?;
+        }
+        // The directory stays if it is a mount point, or if the user has put files there.
+        let _ = std::fs::remove_file(self.directory.join("lock")).and_then(|()| std::fs::remove_dir(&self.directory));
+        Ok(())
+    }
+
+    /// Whether this process runs inside it.
+    pub fn is_entered(&self) -> bool {
+        Path::new(RUN_DIR).join(format!(".private-{}", self.namespace)).exists()
+    }
+
+    /// Replaces this process with the same command inside. `proxy` and `open` still listen in the caller's network.
+    pub fn continue_inside(&self) -> Result<Infallible, OpError> {
+        self.start_if_down()?;
+        // Unlike a `File`, this descriptor is inherited.
+        let caller = nix::fcntl::open("/proc/self/ns/net", OFlag::O_RDONLY, Mode::empty()).map_err(OpError::failed)?;
+        let mut command = self.script(&["exec"]);
+        command.arg(std::env::current_exe().map_err(OpError::failed)?).args(std::env::args_os().skip(1));
+        replace_process(command.env(CALLER_NETNS_VAR, caller.as_raw_fd().to_string()))
+    }
+
+    /// Replaces this process with a program that can reach libvirt and the VMs, whichever libvirt this host uses.
+    pub fn exec(&self, program: &OsString, args: &[OsString]) -> Result<Infallible, OpError> {
+        if !self.exists() || is_inside() {
+            return replace_process(Command::new(program).args(args));
+        }
+        self.start_if_down()?;
+        replace_process(self.script(&["exec"]).arg(program).args(args))
+    }
+
+    /// Quicker than `start` if it runs.
+    fn start_if_down(&self) -> Result<(), OpError> {
+        UnixStream::connect(self.directory.join("run/libvirt-sock")).map(drop).or_else(|_| self.start())
+    }
+
+    fn script(&self, args: &[&str]) -> Command {
+        let mut command = Command::new("bash");
+        command.args(["-c", include_str!("daemons.sh"), "daemons.sh", &self.namespace]).arg(&self.directory).args(args);
+        command
+    }
+
+    fn run(&self, args: &[&str]) -> Result<String, OpError> {
+        let output = self.script(args).output().map_err(|error| OpError::host(format!("could not run bash: {error}")))?;
+        match output.status.success() {
+            true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+            false => Err(OpError::host(String::from_utf8_lossy(&output.stderr).trim())),
+        }
+    }
+}
+
+/// Whether the cluster's VMs are in this computer's `qemu:///system`. Others cannot be reached from inside a private libvirt.
+pub fn is_local(env: &Env) -> bool {
+    let dir = ClusterDir::open(&env.state_dir, &env.cluster).ok();
+    let uri = env.libvirt.as_deref().or(dir.as_ref().and_then(ClusterDir::libvirt));
+    uri.is_none_or(|uri| uri == "qemu:///system") && dir.is_none_or(|dir| dir.spec().placement.is_none())
+}
+
+fn replace_process(command: &mut Command) -> Result<Infallible, OpError> {
+    let error = command.exec();
+    Err(OpError::failed(format!("could not run {}: {error}", command.get_program().display())))
+}
+
+/// Whether this process runs inside any private libvirt. `daemons.sh` leaves a marker there.
+fn is_inside() -> bool {
+    let mut entries = std::fs::read_dir(RUN_DIR).into_iter().flatten().flatten();
+    entries.any(|entry| entry.file_name().to_string_lossy().starts_with(".private-"))
+}
+
+/// Whether the system's libvirt runs, and not in another network namespace, where its VMs could not be reached.
+pub fn system_libvirt_is_usable() -> bool {
+    let network_of = |pid: &str| std::fs::read_link(format!("/proc/{}/ns/net", pid.trim())).ok();
+    let pid_files = ["/run/libvirtd.pid", "/run/libvirt/libvirtd.pid", "/run/virtnetworkd.pid", "/run/libvirt/virtnetworkd.pid"];
+    let mut networks = pid_files.iter().filter_map(|file| network_of(&std::fs::read_to_string(file).ok()?));
+    ["libvirt-sock", "virtqemud-sock"].iter().any(|name| UnixStream::connect(Path::new(RUN_DIR).join(name)).is_ok())
+        && networks.all(|network| Some(network) == network_of("self"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_with_other_files_is_never_taken_over() {
+        let directory = tempfile::tempdir().expect("a directory");
+        for name in ["lock", "lib"] {
+            std::fs::write(directory.path().join(name), "the user's").expect("written");
+        }
+        let libvirt = PrivateLibvirt { namespace: "unused".into(), directory: directory.path().into() };
+        assert!(libvirt.remove_if_empty().expect_err("refused").message.contains("other files"));
+        assert_eq!(std::fs::read_dir(directory.path()).expect("it exists").count(), 2);
+    }
+}

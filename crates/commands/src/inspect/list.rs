@@ -1,0 +1,88 @@
+//! `ktcw-vm list`: all clusters of the state directory, with the state of their machines.
+//! Also works without libvirt; then the state is unknown.
+
+use ktcw_engine::cluster::preconditions::is_interrupted_fork;
+use ktcw_engine::env::Env;
+use ktcw_engine::error::OpError;
+use ktcw_engine::power::state::{ClusterPower, Power};
+use ktcw_model::host::HostError;
+use ktcw_model::host::{DomainState, ObservedHost};
+use ktcw_model::plan::Plan;
+use ktcw_state::{ClusterDir, Listed};
+use serde::Serialize;
+use std::collections::BTreeMap;
+
+#[derive(Debug, Default, Serialize)]
+pub struct Row {
+    pub name: String,
+    pub etcd: u8,
+    pub workers: u8,
+    pub api: Option<String>,
+    /// Set for a fork: the network namespace in which `api` is its address, and not the original's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
+    /// A fork that is being created, or whose creation was interrupted.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub incomplete: bool,
+    /// Running machines, when libvirt answers.
+    pub running: Option<usize>,
+    /// The state of all VMs in one word, if libvirt answers.
+    pub machines: Option<ClusterPower>,
+    /// Why the state of the machines is not known.
+    pub unknown: Option<String>,
+    pub created: Option<String>,
+    /// Why the cluster's directory cannot be read.
+    pub problem: Option<String>,
+}
+
+/// The objects in a libvirt, or why they are unknown.
+type Answer = Result<ObservedHost, String>;
+
+/// Lists all clusters. An error in `address` (an invalid libvirt URI) becomes the reason why their states are unknown.
+pub fn list(env: &Env, address: Result<(), &OpError>) -> Result<Vec<Row>, OpError> {
+    // Ask each libvirt only once.
+    let mut asked: BTreeMap<Option<String>, Answer> = BTreeMap::new();
+    let mut ask = |dir: &ClusterDir| -> Answer {
+        if let Err(error) = address {
+            return Err(error.message.clone());
+        }
+        if let Some(placement) = &dir.spec().placement {
+            let observe = || Ok::<_, OpError>(env.connect_to_reachable(dir)?.observe()?);
+            let hosts = placement.hosts.keys().map(|host| host.as_str()).collect::<Vec<_>>().join(", ");
+            return asked.entry(Some(hosts)).or_insert_with(|| observe().map_err(|error| error.message)).clone();
+        }
+        let uri = env.libvirt.as_deref().or(dir.libvirt()).map(str::to_owned);
+        let observe = || -> Result<ObservedHost, HostError> { env.systems.libvirt(uri.as_deref())?.observe() };
+        asked.entry(uri.clone()).or_insert_with(|| observe().map_err(|error| error.to_string())).clone()
+    };
+    Ok(ktcw_state::list(&env.state_dir)?.into_iter().map(|listed| row(listed, &mut ask)).collect())
+}
+
+fn row(listed: Listed, ask: &mut dyn FnMut(&ClusterDir) -> Answer) -> Row {
+    let name = listed.name.to_string();
+    let dir = match listed.opened {
+        Ok(dir) => dir,
+        Err(error) => return Row { name, problem: Some(error.to_string()), ..Row::default() },
+    };
+    let plan: Option<Plan> = dir.load_plan().ok().flatten();
+    let power = plan.as_ref().map(|plan| ask(&dir).map(|seen| Power::of(plan, &seen)));
+    let (power, unknown) = match power {
+        Some(Ok(power)) => (Some(power), None),
+        Some(Err(reason)) => (None, Some(reason)),
+        None => (None, None),
+    };
+    let running = |power: &Power| power.0.iter().filter(|(_, state)| *state == Some(DomainState::Running)).count();
+    Row {
+        name,
+        etcd: dir.spec().etcd,
+        workers: dir.spec().workers,
+        namespace: plan.as_ref().filter(|plan| plan.network.namespace).map(|plan| plan.network.name.clone()),
+        incomplete: dir.history().is_ok_and(|history| is_interrupted_fork(&history)),
+        api: plan.map(|plan| format!("https://{}:6443", plan.network.vip)),
+        running: power.as_ref().map(running),
+        machines: power.map(|power| power.summary()),
+        unknown,
+        created: Some(dir.created().strftime("%Y-%m-%d %H:%M").to_string()),
+        problem: None,
+    }
+}

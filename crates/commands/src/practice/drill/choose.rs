@@ -1,0 +1,233 @@
+//! Selects drills by name, number or file, and applies `--gate` and `--target`.
+
+use ktcw_drill::model::catalogue::{built_in, find};
+use ktcw_drill::model::drill::{Drill, Expect, Target};
+use ktcw_drill::model::validate::problems;
+use ktcw_engine::error::OpError;
+use serde_json::Value;
+
+pub fn drills(name: &str) -> Result<Vec<Drill>, OpError> {
+    if name == "all" { Ok(built_in()?) } else { Ok(vec![find(name)?]) }
+}
+
+/// Applies `key=value` gates and another target to a drill.
+pub fn adjusted(mut drill: Drill, gates: &[String], target: Option<&str>) -> Result<Drill, OpError> {
+    for gate in gates {
+        apply_gate(&mut drill, gate)?;
+    }
+    if let Some(rule) = target {
+        let target = serde_json::from_value::<Target>(rule.into())
+            .map_err(|error| OpError::usage(format!("--target: {error}")).hint(format!("ktcw-vm drill list {}", drill.name)))?;
+        if target != drill.target {
+            let asked: Vec<String> = gates.iter().map(|gate| key_of(gate.split('=').next().unwrap_or_default())).collect();
+            drop_target_gates(&mut drill.expect, |key| asked.iter().any(|gate| gate == key));
+            drill.target = target;
+        }
+    }
+    let wrong = problems(&drill);
+    if wrong.is_empty() {
+        return Ok(drill);
+    }
+    let given = gates.iter().map(|gate| format!("--gate {gate}")).chain(target.map(|rule| format!("--target {rule}")));
+    let given: Vec<String> = given.collect();
+    Err(OpError::usage(format!("{} with {}: {}", drill.name, given.join(" "), wrong.join("; ")))
+        .hint(format!("ktcw-vm drill list {}", drill.name)))
+}
+
+/// Removes gates on leadership and majorities, which are valid only for the drill's own target, unless the user set them. That no write
+/// is acknowledged without a majority is always checked.
+fn drop_target_gates(expect: &mut Expect, asked: impl Fn(&str) -> bool) {
+    let Expect { leader, new_leader, no_acks, serial_reads, .. } = expect;
+    if !asked("leader") {
+        *leader = None;
+    }
+    if !asked("new_leader") {
+        *new_leader = None;
+    }
+    if !asked("no_acks") {
+        *no_acks = None;
+    }
+    if !asked("serial_reads") {
+        *serial_reads = None;
+    }
+}
+
+/// The same for several drills. A gate is applied only to drills that have it; at least one must.
+pub fn each_adjusted(drills: Vec<Drill>, gates: &[String], target: Option<&str>) -> Result<Vec<Drill>, OpError> {
+    let [_, _, ..] = drills.as_slice() else {
+        return drills.into_iter().map(|drill| adjusted(drill, gates, target)).collect();
+    };
+    for gate in gates {
+        if !drills.iter().any(|drill| has(drill, gate)) {
+            return Err(OpError::usage(format!("--gate {gate}: no drill has this gate")).hint("ktcw-vm drill list"));
+        }
+    }
+    let own = |drill: Drill| {
+        let gates: Vec<String> = gates.iter().filter(|gate| has(&drill, gate)).cloned().collect();
+        adjusted(drill, &gates, target)
+    };
+    drills.into_iter().map(own).collect()
+}
+
+fn has(drill: &Drill, gate: &str) -> bool {
+    let key = key_of(gate.split_once('=').map_or(gate, |(key, _)| key));
+    serde_json::to_value(&drill.expect).is_ok_and(|expect| expect.get(&key).is_some_and(|value| !value.is_null()))
+}
+
+/// Key of a gate. Also accepts the check ids that reports use.
+fn key_of(word: &str) -> String {
+    match word.trim().replace('-', "_") {
+        key if key == "membership" => "full_membership".to_owned(),
+        key => key,
+    }
+}
+
+fn apply_gate(drill: &mut Drill, gate: &str) -> Result<(), OpError> {
+    let wrong = |why: String| OpError::usage(format!("--gate {gate}: {why}")).hint(format!("ktcw-vm drill list {}", drill.name));
+    let (key, text) = gate.split_once('=').ok_or_else(|| wrong("accepted: KEY=VALUE".to_owned()))?;
+    let mut expect = serde_json::to_value(&drill.expect).map_err(OpError::failed)?;
+    let keys = expect.as_object().map(|map| map.keys().cloned().collect::<Vec<_>>()).unwrap_or_default();
+    let key = key_of(key);
+    let Some(place) = expect.get_mut(&key) else {
+        return Err(wrong(format!("unknown gate; accepted: {}", keys.join(", "))));
+    };
+    let text = text.trim().trim_matches('"');
+    if key == "no_acks" && text == "none" {
+        return Err(wrong("this guarantee of etcd is always checked; accepted: anywhere, targets".to_owned()));
+    }
+    *place = value(&key, text);
+    drill.expect = serde_json::from_value(expect).map_err(|error| wrong(accepted_format(&key, error.to_string())))?;
+    Ok(())
+}
+
+/// `none` removes a gate; lists and counts are parsed as JSON. Everything else is a string, even a number: without its unit it is an
+/// invalid duration, and the error should say that.
+fn value(key: &str, text: &str) -> Value {
+    let of_list = |item: Value| match item {
+        Value::Number(number) => Value::from(number.to_string()),
+        other => other,
+    };
+    match serde_json::from_str::<Value>(text) {
+        _ if text == "none" && key != "waive" => Value::Null,
+        Ok(Value::Array(all)) => Value::Array(all.into_iter().map(of_list).collect()),
+        // A number is never a valid alarm; keep its type for the error message.
+        Ok(number @ Value::Number(_)) if ["failed_writes", "alarm"].contains(&key) => number,
+        _ => Value::from(text),
+    }
+}
+
+/// Replaces serde's error about a wrong type, which names only Rust types, with the accepted format.
+fn accepted_format(key: &str, message: String) -> String {
+    let accepted = match key {
+        _ if !message.starts_with("invalid ") => return message,
+        "failed_writes" => "a whole number such as 3, or none",
+        "not_ready" => r#"the earliest and the latest time such as ["10 s", "1 grace + 10 s"], or none"#,
+        "waive" => r#"a list such as ["I11"]"#,
+        "alarm" => "the name of an alarm such as NOSPACE, or none",
+        "leader" | "no_acks" | "serial_reads" | "pods" => "a single word",
+        _ => "a duration such as 3 election + 200 ms, or none",
+    };
+    format!("accepted: {accepted}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ktcw_drill::model::drill::{LeaderExpectation, NoAcks};
+    use ktcw_engine::error::Kind;
+
+    fn gated_kill(gate: &str) -> Result<Drill, String> {
+        adjusted(find("leader-kill").expect("there"), &[gate.to_owned()], None).map_err(|error| error.message)
+    }
+
+    #[test]
+    fn gates_can_be_replaced_added_and_removed() {
+        assert_eq!(gated_kill("write_gap=2 s").expect("fits").expect.write_gap.expect("there").to_string(), "2 s");
+        assert_eq!(gated_kill("write_gap=\"200ms\"").expect("fits").expect.write_gap.expect("there").to_string(), "200 ms");
+        assert_eq!(gated_kill("write_gap=none").expect("fits").expect.write_gap, None);
+        assert_eq!(gated_kill("write-gap=none").expect("as reports call it").expect.write_gap, None);
+        assert_eq!(gated_kill("membership=none").expect("as reports call it").expect.full_membership, None);
+        assert_eq!(gated_kill("leader=stays").expect("fits").expect.leader, Some(LeaderExpectation::Stays));
+        assert_eq!(gated_kill("no_acks=targets").expect("fits").expect.no_acks, Some(NoAcks::Targets));
+        assert_eq!(gated_kill("failed_writes=7").expect("fits").expect.failed_writes, Some(7));
+        let kubelet = |gate: &str| adjusted(find("kubelet-stop").expect("there"), &[gate.to_owned()], None).expect("fits");
+        let not_ready = kubelet("not_ready=[\"10 s\", \"1 grace\"]").expect.not_ready;
+        assert_eq!(not_ready.map(|(from, _)| from.to_string()).as_deref(), Some("10 s"));
+    }
+
+    #[test]
+    fn an_invalid_gate_is_refused_with_the_accepted_values() {
+        let gates = [
+            "write_gap",
+            "writegap=2 s",
+            "write_gap=2 fortnights",
+            "leader=dies",
+            // A duration without a unit is reported as such, also inside a list.
+            "write_gap=2",
+            "write_gap=\"2\"",
+            "not_ready=[2, 50]",
+            "not_ready=[\"1 s\", 2]",
+            // Values of the wrong type.
+            "not_ready=3",
+            "not_ready=[\"10 s\"]",
+            "failed_writes=-1",
+            "failed_writes=1.5",
+            "failed_writes=few",
+            "write_gap=[\"2 s\"]",
+            "waive=I11",
+            "waive=none",
+            "alarm=3",
+            "leader=[\"stays\"]",
+            "leader=3",
+            // Some invariants cannot be waived.
+            r#"waive=["I1","I2","I4","I9"]"#,
+            // This drill does not probe the API.
+            "api_gap=1 ms",
+        ];
+        let mut errors = Vec::from(gates.map(|gate| gated_kill(gate).expect_err(gate)));
+        assert!(gated_kill("waive=[\"I11\"]").is_ok());
+        for drill in ["quorum-loss", "leader-pause", "leader-kill"] {
+            errors.push(adjusted(find(drill).expect("there"), &["no_acks=none".to_owned()], None).expect_err(drill).message);
+        }
+        for (drill, target) in [("kubelet-stop", "leader"), ("leader-kill", "someone")] {
+            errors.push(adjusted(find(drill).expect("there"), &[], Some(target)).expect_err(target).message);
+        }
+        insta::assert_snapshot!(errors.join("\n"));
+    }
+
+    /// The loss of a follower causes no election, and the loss of a minority stops no writes.
+    #[test]
+    fn another_target_drops_the_gates_that_depend_on_the_target() {
+        let with =
+            |name: &str, gates: &[String], rule: &str| adjusted(find(name).expect("there"), gates, Some(rule)).expect("fits");
+        let follower = with("leader-kill", &[], "follower");
+        assert_eq!((follower.target, &follower.expect.leader, &follower.expect.new_leader), (Target::Follower, &None, &None));
+        assert!(follower.expect.write_gap.is_some(), "other gates stay");
+        assert_eq!(with("quorum-loss", &[], "minority").expect.no_acks, None);
+        let asked = with("leader-kill", &["leader=stays".to_owned()], "follower");
+        assert_eq!(asked.expect.leader, Some(LeaderExpectation::Stays));
+        assert_eq!(with("leader-kill", &[], "leader"), find("leader-kill").expect("there"));
+    }
+
+    #[test]
+    fn a_gate_for_all_drills_changes_only_those_that_have_it() {
+        let all = || drills("all").expect("the catalogue");
+        let before = all();
+        let after = each_adjusted(all(), &["api_gap=10 s".to_owned()], None).expect("fits");
+        for (drill, was) in after.iter().zip(&before) {
+            let gap = drill.expect.api_gap.as_ref().map(ToString::to_string);
+            assert_eq!(gap.as_deref(), was.expect.api_gap.as_ref().map(|_| "10 s"), "{}", drill.name);
+        }
+        let refused = |gate: &str| each_adjusted(all(), &[gate.to_owned()], None).expect_err(gate).message;
+        insta::assert_snapshot!(["no-acks=none", "gap=10 s"].map(refused).join("\n"));
+        let one = each_adjusted(vec![find("leader-kill").expect("there")], &["first_write=1 s".to_owned()], None).expect("added");
+        assert!(one[0].expect.first_write.is_some(), "a single drill can get a new gate");
+    }
+
+    #[test]
+    fn all_selects_every_drill_and_a_typo_gets_a_suggestion() {
+        assert!(drills("all").expect("the catalogue").len() >= 29);
+        let error = drills("kill-leader").expect_err("no such");
+        assert!(error.message.contains("leader-kill") && error.kind == Kind::Usage, "{}", error.message);
+    }
+}

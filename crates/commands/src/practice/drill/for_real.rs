@@ -1,0 +1,38 @@
+//! `drill run --for-real`: checks that the power of every host can be cut and restored, and asks the user.
+
+use ktcw_clients::libvirt::Fleet;
+use ktcw_drill::model::drill::{Drill, Fault};
+use ktcw_engine::error::OpError;
+use ktcw_engine::error::reason::Reason;
+use ktcw_engine::faults::context::DrillContext;
+
+pub fn confirm(context: &DrillContext, drills: &[Drill]) -> Result<(), OpError> {
+    if !drills.iter().any(|drill| drill.target.is_host() && drill.fault == Fault::PowerOff {}) {
+        return Err(
+            OpError::usage("--for-real needs a drill that cuts the power of a host").hint("ktcw-vm drill run host-power-off")
+        );
+    }
+    // The drill itself refuses a cluster that has no hosts.
+    let Some(fleet) = context.machines.host.fleet() else { return Ok(()) };
+    check(fleet)?;
+    let (env, question) = (&context.env, "cut the power of a host? Everything else that runs on it stops too");
+    match env.frontend.approves(question)? {
+        true => Ok(()),
+        false => Err(OpError::failed("the drill was not run")),
+    }
+}
+
+/// The target is not known yet, so every host needs both commands.
+fn check(fleet: &Fleet) -> Result<(), OpError> {
+    let mut entries = fleet.members().iter().map(|member| &member.entry);
+    if let Some(entry) = entries.find(|entry| entry.power_off.is_none() || entry.power_on.is_none()) {
+        return Err(OpError::usage(format!("--for-real: host {} has no power commands", entry.name))
+            .reason(Reason::InvalidSettings)
+            .hint(format!("ktcw-vm host add {} --power-off 'COMMAND' --power-on 'COMMAND'", entry.name)));
+    }
+    match fleet.own_endpoint()? {
+        Some(_) => Ok(()),
+        None => Err(OpError::usage("--for-real: this computer is one of the hosts, so the drill could switch itself off")
+            .hint("ktcw-vm adopt moves the cluster's administration to another computer")),
+    }
+}

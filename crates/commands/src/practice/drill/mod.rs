@@ -1,0 +1,7 @@
+//! Failure drills: selecting, running and repairing them, and a watchdog that repairs if the run dies.
+
+pub mod choose;
+mod for_real;
+pub mod reports;
+pub mod run;
+pub mod watchdog;

@@ -1,0 +1,129 @@
+//! Finds and reads saved drill reports. A report can be read without its cluster.
+
+use ktcw_drill::report::{MAX_REPORT_BYTES, Report, html};
+use ktcw_engine::env::Env;
+use ktcw_engine::error::{Kind, OpError};
+use ktcw_state::{ClusterDir, files};
+use std::path::{Path, PathBuf};
+
+/// A report by path, by the name of its run, or `last`.
+pub fn load(env: &Env, run: &str) -> Result<Report, OpError> {
+    let path = if is_file(run) { PathBuf::from(run) } else { saved(&reports(env)?, run)? };
+    let what = path.display().to_string();
+    let text = ktcw_model::input_file::read_text(&path, MAX_REPORT_BYTES).map_err(|error| {
+        // A wrong file name is a usage error.
+        let kind = if is_file(run) { Kind::Usage } else { Kind::Failed };
+        OpError::new(kind, format!("{what}: {error}"))
+    })?;
+    Report::from_json(&what, &text).map_err(OpError::failed)
+}
+
+/// Writes a report as HTML, next to its file or into the cluster's reports. Returns the path.
+pub fn write_page(env: &Env, run: &str, report: &Report) -> Result<PathBuf, OpError> {
+    let page = html(report).map_err(OpError::failed)?;
+    if !is_file(run) {
+        let dir = ClusterDir::open(&env.state_dir, &env.cluster)?;
+        return Ok(dir.save_report(&format!("{}.html", report.record.run), page.as_bytes())?);
+    }
+    let file = std::fs::canonicalize(run).map_err(|error| OpError::failed(format!("{run}: {error}")))?;
+    let path = file.with_extension("html");
+    files::write_atomic(&path, page.as_bytes(), files::SECRET).map_err(OpError::failed)?;
+    Ok(path)
+}
+
+/// Hint with the latest runs.
+pub fn latest(env: &Env) -> Result<String, OpError> {
+    Ok(listed(&reports(env)?))
+}
+
+fn reports(env: &Env) -> Result<PathBuf, OpError> {
+    Ok(ClusterDir::open(&env.state_dir, &env.cluster)?.reports())
+}
+
+/// Whether `run` is a file name, existing or not, instead of the name of a run.
+fn is_file(run: &str) -> bool {
+    Path::new(run).is_file() || run.contains('/') || run.ends_with(".json")
+}
+
+/// Names of saved runs, oldest first.
+fn runs(reports: &Path) -> Vec<String> {
+    let mut all: Vec<(std::time::SystemTime, String)> = std::fs::read_dir(reports)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|entry| {
+            let name = entry.file_name().into_string().ok()?.strip_suffix(".json")?.to_owned();
+            Some((entry.metadata().ok()?.modified().ok()?, name))
+        })
+        .collect();
+    all.sort();
+    all.into_iter().map(|(_, name)| name).collect()
+}
+
+/// Finds a report by `last`, the name of a run, the name of a drill (its last run), or the beginning of a name.
+fn saved(reports: &Path, run: &str) -> Result<PathBuf, OpError> {
+    let all = runs(reports);
+    let found = match run {
+        "last" => all.last(),
+        _ => {
+            let newest = |fits: &dyn Fn(&str) -> bool| all.iter().rev().find(|name| fits(name));
+            // `bridge-followers-…` and `bridge-2-…` are runs of other drills than `bridge`.
+            let of_drill = |name: &str| name.strip_prefix(run).and_then(|rest| rest.strip_prefix('-')).is_some_and(is_timestamp);
+            newest(&|name| name == run).or_else(|| newest(&of_drill)).or_else(|| newest(&|name| name.starts_with(run)))
+        }
+    };
+    let found = found.ok_or_else(|| {
+        let message =
+            if run == "last" { "cluster has no drill reports yet".to_owned() } else { format!("there is no run {run}") };
+        OpError::usage(message).hint(listed(reports))
+    })?;
+    Ok(reports.join(format!("{found}.json")))
+}
+
+/// Whether the text is the time in the name of a run: `20260102-030405`.
+fn is_timestamp(text: &str) -> bool {
+    let digits = |part: &str, count| part.len() == count && part.chars().all(|c| c.is_ascii_digit());
+    text.split_once('-').is_some_and(|(day, time)| digits(day, 8) && digits(time, 6))
+}
+
+fn listed(reports: &Path) -> String {
+    let mut all = runs(reports);
+    let from = all.len().saturating_sub(8);
+    let last = all.split_off(from);
+    if last.is_empty() { "ktcw-vm drill run leader-kill".to_owned() } else { format!("latest runs: {}", last.join(", ")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn runs_are_found_by_name_by_prefix_and_as_the_last() {
+        let dir = tempfile::tempdir().expect("dir");
+        let none = saved(dir.path(), "last").expect_err("none");
+        insta::assert_snapshot!(none.message.replace(&dir.path().display().to_string(), "DIR"));
+        for (age, name) in [
+            (40, "bridge-20260101-000000"),
+            (30, "bridge-20260102-000000"),
+            (20, "bridge-followers-20260103-000000"),
+            // A user's drill.
+            (15, "bridge-2-20260104-000000"),
+            (10, "leader-kill-20260101-000000"),
+        ] {
+            let file = std::fs::File::create(dir.path().join(format!("{name}.json"))).expect("file");
+            let then = std::time::SystemTime::now() - std::time::Duration::from_secs(age);
+            file.set_modified(then).expect("time");
+        }
+        std::fs::write(dir.path().join("zzz.html"), "").expect("file");
+        let name =
+            |run: &str| saved(dir.path(), run).map(|path| path.file_stem().expect("a name").to_string_lossy().into_owned());
+        assert_eq!(name("last").expect("one"), "leader-kill-20260101-000000");
+        assert_eq!(name("bridge").expect("one"), "bridge-20260102-000000");
+        assert_eq!(name("bridge-2").expect("one"), "bridge-2-20260104-000000");
+        assert_eq!(name("bridge-f").expect("one"), "bridge-followers-20260103-000000");
+        assert_eq!(name("bridge-2026").expect("one"), "bridge-20260102-000000");
+        assert_eq!(name("bridge-20260101-000000").expect("one"), "bridge-20260101-000000");
+        let error = name("nothing").expect_err("none");
+        assert!(error.hint.expect("a hint").contains("leader-kill-20260101-000000"));
+    }
+}

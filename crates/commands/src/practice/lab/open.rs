@@ -1,0 +1,113 @@
+//! The open lab of a cluster: finding it, checking it, showing its hints.
+
+use crate::practice::lab::scripts::ScriptRunner;
+use jiff::Timestamp;
+use ktcw_engine::cluster::preconditions::{self, Command};
+use ktcw_engine::cluster::session::Session;
+use ktcw_engine::cluster::tools;
+use ktcw_engine::env::Env;
+use ktcw_engine::error::reason::Reason;
+use ktcw_engine::error::{Kind, OpError};
+use ktcw_engine::lab_format::catalogue::{self, Lab};
+use ktcw_engine::lab_format::grade::{self, Score};
+use ktcw_engine::lab_format::templates::Placeholders;
+use ktcw_engine::records::lab::{LabRecords, Open, Refused, load_lab_records};
+use ktcw_engine::records::snapshot::Name;
+use ktcw_model::suggest::did_you_mean;
+use ktcw_state::ClusterDir;
+use std::path::Path;
+
+pub fn all(labs: Option<&Path>) -> Result<Vec<Lab>, OpError> {
+    catalogue::labs(labs).map_err(|error| OpError::usage(error.to_string()).hint("ktcw-vm lab list --schema"))
+}
+
+/// The lab of that name, or an error that lists the existing ones.
+pub fn found(labs: Option<&Path>, name: &str) -> Result<Lab, OpError> {
+    let all = all(labs)?;
+    let known: Vec<&str> = all.iter().map(|lab| lab.name.as_str()).collect();
+    all.iter().find(|lab| lab.name == name).cloned().ok_or_else(|| {
+        let suggestion = did_you_mean(name, known.iter().copied());
+        OpError::usage(format!("there is no lab {name:?}; existing: {}{suggestion}", known.join(", ")))
+            .reason(Reason::NotFound)
+            .hint("ktcw-vm lab list")
+    })
+}
+
+/// The lab of that name, also if it was started from a file that is not in `labs` now: the cluster's records have a copy.
+pub fn open_or_found(env: &Env, labs: Option<&Path>, name: &str) -> Result<Lab, OpError> {
+    found(labs, name).or_else(|error| {
+        if !ClusterDir::exists(&env.state_dir, &env.cluster) {
+            return Err(error);
+        }
+        let open = load_lab_records(&ClusterDir::open(&env.state_dir, &env.cluster)?)?.open;
+        open.map(|open| open.lab).filter(|lab| lab.name == name).ok_or(error)
+    })
+}
+
+pub fn refused(dir: &ClusterDir) -> impl Fn(Refused) -> OpError {
+    let cluster = dir.name().to_string();
+    move |refused| {
+        let code = if refused == Refused::None { Kind::Usage } else { Kind::Failed };
+        let hint = refused.hint(&cluster);
+        OpError::new(code, refused.to_string()).reason(refused.reason()).hint(hint)
+    }
+}
+
+/// The snapshot that `lab reset` restores.
+pub fn snapshot_of(lab: &Lab) -> Result<Name, OpError> {
+    Name::parse(&lab.snapshot()).map_err(OpError::failed)
+}
+
+/// Runner for the scripts of the open lab.
+pub fn script_runner<'a>(
+    session: &'a Session,
+    open: &'a Open,
+    guest: &'a dyn ktcw_clients::ssh::Guest,
+) -> Result<ScriptRunner<'a>, OpError> {
+    let placeholders = Placeholders { plan: &session.plan, hit: &open.hit };
+    Ok(ScriptRunner { placeholders, guest, tools: tools::environment(session)?, clock: Timestamp::now })
+}
+
+/// The lab records, and how many etcd members and workers the cluster has. `None` without a cluster, so that labs can be listed anyway.
+pub fn known(env: &Env) -> Result<(LabRecords, Option<(usize, usize)>), OpError> {
+    if !ClusterDir::exists(&env.state_dir, &env.cluster) {
+        return Ok((LabRecords::default(), None));
+    }
+    let dir = ClusterDir::open(&env.state_dir, &env.cluster)?;
+    Ok((load_lab_records(&dir)?, Some((usize::from(dir.spec().etcd), usize::from(dir.spec().workers)))))
+}
+
+/// Runs the checks of the open lab and records the score.
+pub async fn check(env: &Env) -> Result<(Session, Open, Score), OpError> {
+    let (session, lock) = Session::open(env)?.lock(Command::CheckLab.words(), |session| {
+        load_lab_records(&session.dir)?.running().map_err(refused(&session.dir))?;
+        preconditions::check(Command::CheckLab, &session.dir)
+    })?;
+    let mut lab_records = load_lab_records(&session.dir)?;
+    let guests = session.guests()?;
+    let open = lab_records.running().map_err(refused(&session.dir))?.clone();
+    env.status("checking the VMs; this can take a minute if something does not answer");
+    let outcomes = script_runner(&session, &open, &*guests)?.run_checks(&open.lab).await;
+    let score = grade::score(&open.lab, outcomes);
+    let now = lab_records.running_mut().map_err(refused(&session.dir))?;
+    now.record_score(&score, Timestamp::now());
+    let now = now.clone();
+    session.dir.save_labs(&lock, &lab_records)?;
+    Ok((session, now, score))
+}
+
+/// The next hint with its number, and the number of all hints. `None`: all were shown. Records that it was shown.
+pub fn hint(env: &Env) -> Result<(Option<(usize, String)>, usize), OpError> {
+    let open = |session: &Session| load_lab_records(&session.dir)?.running().map(drop).map_err(refused(&session.dir));
+    let (session, lock) = Session::open(env)?.lock("lab hint", open)?;
+    let mut lab_records = load_lab_records(&session.dir)?;
+    let open = lab_records.running_mut().map_err(refused(&session.dir))?;
+    let (of, hit) = (open.lab.hints.len(), open.hit.clone());
+    let placeholders = Placeholders { plan: &session.plan, hit: &hit };
+    let next = open.next_hint().map(|(number, hint)| (number, placeholders.fill_in(hint)));
+    if next.is_some() {
+        // Save first: a hint that is not recorded must not be shown.
+        session.dir.save_labs(&lock, &lab_records)?;
+    }
+    Ok((next, of))
+}

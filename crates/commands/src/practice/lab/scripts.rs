@@ -1,0 +1,182 @@
+//! Runs the scripts of a lab, on machines over SSH or on the host with the cluster's tools.
+//! Every script has a timeout, on the machine and on the host.
+
+use futures::future::join_all;
+use jiff::Timestamp;
+use ktcw_clients::ssh::{Cmd, Guest};
+use ktcw_engine::lab_format::catalogue::{Check, Lab, RunOn};
+use ktcw_engine::lab_format::grade::{Outcome, judge, one_line};
+use ktcw_engine::lab_format::templates::Placeholders;
+use ktcw_model::cluster_time;
+use ktcw_model::event::Verdict;
+use ktcw_model::plan::NodePlan;
+use ktcw_model::spec::NodeName;
+use std::ffi::OsString;
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
+
+/// Maximum output of a script that is kept.
+const MAX_BYTES: usize = 256 << 10;
+/// Additional time before the host stops waiting for a script that should have timed out.
+const GRACE: Duration = Duration::from_secs(10);
+
+/// Result of a script.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ScriptOutput {
+    pub ok: bool,
+    pub stdout: String,
+    pub stderr: String,
+}
+
+/// Runs scripts.
+pub struct ScriptRunner<'a> {
+    pub placeholders: Placeholders<'a>,
+    pub guest: &'a dyn Guest,
+    /// Environment variables of scripts on the host: paths of the tools and their keys.
+    pub tools: Vec<(OsString, OsString)>,
+    pub clock: fn() -> Timestamp,
+}
+
+impl ScriptRunner<'_> {
+    /// Runs a script on all machines that `on` selects, in parallel. `Err`: it could not be run, or timed out.
+    pub async fn run(&self, on: RunOn, body: &str, seconds: u16) -> Vec<(Option<NodeName>, Result<ScriptOutput, String>)> {
+        match on {
+            RunOn::Here => vec![(None, self.run_on_host(body, seconds).await)],
+            on => {
+                join_all(
+                    self.placeholders
+                        .machines(on)
+                        .into_iter()
+                        .map(|node| async move { (Some(node.name.clone()), self.run_on_node(node, body, seconds).await) }),
+                )
+                .await
+            }
+        }
+    }
+
+    async fn run_on_node(&self, node: &NodePlan, body: &str, seconds: u16) -> Result<ScriptOutput, String> {
+        let script = self.placeholders.script(Some(node), (self.clock)(), body);
+        let deadline = Duration::from_secs(seconds.into()) + GRACE;
+        let cmd = Cmd { line: bounded(seconds.into()), stdin: Some(script.into_bytes()), deadline, limit: MAX_BYTES };
+        let output = self.guest.run(&node.name, cmd).await.map_err(|error| one_line(&error.to_string()))?;
+        let message = ScriptOutput { ok: output.ok(), stdout: output.stdout_text(), stderr: output.stderr_text() };
+        unless_timed_out(message, output.exit == ktcw_clients::ssh::Exit::Code(124), seconds)
+    }
+
+    async fn run_on_host(&self, body: &str, seconds: u16) -> Result<ScriptOutput, String> {
+        let script = self.placeholders.script(None, (self.clock)(), body);
+        let failed = |error: std::io::Error| format!("bash: {error}");
+        let mut child = tokio::process::Command::new("bash")
+            .args(["-c", &bounded(cluster_time::to_host(Duration::from_secs(seconds.into())).as_secs())])
+            .envs(self.tools.iter().map(|(name, value)| (name, value)))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .map_err(failed)?;
+        if let Some(mut stdin) = child.stdin.take() {
+            // Ignored: if bash ends early, its exit code shows it.
+            let _ = stdin.write_all(script.as_bytes()).await;
+        }
+        let (out, error) = (child.stdout.take(), child.stderr.take());
+        let completion = async { tokio::try_join!(read_limited(out), read_limited(error), child.wait()) };
+        let (stdout, stderr, status) = cluster_time::timeout(Duration::from_secs(seconds.into()) + GRACE, completion)
+            .await
+            .map_err(|_| format!("timed out after {seconds} s"))?
+            .map_err(failed)?;
+        unless_timed_out(ScriptOutput { ok: status.success(), stdout, stderr }, status.code() == Some(124), seconds)
+    }
+
+    /// Runs all checks, one after the other to spare machines with a single CPU.
+    pub async fn run_checks(&self, lab: &Lab) -> Vec<Vec<Outcome>> {
+        let mut all = Vec::new();
+        for check in &lab.checks {
+            let answers = self.run(check.on, &check.run, check.seconds).await;
+            all.push(answers.into_iter().map(|(node, answer)| outcome(check, node, answer)).collect());
+        }
+        all
+    }
+}
+
+/// bash under `timeout`, which also kills child processes.
+fn bounded(seconds: u64) -> String {
+    format!("timeout -k 2 {seconds} bash -s")
+}
+
+/// Returns the first `MAX_BYTES`. Reads the rest too, so that the writer does not block or get a broken pipe.
+async fn read_limited(pipe: Option<impl AsyncRead + Unpin>) -> std::io::Result<String> {
+    let Some(mut pipe) = pipe else { return Ok(String::new()) };
+    let mut kept = Vec::new();
+    (&mut pipe).take(MAX_BYTES as u64).read_to_end(&mut kept).await?;
+    tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await?;
+    Ok(String::from_utf8_lossy(&kept).into_owned())
+}
+
+fn unless_timed_out(message: ScriptOutput, timed_out: bool, seconds: u16) -> Result<ScriptOutput, String> {
+    if timed_out { Err(format!("timed out after {seconds} s")) } else { Ok(message) }
+}
+
+fn outcome(check: &Check, node: Option<NodeName>, answer: Result<ScriptOutput, String>) -> Outcome {
+    let (verdict, evidence) = match answer {
+        Ok(message) => judge(check, message.ok, &message.stdout, &message.stderr),
+        Err(why) => (Verdict::Unknown, why),
+    };
+    Outcome { node, verdict, evidence }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ktcw_clients::ssh::fake::{FakeGuests, Reply};
+    use ktcw_engine::lab_format::catalogue;
+    use ktcw_model::plan::{Accel, samples};
+
+    fn script_runner<'a>(placeholders: Placeholders<'a>, guest: &'a dyn Guest) -> ScriptRunner<'a> {
+        ScriptRunner { placeholders, guest, tools: vec![("KTCW_TEST".into(), "yes".into())], clock: || Timestamp::UNIX_EPOCH }
+    }
+
+    #[tokio::test]
+    async fn scripts_on_the_host_have_the_tools_and_a_timeout() {
+        let plan = samples::plan("ktcw", 1, 0, Accel::Tcg);
+        let guest = FakeGuests::new();
+        let runner = script_runner(Placeholders { plan: &plan, hit: &[] }, &guest);
+        let ran = runner.run(RunOn::Here, "echo \"$KTCW_TEST $CLUSTER\"", 5).await;
+        assert_eq!(ran[0].1.as_ref().map(|message| (message.ok, message.stdout.as_str())), Ok((true, "yes ktcw\n")));
+        assert_eq!(runner.run(RunOn::Here, "false; echo on", 5).await[0].1.as_ref().map(|message| message.ok), Ok(false));
+        let begin = std::time::Instant::now();
+        let timed_out = runner.run(RunOn::Here, "sleep 60 & sleep 60", 1).await;
+        insta::assert_snapshot!(timed_out[0].1.as_ref().expect_err("it takes too long"));
+        assert!(begin.elapsed() < Duration::from_secs(8), "{:?}", begin.elapsed());
+    }
+
+    #[tokio::test]
+    async fn long_output_is_read_to_the_end_but_only_its_beginning_is_kept() {
+        let plan = samples::plan("ktcw", 1, 0, Accel::Tcg);
+        let guest = FakeGuests::new();
+        let ran = script_runner(Placeholders { plan: &plan, hit: &[] }, &guest)
+            .run(RunOn::Here, "head -c 50000000 /dev/zero | tr '\\0' x; exit 3", 60)
+            .await;
+        let message = ran[0].1.as_ref().expect("it ended");
+        assert_eq!((message.ok, message.stdout.len(), message.stderr.as_str()), (false, MAX_BYTES, ""));
+        let pipe = tokio::io::repeat(b'x').take(100 << 20);
+        assert_eq!(read_limited(Some(pipe)).await.expect("read").capacity() / MAX_BYTES, 1, "the rest is not kept in memory");
+    }
+
+    #[tokio::test]
+    async fn an_unreachable_machine_is_unknown_and_does_not_block_the_others() {
+        let plan = samples::plan("ktcw", 3, 0, Accel::Tcg);
+        let hit = [NodeName::controller(0), NodeName::controller(1)];
+        let guest = FakeGuests::new()
+            .on_node(&NodeName::controller(0), "bash", Reply::unreachable(&NodeName::controller(0)))
+            .on_node(&NodeName::controller(1), "bash", "kept\n");
+        let mut lab = catalogue::labs(None).expect("built in").swap_remove(0);
+        lab.checks.truncate(1);
+        lab.checks[0] = Check { on: RunOn::Hit, run: "true".to_owned(), prints: None, ..lab.checks[0].clone() };
+        let seen = script_runner(Placeholders { plan: &plan, hit: &hit }, &guest).run_checks(&lab).await;
+        let verdicts: Vec<Verdict> = seen[0].iter().map(|outcome| outcome.verdict).collect();
+        assert_eq!(verdicts, [Verdict::Unknown, Verdict::Pass], "{seen:?}");
+        assert_eq!(seen[0][1].evidence, "kept");
+    }
+}

@@ -1,0 +1,388 @@
+//! `lab start`: saves a snapshot, then injects the lab's faults.
+//! An interrupted start can be repeated: it restores the snapshot first if faults may exist.
+
+use crate::practice::lab::open::{refused, snapshot_of};
+use crate::practice::lab::scripts::{ScriptOutput, ScriptRunner};
+use jiff::Timestamp;
+use ktcw_clients::ssh::{Guest, put};
+use ktcw_drill::model::drill::Fault;
+use ktcw_drill::model::kube::Kube as _;
+use ktcw_drill::model::script::script;
+use ktcw_drill::model::target::{ClusterView, NoTarget, choose};
+use ktcw_drill::model::validate::ensure_fill_fits;
+use ktcw_drill::run::admin;
+use ktcw_drill::run::etcd::{statuses, views};
+use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
+use ktcw_engine::cluster::preconditions::{self, Command};
+use ktcw_engine::cluster::session::Session;
+use ktcw_engine::cluster::tools;
+use ktcw_engine::env::Env;
+use ktcw_engine::error::OpError;
+use ktcw_engine::faults::context::DrillContext;
+use ktcw_engine::lab_format::catalogue::{Lab, RunOn, Step, as_drill};
+use ktcw_engine::lab_format::grade;
+use ktcw_engine::lab_format::templates::Placeholders;
+use ktcw_engine::power;
+use ktcw_engine::power::clocks::Memory;
+use ktcw_engine::records::lab::{LabRecords, Open, Phase, StartFrom, load_lab_records};
+use ktcw_engine::records::snapshot::{Record, State};
+use ktcw_engine::snapshot::lookup::context;
+use ktcw_engine::snapshot::remove_incomplete;
+use ktcw_engine::snapshot::restore::{may_restore, restore_record};
+use ktcw_engine::snapshot::save::{SaveRequest, Saved, save_opened};
+use ktcw_model::host::DomainState;
+use ktcw_model::plan::{Ca, CertPlan};
+use ktcw_model::spec::NodeName;
+use ktcw_model::step::ClusterStep;
+use ktcw_pki::kubeconfig::{self, Credentials};
+use ktcw_state::{ClusterDir, Lock};
+use serde_json::json;
+use std::time::Duration;
+
+/// Saves a snapshot and injects the faults of a lab.
+pub async fn start(env: &Env, lab: &Lab) -> Result<(Session, Open), OpError> {
+    let name = &lab.name;
+    let snapshot = snapshot_of(lab)?;
+    let precheck = |session: &Session| {
+        preconditions::check(Command::StartLab, &session.dir)?;
+        let plan = &session.plan;
+        match lab.needs.missing(plan.controllers().count(), plan.workers().count()) {
+            Some(missing) => {
+                Err(OpError::usage(format!("lab {name} needs {missing}")).hint(format!("ktcw-vm lab list -c {}", plan.cluster)))
+            }
+            None => load_lab_records(&session.dir)?.may_start(name).map(|_| ()).map_err(refused(&session.dir)),
+        }
+    };
+    let opened = LockedCluster::new(env, &format!("lab start {name}"), precheck)?;
+    let dir = &opened.session.dir;
+    let cluster = dir.name().clone();
+    let mut lab_records: LabRecords = load_lab_records(dir)?;
+    let start_from = lab_records.may_start(name).map_err(refused(dir))?;
+    if start_from == StartFrom::Fresh && dir.load_snapshots::<Record>()?.iter().any(|(known, _)| known == snapshot.as_str()) {
+        return Err(OpError::usage(format!("snapshot {snapshot} already exists, but lab {name} is not open"))
+            .hint(format!("ktcw-vm snapshot delete {snapshot} -c {cluster}")));
+    }
+    let hint = || {
+        format!("ktcw-vm lab reset -c {cluster} restores the cluster; ktcw-vm lab start {name} -c {cluster} starts the lab again")
+    };
+    let snapshot_complete = match start_from {
+        StartFrom::Fresh => false,
+        StartFrom::Saving => resume_after_save(&opened, lab).await?,
+        StartFrom::Breaking => {
+            env.status("an earlier start was interrupted; restoring the snapshot first");
+            let record = may_restore(&opened, &snapshot).await?;
+            let restored = restore_record(&opened, record, false).await.map_err(|error| error.hint(hint()))?;
+            env.status(&restored.line());
+            true
+        }
+    };
+    if !snapshot_complete {
+        let saved = saved(env, &opened, &mut lab_records, lab).await;
+        let saved = saved.map_err(|error| after_failed_save(dir, &opened.lock, &mut lab_records, error))?;
+        env.status(&saved.line());
+    }
+    let broken = or_interrupted(&opened.stop, "The lab is partly started.", inject_faults(env, &opened, &mut lab_records)).await;
+    let phase = lab_records.open.as_ref().map_or(Phase::Saving, |open| open.phase);
+    let left = || failed_start_leftovers(phase, lab);
+    broken.map_err(|error| error.left(left()).hint(hint()))?.map_err(|error| match error.left {
+        None => error.left(left()).hint(hint()),
+        Some(_) => error,
+    })?;
+    let open = lab_records.running().map_err(refused(dir))?.clone();
+    Ok((opened.session, open))
+}
+
+/// Saves the snapshot, after checking that the lab's faults are possible. Records the lab as open.
+async fn saved(env: &Env, opened: &LockedCluster, lab_records: &mut LabRecords, lab: &Lab) -> Result<Saved, OpError> {
+    const LEFT: &str = "No changes were made.";
+    let now = Timestamp::now();
+    let seed = lab_records.open.as_ref().map_or(now.as_millisecond().unsigned_abs() % 1_000_000, |open| open.seed);
+    opened.check_machines(Command::StartLab, &opened.machines.power().await?)?;
+    let check_targets = async {
+        let context = drill_context(env, opened).await?;
+        choose_targets(&context, lab, seed).await.map(drop)
+    };
+    or_interrupted(&opened.stop, LEFT, check_targets).await?.map_err(|error| error.left(LEFT))?;
+    if lab_records.open.is_none() {
+        let lab = lab.clone();
+        let (begun, phase, hit) = (now, Phase::Saving, vec![]);
+        lab_records.open = Some(Open { lab, phase, seed, hit, begun, hints: 0, looks: 0, best: 0, solved: None });
+        opened.session.dir.save_labs(&opened.lock, lab_records)?;
+    }
+    let note = Some(format!("before lab {}", lab.name));
+    let args = SaveRequest { name: snapshot_of(lab)?, note, force: false };
+    save_opened(opened, &args).await
+}
+
+/// Handles a failed save. Closes the lab if no snapshot exists. Otherwise the lab stays open in its phase, so that the next start can
+/// continue: the snapshot may be complete if only resuming the machines failed.
+fn after_failed_save(dir: &ClusterDir, lock: &Lock, lab_records: &mut LabRecords, error: OpError) -> OpError {
+    let Some(Open { lab, .. }) = &lab_records.open else { return error };
+    let (name, snapshot, cluster) = (&lab.name, lab.snapshot(), dir.name());
+    // If the snapshots cannot be listed, assume that it exists.
+    if dir.load_snapshots::<Record>().map_or(true, |all| all.iter().any(|(known, _)| *known == snapshot)) {
+        let left = error.left.as_ref().map_or_else(String::new, |left| format!("{left} "));
+        return error.left(format!("{left}Lab {name} is open.")).hint(format!(
+            "ktcw-vm lab start {name} -c {cluster} resumes the machines and continues; ktcw-vm lab reset -c {cluster} resumes them and \
+             closes the lab"
+        ));
+    }
+    lab_records.open = None;
+    match dir.save_labs(lock, lab_records) {
+        Ok(()) => error,
+        Err(error) => error.into(),
+    }
+}
+
+/// What a failed start left behind.
+fn failed_start_leftovers(phase: Phase, lab: &Lab) -> String {
+    match phase {
+        Phase::Saving => {
+            format!("Lab {} is open, with no faults injected yet; its snapshot is {}.", lab.name, lab.snapshot())
+        }
+        _ => format!("Some faults are injected; snapshot {} has the healthy cluster.", lab.snapshot()),
+    }
+}
+
+/// After an interrupted save: resumes paused machines, syncs their clocks, and returns whether the lab's snapshot is complete.
+pub async fn resume_after_save(opened: &LockedCluster, lab: &Lab) -> Result<bool, OpError> {
+    let (journal, history) = opened.journal("lab")?;
+    let late = !power::pending_clock_sync(&history).is_empty();
+    let power = opened.machines.power().await?;
+    let is_paused = |state| matches!(state, Some(DomainState::Paused | DomainState::PausedIoError));
+    let sleeping: Vec<_> = opened.machines.nodes(None).into_iter().filter(|node| is_paused(power.get(&node.name))).collect();
+    if !sleeping.is_empty() || late {
+        let env = &opened.session.env;
+        env.status("a save was interrupted; resuming the VMs");
+        journal.begin(ClusterStep::Clocks, None)?;
+        let (resumed, _) = opened.machines.resume(sleeping).await?;
+        let names = power::nodes_to_sync(late, &resumed, &opened.machines.power().await?);
+        let guests = opened.session.guests()?;
+        let clocks = power::sync_clocks(&opened.session.plan, &*guests, Timestamp::now, &names, Memory::Restored).await;
+        if clocks.iter().all(|(_, shift)| shift.is_ok()) {
+            journal.done(ClusterStep::Clocks, None)?;
+            power::mark_clocks_synced(&journal, &history)?;
+        }
+    }
+    let on_progress = |text: &str| opened.session.env.status(text);
+    remove_incomplete(&context(opened, &journal, &on_progress)).await?;
+    has_snapshot(opened, lab)
+}
+
+/// Whether the lab's snapshot exists and is complete.
+pub fn has_snapshot(opened: &LockedCluster, lab: &Lab) -> Result<bool, OpError> {
+    let name = snapshot_of(lab)?;
+    let records = opened.session.dir.load_snapshots::<Record>()?;
+    Ok(records
+        .iter()
+        .any(|(known, record)| known == name.as_str() && record.as_ref().is_ok_and(|record| record.state == State::Complete)))
+}
+
+/// Waits until the cluster is healthy, and returns the context for fault injection.
+async fn drill_context(env: &Env, opened: &LockedCluster) -> Result<DrillContext, OpError> {
+    let context = DrillContext::new(Session::open(env)?, &opened.lock, opened.host.clone(), "lab start")?;
+    env.status("waiting until the cluster is healthy");
+    context.settle().await?;
+    Ok(context)
+}
+
+/// Chooses the targets from the cluster's present state.
+async fn choose_targets(context: &DrillContext, lab: &Lab, seed: u64) -> Result<(Vec<NodeName>, ClusterView), OpError> {
+    let view = view(context).await?;
+    Ok((draw(lab, &view, seed, context.etcd_cluster.quota_mib)?, view))
+}
+
+/// Chooses the targets by the rules of drills. `Fault::Freeze` stands for any fault, because every node can be frozen.
+fn draw(lab: &Lab, view: &ClusterView, seed: u64, quota_mib: u32) -> Result<Vec<NodeName>, OpError> {
+    let refused = |error: NoTarget| OpError::usage(format!("lab {error}"));
+    let drawn = choose(&as_drill(lab, Fault::Freeze {}), view, seed).map_err(refused)?;
+    let faults = lab.faults.iter().filter_map(|step| step.drill.as_ref());
+    faults
+        .into_iter()
+        .try_for_each(|fault| ensure_fill_fits(&lab.name, fault, view.database_size(), quota_mib))
+        .map_err(refused)?;
+    Ok(drawn.nodes)
+}
+
+/// Chooses the targets, records them and injects every fault.
+async fn inject_faults(env: &Env, opened: &LockedCluster, lab_records: &mut LabRecords) -> Result<(), OpError> {
+    let dir = &opened.session.dir;
+    let Some(open) = lab_records.open.clone() else { return Err(OpError::failed("no lab is being started")) };
+    // After the save the members must reconnect, and the leader may have changed.
+    let context = drill_context(env, opened).await?;
+    let (hit, view) = choose_targets(&context, &open.lab, open.seed).await?;
+    let lab = open.lab.clone();
+    let breaking = LabRecords { open: Some(Open { hit: hit.clone(), phase: Phase::Breaking, ..open }), ..lab_records.clone() };
+    dir.save_labs(&opened.lock, &breaking)?;
+    // Only after it is saved, because error messages depend on the phase.
+    *lab_records = breaking;
+    let guest: &dyn Guest = &*context.machines.guest;
+    let journal = &context.log.journal;
+    let step = lab.step();
+    journal.begin_with(&step, None, json!({ "hit": hit }))?;
+    let runner = ScriptRunner {
+        placeholders: Placeholders { plan: &opened.session.plan, hit: &hit },
+        guest,
+        tools: tools::environment(&opened.session)?,
+        clock: Timestamp::now,
+    };
+    for (i, fault) in lab.faults.iter().enumerate() {
+        env.status(&format!("  · setting up: step {} of {}", i + 1, lab.faults.len()));
+        let failed = |why: String| OpError::failed(format!("lab {}: fault {} ({}): {why}", lab.name, i + 1, fault.does));
+        if let Err(why) = make(&context, &runner, fault, &view).await {
+            journal.failed(&step, None, &why)?;
+            return Err(failed(why));
+        }
+    }
+    journal.done(&step, None)?;
+    if let Some(open) = &mut lab_records.open {
+        open.phase = Phase::Open;
+    }
+    Ok(dir.save_labs(&opened.lock, lab_records)?)
+}
+
+async fn view(context: &DrillContext) -> Result<ClusterView, OpError> {
+    let members = views(&context.etcd_cluster, &statuses(&context.etcd_cluster).await);
+    let seen = context.kube.view().await.map_err(|why| {
+        OpError::failed(format!("the API server did not return nodes and leases: {why}"))
+            .hint(format!("ktcw-vm verify -c {}", context.plan.cluster))
+    })?;
+    Ok(ClusterView {
+        hosts: Default::default(),
+        members,
+        control_planes: seen.control_planes,
+        workers: seen.workers,
+        lease_holders: seen.lease_holders,
+        vip_holder: seen.vip_holder,
+    })
+}
+
+async fn make(context: &DrillContext, runner: &ScriptRunner<'_>, fault: &Step, view: &ClusterView) -> Result<(), String> {
+    if let Some(run) = &fault.run {
+        return ensure_all_succeeded(runner.run(fault.on, run, fault.seconds).await);
+    }
+    if let Some(drill) = &fault.drill {
+        let (fault, members) = (drill.for_database_size(view.database_size()), context.etcd_cluster.nodes());
+        let kept = context.dir.path().join(ktcw_drill::run::options::SNAPSHOT).display().to_string();
+        let script = script(&fault, runner.placeholders.hit, &members, &context.etcd_cluster.environment.timing, &kept);
+        for act in script.prepare.iter().chain(&script.inject) {
+            admin::perform(&context.etcd_cluster, &context.machines, act).await.map_err(|error| error.to_string())?;
+        }
+        return Ok(());
+    }
+    let row = fault.expire.as_deref().unwrap_or_default();
+    for node in runner.placeholders.machines(RunOn::Hit) {
+        let id = format!("{row}@{}", node.name);
+        let plan =
+            context.plan.certs.iter().find(|cert| cert.id == id).ok_or_else(|| format!("certificate {id} does not exist"))?;
+        expire(context, &node.name, plan).await?;
+    }
+    Ok(())
+}
+
+fn ensure_all_succeeded(answers: Vec<(Option<NodeName>, Result<ScriptOutput, String>)>) -> Result<(), String> {
+    let mut wrong = Vec::new();
+    for (node, answer) in answers {
+        let node = node.map_or_else(|| "host".to_owned(), |node| node.to_string());
+        match answer {
+            Ok(message) if message.ok => {}
+            Ok(message) => wrong.push(format!("{node}: {}", grade::one_line(&format!("{}\n{}", message.stdout, message.stderr)))),
+            Err(why) => wrong.push(format!("{node}: {why}")),
+        }
+    }
+    if wrong.is_empty() { Ok(()) } else { Err(wrong.join("; ")) }
+}
+
+const DAY: Duration = Duration::from_secs(86_400);
+
+/// Replaces a certificate on a node with one that expired yesterday.
+async fn expire(context: &DrillContext, node: &NodeName, cert: &CertPlan) -> Result<(), String> {
+    let keyring = &context.machines.keyring;
+    let text = |error: &dyn std::fmt::Display| error.to_string();
+    let then = Timestamp::now() - 2 * DAY;
+    let pair = keyring.issue(cert, then, DAY).map_err(|error| text(&error))?;
+    let mut files = Vec::new();
+    if let Some(at) = &cert.at {
+        files.push((format!("{at}-key.pem"), pair.key.expose().to_owned(), 0o600));
+        files.push((format!("{at}.pem"), pair.cert.clone(), 0o644));
+    }
+    let ca = keyring.ca_pem(Ca::Kubernetes).ok_or("the CA is not in the key store")?;
+    for plan in context.plan.kubeconfigs.iter().filter(|plan| plan.cert == cert.id) {
+        let Some(at) = &plan.at else { continue };
+        let credentials = Credentials { ca, cert: &pair.cert, key: &pair.key };
+        let written = kubeconfig::render(plan, credentials).map_err(|error| text(&error))?;
+        files.push((at.clone(), written.expose().to_owned(), 0o600));
+    }
+    if files.is_empty() {
+        return Err(format!("certificate {} is not stored on any node", cert.id));
+    }
+    let deadline = context.plan.timers.probe_deadline();
+    for (path, content, mode) in files {
+        put(&*context.machines.guest, node, &path, content.as_bytes(), mode, deadline).await.map_err(|error| text(&error))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ktcw_clients::etcd::Id;
+    use ktcw_drill::model::drill::Target;
+    use ktcw_drill::model::target::MemberView;
+    use ktcw_engine::lab_format::catalogue::labs;
+    use ktcw_engine::samples::with_open_lab;
+
+    fn of(name: &str) -> Lab {
+        labs(None).expect("built in").into_iter().find(|lab| lab.name == name).expect("there")
+    }
+
+    /// A single member with a database of `held_mib`, and no known VIP holder.
+    fn alone(held_mib: i64) -> ClusterView {
+        let (node, db_bytes) = (NodeName::controller(0), held_mib << 20);
+        let member = MemberView { node, id: Id(1), leader: true, term: 1, reachable: true, db_bytes };
+        ClusterView { members: vec![member], ..ClusterView::default() }
+    }
+
+    #[test]
+    fn impossible_faults_are_refused_before_the_lab_is_opened() {
+        let message = |lab: &Lab, view: &ClusterView| draw(lab, view, 1, 1638).map_err(|error| error.message);
+        assert_eq!(message(&of("full-disk"), &alone(20)), Ok(vec![NodeName::controller(0)]));
+        let own = Lab { name: "mine".to_owned(), hit: Target::Follower, ..of("full-disk") };
+        let no_follower = message(&own, &alone(20)).expect_err("no follower");
+        let no_room = message(&of("nospace"), &alone(700)).expect_err("no room");
+        let no_holder = message(&of("expired-certificate"), &alone(20)).expect_err("no holder");
+        insta::assert_snapshot!([no_follower, no_room, no_holder].join("\n"));
+    }
+
+    /// Otherwise the next start would be refused because the snapshot exists.
+    #[test]
+    fn a_lab_stays_open_if_its_snapshot_was_saved_but_the_machines_did_not_resume() {
+        let place = tempfile::tempdir().expect("a directory");
+        let (dir, lock) = with_open_lab(place.path());
+        let mut saving = load_lab_records(&dir).expect("readable");
+        let open = saving.open.as_mut().expect("open");
+        open.phase = Phase::Saving;
+        let (name, snapshot) = (open.lab.name.clone(), open.lab.snapshot());
+        dir.save_labs(&lock, &saving).expect("saved");
+        let failed = || OpError::failed("a VM did not resume").left("VMs may be paused.");
+
+        dir.save_snapshot(&lock, &snapshot, &"a record").expect("saved");
+        let message = after_failed_save(&dir, &lock, &mut saving, failed());
+        insta::assert_snapshot!(message.left.expect("the lab is open"));
+        assert!(message.hint.is_some_and(|hint| hint.starts_with(&format!("ktcw-vm lab start {name} -c ktcw"))));
+        assert_eq!(load_lab_records(&dir).expect("readable").may_start(&name), Ok(StartFrom::Saving));
+
+        dir.remove_snapshot(&lock, &snapshot).expect("removed");
+        let message = after_failed_save(&dir, &lock, &mut saving, failed());
+        assert_eq!((message.left.as_deref(), message.hint), (Some("VMs may be paused."), None));
+        assert_eq!(load_lab_records(&dir).expect("readable").may_start(&name), Ok(StartFrom::Fresh));
+    }
+
+    #[test]
+    fn errors_mention_faults_only_after_the_injection_began() {
+        let lab = of("nospace");
+        insta::assert_snapshot!(
+            [Phase::Saving, Phase::Breaking, Phase::Open].map(|phase| failed_start_leftovers(phase, &lab)).join("\n")
+        );
+    }
+}

@@ -1,0 +1,5 @@
+//! Practise failures.
+
+pub mod drill;
+pub mod lab;
+pub mod tour;

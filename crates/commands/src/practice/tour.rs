@@ -1,0 +1,229 @@
+//! `ktcw-vm tour`: a guided tour of a running cluster. `steps.toml` has the steps; `Guide` fills in names and addresses.
+
+use ktcw_engine::cluster::session::Session;
+use ktcw_engine::cluster::tools;
+use ktcw_engine::env::Env;
+use ktcw_engine::error::OpError;
+use ktcw_model::plan::{Ca, PkiItem};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+
+/// One step.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Step {
+    /// Chapter: `etcd`, `the API`, …
+    pub part: String,
+    pub title: String,
+    pub say: String,
+    /// Shell command with placeholders in braces.
+    pub run: String,
+    /// What to notice in the output.
+    pub look: String,
+    /// Text that the output of a healthy cluster contains.
+    pub shows: String,
+    #[serde(default)]
+    pub needs: Needs,
+    /// Timeout in seconds.
+    #[serde(default = "minute")]
+    pub seconds: u16,
+}
+
+fn minute() -> u16 {
+    60
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Needs {
+    pub members: u8,
+    pub workers: u8,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct File {
+    step: Vec<Step>,
+}
+
+/// Progress of the user: the number of the next step, from 1.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TourProgress {
+    pub next: u16,
+}
+
+/// All steps, in their order.
+pub fn steps() -> Result<Vec<Step>, String> {
+    toml::from_str::<File>(include_str!("tour/steps.toml")).map(|file| file.step).map_err(|error| error.to_string())
+}
+
+impl Step {
+    /// Message if the cluster is too small for it; `None`: it is large enough.
+    pub fn missing(&self, members: usize, workers: usize) -> Option<String> {
+        let short = |what: &str, needs: u8, has: usize| {
+            (has < usize::from(needs)).then(|| format!("it needs {needs} {what}{}", if needs == 1 { "" } else { "s" }))
+        };
+        short("etcd member", self.needs.members, members).or_else(|| short("worker", self.needs.workers, workers))
+    }
+
+    /// The command with all placeholders replaced.
+    pub fn command(&self, words: &BTreeMap<&str, String>) -> String {
+        words.iter().fold(self.run.trim_end().to_owned(), |line, (word, value)| line.replace(&format!("{{{word}}}"), value))
+    }
+}
+
+/// The step to start with, from 1: the requested one, else the saved one, else the first.
+/// `Err`: the requested step does not exist. `Ok(None)`: the tour is finished.
+pub fn begin(asked: Option<u16>, place: Option<TourProgress>, steps: u16) -> Result<Option<u16>, String> {
+    match (asked, place) {
+        (Some(asked), _) if (1..=steps).contains(&asked) => Ok(Some(asked)),
+        (Some(asked), _) => Err(format!("--step: {asked}; accepted: 1 to {steps}")),
+        (None, Some(place)) if place.next > steps => Ok(None),
+        (None, Some(place)) => Ok(Some(place.next.max(1))),
+        (None, None) => Ok(Some(1)),
+    }
+}
+
+/// The progress to save; `None` for a tour that runs without a user.
+pub fn kept(next: u16, alone: bool) -> Option<TourProgress> {
+    (!alone).then_some(TourProgress { next })
+}
+
+/// The tour of a particular cluster.
+pub struct Guide {
+    session: Session,
+    /// For the commands of the steps.
+    pub environment: Vec<(OsString, OsString)>,
+    /// Values of the placeholders.
+    pub words: BTreeMap<&'static str, String>,
+}
+
+impl Guide {
+    pub fn open(env: &Env) -> Result<Guide, OpError> {
+        let session = Session::open(env)?;
+        // `ktcw-vm` sets these variables itself.
+        let mut environment = tools::environment(&session)?;
+        environment.retain(|(name, _)| name != "KUBECONFIG" && !name.to_string_lossy().starts_with("ETCDCTL_"));
+        let words = words(&session)?;
+        Ok(Guide { session, environment, words })
+    }
+
+    /// Members and workers of the cluster.
+    pub fn size(&self) -> (usize, usize) {
+        (self.session.plan.controllers().count(), self.session.plan.workers().count())
+    }
+
+    pub fn place(&self) -> Result<Option<TourProgress>, OpError> {
+        Ok(self.session.dir.load_tour()?)
+    }
+
+    pub fn keep(&self, place: TourProgress) -> Result<(), OpError> {
+        Ok(self.session.dir.save_tour(&place)?)
+    }
+}
+
+/// Values of the placeholders for this cluster.
+fn words(session: &Session) -> Result<BTreeMap<&'static str, String>, OpError> {
+    let file = |item: PkiItem| {
+        let missing = || {
+            OpError::failed(format!("{item} is not in the key store")).hint("ktcw-vm up creates missing keys and certificates")
+        };
+        session.keyring.path(&item).map(|path| ktcw_clients::ssh::quote(&path.display().to_string())).ok_or_else(missing)
+    };
+    let admin = || "admin".to_owned();
+    let (plan, name) =
+        (&session.plan, |node: Option<&ktcw_model::plan::NodePlan>| node.map(|node| node.name.to_string()).unwrap_or_default());
+    Ok(BTreeMap::from([
+        ("ca", file(PkiItem::CaCert { ca: Ca::Kubernetes })?),
+        ("cert", file(PkiItem::Cert { id: admin() })?),
+        ("key", file(PkiItem::Key { id: admin() })?),
+        ("vip", plan.network.vip.to_string()),
+        ("member", name(plan.controllers().next())),
+        ("worker", name(plan.workers().next())),
+        ("members_ip", plan.controllers().map(|node| node.ip.to_string()).collect::<Vec<_>>().join(" ")),
+    ]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn words() -> BTreeMap<&'static str, String> {
+        WORDS.iter().map(|word| (*word, format!("/{word}"))).collect()
+    }
+
+    /// The placeholders that `cli tour` fills in.
+    const WORDS: [&str; 7] = ["ca", "cert", "key", "vip", "member", "worker", "members_ip"];
+
+    #[test]
+    fn every_step_is_complete_and_its_command_parses_in_bash() {
+        let steps = steps().expect("parses");
+        assert!(steps.len() >= 14, "{}", steps.len());
+        for step in &steps {
+            for text in [&step.part, &step.title, &step.say, &step.run, &step.look, &step.shows] {
+                assert!(!text.trim().is_empty(), "{}", step.title);
+            }
+            assert!((1..=120).contains(&step.seconds), "{}", step.title);
+            let line = step.command(&words());
+            for word in WORDS {
+                assert!(!line.contains(&format!("{{{word}}}")), "{line}");
+            }
+            let parsed = std::process::Command::new("bash").args(["-n", "-c", &line]).output().expect("bash");
+            assert!(parsed.status.success(), "{line}");
+        }
+        let parts: Vec<&str> = steps.iter().map(|step| step.part.as_str()).collect();
+        for part in ["etcd", "the API", "the components", "a write", "an election"] {
+            assert!(parts.contains(&part), "{part} is missing");
+        }
+    }
+
+    /// The command requests every column that the text tells the user to look at.
+    #[test]
+    fn the_lease_step_shows_the_columns_that_it_mentions() {
+        let step = steps().expect("parses").into_iter().find(|step| step.run.contains("get lease")).expect("the leases");
+        for (column, field) in [("HOLDER", ".spec.holderIdentity"), ("RENEWED", ".spec.renewTime")] {
+            assert!(step.look.contains(column) && step.run.contains(&format!("{column}:{field}")), "{column}");
+        }
+    }
+
+    /// The step prints its expected output only if every member has the object at the revision that the API server reports.
+    #[test]
+    fn the_write_step_fails_unless_every_member_has_the_revision() {
+        let step = steps().expect("parses").into_iter().find(|step| step.title == "from kubectl to every disk").expect("there");
+        let line = step.command(&BTreeMap::from([("members_ip", "10.0.0.1 10.0.0.2".to_owned())]));
+        let says = |revision: &str| format!("echo '\"ModRevision\" : {revision}'");
+        let shown = |version: &str, second: &str| {
+            let (message, first) = (format!("*jsonpath*) echo '{version}' ;;"), format!("*10.0.0.1:*) {} ;;", says("7")));
+            let tools =
+                format!("ktcw-vm() {{ case $* in {message} {first} *10.0.0.2:*) {second} ;; esac; }}\nsleep() {{ :; }}\n");
+            let ran = std::process::Command::new("bash").args(["-c", &format!("{tools}{line}")]).output().expect("bash");
+            let shows = String::from_utf8_lossy(&ran.stdout).contains(&step.shows);
+            assert_eq!(shows, ran.status.success(), "{ran:?}");
+            shows
+        };
+        assert!(shown("7", &says("7")));
+        assert!(!shown("7", &says("6")), "another revision");
+        assert!(!shown("7", "return 1"), "silent");
+        assert!(!shown("", &says("7")), "the API is silent");
+    }
+
+    #[test]
+    fn the_tour_continues_where_it_stopped() {
+        let at = |next| Some(TourProgress { next });
+        assert_eq!(begin(None, None, 14), Ok(Some(1)));
+        assert_eq!(begin(None, at(5), 14), Ok(Some(5)));
+        assert_eq!(begin(None, at(0), 14), Ok(Some(1)));
+        assert_eq!(begin(None, at(15), 14), Ok(None));
+        assert_eq!(begin(Some(3), at(15), 14), Ok(Some(3)));
+        assert_eq!((kept(5, false), kept(15, true)), (at(5), None));
+        insta::assert_snapshot!(begin(Some(15), None, 14).expect_err("no such step"));
+    }
+
+    #[test]
+    fn missing_requirements_are_explained() {
+        let step = steps().expect("parses").into_iter().find(|step| step.needs.members == 3).expect("the election");
+        insta::assert_snapshot!(step.missing(1, 0).expect("too small"));
+        assert_eq!(step.missing(3, 0), None);
+    }
+}

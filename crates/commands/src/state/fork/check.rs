@@ -1,0 +1,133 @@
+//! Everything that can prevent a fork, checked before anything is created.
+
+use ktcw_clients::ksm::Ksm;
+use ktcw_clients::libvirt::{HostFacts, blocking};
+use ktcw_clients::netns;
+use ktcw_engine::cluster::locked::LockedCluster;
+use ktcw_engine::error::OpError;
+use ktcw_engine::error::reason::Reason;
+use ktcw_engine::preflight::memory::{Measured, QEMU_OVERHEAD_MIB};
+use ktcw_engine::preflight::{self, Refusal, Subject};
+use ktcw_engine::records::etcd_snapshot;
+use ktcw_engine::records::snapshot::{Compatibility, Name, Record};
+use ktcw_engine::snapshot;
+use ktcw_engine::snapshot::lookup::named;
+use ktcw_model::cluster_time;
+use ktcw_model::host::SnapshotSize;
+use ktcw_model::plan::Plan;
+use ktcw_model::wait::{Readiness, until};
+use ktcw_state::ClusterDir;
+use std::time::Duration;
+
+const UNCHANGED: &str = "No changes were made.";
+/// Memory and disk space that a fork must leave free.
+const RESERVE_MIB: u64 = 1024;
+/// KSM needs two passes to merge a page. This is enough for about 24 GiB.
+const MERGE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Refuses a cluster on other hosts: a fork copies disk files on this computer.
+pub fn is_local(plan: &Plan) -> Result<(), OpError> {
+    if plan.spec.placement.is_none() {
+        return Ok(());
+    }
+    Err(OpError::usage(format!("cluster {} runs on other hosts, so it cannot be forked", plan.cluster))
+        .reason(Reason::Incompatible)
+        .hint("to copy it: ktcw-vm snapshot export, then ktcw-vm snapshot import"))
+}
+
+/// Refuses a snapshot that does not exist or has only etcd's data.
+pub fn has_machines(dir: &ClusterDir, name: &Name) -> Result<(), OpError> {
+    let of_machines = dir.load_snapshots::<Record>()?.iter().any(|(known, _)| known == name.as_str());
+    if !of_machines && etcd_snapshot::exists(dir, name.as_str())? {
+        return Err(OpError::usage(format!("snapshot {name} has only etcd's data; a fork needs the disks of the VMs"))
+            .reason(Reason::Incompatible)
+            .hint(format!("ktcw-vm snapshot list -c {}", dir.name())));
+    }
+    named(dir, name).map(drop)
+}
+
+/// Checks that this host can run `plan` from the snapshot.
+pub async fn host(origin: &LockedCluster, record: &Record, plan: &Plan) -> Result<(), OpError> {
+    let mut missing = netns::missing_requirements();
+    if !ktcw_image::installed("qemu-img") {
+        missing.push("the program qemu-img (package qemu-utils)".to_owned());
+    }
+    if !missing.is_empty() {
+        let error = OpError::host(format!("a fork needs\n  {}", missing.join("\n  "))).left(UNCHANGED);
+        return Err(match nix::unistd::geteuid().is_root() {
+            true => error,
+            false => error.hint("root cannot use your clusters, so create the original as root too"),
+        });
+    }
+    if let Some(taken) = netns::existing_namespace(&plan.network) {
+        return Err(OpError::host(format!("network namespace {taken} already exists"))
+            .hint(format!("choose another name or, if it is unused: ip netns delete {taken}")));
+    }
+    let host = origin.host.clone();
+    let (facts, seen) = blocking(move || Ok((host.facts()?, host.observe()?))).await?;
+    let mut refusals = preflight::judge_start(plan, &facts, &seen, None, &Measured::default(), None);
+    // `await_capacity` checks the memory, because KSM may still free some.
+    refusals.retain(|refusal| refusal.about != Subject::Memory);
+    preflight::refuse(&refusals)?;
+
+    // If another QEMU cannot load the memory, the fork boots.
+    let facts = HostFacts { qemu_version: record.fits.qemu_version.clone(), ..facts };
+    let differs = record.fits.differs(&Compatibility::of(&record.restored_plan(&origin.session.plan), &facts));
+    if !differs.is_empty() {
+        return Err(OpError::host(format!("snapshot {} cannot be used any more: {}", record.name, differs.join("; ")))
+            .reason(Reason::Incompatible)
+            .left(UNCHANGED));
+    }
+    snapshot::complete(&origin.machines, &record.name).await.map_err(|error| OpError::from(error).left(UNCHANGED))?;
+    await_capacity(origin, &record.name).await
+}
+
+/// Waits if only memory is missing, and KSM may still free some.
+async fn await_capacity(origin: &LockedCluster, name: &Name) -> Result<(), OpError> {
+    let (host, plan, name) = (origin.host.clone(), origin.session.plan.clone(), name.to_string());
+    let sizes: Vec<SnapshotSize> = blocking(move || {
+        let disks = plan.nodes.iter().flat_map(|node| node.domain.writable_disks());
+        disks.map(|disk| host.snapshot_size(&plan.storage, &disk.volume, &name)).collect()
+    })
+    .await?;
+    let current_refusals = || async {
+        let host = origin.host.clone();
+        let facts = blocking(move || host.facts()).await?;
+        Ok::<_, OpError>(capacity(&origin.session.plan, &sizes, facts.free_memory_mib, origin.host.free_disk_mib()))
+    };
+    let merged = until(
+        "enough memory",
+        cluster_time::from_host(MERGE_TIMEOUT),
+        cluster_time::from_host(Duration::from_secs(2)),
+        |text| origin.session.env.status(text),
+        || async {
+            match current_refusals().await.as_deref() {
+                Ok([Refusal { about: Subject::Memory, .. }]) if Ksm::of_host().is_on() => Readiness::NotYet(format!(
+                    "too little free memory; waiting up to {} s for KSM to free some",
+                    MERGE_TIMEOUT.as_secs()
+                )),
+                _ => Readiness::Ready(()),
+            }
+        },
+    );
+    // The refusal says more than a timeout.
+    let _ = merged.await;
+    preflight::refuse(&current_refusals().await?)
+}
+
+/// The saved memory also takes disk space until it is loaded.
+pub fn capacity(plan: &Plan, sizes: &[SnapshotSize], free_memory_mib: u64, free_disk_mib: Option<u64>) -> Vec<Refusal> {
+    let (guests, disks) = sizes.iter().fold((0, 0), |sum, size| (sum.0 + (size.memory >> 20), sum.1 + (size.disk >> 20)));
+    let qemu: u64 = plan.nodes.iter().map(|node| QEMU_OVERHEAD_MIB + node.domain.translations_mib.map_or(0, u64::from)).sum();
+    let refusal = |(about, need, free): (Subject, u64, Option<u64>)| {
+        free.filter(|free| *free < need + RESERVE_MIB).map(|free| Refusal {
+            about,
+            message: format!("the fork needs {need} MiB and a reserve of {RESERVE_MIB} MiB, but only {free} MiB are free"),
+            hint: "delete another cluster; `ktcw-vm list` shows them".to_owned(),
+        })
+    };
+    [(Subject::Memory, guests + qemu, Some(free_memory_mib)), (Subject::Disk, guests + disks, free_disk_mib)]
+        .into_iter()
+        .filter_map(refusal)
+        .collect()
+}

@@ -1,0 +1,90 @@
+//! Copies the state directory and the VMs of a cluster. The journal marks the copy as incomplete until `create` has finished it.
+
+use futures::future::join_all;
+use jiff::Timestamp;
+use ktcw_clients::libvirt::{blocking, ensure_pools_and_network};
+use ktcw_engine::apply::update_seeds;
+use ktcw_engine::cluster::locked::LockedCluster;
+use ktcw_engine::cluster::session::Session;
+use ktcw_engine::env::Env;
+use ktcw_engine::error::OpError;
+use ktcw_engine::power::Machines;
+use ktcw_engine::records::snapshot::{Name, Record};
+use ktcw_engine::records::unfinished::reopen_later_renewal;
+use ktcw_model::plan::{NodePlan, Plan, Resolved, plan};
+use ktcw_model::spec::{ClusterName, ClusterSpec};
+use ktcw_model::step::ClusterStep;
+use ktcw_state::ClusterDir;
+use ktcw_state::journal::{Entry, History};
+use serde_json::{Value, json};
+
+/// Plan of a fork: the same machines under another cluster name, on a separate network.
+pub fn forked(of: &Plan, name: &ClusterName) -> Plan {
+    let spec = ClusterSpec { name: name.clone(), ..of.spec.clone() };
+    let origin = of.resolved.fork_of.clone().unwrap_or_else(|| of.cluster.clone());
+    plan(&spec, &Resolved { fork_of: Some(origin), ..of.resolved.clone() })
+}
+
+/// The detail of a fork's first journal record. The time distinguishes it from a later snapshot with the same name.
+fn source(origin: &ClusterName, snapshot: &Record) -> Value {
+    json!({ "of": origin, "snapshot": snapshot.name, "taken": snapshot.taken })
+}
+
+pub fn began_as_fork(history: &History, origin: &ClusterName, snapshot: &Record) -> bool {
+    let source = source(origin, snapshot);
+    history.records.iter().any(
+        |record| matches!(&record.entry, Entry::Step { step, detail, .. } if *step == ClusterStep::Fork && *detail == source),
+    )
+}
+
+/// `env` is that of the fork.
+pub fn directory(env: &Env, origin: &LockedCluster, plan: &Plan, snapshot: &Record) -> Result<LockedCluster, OpError> {
+    let (mut dir, lock) = ClusterDir::create(&env.state_dir, &plan.spec, "fork", Timestamp::now())?;
+    let (journal, _) = dir.journal(&lock, ktcw_state::random_id(), "fork")?;
+    journal.begin_with(ClusterStep::Fork, None, source(&origin.session.plan.cluster, snapshot))?;
+    dir.save_libvirt(&lock, origin.host.uri())?;
+    dir.save_plan(&lock, plan)?;
+    dir.copy_keys_from(&lock, &origin.session.dir)?;
+    dir.copy_images_from(&lock, &origin.session.dir)?;
+    if let Some(message) = reopen_later_renewal(&origin.session.dir.history()?, snapshot.taken, &journal, plan.cluster.as_str())?
+    {
+        env.status(&message);
+    }
+    let (session, host) = (Session::open(env)?, origin.host.clone());
+    let machines = Machines { plan: session.plan.clone(), host: host.clone(), mark: session.mark() };
+    Ok(LockedCluster { session, lock, host, machines, stop: origin.stop.clone() })
+}
+
+/// Creates the network, disks and VMs. Returns `true` if all VMs are paused with the snapshot's memory, and `false` if all are off.
+pub async fn machines(origin: &Plan, fork: &LockedCluster, snapshot: &Name, with_memory: bool) -> Result<bool, OpError> {
+    let (machines, env) = (&fork.machines, &fork.session.env);
+    let Machines { plan, host, mark } = machines.clone();
+    blocking(move || ensure_pools_and_network(&*host, &plan, &mark)).await?;
+    update_seeds(fork, &machines.plan, None).await?;
+
+    let copy_node = |node: NodePlan| {
+        let (Machines { plan, host, mark }, from, snapshot) = (machines.clone(), origin.storage.clone(), snapshot.to_string());
+        blocking(move || {
+            for disk in node.domain.writable_disks() {
+                host.copy_snapshot(&from, &plan.storage, &disk.volume, &snapshot, &mark)?;
+            }
+            host.ensure_domain(&node.domain, &plan.storage, &node.name, &mark)?;
+            host.adopt_snapshot(&node.domain, &snapshot, &mark)
+        })
+    };
+    join_all(machines.nodes(None).into_iter().map(copy_node)).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+
+    // All VMs begin at the same moment: while one loads its memory, libvirt 9 delays those that come later.
+    let (storage, snapshot) = (machines.plan.storage.clone(), snapshot.to_string());
+    let loads = machines.each(machines.nodes(None), move |host, domain, mark| {
+        let load_error = if with_memory { host.revert(domain, &snapshot, mark).err() } else { None };
+        for disk in domain.writable_disks() {
+            host.discard_saved_memory(&storage, &disk.volume, &snapshot, mark)?;
+        }
+        host.remove_snapshot(domain, &snapshot, mark).map(|_| load_error)
+    });
+    let Some(error) = loads.await?.into_values().find_map(|(load_error, _)| load_error) else { return Ok(with_memory) };
+    env.status(&format!("could not load the snapshot's memory; booting from its disks: {error}"));
+    machines.each(machines.nodes(None), |host, domain, mark| host.power_off(domain, mark)).await?;
+    Ok(false)
+}

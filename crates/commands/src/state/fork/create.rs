@@ -1,0 +1,163 @@
+//! `ktcw-vm fork`: creates, starts and verifies a fork. A fork that fails or is interrupted is deleted.
+
+use crate::state::fork::{check, copy, identity};
+use jiff::Timestamp;
+use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
+use ktcw_engine::cluster::preconditions::{self, Command, is_interrupted_fork};
+use ktcw_engine::cluster::session::{MIGRATE, Session, check_same_program};
+use ktcw_engine::cluster::{fork_namespace, memory_sharing};
+use ktcw_engine::env::Env;
+use ktcw_engine::error::OpError;
+use ktcw_engine::error::reason::Reason;
+use ktcw_engine::images::containers;
+use ktcw_engine::observe::health::await_healthy;
+use ktcw_engine::power::clocks::sync_clocks_after_boot;
+use ktcw_engine::provision::teardown;
+use ktcw_engine::records::snapshot::Name;
+use ktcw_engine::snapshot::lookup::named;
+use ktcw_health::{Report, Since};
+use ktcw_model::event::Events;
+use ktcw_model::spec::{ClusterName, NodeName};
+use ktcw_model::step::ClusterStep;
+use ktcw_state::ClusterDir;
+use std::time::Duration;
+
+/// How long to wait for the original's lock. Each fork holds it for some seconds.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
+
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Options {
+    /// Do not use the snapshot's memory.
+    pub boot: bool,
+    pub verify: bool,
+    /// Pause the fork at the end.
+    pub pause: bool,
+    /// Switch on KSM.
+    pub share_memory: bool,
+}
+
+pub struct Forked {
+    pub from_memory: bool,
+    pub report: Option<Report>,
+}
+
+/// `prefix` with the numbers from 1 to `count`.
+pub fn numbered(prefix: &str, count: u8) -> Result<Vec<ClusterName>, OpError> {
+    let names = (1..=count).map(|number| ClusterName::parse(&format!("{prefix}{number}")));
+    names.collect::<Result<_, _>>().map_err(|problem| OpError::usage(format!("--prefix: {problem}")))
+}
+
+/// Whether `name` is a complete fork of this snapshot, which a repeated `fork --count` keeps.
+pub fn is_fork_of(env: &Env, snapshot: &Name, name: &ClusterName) -> bool {
+    let compare = || {
+        let record = named(&ClusterDir::open(&env.state_dir, &env.cluster)?, snapshot)?;
+        let history = ClusterDir::open(&env.state_dir, name)?.history()?;
+        let is_whole = !is_interrupted_fork(&history) && !history.is_unfinished(&ClusterStep::RemoveCluster.into());
+        Ok::<_, OpError>(is_whole && copy::began_as_fork(&history, &env.cluster, &record))
+    };
+    compare().unwrap_or(false)
+}
+
+/// Refuses the name of an existing cluster, unless it is an incomplete fork.
+pub fn check_name(env: &Env, name: &ClusterName) -> Result<(), OpError> {
+    if !ClusterDir::exists(&env.state_dir, name) || is_leftover(&ClusterDir::open(&env.state_dir, name)?)? {
+        return Ok(());
+    }
+    let or_delete =
+        if *name == env.cluster { String::new() } else { format!(", or delete that cluster: ktcw-vm down -c {name}") };
+    Err(OpError::usage(format!("cluster {name} already exists"))
+        .reason(Reason::AlreadyExists)
+        .hint(format!("choose another name for the fork{or_delete}")))
+}
+
+fn is_leftover(dir: &ClusterDir) -> Result<bool, OpError> {
+    let history = dir.history()?;
+    Ok(is_interrupted_fork(&history) || (history.records.is_empty() && dir.load_plan()?.is_none()))
+}
+
+/// Creates cluster `name` from a snapshot of the cluster of `env`.
+pub async fn fork(env: &Env, snapshot: &Name, name: &ClusterName, options: Options) -> Result<Forked, OpError> {
+    check_name(env, name)?;
+    let origin = lock_origin(env, snapshot).await?;
+    let env = &env.of(name);
+    remove_leftover(env).await?;
+    let record = named(&origin.session.dir, snapshot)?;
+    let plan = copy::forked(&record.restored_plan(&origin.session.plan), name);
+    or_interrupted(&origin.stop, "No changes were made.", check::host(&origin, &record, &plan)).await??;
+
+    env.status(&format!("{name}: copying snapshot {snapshot}"));
+    let creating = async move {
+        let fork = copy::directory(env, &origin, &plan, &record)?;
+        let from_memory = copy::machines(&origin.session.plan, &fork, snapshot, !options.boot).await?;
+        // Only now does the next fork see how much memory this one has taken.
+        drop(origin);
+        let stop = fork.stop.clone();
+        let report =
+            fork_namespace::run_inside(env, async move || or_interrupted(&stop, "", start(fork, options, from_memory)).await?)
+                .await?;
+        Ok::<_, OpError>(Forked { from_memory, report })
+    };
+    match creating.await {
+        Ok(forked) => {
+            if options.share_memory {
+                memory_sharing::begin(env);
+            }
+            Ok(forked)
+        }
+        Err(error) => Err(match remove_leftover(env).await {
+            Ok(()) => error.left(format!("Cluster {name} was not created.")),
+            Err(_) => error.left(format!("Cluster {name} is incomplete.")).hint(format!("ktcw-vm down -c {name}")),
+        }),
+    }
+}
+
+/// Waits for other commands, so that several forks can be started at once.
+async fn lock_origin(env: &Env, snapshot: &Name) -> Result<LockedCluster, OpError> {
+    let check = |session: &Session| {
+        check::is_local(&session.plan)?;
+        check_same_program(&session.plan, MIGRATE)?;
+        preconditions::check(Command::Fork, &session.dir).and_then(|()| check::has_machines(&session.dir, snapshot))
+    };
+    LockedCluster::when_free(env, &format!("fork {snapshot}"), LOCK_TIMEOUT, check).await
+}
+
+/// Deletes the cluster of `env` if it is an incomplete fork.
+pub(super) async fn remove_leftover(env: &Env) -> Result<(), OpError> {
+    if ClusterDir::exists(&env.state_dir, &env.cluster) {
+        let (dir, lock) = ClusterDir::open_locked(&env.state_dir, &env.cluster, "fork")?;
+        if is_leftover(&dir)? {
+            env.status(&format!("deleting the incomplete fork {}", env.cluster));
+            let host = env.connect_to(&dir)?;
+            teardown::remove(env, dir, lock, host, None).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Must run in the fork's network namespace.
+async fn start(mut fork: LockedCluster, options: Options, from_memory: bool) -> Result<Option<Report>, OpError> {
+    let (env, plan) = (fork.session.env.clone(), fork.session.plan.clone());
+    env.status(&format!("{}: {} the VMs", plan.cluster, if from_memory { "resuming" } else { "booting" }));
+    fork.machines.ensure_running().await?;
+    let since = if from_memory { Since::restored(Timestamp::now()) } else { Since::resumed(Timestamp::now()) };
+    let (guests, nodes): (_, Vec<NodeName>) = (fork.session.guests()?, plan.nodes.iter().map(|node| node.name.clone()).collect());
+    for (node, shift) in sync_clocks_after_boot(&plan, &*guests, Timestamp::now, &nodes).await {
+        shift.map_err(|why| OpError::failed(format!("{node}: could not correct the clock: {why}")))?;
+    }
+    identity::renew(&mut fork, &*guests).await?;
+
+    let guests = fork.session.guests()?;
+    for line in containers::reload(&fork.session.dir, &plan, &*guests).await? {
+        env.status(&line);
+    }
+    let mut report = None;
+    if options.verify {
+        env.status(&format!("{}: verifying", plan.cluster));
+        report = Some(await_healthy(&plan, &fork.session.keyring, &*guests, since, &Events::discard()).await?);
+    }
+    if options.pause {
+        fork.machines.suspend(plan.nodes.clone()).await?;
+    }
+    fork.journal("fork")?.0.done(ClusterStep::Fork, None)?;
+    Ok(report)
+}

@@ -1,0 +1,4 @@
+//! Save, restore and copy a cluster.
+
+pub mod fork;
+pub mod snapshot;

@@ -1,0 +1,91 @@
+//! `snapshot export`: writes etcd's data, the volumes, the loaded images, the keys and the settings of a running cluster to one file.
+
+use super::archive::{self, Manifest};
+use super::volumes;
+use crate::state::snapshot::etcd_only;
+use futures::future::try_join_all;
+use ktcw_clients::ssh::client::SshGuests;
+use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
+use ktcw_engine::cluster::preconditions::{self, Command};
+use ktcw_engine::env::Env;
+use ktcw_engine::error::OpError;
+use ktcw_engine::error::reason::Reason;
+use ktcw_engine::faults::context::DrillContext;
+use ktcw_engine::images::containers::{LoadedArchive, RESERVE};
+use ktcw_engine::records::snapshot::Name;
+use ktcw_model::secret::Secret;
+use ktcw_model::spec::ClusterSpec;
+use ktcw_state::Lock;
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+
+const NOT_WRITTEN: &str = "No backup was written.";
+
+/// Writes a backup to `file`, which must not exist, and returns its size in bytes. The file appears only when it is complete.
+pub async fn export(env: &Env, file: &Path, passphrase: Secret) -> Result<u64, OpError> {
+    let io_error = |error: io::Error| OpError::failed(format!("{}: {error}", file.display())).left(NOT_WRITTEN);
+    if file.symlink_metadata().is_ok() {
+        return Err(OpError::usage(format!("{} already exists", file.display()))
+            .reason(Reason::AlreadyExists)
+            .hint("choose another name, or delete the file"));
+    }
+    let command = Command::Export;
+    let cluster = LockedCluster::new(env, command.words(), |session| preconditions::check(command, &session.dir))?;
+    cluster.check_machines(command, &cluster.machines.power().await?)?;
+    let partial = tempfile::NamedTempFile::with_prefix_in("ktcw-partial-", file.with_file_name(".")).map_err(io_error)?;
+    let LockedCluster { session, lock, host, stop, .. } = cluster;
+    let guests = session.guests()?;
+    let context = DrillContext::new(session, &lock, host, command.words())?;
+
+    let collected = or_interrupted(&stop, NOT_WRITTEN, collect(&context, &lock, &guests)).await;
+    // The copy of etcd's data stays readable through its open file.
+    context.dir.remove_incomplete_etcd_snapshots(&lock)?;
+    let (manifest, files) = collected?.map_err(|error| error.left(NOT_WRITTEN))?;
+
+    env.status("encrypting the backup");
+    let output = partial.reopen().map_err(io_error)?;
+    let writing = tokio::task::spawn_blocking(move || archive::write(&output, &passphrase, &manifest, files));
+    or_interrupted(&stop, NOT_WRITTEN, writing).await?.map_err(OpError::failed)?.map_err(io_error)?;
+    let written = partial.persist_noclobber(file).map_err(|error| io_error(error.error))?;
+    Ok(written.metadata().map_err(OpError::failed)?.len())
+}
+
+/// Opens all files of the backup, each with its path in the archive.
+async fn collect(context: &DrillContext, lock: &Lock, guests: &SshGuests) -> Result<(Manifest, Vec<(PathBuf, File)>), OpError> {
+    let DrillContext { env, dir, plan, .. } = context;
+    let entry = |source: &Path, target: &Path| match File::open(source) {
+        Ok(file) => Ok((target.strip_prefix(dir.path()).unwrap_or(target).to_owned(), file)),
+        Err(error) => Err(OpError::failed(format!("{}: {error}", source.display()))),
+    };
+    env.status("saving etcd's data");
+    // No snapshot of the user can have this name.
+    let database = dir.etcd_snapshot_file(lock, ".export")?;
+    let revision = etcd_only::download(context, &database).await?;
+    let name = Name::parse("imported").map_err(OpError::failed)?;
+    let etcd = etcd_only::describe(&database, &name, None, revision).await?;
+    let mut files = vec![entry(&database, &dir.etcd_snapshot_file(lock, name.as_str())?)?];
+
+    // A full disk would pause all VMs. The volumes are on it twice until the backup is complete.
+    let images: Vec<LoadedArchive> = dir.load_images()?.unwrap_or_default();
+    let sizes = try_join_all(plan.kubelets().map(|worker| volumes::size(guests, &worker.name))).await?;
+    let parts = sizes.iter().chain(&sizes).copied().chain(images.iter().map(|archive| archive.bytes));
+    let (needed, free) = (parts.fold(etcd.bytes + RESERVE, u64::saturating_add) >> 20, dir.free_bytes()? >> 20);
+    if free < needed {
+        return Err(OpError::host(format!(
+            "the export needs {needed} MiB in {}, but only {free} MiB are free",
+            dir.path().display()
+        )));
+    }
+
+    env.status("copying the volumes");
+    let archives = try_join_all(plan.kubelets().map(|worker| volumes::download(guests, &worker.name, dir.path()))).await?;
+    files.extend(plan.kubelets().map(|worker| volumes::path(&worker.name)).zip(archives));
+
+    let image_files = images.iter().map(|archive| dir.images().join(&archive.file));
+    for path in image_files.chain(context.machines.keyring.irreplaceable_files()) {
+        files.push(entry(&path, &path)?);
+    }
+    let spec = ClusterSpec { placement: None, ..plan.spec.settled().as_initial_cluster() };
+    Ok((Manifest { spec, resolved: plan.resolved.clone(), etcd, images }, files))
+}

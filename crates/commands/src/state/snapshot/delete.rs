@@ -1,0 +1,74 @@
+//! `ktcw-vm snapshot delete`.
+
+use crate::state::snapshot::etcd_only;
+use ktcw_engine::cluster::locked::LockedCluster;
+use ktcw_engine::cluster::preconditions::{self, Command};
+use ktcw_engine::cluster::session::Session;
+use ktcw_engine::env::Env;
+use ktcw_engine::error::OpError;
+use ktcw_engine::error::reason::Reason;
+use ktcw_engine::records::lab;
+use ktcw_engine::records::snapshot::{Name, Record};
+use ktcw_engine::records::upgrade::Upgrade;
+use ktcw_engine::records::{etcd_snapshot, golden_record};
+use ktcw_engine::snapshot::lookup::{context, named};
+use ktcw_engine::snapshot::vms::{self, remove_incomplete};
+use ktcw_state::ClusterDir;
+
+/// Deletes a snapshot of all machines, or of etcd alone. Returns a message for the user.
+pub async fn delete(env: &Env, name: &Name) -> Result<String, OpError> {
+    // Unreadable and incomplete snapshots can be deleted too.
+    let exists = |dir: &ClusterDir| -> Result<bool, OpError> {
+        Ok(dir.load_snapshots::<Record>()?.iter().any(|(known, _)| known == name.as_str()))
+    };
+    let dir = ClusterDir::open(&env.state_dir, &env.cluster)?;
+    let broken = etcd_snapshot::unreadable(&dir)?.iter().any(|(known, _)| known == name.as_str());
+    if broken || etcd_snapshot::named(&dir, name)?.is_some() {
+        return etcd_only::delete(env, name);
+    }
+    let wrong = |session: &Session| {
+        preconditions::check(Command::DeleteSnapshot, &session.dir)?;
+        if Upgrade::unfinished(&session.dir.history()?).is_some_and(|upgrade| upgrade.snapshot().as_ref() == Ok(name)) {
+            return Err(OpError::failed(format!("the unfinished upgrade needs snapshot {name} to go back"))
+                .reason(Reason::Unfinished)
+                .hint(preconditions::unfinished_upgrade_hint(env.cluster.as_str())));
+        }
+        match exists(&session.dir)? {
+            true if lab::needs(&session.dir, name)? => preconditions::check(Command::RestoreSnapshot, &session.dir),
+            true => Ok(()),
+            false => named(&session.dir, name).map(|_| ()),
+        }
+    };
+    let opened = LockedCluster::new(env, &format!("snapshot delete {name}"), wrong)?;
+    let cluster = &opened.session.plan.cluster;
+    let (journal, _) = opened.journal("snapshot")?;
+    let on_progress = |text: &str| env.status(text);
+    let context = context(&opened, &journal, &on_progress);
+    remove_incomplete(&context).await?;
+    vms::remove(&context, name).await.map_err(|error| {
+        OpError::from(error)
+            .left(format!("Snapshot {name} is partly deleted and cannot be restored."))
+            .hint(format!("ktcw-vm snapshot delete {name} -c {cluster} deletes the rest"))
+    })?;
+    Ok(deleted_message(name, cluster.as_str()))
+}
+
+/// Message after a deletion, with the consequence of deleting the golden snapshot.
+fn deleted_message(name: &Name, cluster: &str) -> String {
+    let deleted = format!("snapshot {name} of cluster {cluster} deleted");
+    if name.as_str() != golden_record::NAME {
+        return deleted;
+    }
+    format!("{deleted}; ktcw-vm down --keep-golden -c {cluster} needs a new one, which the next ktcw-vm up -c {cluster} saves")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deleting_the_golden_snapshot_says_what_needs_a_new_one() {
+        let message = |name| deleted_message(&Name::parse(name).expect("a name"), "lab");
+        insta::assert_snapshot!(["one", "golden"].map(message).join("\n"));
+    }
+}

@@ -1,0 +1,217 @@
+//! `snapshot save --etcd-only`: snapshots of etcd's data alone, made with etcd's own API.
+
+use jiff::Timestamp;
+use ktcw_drill::run::admin;
+use ktcw_drill::run::etcd::statuses;
+use ktcw_engine::cluster::preconditions::{self, Command};
+use ktcw_engine::cluster::session::Session;
+use ktcw_engine::env::Env;
+use ktcw_engine::error::reason::Reason;
+use ktcw_engine::error::{Kind, OpError, chain};
+use ktcw_engine::faults::context::DrillContext;
+use ktcw_engine::observe::health::members;
+use ktcw_engine::records::etcd_snapshot::{EtcdSnapshot, named};
+use ktcw_engine::records::golden_record;
+use ktcw_engine::records::restore::open_restore;
+use ktcw_engine::records::snapshot::{Name, Record};
+use ktcw_state::{ClusterDir, Lock};
+use sha2::{Digest, Sha256};
+use std::path::Path;
+
+pub mod restore;
+
+/// Disk space that a save must leave free, for the journal and other state files.
+const RESERVE_MIB: u64 = 64;
+
+/// Checks the SHA-256 digest that etcd appends to a snapshot.
+fn has_valid_checksum(bytes: &[u8]) -> bool {
+    let Some((data, sum)) = bytes.len().checked_sub(32).map(|at| bytes.split_at(at)) else { return false };
+    // The database consists of 512-byte pages; the digest follows the last one.
+    data.len() % 512 == 0 && Sha256::digest(data).as_slice() == sum
+}
+
+fn hex(bytes: &[u8]) -> String {
+    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn drill_context(env: &Env, verb: &str) -> Result<(DrillContext, Lock), OpError> {
+    let precheck = |session: &Session| preconditions::check(Command::SaveEtcd, &session.dir);
+    let (session, lock) = Session::open(env)?.lock(verb, precheck)?;
+    remove_incomplete(env, &session.dir, &lock)?;
+    let host = env.connect_to_reachable(&session.dir)?;
+    Ok((DrillContext::new(session, &lock, host, verb)?, lock))
+}
+
+/// Removes the files of interrupted saves.
+fn remove_incomplete(env: &Env, dir: &ClusterDir, lock: &Lock) -> Result<(), OpError> {
+    for file in dir.remove_incomplete_etcd_snapshots(lock)? {
+        env.status(&format!("removed {file}, left by an interrupted save"));
+    }
+    Ok(())
+}
+
+/// Saves etcd's data in the cluster's directory.
+pub async fn save(env: &Env, name: &Name, note: Option<&String>) -> Result<EtcdSnapshot, OpError> {
+    ensure_not_golden(name)?;
+    let (context, lock) = drill_context(env, &format!("snapshot save {name} --etcd-only"))?;
+    let (dir, plan) = (&context.dir, &context.plan);
+    let cluster = &plan.cluster;
+    let taken = dir.load_snapshots::<Record>()?.iter().any(|(known, _)| known == name.as_str());
+    if taken || named(dir, name)?.is_some() {
+        return Err(OpError::usage(format!("snapshot {name} already exists"))
+            .reason(Reason::AlreadyExists)
+            .hint(format!("choose another name, or ktcw-vm snapshot delete {name} -c {cluster}")));
+    }
+    let path = dir.etcd_snapshot_file(&lock, name.as_str())?;
+    let revision = download(&context, &path).await?;
+    let record = recorded(dir, &lock, &path, name, note, revision).await;
+    record.map_err(|error| delete_after_failure(dir, &lock, name, error))
+}
+
+/// Writes etcd's database to a file in the cluster's directory. Returns a revision that it contains.
+pub(crate) async fn download(context: &DrillContext, path: &Path) -> Result<i64, OpError> {
+    let (dir, plan, cluster) = (&context.dir, &context.plan, &context.plan.cluster);
+    let (there, silent) = members(plan, &context.machines.keyring, &*context.machines.guest).await;
+    if let Some((node, why)) = silent.first() {
+        return Err(OpError::new(Kind::CheckFailed, format!("{node}: etcd does not answer: {why}"))
+            .left("No changes were made.")
+            .hint(format!("ktcw-vm verify -c {cluster}")));
+    }
+    let sizes =
+        statuses(&context.etcd_cluster).await.into_iter().flatten().map(|member| u64::try_from(member.db_bytes).unwrap_or(0));
+    check_disk_space(sizes.max().unwrap_or(0), dir.free_bytes()?).map_err(|message| {
+        OpError::host(format!("{}: {message}", dir.path().display()))
+            .left("No changes were made.")
+            .hint(format!("free disk space there, or ktcw-vm snapshot delete NAME -c {cluster}"))
+    })?;
+    let revision = there.values().map(|member| member.revision).min().unwrap_or(0);
+    admin::save_snapshot(&context.etcd_cluster, &path.display().to_string()).await.map_err(not_saved)?;
+    Ok(revision)
+}
+
+/// Refuses the name of the golden snapshot: `restore` and `delete` would find only etcd's snapshot of that name.
+fn ensure_not_golden(name: &Name) -> Result<(), OpError> {
+    if name.as_str() != golden_record::NAME {
+        return Ok(());
+    }
+    Err(OpError::usage(format!("the name {name} is reserved for the snapshot that up keeps"))
+        .hint("ktcw-vm snapshot save NAME --etcd-only"))
+}
+
+fn not_saved(message: String) -> OpError {
+    OpError::failed(message).left("No snapshot was saved.")
+}
+
+/// Refuses to save a database of `store` bytes if too little of the `free` bytes would be left.
+fn check_disk_space(store: u64, free: u64) -> Result<(), String> {
+    let (need, free) = (store.div_ceil(1 << 20) + RESERVE_MIB, free >> 20);
+    if need <= free {
+        return Ok(());
+    }
+    Err(format!("the etcd snapshot needs {need} MiB of disk space, but only {free} MiB are free"))
+}
+
+/// Checks the file that etcd sent and writes its record, which completes the save.
+async fn recorded(
+    dir: &ClusterDir,
+    lock: &Lock,
+    path: &Path,
+    name: &Name,
+    note: Option<&String>,
+    revision: i64,
+) -> Result<EtcdSnapshot, OpError> {
+    let releases = dir.load_plan()?.map(|plan| plan.releases());
+    let record = EtcdSnapshot { releases, ..describe(path, name, note, revision).await? };
+    dir.save_etcd_snapshot(lock, name.as_str(), &record).map_err(|error| OpError::from(error).left("No snapshot was saved."))?;
+    Ok(record)
+}
+
+/// The record for a file that etcd sent. Fails if the file is damaged.
+pub(crate) async fn describe(path: &Path, name: &Name, note: Option<&String>, revision: i64) -> Result<EtcdSnapshot, OpError> {
+    let bytes = tokio::fs::read(path).await.map_err(|error| not_saved(format!("{}: {error}", path.display())))?;
+    if !has_valid_checksum(&bytes) {
+        return Err(not_saved("the snapshot that etcd sent is damaged: its checksum differs".to_owned()));
+    }
+    Ok(EtcdSnapshot {
+        releases: None,
+        name: name.clone(),
+        note: note.cloned(),
+        taken: Timestamp::now(),
+        revision,
+        bytes: bytes.len() as u64,
+        sha256: hex(&bytes),
+    })
+}
+
+/// Deletes the file of a failed save, because it holds every secret of the cluster. If that fails too, the error says so.
+fn delete_after_failure(dir: &ClusterDir, lock: &Lock, name: &Name, error: OpError) -> OpError {
+    match dir.remove_etcd_snapshot(lock, name.as_str()) {
+        Ok(_) => error,
+        Err(why) => error.left(format!("A copy of etcd's data, including all secrets, could not be deleted: {}.", chain(&why))),
+    }
+}
+
+/// Deletes a snapshot of etcd, unless an interrupted restore needs it.
+pub fn delete(env: &Env, name: &Name) -> Result<String, OpError> {
+    let needed = |session: &Session| match session.dir.history()? {
+        // The interrupted restore needs it.
+        history if open_restore(&history).is_some_and(|open| open.snapshot == name.as_str()) => {
+            preconditions::check(Command::DeleteSnapshot, &session.dir)
+        }
+        _ => Ok(()),
+    };
+    let (session, lock) = Session::open(env)?.lock(&format!("snapshot delete {name}"), needed)?;
+    let cluster = session.plan.cluster.as_str();
+    remove_incomplete(env, &session.dir, &lock)?;
+    session.dir.remove_etcd_snapshot(&lock, name.as_str())?;
+    Ok(format!("etcd snapshot {name} of cluster {cluster} deleted"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn etcd_data_is_not_saved_if_it_would_fill_the_disk() {
+        assert_eq!(check_disk_space(20 << 20, 84 << 20), Ok(()));
+        let message = |store, free| check_disk_space(store, free).expect_err("no room");
+        insta::assert_snapshot!([message(20 << 20, (84 << 20) - 1), message((20 << 20) + 1, 84 << 20)].join("\n"));
+        let place = tempfile::tempdir().expect("a directory");
+        let spec = ktcw_model::spec::validate(&ktcw_model::spec::RawSpec::default()).expect("valid");
+        let (dir, _lock) = ClusterDir::create(place.path(), &spec, "up", Timestamp::now()).expect("made");
+        assert!(dir.free_bytes().expect("read") > 0, "there was room for the directory");
+    }
+
+    #[test]
+    fn a_truncated_or_changed_etcd_snapshot_is_detected() {
+        let data = vec![7u8; 1024];
+        let mut whole = data.clone();
+        whole.extend(Sha256::digest(&data));
+        assert!(has_valid_checksum(&whole));
+        for cut in [0, 31, 512, whole.len() - 1] {
+            assert!(!has_valid_checksum(&whole[..cut]), "{cut}");
+        }
+        whole[3] ^= 1;
+        assert!(!has_valid_checksum(&whole));
+    }
+
+    #[tokio::test]
+    async fn a_failed_save_leaves_no_file() {
+        let place = tempfile::tempdir().expect("a directory");
+        let spec = ktcw_model::spec::validate(&ktcw_model::spec::RawSpec::default()).expect("valid");
+        let (dir, lock) = ClusterDir::create(place.path(), &spec, "up", Timestamp::now()).expect("made");
+        let name = Name::parse("store").expect("a name");
+        let path = dir.etcd_snapshot_file(&lock, name.as_str()).expect("a path");
+        let mut whole = vec![7u8; 1024];
+        whole.extend(Sha256::digest(&whole));
+        std::fs::write(&path, &whole[..1000]).expect("written");
+        let error = recorded(&dir, &lock, &path, &name, None, 7).await.expect_err("cut short");
+        let error = delete_after_failure(&dir, &lock, &name, error);
+        insta::assert_snapshot!(error.text());
+        assert!(!path.exists(), "it holds every secret");
+        std::fs::write(&path, &whole).expect("written");
+        let record = recorded(&dir, &lock, &path, &name, None, 7).await.expect("whole");
+        assert_eq!(named(&dir, &name).expect("readable"), Some(record));
+        assert!(path.exists());
+    }
+}

@@ -1,0 +1,288 @@
+//! Replaces the data of all etcd members with a snapshot, then brings nodes and add-ons in line with it.
+
+use crate::state::snapshot::etcd_only::{has_valid_checksum, hex, remove_incomplete};
+use futures::future::try_join_all;
+use jiff::Timestamp;
+use ktcw_clients::kube::ApiError;
+use ktcw_clients::ssh::{Cmd, run_ok};
+use ktcw_drill::model::drill::Process;
+use ktcw_drill::model::injector::Injector as _;
+use ktcw_drill::model::restore_limits::restorable;
+use ktcw_drill::model::script_actions::Act;
+use ktcw_drill::run::admin;
+use ktcw_engine::apply;
+use ktcw_engine::cluster::preconditions::{self, ClusterState, Command};
+use ktcw_engine::cluster::session::Session;
+use ktcw_engine::env::Env;
+use ktcw_engine::error::OpError;
+use ktcw_engine::error::reason::Reason;
+use ktcw_engine::faults::context::DrillContext;
+use ktcw_engine::images::addons;
+use ktcw_engine::observe::health::await_healthy;
+use ktcw_engine::power::{self, Machines};
+use ktcw_engine::records::adoptions::ensure_not_adopted;
+use ktcw_engine::records::etcd_snapshot::EtcdSnapshot;
+use ktcw_engine::records::lab::LabRecords;
+use ktcw_engine::records::restore::open_restore;
+use ktcw_engine::records::snapshot::{self, Name};
+use ktcw_health::{Report, Since};
+use ktcw_model::event::Events;
+use ktcw_model::plan::{NodePlan, Plan};
+use ktcw_model::spec::NodeName;
+use ktcw_model::step::ClusterStep;
+use ktcw_model::version::{Product, Releases};
+use ktcw_model::wait::{self, Readiness};
+use ktcw_state::ClusterDir;
+use serde_json::json;
+use std::time::Duration;
+
+/// Gives every etcd member the data of a snapshot. Returns the checks, if asked for.
+pub async fn restore(env: &Env, snapshot: &EtcdSnapshot, verify: bool) -> Result<Option<Report>, OpError> {
+    restore_for(Command::RestoreEtcd, env, snapshot, verify).await
+}
+
+/// Like `restore`, in the cluster states that allow `command`.
+pub(crate) async fn restore_for(
+    command: Command,
+    env: &Env,
+    snapshot: &EtcdSnapshot,
+    verify: bool,
+) -> Result<Option<Report>, OpError> {
+    let name = &snapshot.name;
+    let (session, lock) = Session::open(env)?.lock(&format!("snapshot restore {name}"), |_| Ok(()))?;
+    let cluster = session.plan.cluster.clone();
+    // etcdutl would restore data of a newer version without complaint, and then no member would start.
+    let running = session.plan.releases();
+    let is_newer = |saved: &Releases| Product::ALL.iter().any(|&product| saved.get(product).minor > running.get(product).minor);
+    if let Some(saved) = snapshot.releases.filter(is_newer) {
+        return Err(OpError::usage(format!("snapshot {name} is from {saved}, but the cluster runs {running}"))
+            .reason(Reason::Incompatible)
+            .left("No changes were made.")
+            .hint(format!("upgrade the cluster first: ktcw-vm upgrade -c {cluster}")));
+    }
+    let begun = has_interrupted_restore(command, &session.dir)?;
+    remove_incomplete(env, &session.dir, &lock)?;
+    let path = session.dir.etcd_snapshot_file(&lock, name.as_str())?;
+    let bytes = tokio::fs::read(&path).await.map_err(|error| OpError::failed(format!("{}: {error}", path.display())))?;
+    if hex(&bytes) != snapshot.sha256 || !has_valid_checksum(&bytes) {
+        return Err(OpError::failed(format!("{} is damaged: its checksum differs", path.display()))
+            .reason(Reason::Damaged)
+            .left("No changes were made.")
+            .hint(format!("restore another snapshot: ktcw-vm snapshot list -c {cluster}")));
+    }
+    drop(bytes);
+    let host = env.connect_to(&session.dir)?;
+    ensure_not_adopted(&session.dir, &*host)?;
+    let machines = Machines { plan: session.plan.clone(), host: host.clone(), mark: session.mark() };
+    // `DrillContext::new` would refuse after an interrupted restore, which this one finishes.
+    let context = DrillContext::for_restore(session, &lock, host)?;
+    let plan = context.plan.clone();
+    match begun {
+        false => preconditions::check_machines(Command::RestoreEtcd, &machines.power().await?, cluster.as_str())?,
+        true => ensure_machines_run(env, &context, &machines, name).await?,
+    }
+    let (members, planes) = (names(plan.controllers()), names(plan.control_planes()));
+    // Members lose their data before they receive the snapshot's. After an interrupted restore there is no data left to protect.
+    if !begun && let Some(room) = context.machines.restore_space(&members).await.map_err(OpError::failed)? {
+        restorable(snapshot.bytes, room).map_err(|why| OpError::failed(why).left("No changes were made."))?;
+    }
+    let stage = |text: &str| env.status(text);
+    let failed = |message: String| {
+        OpError::failed(message)
+            .left("API servers are stopped, and etcd members may have no data.")
+            .hint(format!("ktcw-vm snapshot restore {name} -c {cluster} again finishes it"))
+    };
+    context.log.journal.begin_with(ClusterStep::Restore, None, json!({ "snapshot": name, "etcd_only": true }))?;
+    let perform = |act: Act| {
+        let machines = &context.machines;
+        async move { machines.perform(&act).await.map_err(|error| failed(error.to_string())) }
+    };
+    stage("stopping the API servers");
+    for node in &planes {
+        perform(Act::Down { node: node.clone(), process: Process::KubeApiserver, graceful: true }).await?;
+    }
+    stage("stopping etcd and deleting its data");
+    for node in &members {
+        perform(Act::Down { node: node.clone(), process: Process::Etcd, graceful: true }).await?;
+        perform(Act::Wipe { node: node.clone() }).await?;
+    }
+    stage("restoring the data on every member");
+    perform(Act::RestoreData { nodes: members.clone(), snapshot: path.display().to_string() }).await?;
+    stage("starting etcd, then the API servers");
+    for node in &members {
+        perform(Act::Start { node: node.clone(), process: Process::Etcd }).await?;
+    }
+    let timeout = plan.timers.etcd_deadline();
+    admin::await_healthy(&context.etcd_cluster, timeout).await.map_err(failed)?;
+    for node in &planes {
+        perform(Act::Start { node: node.clone(), process: Process::KubeApiserver }).await?;
+    }
+    context.log.journal.done(ClusterStep::Restore, None)?;
+    stage("waiting for the API servers, the nodes, the controller manager and the scheduler");
+    restart_node_agents(&context).await?;
+    delete_removed_nodes(env, &context).await?;
+    update_addons(&context).await?;
+    context.settle().await?;
+    let report = match verify {
+        false => None,
+        true => {
+            let (keyring, guests, no_events) = (&context.machines.keyring, &*context.machines.guest, Events::discard());
+            Some(await_healthy(&plan, keyring, guests, Since::resumed(Timestamp::now()), &no_events).await?)
+        }
+    };
+    Ok(report)
+}
+
+/// Restarts every kubelet and kube-proxy, because a watch from before the restore may stay silent.
+/// It also registers the workers that were added after the snapshot.
+async fn restart_node_agents(context: &DrillContext) -> Result<(), OpError> {
+    let (plan, api, guest) = (&context.plan, &context.kube.fresh, &*context.machines.guest);
+    let deadline = plan.timers.node_ready_deadline();
+    let restart = async |node: &NodePlan| {
+        // This waits for the API, and restarts the kubelet of a node that the API does not know.
+        let is_done = !node.has_kubelet() || apply::ensure_registered(plan, node, api, guest).await.map_err(OpError::failed)?;
+        let line = format!("systemctl restart kube-proxy.service{}", if is_done { "" } else { " kubelet.service" });
+        run_ok(guest, &node.name, Cmd::new(&line, deadline)).await.map_err(OpError::failed)?;
+        if node.has_kubelet() {
+            let label = || async { apply::seen(api.label_node(plan, node, plan.timers.probe_deadline()).await) };
+            wait::until(format!("{} to register", node.name), deadline, Duration::from_secs(1), |_| (), label)
+                .await
+                .map_err(OpError::failed)?;
+        }
+        Ok::<_, OpError>(())
+    };
+    let with_agents = plan.nodes.iter().filter(|node| node.units.iter().any(|unit| unit == "kube-proxy.service"));
+    let restarted = try_join_all(with_agents.map(&restart)).await;
+    restarted.map(drop).map_err(|error| error.left("etcd's data is restored.").hint(format!("ktcw-vm up -c {}", plan.cluster)))
+}
+
+/// Repeats the changes that `up` has made to the add-ons since the snapshot.
+async fn update_addons(context: &DrillContext) -> Result<(), OpError> {
+    let (plan, api) = (&context.plan, &context.kube.fresh);
+    for addon in &plan.addons {
+        let definitions = addons::definitions(addon);
+        let install = || async {
+            apply::seen(api.install_addon(plan.network.vip, addon, &definitions, plan.timers.probe_deadline()).await)
+        };
+        let installed = wait::until(
+            "the API to accept the add-ons",
+            plan.timers.apiserver_deadline(),
+            Duration::from_secs(1),
+            |_| (),
+            install,
+        )
+        .await;
+        installed.map_err(|error| {
+            OpError::failed(error).left("etcd's data is restored.").hint(format!("ktcw-vm up -c {}", plan.cluster))
+        })?;
+    }
+    Ok(())
+}
+
+/// Deletes the Node objects of the workers that were removed after the snapshot.
+async fn delete_removed_nodes(env: &Env, context: &DrillContext) -> Result<(), OpError> {
+    let (plan, api) = (&context.plan, &context.kube.fresh);
+    let (vip, deadline) = (plan.network.vip, plan.timers.probe_deadline());
+    let forget = || async {
+        let forgotten = async {
+            for node in unplanned_nodes(plan, api.nodes(vip, deadline).await?) {
+                api.unregister(vip, &node, deadline).await?;
+                env.status(&format!("deleted Node object {node}: the node was removed after the snapshot"));
+            }
+            Ok::<_, ApiError>(())
+        };
+        forgotten.await.map_or_else(|error| Readiness::NotYet(error.to_string()), Readiness::Ready)
+    };
+    let timeout = plan.timers.apiserver_deadline();
+    let waited =
+        wait::until("the Node objects of removed nodes to be deleted", timeout, Duration::from_secs(1), |_| (), forget).await;
+    waited.map_err(|error| {
+        OpError::failed(error)
+            .left("etcd's data is restored, but the API may list nodes that were removed after the snapshot.")
+            .hint(format!("ktcw-vm kubectl -c {0} get nodes; ktcw-vm kubectl -c {0} delete node NAME", plan.cluster))
+    })
+}
+
+/// Nodes in the API that are not in the plan. A node that is being removed stays until its machine is deleted.
+fn unplanned_nodes(plan: &Plan, known: Vec<NodeName>) -> Vec<NodeName> {
+    let planned = |name: &NodeName| plan.nodes.iter().chain(&plan.leaving).any(|node| node.name == *name);
+    known.into_iter().filter(|name| !planned(name)).collect()
+}
+
+fn names<'a>(nodes: impl Iterator<Item = &'a NodePlan>) -> Vec<NodeName> {
+    nodes.map(|node| node.name.clone()).collect()
+}
+
+/// Whether an interrupted restore of etcd must be finished. Fails if a restore is not allowed now.
+fn has_interrupted_restore(command: Command, dir: &ClusterDir) -> Result<bool, OpError> {
+    let history = dir.history()?;
+    if !open_restore(&history).is_some_and(|open| open.etcd_only) {
+        return preconditions::check(command, dir).map(|()| false);
+    }
+    // An open lab does not block it.
+    let state = ClusterState::recorded(dir.spec(), &history, &LabRecords::default())?;
+    preconditions::allowed(command, &state, dir.name().as_str()).map(|()| true)
+}
+
+/// Starts machines that are off or paused. After an interrupted restore no other command may do that.
+async fn ensure_machines_run(env: &Env, context: &DrillContext, machines: &Machines, name: &Name) -> Result<(), OpError> {
+    let cluster = &context.plan.cluster;
+    let failed = |error: OpError| {
+        error.left("API servers are stopped, and etcd members may have no data.").hint(format!(
+            "retry: ktcw-vm snapshot restore {name} -c {cluster}; or delete the cluster: ktcw-vm down -c {cluster}"
+        ))
+    };
+    let resumed = machines.ensure_running().await.map_err(|error| failed(error.into()))?;
+    if resumed.is_empty() {
+        return Ok(());
+    }
+    env.status(&format!("started {}; waiting until they answer", snapshot::listed(&resumed)));
+    let clocks = power::sync_clocks_after_boot(&context.plan, &*context.machines.guest, Timestamp::now, &resumed).await;
+    match clocks.into_iter().find_map(|(node, shift)| shift.err().map(|why| (node, why))) {
+        None => Ok(()),
+        Some((node, why)) => Err(failed(OpError::failed(format!("{node}: {why}")))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ktcw_engine::records::lab::close_with_its_cluster;
+    use ktcw_engine::samples::with_open_lab;
+    use ktcw_model::plan::samples;
+    use ktcw_state::Lock;
+
+    #[test]
+    fn an_etcd_restore_finishes_only_an_interrupted_etcd_restore() {
+        let begin = |dir: &ClusterDir, lock: &Lock, step: ClusterStep, etcd_only: bool| {
+            let (journal, _) = dir.journal(lock, ktcw_state::random_id(), "test").expect("opens");
+            journal.begin_with(step, None, json!({ "snapshot": "one", "etcd_only": etcd_only })).expect("written");
+        };
+        let place = tempfile::tempdir().expect("a directory");
+        let (dir, lock) = with_open_lab(place.path());
+        let open_lab = has_interrupted_restore(Command::RestoreEtcd, &dir).expect_err("its faults keep members away");
+        begin(&dir, &lock, ClusterStep::Restore, true);
+        assert!(has_interrupted_restore(Command::RestoreEtcd, &dir).expect("it must be finished"));
+        close_with_its_cluster(&dir, &lock).expect("closed");
+        assert!(has_interrupted_restore(Command::RestoreEtcd, &dir).expect("it is finished"));
+        begin(&dir, &lock, ClusterStep::Restore, false);
+        let mixed = has_interrupted_restore(Command::RestoreEtcd, &dir).expect_err("VMs of two moments");
+        assert_eq!((open_lab.reason, mixed.reason), (Some(Reason::LabOpen), Some(Reason::Unfinished)));
+        insta::assert_snapshot!([open_lab.text(), mixed.text()].join("\n"));
+        let (journal, _) = dir.journal(&lock, ktcw_state::random_id(), "test").expect("opens");
+        journal.done(ClusterStep::Restore, None).expect("written");
+        assert!(!has_interrupted_restore(Command::RestoreEtcd, &dir).expect("nothing stands in the way"));
+        begin(&dir, &lock, ClusterStep::DownToGolden, false);
+        assert!(has_interrupted_restore(Command::RestoreEtcd, &dir).is_err());
+    }
+
+    #[test]
+    fn nodes_removed_after_the_snapshot_are_deleted_from_the_api() {
+        let mut plan = samples::plan("ktcw", 1, 2, samples::kvm());
+        let known = || (0..4).map(NodeName::worker).collect::<Vec<_>>();
+        assert_eq!(unplanned_nodes(&plan, known()), [NodeName::worker(2), NodeName::worker(3)]);
+        plan.leaving = samples::plan("ktcw", 1, 3, samples::kvm()).nodes.pop();
+        assert_eq!(unplanned_nodes(&plan, known()), [NodeName::worker(3)]);
+        assert_eq!(unplanned_nodes(&plan, vec![NodeName::worker(1)]), []);
+    }
+}

@@ -1,0 +1,98 @@
+//! Lists all snapshots of a cluster, with the reason if one cannot be restored now.
+
+use ktcw_clients::libvirt::blocking;
+use ktcw_engine::env::Env;
+use ktcw_engine::error::OpError;
+use ktcw_engine::power::Machines;
+use ktcw_engine::records::etcd_snapshot;
+use ktcw_engine::records::snapshot::{Compatibility, Name, Record, State, listed};
+use ktcw_engine::snapshot::parts::{self, Parts};
+use ktcw_state::ClusterDir;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub struct Listing {
+    /// All machines at one moment.
+    pub records: Vec<Record>,
+    /// etcd alone.
+    pub stores: Vec<etcd_snapshot::EtcdSnapshot>,
+    /// The one that was saved or restored last.
+    pub current: Option<String>,
+    /// Why a snapshot cannot be restored now. Empty where libvirt does not answer.
+    pub obstacles: BTreeMap<Name, String>,
+    /// Records that cannot be read, with the reason.
+    pub unreadable: Vec<(String, String)>,
+}
+
+pub async fn list(env: &Env) -> Result<Listing, OpError> {
+    let dir = ClusterDir::open(&env.state_dir, &env.cluster)?;
+    let (mut records, mut unreadable) = (Vec::new(), Vec::new());
+    for (name, record) in dir.load_snapshots::<Record>()? {
+        match record {
+            Ok(record) => records.push(record),
+            Err(error) => unreadable.push((name, error.to_string())),
+        }
+    }
+    unreadable.extend(etcd_snapshot::unreadable(&dir)?);
+    let obstacles = obstacles(env, &dir, &records).await;
+    Ok(Listing { records, stores: etcd_snapshot::all(&dir)?, current: dir.current_snapshot()?, obstacles, unreadable })
+}
+
+/// Why snapshots cannot be restored now. Empty if libvirt does not answer.
+async fn obstacles(env: &Env, dir: &ClusterDir, records: &[Record]) -> BTreeMap<Name, String> {
+    let complete: Vec<&Record> = records.iter().filter(|record| record.state == State::Complete).collect();
+    if complete.is_empty() {
+        return BTreeMap::new();
+    }
+    let (Ok(Some(plan)), Ok(host)) = (dir.load_plan(), env.connect_to(dir)) else { return BTreeMap::new() };
+    let machines = Machines { plan: Arc::new(plan), host: host.clone(), mark: dir.mark() };
+    let (Ok(facts), Ok(parts)) = (blocking(move || host.facts()).await, parts::parts(&machines).await) else {
+        return BTreeMap::new();
+    };
+    let now = |record: &Record| Compatibility::of(&record.restored_plan(&machines.plan), &facts);
+    complete.iter().filter_map(|record| Some((record.name.clone(), obstacle(record, &now(record), &parts)?))).collect()
+}
+
+/// Why a complete snapshot cannot be restored; `None`: it can.
+fn obstacle(record: &Record, now: &Compatibility, parts: &Parts) -> Option<String> {
+    let mut against = record.fits.differs(now);
+    let missing = parts.missing(&record.name);
+    if against.is_empty() && !missing.is_empty() {
+        against.push(format!("it does not include the current VM of {}", listed(&missing)));
+    }
+    (!against.is_empty()).then(|| format!("cannot be restored: {}", against.join("; ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use jiff::Timestamp;
+
+    #[test]
+    fn the_list_says_why_a_snapshot_cannot_be_restored() {
+        let node = |n| ktcw_model::spec::NodeName::worker(n);
+        let fits = |nodes: &[u8]| Compatibility {
+            versions: Default::default(),
+            plan_sha256: format!("{nodes:?}"),
+            image_key: "a".to_owned(),
+            kernel_sha256: "b".to_owned(),
+            qemu_version: "10.0.2".to_owned(),
+            nodes: nodes.iter().map(|n| node(*n)).collect(),
+            time_dilation: Default::default(),
+            qemu_of_hosts: Default::default(),
+        };
+        let name = Name::parse("one").expect("a name");
+        let record = Record::begun(name, fits(&[0, 1]), BTreeMap::new(), Timestamp::now());
+        let kept = |one: &[&str]| -> Parts {
+            [(node(0), &["one"][..]), (node(1), one)]
+                .into_iter()
+                .map(|(node, names)| (node, names.iter().map(|&name| name.to_owned()).collect()))
+                .collect()
+        };
+        let message = |now: &[u8], one: &[&str]| obstacle(&record, &fits(now), &kept(one));
+        assert_eq!(message(&[0, 1], &["one", "two"]), None);
+        insta::assert_snapshot!(
+            [message(&[0, 1], &["two"]), message(&[0], &["one"])].map(|obstacle| obstacle.expect("an obstacle")).join("\n")
+        );
+    }
+}

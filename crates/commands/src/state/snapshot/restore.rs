@@ -1,0 +1,35 @@
+//! `ktcw-vm snapshot restore`.
+
+use ktcw_engine::cluster::locked::LockedCluster;
+use ktcw_engine::cluster::preconditions::{self, Command};
+use ktcw_engine::cluster::session::Session;
+use ktcw_engine::env::Env;
+use ktcw_engine::error::OpError;
+use ktcw_engine::records::etcd_snapshot;
+use ktcw_engine::records::snapshot::Name;
+use ktcw_engine::snapshot::lookup::named;
+use ktcw_engine::snapshot::restore::{Restored, may_restore, restore_record};
+use ktcw_state::ClusterDir;
+
+/// The snapshot of that name, if it has only etcd's data.
+pub fn of_etcd(env: &Env, name: &Name) -> Result<Option<etcd_snapshot::EtcdSnapshot>, OpError> {
+    let dir = ClusterDir::open(&env.state_dir, &env.cluster)?;
+    let found = etcd_snapshot::named(&dir, name)?;
+    // Refused here already, before waiting for the lock.
+    if found.is_some() {
+        preconditions::check(Command::RestoreEtcd, &dir)?;
+    }
+    Ok(found)
+}
+
+/// Restores a snapshot of all machines.
+pub async fn restore(env: &Env, name: &Name, verify: bool) -> Result<Restored, OpError> {
+    let precheck = |session: &Session| {
+        named(&session.dir, name)?;
+        // While a lab is open only `lab reset` may restore, and only the lab's snapshot.
+        preconditions::check(Command::RestoreSnapshot, &session.dir)
+    };
+    let opened = LockedCluster::new(env, &format!("snapshot restore {name}"), precheck)?;
+    let record = may_restore(&opened, name).await?;
+    restore_record(&opened, record, verify).await
+}

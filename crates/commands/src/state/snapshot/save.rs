@@ -1,0 +1,15 @@
+//! `ktcw-vm snapshot save`.
+
+use ktcw_engine::cluster::locked::LockedCluster;
+use ktcw_engine::cluster::preconditions::{self, Command};
+use ktcw_engine::env::Env;
+use ktcw_engine::error::OpError;
+use ktcw_engine::snapshot::save::{SaveRequest, Saved, save_opened};
+
+/// Locks the cluster and saves it.
+pub async fn save(env: &Env, args: &SaveRequest) -> Result<Saved, OpError> {
+    let opened = LockedCluster::new(env, &format!("snapshot save {}", args.name), |session| {
+        preconditions::check(Command::SaveSnapshot, &session.dir)
+    })?;
+    save_opened(&opened, args).await
+}

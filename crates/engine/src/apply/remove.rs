@@ -1,0 +1,125 @@
+//! Deletes everything in libvirt that has a cluster's ownership mark, and the shared images with the last cluster.
+//! Needs no plan, so it also works for incomplete clusters.
+
+use futures::future::join_all;
+use ktcw_clients::hosts::{self, Shell, overlay, stored_state};
+use ktcw_clients::libvirt::fleet::Member;
+use ktcw_clients::libvirt::{Host, blocking, is_cluster_volume};
+use ktcw_model::host::HostError;
+use ktcw_model::host::{ObservedHost, Owner};
+use ktcw_model::plan::{IMAGE_POOL, POOL_PREFIX, StoragePlan, is_image};
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// The deleted objects.
+#[derive(Debug, Default, Clone, PartialEq, Eq, serde::Serialize)]
+pub struct Removed {
+    pub domains: Vec<String>,
+    pub networks: Vec<String>,
+    pub pools: Vec<String>,
+    pub volumes: usize,
+    /// Pools that were not deleted because they contain volumes of other owners.
+    pub kept: Vec<Kept>,
+}
+
+/// A pool of the cluster that contains foreign volumes.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
+pub struct Kept {
+    pub pool: String,
+    /// Paths of the foreign volumes.
+    pub paths: Vec<String>,
+}
+
+impl Removed {
+    pub fn is_empty(&self) -> bool {
+        self.domains.is_empty() && self.networks.is_empty() && self.pools.is_empty()
+    }
+}
+
+/// Deletes everything that has this `mark`. Idempotent. If a host of a fleet is unreachable, cleans up the others before it fails.
+pub async fn remove(host: Arc<dyn Host>, mark: &Owner, mut on_progress: impl FnMut(&str)) -> Result<Removed, HostError> {
+    let Some(fleet) = host.fleet() else { return remove_from_libvirt(host, mark, on_progress).await };
+    let on_progress = Mutex::new(&mut on_progress);
+    let on_progress = |text: &str| on_progress.lock().unwrap_or_else(PoisonError::into_inner)(text);
+    let results = join_all(fleet.members().iter().map(|member| remove_from_member(member.clone(), mark, &on_progress))).await;
+    let mut all = Removed::default();
+    for removed in results {
+        let Removed { domains, networks, pools, volumes, kept } = removed?;
+        all.domains.extend(domains);
+        all.networks.extend(networks);
+        all.pools.extend(pools);
+        all.volumes += volumes;
+        all.kept.extend(kept);
+    }
+    let mark = mark.clone();
+    blocking(move || overlay::remove(&Shell::Local, &mark)).await?;
+    Ok(all)
+}
+
+/// Deletes everything that a cluster has on another host: also its connection to the cluster's network, and the copy of its state.
+pub async fn remove_from_member(member: Arc<Member>, mark: &Owner, on_progress: &impl Fn(&str)) -> Result<Removed, HostError> {
+    let (name, connecting, own) = (member.name().clone(), member.clone(), mark.clone());
+    let libvirt = blocking(move || connecting.libvirt()).await?;
+    let removed = remove_from_libvirt(libvirt, mark, |text| on_progress(&format!("{name}: {text}"))).await;
+    let removed = removed.map_err(|error| error.on_host(&name))?;
+    blocking(move || {
+        overlay::remove(&member.shell, &own)?;
+        stored_state::remove(&member.shell, &own)?;
+        hosts::remove_empty_pool_root(&member.shell)
+    })
+    .await?;
+    Ok(removed)
+}
+
+async fn remove_from_libvirt(host: Arc<dyn Host>, mark: &Owner, mut on_progress: impl FnMut(&str)) -> Result<Removed, HostError> {
+    let observer = host.clone();
+    let seen: ObservedHost = blocking(move || observer.observe()).await?;
+    let ours = |other: &Option<Owner>| other.as_ref().is_some_and(|other| mark.owns(other));
+    let mut removed = Removed::default();
+    // In parallel, because libvirt waits a second or two for each QEMU to exit.
+    let removals = seen.domains.iter().filter(|domain| ours(&domain.mark)).map(|domain| {
+        on_progress(&format!("deleting VM {}", domain.name));
+        let (host, name, uuid, mark) = (host.clone(), domain.name.clone(), domain.uuid, mark.clone());
+        blocking(move || host.remove_domain(&name, uuid, &mark).map(|_| name))
+    });
+    removed.domains = join_all(removals).await.into_iter().collect::<Result<_, _>>()?;
+    for network in seen.networks.iter().filter(|network| ours(&network.mark)) {
+        on_progress(&format!("deleting network {}", network.name));
+        let (host, name, mark) = (host.clone(), network.name.clone(), mark.clone());
+        blocking(move || host.remove_network(&name, &mark)).await?;
+        removed.networks.push(network.name.clone());
+    }
+    for pool in seen.pools.iter().filter(|pool| ours(&pool.mark)) {
+        let volumes = pool.volumes.iter().filter(|volume| is_cluster_volume(&volume.name, mark)).count();
+        on_progress(&format!("deleting pool {} with {volumes} volumes", pool.name));
+        let (host, name, mark) = (host.clone(), pool.name.clone(), mark.clone());
+        blocking(move || host.remove_pool(&name, &mark)).await?;
+        removed.volumes += volumes;
+        removed.pools.push(pool.name.clone());
+    }
+    let observer = host.clone();
+    let left = blocking(move || observer.observe()).await?;
+    for pool in left.pools.iter().filter(|pool| ours(&pool.mark)) {
+        let theirs = pool.volumes.iter().filter(|volume| !is_cluster_volume(&volume.name, mark));
+        removed.kept.push(Kept { pool: pool.name.clone(), paths: theirs.map(|volume| volume.path.clone()).collect() });
+        removed.pools.retain(|name| *name != pool.name);
+    }
+    // A pool with the same name but another UUID is not ours.
+    let shared = StoragePlan::shared();
+    let images = left.pools.iter().find(|pool| pool.name == IMAGE_POOL && pool.uuid == shared.image_pool_uuid);
+    if let Some(images) = images.filter(|_| !in_use(&left)) {
+        on_progress("deleting the image volumes in libvirt, because no cluster uses them; the built image is kept");
+        for volume in images.volumes.iter().filter(|volume| is_image(&volume.name)) {
+            let (host, name) = (host.clone(), volume.name.clone());
+            blocking(move || host.remove_image_volume(&StoragePlan::shared(), &name)).await?;
+        }
+        blocking(move || host.remove_empty_image_pool(&shared)).await?;
+    }
+    Ok(removed)
+}
+
+/// Whether this libvirt has another cluster. One that is just being created counts, because its pool is created before the
+/// images.
+fn in_use(seen: &ObservedHost) -> bool {
+    seen.pools.iter().any(|pool| pool.name != IMAGE_POOL && (pool.mark.is_some() || pool.name.starts_with(POOL_PREFIX)))
+        || seen.domains.iter().any(|domain| domain.mark.is_some())
+}

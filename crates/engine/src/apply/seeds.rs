@@ -1,0 +1,40 @@
+//! The cloud-init disks of the nodes. When a node boots with a changed one, cloud-init writes all its files again.
+
+use crate::cluster::locked::LockedCluster;
+use crate::error::OpError;
+use ktcw_clients::libvirt::blocking;
+use ktcw_model::plan::user_data::{self, Seed, SshKeys as SeedKeys};
+use ktcw_model::plan::{DiskKind, NodePlan, PkiItem, Plan};
+use ktcw_model::spec::NodeName;
+use ktcw_pki::Keyring;
+use ktcw_state::SshKeys;
+
+/// Builds the cloud-init ISO of a node. It contains private keys, so it exists only in memory.
+pub(super) fn iso(plan: &Plan, node: &NodePlan, keyring: &Keyring, ssh: &SshKeys) -> Result<Vec<u8>, String> {
+    ktcw_image::seed::iso(&seed_documents(plan, node, keyring, ssh)?).map_err(|error| error.to_string())
+}
+
+/// The files on that ISO.
+pub fn seed_documents(plan: &Plan, node: &NodePlan, keyring: &Keyring, ssh: &SshKeys) -> Result<Seed, String> {
+    let host = ssh.hosts.get(&node.name).ok_or("its SSH host key is missing")?;
+    let keys =
+        SeedKeys { authorized: ssh.client.public.clone(), host_private: host.private.clone(), host_public: host.public.clone() };
+    let secrets = |item: &PkiItem| keyring.item(item).cloned();
+    user_data::seed(node, &plan.network, &plan.pod_routes(node), &secrets, &keys).map_err(|error| error.to_string())
+}
+
+/// Makes the seed of one node, or of all nodes, match `plan`.
+pub async fn update_seeds(cluster: &LockedCluster, plan: &Plan, only: Option<&NodeName>) -> Result<(), OpError> {
+    let session = &cluster.session;
+    for node in plan.nodes.iter().filter(|node| only.is_none_or(|only| node.name == *only)) {
+        let Some(disk) = node.domain.disks.iter().find(|disk| disk.kind == DiskKind::Seed).cloned() else { continue };
+        let seed =
+            iso(plan, node, &session.keyring, &session.ssh).map_err(|why| OpError::failed(format!("{}: {why}", node.name)))?;
+        let (host, storage, mark) = (cluster.host.clone(), plan.storage.clone(), session.mark());
+        blocking(move || {
+            host.ensure_pools(&storage, &mark).and_then(|_| host.ensure_content(&storage, &disk.volume, &seed, &mark))
+        })
+        .await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,559 @@
+//! A simulated cluster: `FakeHost` for libvirt, with simulated nodes and API servers whose state outlives a run.
+//! It enforces the dependencies between services, so steps in the wrong order fail as on a real cluster.
+
+mod members;
+mod servers;
+
+use crate::apply::World;
+use crate::env::Systems;
+use crate::error::OpError;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use jiff::Timestamp;
+use ktcw_clients::kube::ApiServers;
+use ktcw_clients::libvirt::Host;
+use ktcw_clients::libvirt::fake::{FailurePoint, FakeHost};
+use ktcw_clients::ssh::fake::{FakeGuests, Reply};
+use ktcw_clients::ssh::{Cmd, Guest, GuestError, keys};
+use ktcw_model::host::HostError;
+use ktcw_model::host::{DomainState, ObservedHost, Owner};
+use ktcw_model::plan::{NodePlan, Plan, Resolved, plan, samples};
+use ktcw_model::spec::NodeName;
+use ktcw_pki::{Keyring, Lifetimes};
+use ktcw_state::{Class, SshKey, SshKeys, crash, failpoint};
+use serde::{Deserialize, Serialize};
+use servers::{Registered, Servers};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use uuid::Uuid;
+
+/// Used for all uploaded files.
+pub const FILE: &str = "Cargo.toml";
+
+pub fn sample(name: &str, etcd: u64, workers: u64) -> Arc<Plan> {
+    let Plan { spec, mut resolved, .. } = samples::plan(name, etcd, workers, samples::kvm());
+    // The simulated node image contains all add-ons, so that the tests need no image cache.
+    resolved.image.versions.addons =
+        ktcw_image::addons::PROGRAMS.map(|program| (program.binary.to_owned(), program.version())).into();
+    Arc::new(ktcw_model::plan::plan(&spec, &resolved))
+}
+
+/// Another cluster on the same host, with its own network.
+fn another_cluster() -> Plan {
+    let other = samples::plan("other", 1, 0, samples::kvm());
+    let subnet = "192.168.78.0/24".parse().expect("net");
+    plan(&other.spec, &Resolved { subnet, ..other.resolved })
+}
+
+fn mark(plan: &Plan) -> Owner {
+    Owner { cluster: plan.cluster.clone(), instance: Uuid::from_u128(7), state_dir: format!("/state/{}", plan.cluster) }
+}
+
+pub fn noon() -> Timestamp {
+    Timestamp::from_second(1_795_000_000).expect("a time")
+}
+
+/// The state of a VM.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+struct Machine {
+    asked: bool,
+    booted: bool,
+    /// Whether systemd has loaded the unit files that cloud-init wrote.
+    #[serde(default)]
+    read: bool,
+    ahead_s: f64,
+    units: BTreeSet<String>,
+    /// Digests of its files, by path. Initially those of the seed.
+    #[serde(default)]
+    files: BTreeMap<String, String>,
+    /// The stored list of required restarts.
+    #[serde(default)]
+    restarts: BTreeSet<String>,
+    /// Restarts that are really required: these units still use old files.
+    #[serde(default)]
+    behind: BTreeSet<String>,
+}
+
+/// An entry in etcd's member list.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+struct Member {
+    learner: bool,
+    started: bool,
+}
+
+/// The state of a cluster, for comparisons.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Snapshot {
+    host: ObservedHost,
+    machines: BTreeMap<NodeName, Machine>,
+    manifests: BTreeSet<String>,
+    registered: BTreeMap<NodeName, Registered>,
+}
+
+impl Snapshot {
+    /// Keeps only objects with this ownership mark.
+    pub fn of(mut self, mark: &Owner) -> Snapshot {
+        let ours = |other: &Option<Owner>| other.as_ref() == Some(mark);
+        self.host.domains.retain(|domain| ours(&domain.mark));
+        self.host.networks.retain(|network| ours(&network.mark));
+        self.host.pools.retain(|pool| ours(&pool.mark));
+        self
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Inside {
+    machines: BTreeMap<NodeName, Machine>,
+    manifests: BTreeSet<String>,
+    /// The node objects of workers in the API.
+    #[serde(default)]
+    registered: BTreeMap<NodeName, Registered>,
+    /// etcd's members; empty before the bootstrap.
+    #[serde(default)]
+    members: BTreeMap<NodeName, Member>,
+    #[serde(default)]
+    leader: Option<NodeName>,
+    /// All changes in nodes and in the API so far.
+    #[serde(skip)]
+    effects: Vec<String>,
+    #[serde(skip)]
+    strike: Option<(usize, FailurePoint)>,
+    /// Id of a step that always fails.
+    #[serde(skip)]
+    broken: Option<String>,
+}
+
+pub struct Lab {
+    pub host: Arc<FakeHost>,
+    pub plan: Arc<Plan>,
+    pub mark: Owner,
+    inside: Mutex<Inside>,
+    /// The keys in the seeds of its VMs.
+    keyring: Mutex<Option<Keyring>>,
+    /// The state is saved here after every change, for the next process.
+    kept: Option<PathBuf>,
+}
+
+/// Names of the files with the state of libvirt and of the VMs.
+const HOST: &str = "host.json";
+const INSIDE: &str = "inside.json";
+
+fn write(path: &Path, text: &str) {
+    // Failpoints simulate failures of ktcw-vm's own disk, not of the simulation.
+    ktcw_state::failpoint::without_failpoints(|| ktcw_state::files::write_atomic(path, text.as_bytes(), 0o600)).expect("written");
+}
+
+impl Lab {
+    /// A host with foreign objects and a cluster of another state directory.
+    pub fn new(plan: &Arc<Plan>) -> Arc<Lab> {
+        Lab::on(plan, FakeHost::new(), None)
+    }
+
+    /// A lab whose state is stored in a directory, so that it survives a crash of the process. There is a failpoint before and
+    /// after each change.
+    pub fn kept(plan: &Arc<Plan>, dir: &Path) -> Arc<Lab> {
+        let file = dir.join(HOST);
+        let (saved, host) = (file.exists(), crash::persistent_host(&file));
+        if !saved {
+            return Lab::on(plan, host, Some(dir.to_owned()));
+        }
+        Lab::read(plan, Arc::new(host), dir)
+    }
+
+    /// Loads the state of VMs and API from the directory, for an existing host.
+    fn read(plan: &Arc<Plan>, host: Arc<FakeHost>, dir: &Path) -> Arc<Lab> {
+        let inside = std::fs::read_to_string(dir.join(INSIDE)).expect("saved beside the host");
+        let inside = Mutex::new(serde_json::from_str(&inside).expect("as it was saved"));
+        let kept = Some(dir.to_owned());
+        let lab = Lab { host, plan: plan.clone(), mark: mark(plan), inside, keyring: Mutex::default(), kept };
+        lab.forget_the_removed();
+        Arc::new(lab)
+    }
+
+    /// Resets the state of deleted VMs.
+    fn forget_the_removed(&self) {
+        let seen = self.host.observe().expect("observed");
+        let gone = |node: &&NodePlan| !seen.domains.iter().any(|domain| domain.name == node.domain.name);
+        let mut inside = self.lock();
+        let new = || Machine { ahead_s: -0.7, ..Machine::default() };
+        for node in self.plan.nodes.iter().filter(gone) {
+            inside.machines.insert(node.name.clone(), new());
+        }
+        // The state of a VM is first saved when something connects to it.
+        for node in self.plan.nodes.iter().chain(&self.plan.leaving) {
+            inside.machines.entry(node.name.clone()).or_insert_with(new);
+        }
+        if self.plan.controllers().all(|node| gone(&node)) {
+            inside.manifests.clear();
+            inside.registered.clear();
+            inside.members.clear();
+            inside.leader = None;
+        }
+    }
+
+    fn on(plan: &Arc<Plan>, host: FakeHost, kept: Option<PathBuf>) -> Arc<Lab> {
+        host.add_foreign_domain("somebody-elses", Uuid::from_u128(99));
+        host.add_foreign_network("default", Uuid::from_u128(98), "192.168.122.0/24".parse().expect("net"));
+        host.add_foreign_pool("default", Uuid::from_u128(97));
+        let other = another_cluster();
+        let theirs = Owner { instance: Uuid::from_u128(8), ..mark(&other) };
+        host.ensure_network(&other.network, &theirs).expect("made");
+        host.ensure_pools(&other.storage, &theirs).expect("made");
+        host.ensure_domain(&other.nodes[0].domain, &other.storage, &other.nodes[0].name, &theirs).expect("made");
+        let machines = plan.nodes.iter().map(|node| (node.name.clone(), Machine { ahead_s: -0.7, ..Machine::default() }));
+        let inside = Inside { machines: machines.collect(), ..Inside::default() };
+        let (host, keyring) = (Arc::new(host), Mutex::default());
+        let lab = Lab { host, plan: plan.clone(), mark: mark(plan), inside: Mutex::new(inside), keyring, kept };
+        lab.keep(&lab.lock());
+        if let Some(dir) = &lab.kept {
+            write(&dir.join(HOST), &lab.host.to_json());
+        }
+        Arc::new(lab)
+    }
+
+    fn keep(&self, inside: &Inside) {
+        if let Some(dir) = &self.kept {
+            write(&dir.join(INSIDE), &serde_json::to_string(inside).expect("JSON"));
+        }
+    }
+
+    /// The clients for a run. `lost`: index (from 0) of the command that loses its connection.
+    pub fn world(self: &Arc<Self>, lost: Option<usize>) -> (Arc<World>, Arc<FakeGuests>) {
+        let (keyring, ssh) = credentials(&self.plan);
+        self.world_with(lost, self.mark.clone(), keyring, ssh)
+    }
+
+    /// Like `world`, with the mark and keys of a cluster directory.
+    pub fn world_with(
+        self: &Arc<Self>,
+        lost: Option<usize>,
+        mark: Owner,
+        keyring: Keyring,
+        ssh: SshKeys,
+    ) -> (Arc<World>, Arc<FakeGuests>) {
+        *self.keyring.lock().expect("free") = Some(keyring.clone());
+        let lab = self.clone();
+        let mut guests = FakeGuests::new().with("", move |node, cmd| lab.answer(node, cmd));
+        if let Some(at) = lost {
+            let (node, reason) = (NodeName::controller(0), "Keepalive timeout".to_owned());
+            guests = guests.fail_at(at, GuestError::Lost { node, command: "any".to_owned(), reason });
+        }
+        let guests = Arc::new(guests);
+        let world = World {
+            host: self.host.clone(),
+            guest: guests.clone() as Arc<dyn Guest>,
+            api: Arc::new(Servers(self.clone())),
+            keyring,
+            ssh,
+            mark,
+            images: Vec::new(),
+            image_dir: std::path::PathBuf::new(),
+            clock: Arc::new(noon),
+            base: FILE.into(),
+            kernel: FILE.into(),
+            initrd: Some(FILE.into()),
+        };
+        (Arc::new(world), guests)
+    }
+
+    /// The clients for a run with several plans.
+    pub fn systems(self: &Arc<Self>) -> Arc<dyn Systems> {
+        Arc::new(Simulated(Mutex::new(self.clone())))
+    }
+
+    pub fn snapshot(&self) -> Snapshot {
+        let inside = self.lock();
+        Snapshot {
+            host: self.host.observe().expect("observed"),
+            machines: inside.machines.clone(),
+            manifests: inside.manifests.clone(),
+            registered: inside.registered.clone(),
+        }
+    }
+
+    /// The state of libvirt without the shared image pool.
+    pub fn host_seen(&self) -> ObservedHost {
+        let mut seen = self.host.observe().expect("observed");
+        seen.pools.retain(|pool| pool.name != self.plan.storage.image_pool);
+        seen
+    }
+
+    /// Makes the step with this id fail. `None`: no step fails.
+    pub fn break_step(&self, id: Option<&str>) {
+        self.lock().broken = id.map(str::to_owned);
+    }
+
+    /// The connection is lost during the `k`-th change in a node or in the API from now on.
+    pub fn fail_inside(&self, k: usize, strike: FailurePoint) {
+        let mut inside = self.lock();
+        inside.strike = Some((inside.effects.len() + k, strike));
+    }
+
+    pub fn effects(&self) -> Vec<String> {
+        self.lock().effects.clone()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inside> {
+        self.inside.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+
+    fn broken(&self, id: &str) -> bool {
+        self.lock().broken.as_deref() == Some(id)
+    }
+
+    fn running(&self, node: &NodePlan) -> bool {
+        let seen = self.host.observe().expect("observed");
+        seen.domains.iter().any(|domain| domain.name == node.domain.name && domain.state == DomainState::Running)
+    }
+
+    /// Whether the VM of a node is running. Also works for a node that is being removed.
+    fn runs(&self, name: &NodeName) -> bool {
+        let domain = format!("{}-{name}", self.plan.cluster);
+        let seen = self.host.observe().expect("observed");
+        seen.domains.iter().any(|seen| seen.name == domain && seen.state == DomainState::Running)
+    }
+
+    fn active(&self, node: &NodePlan, unit: &str) -> bool {
+        self.running(node) && self.lock().machines[&node.name].units.contains(unit)
+    }
+
+    fn quorum(&self) -> bool {
+        let voters: Vec<NodeName> =
+            self.lock().members.iter().filter(|(_, member)| !member.learner).map(|(name, _)| name.clone()).collect();
+        !voters.is_empty() && voters.iter().filter(|name| self.serving(name)).count() > voters.len() / 2
+    }
+
+    /// Whether etcd is running on a node. Also works for a node that is being removed.
+    fn serving(&self, name: &NodeName) -> bool {
+        self.runs(name) && self.lock().machines.get(name).is_some_and(|machine| machine.units.contains("etcd.service"))
+    }
+
+    fn serves(&self, node: &NodePlan) -> bool {
+        self.quorum() && self.active(node, "kube-apiserver.service") && !self.broken(&format!("apiserver ready {}", node.name))
+    }
+
+    fn vip_answers(&self) -> bool {
+        let mut holders = self.plan.control_planes().filter(|node| self.active(node, "keepalived.service"));
+        holders.any(|node| self.serves(node)) && !self.broken("virtual address")
+    }
+
+    /// Makes a change in a node or in the API. Returns `false` if the connection is lost, so that the caller gets no answer.
+    fn change(&self, what: String, effect: impl FnOnce(&mut Inside)) -> bool {
+        if self.kept.is_some() {
+            failpoint(Class::Effect, &format!("before {what}"));
+        }
+        let answered = self.changed(what.clone(), effect);
+        if self.kept.is_some() {
+            self.keep(&self.lock());
+            failpoint(Class::Effect, &format!("after {what}"));
+        }
+        answered
+    }
+
+    fn changed(&self, what: String, effect: impl FnOnce(&mut Inside)) -> bool {
+        let mut inside = self.lock();
+        inside.effects.push(what);
+        let turn = inside.effects.len();
+        let strike = inside.strike.filter(|(at, _)| *at == turn).map(|(_, strike)| strike);
+        if strike != Some(FailurePoint::Before) {
+            effect(&mut inside);
+        }
+        strike.is_none()
+    }
+
+    /// Answers a command that is sent to a node.
+    pub fn answer(&self, name: &NodeName, cmd: &Cmd) -> Reply {
+        let leaving = self.plan.leaving.as_ref().filter(|leaving| leaving.name == *name);
+        let Some(node) = leaving.or(self.plan.node(name)).filter(|node| self.running(node)) else {
+            return Reply::unreachable(name);
+        };
+        let script = cmd.stdin.as_deref().map(String::from_utf8_lossy).unwrap_or_default();
+        if self.broken(&format!("ssh {name}")) || !self.machine(name, |machine| std::mem::replace(&mut machine.asked, true)) {
+            return Reply::unreachable(name);
+        }
+        self.written_by_cloud_init(node);
+        match cmd.line.as_str() {
+            "true" => Reply::ok(""),
+            ktcw_clients::ssh::clock::TIME_COMMAND => self.date(name),
+            "cat /run/cloud-init/result.json" => Reply::ok(self.report(name)),
+            line if line.starts_with("date -us ") => self.shift(name, cmd),
+            _ if script.contains("boot_id") => self.inspection(node, &script),
+            line if line.starts_with("umask 077; t=$(mktemp") => self.put(name, cmd),
+            _ if script.contains("rm -rf /var/lib/etcd/data") => Reply::ok(""),
+            _ if script.contains("exec etcdctl ") => self.etcdctl(node, cmd, &script),
+            _ if script.contains("sha256sum -- ") => self.files(name),
+            _ if script.contains("--property NRestarts") => Reply::ok(""),
+            _ if ["/etc/ktcw/owed", "systemctl restart ", "systemctl reload "].iter().any(|part| script.contains(part)) => {
+                self.roll(node, cmd, &script)
+            }
+            _ if script.starts_with("systemctl stop ") => self.stop(name, cmd, &script),
+            "bash -s" if script == "true\n" => Reply::ok(""),
+            _ if script.contains("systemctl start ") => self.start(node, cmd, &script),
+            line => Reply::exit(127, "", format!("{name}: no rule for {line:?} {script}")),
+        }
+    }
+
+    fn machine<T>(&self, name: &NodeName, look: impl FnOnce(&mut Machine) -> T) -> T {
+        let mut inside = self.lock();
+        let before = inside.machines[name].clone();
+        let seen = look(inside.machines.get_mut(name).expect("a node"));
+        if inside.machines[name] != before {
+            self.keep(&inside);
+        }
+        seen
+    }
+
+    fn date(&self, name: &NodeName) -> Reply {
+        if self.broken(&format!("clock {name}")) {
+            return Reply::ok("no idea\n");
+        }
+        #[expect(clippy::cast_possible_truncation, reason = "a second")]
+        let ahead = (self.machine(name, |machine| machine.ahead_s) * 1e9) as i128;
+        let now = noon().as_nanosecond() + ahead;
+        Reply::ok(format!("{}.{:09}\n", now / 1_000_000_000, now % 1_000_000_000))
+    }
+
+    fn shift(&self, name: &NodeName, cmd: &Cmd) -> Reply {
+        let by: f64 = ktcw_clients::ssh::clock::parse_shift_command(&cmd.line).expect("a shift");
+        let answered = self.change(format!("clock {name}"), |inside| {
+            let machine = inside.machines.get_mut(name).expect("a node");
+            machine.ahead_s = ((machine.ahead_s + by) * 1000.0).round() / 1000.0;
+        });
+        if answered { Reply::ok("moved\n") } else { Reply::lost(name, cmd) }
+    }
+
+    fn report(&self, name: &NodeName) -> &'static str {
+        if self.broken(&format!("boot {name}")) {
+            r#"{"v1": {"errors": ["write_files failed"]}}"#
+        } else {
+            r#"{"v1": {"errors": []}}"#
+        }
+    }
+
+    /// cloud-init is still running at the first inspection.
+    fn inspection(&self, node: &NodePlan, script: &str) -> Reply {
+        let booted = self.machine(&node.name, |machine| std::mem::replace(&mut machine.booted, true));
+        let mut text = format!("boot-of-{}\n{}\n", node.name, if booted { "finished" } else { "running" });
+        if let Some(units) = script.split("systemctl is-active ").nth(1).and_then(|rest| rest.split(" |").next()) {
+            let active = self.machine(&node.name, |machine| machine.units.clone());
+            let state = |unit| if active.contains(unit) { "active" } else { "inactive" };
+            text.push_str(&units.split_whitespace().map(state).collect::<Vec<_>>().join(" "));
+            text.push_str(&format!("\n{}", if booted { self.report(&node.name) } else { "" }));
+        }
+        Reply::ok(text)
+    }
+
+    /// The error of systemd if a dependency of the unit is missing.
+    fn refusal(&self, node: &NodePlan, unit: &str) -> Option<&'static str> {
+        match unit {
+            _ if !node.units.iter().any(|known| known == unit) => Some("Unit not found"),
+            _ if self.machine(&node.name, |machine| machine.ahead_s.abs() > 0.05) => Some("certificate is not yet valid"),
+            "etcd.service" => self.no_member(&node.name),
+            "keepalived.service" if self.two_would_hold_the_address(node) => Some("its peers do not know it"),
+            "kube-apiserver.service" if !self.quorum() => Some("etcd has no leader"),
+            "kube-controller-manager.service" | "kube-scheduler.service" if !self.serves(node) => Some("no API server here"),
+            "kubelet.service" if !self.active(node, "containerd.service") => Some("no container runtime"),
+            "kubelet.service" | "kube-proxy.service" if !self.vip_answers() && !self.serves(node) => Some("no API"),
+            _ => None,
+        }
+    }
+
+    fn start(&self, node: &NodePlan, cmd: &Cmd, script: &str) -> Reply {
+        let read = script.contains("systemctl daemon-reload\n") || self.machine(&node.name, |machine| machine.read);
+        let words = script.lines().filter(|line| line.starts_with("systemctl start ")).flat_map(str::split_whitespace);
+        let units: Vec<String> = words.filter(|word| word.ends_with(".service")).map(str::to_owned).collect();
+        let what = format!("units {}: {}", node.name, units.join(" "));
+        let verb = self.lock().broken.clone().unwrap_or_default();
+        let broken = units.iter().any(|unit| match verb.strip_suffix(&format!(" {}", node.name)).unwrap_or_default() {
+            "etcd" => unit.contains("etcd"),
+            "apiserver" => unit.contains("apiserver"),
+            "control plane" => unit.contains("controller-manager"),
+            "runtime" => unit.contains("containerd"),
+            "kubelet" => unit.contains("kubelet"),
+            _ => false,
+        });
+        if broken {
+            return Reply::exit(1, "", format!("Job for {} failed", units[0]));
+        }
+        let unknown = (!read).then_some("Unit not found");
+        if let Some(why) = unknown.or_else(|| units.iter().find_map(|unit| self.refusal(node, unit))) {
+            return Reply::exit(1, "", format!("{what}: {why}"));
+        }
+        let answered = self.change(what, |inside| {
+            if units.iter().any(|unit| unit == "kubelet.service") {
+                inside.registered.entry(node.name.clone()).or_insert(Registered { cordoned: false, labelled: false, pods: 2 });
+            }
+            if units.iter().any(|unit| unit == "etcd.service") {
+                if inside.members.is_empty() {
+                    let founders = self.plan.controllers().filter(|node| !members::joined(&self.plan, &node.name));
+                    inside.members = founders.map(|node| (node.name.clone(), Member { learner: false, started: true })).collect();
+                    // The last one leads, so that removing it requires a leadership transfer.
+                    inside.leader = inside.members.keys().next_back().cloned();
+                }
+                inside.members.get_mut(&node.name).expect("one of them").started = true;
+            }
+            let machine = inside.machines.get_mut(&node.name).expect("a node");
+            machine.read = true;
+            for unit in units {
+                // A newly started unit uses the current files.
+                if machine.units.insert(unit.clone()) {
+                    machine.behind.retain(|behind| !behind.ends_with(&unit));
+                }
+            }
+        });
+        if answered { Reply::ok("") } else { Reply::lost(&node.name, cmd) }
+    }
+}
+
+/// The lab as `Systems`.
+struct Simulated(Mutex<Arc<Lab>>);
+
+impl Simulated {
+    fn lab(&self) -> Arc<Lab> {
+        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
+    }
+}
+
+impl Systems for Simulated {
+    fn libvirt(&self, _: Option<&str>) -> Result<Arc<dyn Host>, HostError> {
+        Ok(self.lab().host.clone())
+    }
+    fn nodes(&self, plan: &Plan, _: &SshKeys) -> Result<Arc<dyn Guest>, OpError> {
+        let old = self.lab();
+        let dir = old.kept.as_ref().expect("a lab that is kept");
+        let lab = Lab::read(&Arc::new(plan.clone()), old.host.clone(), dir);
+        *self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = lab.clone();
+        Ok(Arc::new(FakeGuests::new().with("", move |node, cmd| lab.answer(node, cmd))))
+    }
+    fn api(&self, _: &Plan, keyring: &Keyring) -> Result<Arc<dyn ApiServers>, OpError> {
+        *self.lab().keyring.lock().expect("free") = Some(keyring.clone());
+        Ok(Arc::new(Servers(self.lab())))
+    }
+    fn await_certificates<'a>(&'a self, _: &'a Plan, _: &'a Keyring) -> BoxFuture<'a, Result<(), OpError>> {
+        let behind = self.lab().behind();
+        let shown = if behind.is_empty() { Ok(()) } else { Err(OpError::failed(format!("old files in use: {behind:?}"))) };
+        std::future::ready(shown).boxed()
+    }
+    fn now(&self) -> jiff::Timestamp {
+        noon()
+    }
+}
+
+/// Keys are generated once for all tests to save time.
+fn credentials(plan: &Plan) -> (Keyring, SshKeys) {
+    static MADE: OnceLock<Mutex<BTreeMap<String, (Keyring, SshKeys)>>> = OnceLock::new();
+    let mut made = MADE.get_or_init(Mutex::default).lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let make = || {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("pki");
+        let keyring = Keyring::ensure(&path, &plan.certs, &plan.kubeconfigs, noon(), Lifetimes::default()).expect("keys").0;
+        let pair = |comment: &str| {
+            let (private, public) = keys::generate(comment).expect("a pair");
+            SshKey { private, public }
+        };
+        let hosts = plan.nodes.iter().map(|node| (node.name.clone(), pair(&node.name.to_string()))).collect();
+        (keyring, SshKeys { client: pair("client"), hosts })
+    };
+    made.entry(format!("{:?} + {}", plan.spec.controllers(), plan.spec.workers)).or_insert_with(make).clone()
+}

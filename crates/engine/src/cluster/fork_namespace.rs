@@ -1,0 +1,75 @@
+//! The VMs of a fork have the addresses of the original, so the host reaches them only from the fork's network namespace.
+
+use crate::cluster::session::Session;
+use crate::env::Env;
+use crate::error::OpError;
+use crate::error::reason::Reason;
+pub use ktcw_clients::netns::return_to_original_namespace as leave;
+use ktcw_clients::netns::{self, Namespace, NamespaceNames, NetnsError};
+use ktcw_model::host::Owner;
+use ktcw_model::plan::Plan;
+use ktcw_state::ClusterDir;
+
+/// Runs `work` in the namespace of a fork. A namespace belongs to a thread, so `work` gets its own thread and runtime.
+pub async fn run_inside<T: Send + 'static>(
+    env: &Env,
+    work: impl AsyncFnOnce() -> Result<T, OpError> + Send + 'static,
+) -> Result<T, OpError> {
+    let env = env.clone();
+    let thread = std::thread::spawn(move || {
+        // `enter` does nothing for an unreadable cluster, and `work` would then reach the original.
+        Session::open(&env)?;
+        enter(&env)?;
+        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(OpError::failed)?.block_on(work())
+    });
+    let joined = tokio::task::spawn_blocking(move || thread.join()).await.map_err(OpError::failed)?;
+    joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+/// Enters the network namespace of a fork, for commands that connect to its machines. Does nothing for other clusters, and for those that
+/// cannot be opened: the command itself reports that.
+pub fn enter(env: &Env) -> Result<(), OpError> {
+    let name = &env.cluster;
+    let Some(own) = of(env) else { return Ok(()) };
+    own.enter().map_err(|error| {
+        let missing = netns::missing_requirements();
+        let refused = OpError::host(format!("network namespace {} of fork {name}: {error}", own.name()));
+        match error.hint() {
+            Some(hint) => refused.hint(hint),
+            None if missing.is_empty() => refused,
+            None => refused.hint(format!("this needs {}", missing.join("; "))),
+        }
+    })
+}
+
+fn of(env: &Env) -> Option<Namespace> {
+    let dir = ClusterDir::open(&env.state_dir, &env.cluster).ok()?;
+    Namespace::of(&dir.load_plan().ok()??.network, &env.cluster, dir.instance())
+}
+
+/// Refuses to work on `wanted` after `enter(entered)`, if that would reach the VMs of another cluster.
+pub fn check_entered(entered: &Env, wanted: &Env) -> Result<(), OpError> {
+    let fork = [wanted, entered].into_iter().find(|env| of(env).is_some());
+    match fork.filter(|_| entered.cluster != wanted.cluster) {
+        None => Ok(()),
+        Some(fork) => {
+            Err(OpError::usage(format!("cluster {} is a fork, so a config file cannot select the cluster", fork.cluster))
+                .reason(Reason::IsFork)
+                .hint(format!("add -c {}", wanted.cluster)))
+        }
+    }
+}
+
+/// Deletes the network namespace of a fork; without a plan, looks for it by name. Keeps a namespace that is not ours.
+pub fn remove(env: &Env, plan: Option<&Plan>, mark: &Owner) -> Result<(), OpError> {
+    if plan.is_some_and(|plan| !plan.network.namespace) {
+        return Ok(());
+    }
+    match NamespaceNames::of(&mark.cluster, mark.instance).remove() {
+        Err(error @ NetnsError::NotOurs { .. }) => {
+            env.status(&format!("{error}; it is kept"));
+            Ok(())
+        }
+        removed => removed.map_err(|error| OpError::failed(error).left("An empty network namespace was not deleted.")),
+    }
+}

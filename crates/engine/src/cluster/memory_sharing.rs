@@ -1,0 +1,30 @@
+//! Switches KSM on with the first fork, and off with the last one.
+
+use crate::env::Env;
+use ktcw_clients::ksm::Ksm;
+use ktcw_clients::libvirt::Host;
+use ktcw_model::host::ObservedNetwork;
+
+/// A fork also works without KSM, so a failure is only reported.
+pub fn begin(env: &Env) {
+    match Ksm::of_host().switch_on() {
+        Ok(true) => {
+            env.status("switched on KSM, which merges equal memory of all VMs on this host, until the last fork is deleted")
+        }
+        Ok(false) => {}
+        Err(error) => env.status(&format!("could not switch on KSM, so the forks share no memory: {error}")),
+    }
+}
+
+/// Asks libvirt, which also knows the forks of other state directories: only their networks have no address on the host.
+pub fn end_if_unused(env: &Env, host: &dyn Host) {
+    let is_of_fork = |network: &ObservedNetwork| network.mark.is_some() && network.subnets.is_empty();
+    if !host.networks().is_ok_and(|networks| !networks.iter().any(is_of_fork)) {
+        return;
+    }
+    match Ksm::of_host().restore() {
+        Ok(true) => env.status("switched off KSM"),
+        Ok(false) => {}
+        Err(error) => env.status(&format!("could not switch off KSM: {error}")),
+    }
+}

@@ -1,0 +1,492 @@
+//! Which command may run in which state of a cluster: one table, `refuses`, for all operations.
+//! The state comes from the journal, the open lab and the machines. `docs/states.md` is generated from the table.
+
+use crate::cluster::preconditions;
+use crate::error::OpError;
+use crate::error::reason::Reason;
+use crate::power::state::{ClusterPower, Power};
+use crate::power::stopped_or_paused;
+use crate::records::lab::{LabRecords, Refused, load_lab_records};
+use crate::records::restore::{OpenRestore, open_restore};
+use crate::records::{golden_record, unfinished};
+use ktcw_drill::inject;
+use ktcw_model::host::DomainState;
+use ktcw_model::plan::Plan;
+use ktcw_model::spec::{ClusterSpec, NodeName};
+use ktcw_model::step::ClusterStep;
+use ktcw_state::ClusterDir;
+use ktcw_state::journal::History;
+
+/// Commands whose answer depends on the cluster's state. Commands that only read always run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Command {
+    Up,
+    /// `up` with options that change an existing cluster.
+    ChangeCluster,
+    Start,
+    Stop,
+    Pause,
+    Resume,
+    AddNode,
+    RemoveNode,
+    /// `host drain`, and `host remove`, which drains first.
+    DrainHost,
+    RenewCerts,
+    Upgrade,
+    UndoUpgrade,
+    SaveSnapshot,
+    RestoreSnapshot,
+    DeleteSnapshot,
+    Fork,
+    Export,
+    Import,
+    LoadImage,
+    ResetAddon,
+    SaveEtcd,
+    RestoreEtcd,
+    RunDrill,
+    RepairDrill,
+    StartLab,
+    CheckLab,
+    ResetLab,
+    DownKeepGolden,
+    Down,
+}
+
+impl Command {
+    pub const ALL: [Command; 29] = [
+        Command::Up,
+        Command::ChangeCluster,
+        Command::Start,
+        Command::Stop,
+        Command::Pause,
+        Command::Resume,
+        Command::AddNode,
+        Command::RemoveNode,
+        Command::DrainHost,
+        Command::RenewCerts,
+        Command::Upgrade,
+        Command::UndoUpgrade,
+        Command::SaveSnapshot,
+        Command::RestoreSnapshot,
+        Command::DeleteSnapshot,
+        Command::Fork,
+        Command::Export,
+        Command::Import,
+        Command::LoadImage,
+        Command::ResetAddon,
+        Command::SaveEtcd,
+        Command::RestoreEtcd,
+        Command::RunDrill,
+        Command::RepairDrill,
+        Command::StartLab,
+        Command::CheckLab,
+        Command::ResetLab,
+        Command::DownKeepGolden,
+        Command::Down,
+    ];
+
+    /// As it is typed.
+    pub fn words(self) -> &'static str {
+        match self {
+            Command::Up => "up",
+            Command::ChangeCluster => "up (with new settings)",
+            Command::Start => "start",
+            Command::Stop => "stop",
+            Command::Pause => "pause",
+            Command::Resume => "resume",
+            Command::AddNode => "node add",
+            Command::RemoveNode => "node remove",
+            Command::DrainHost => "host drain",
+            Command::RenewCerts => "certs renew",
+            Command::Upgrade => "upgrade",
+            Command::UndoUpgrade => "upgrade --back",
+            Command::SaveSnapshot => "snapshot save",
+            Command::RestoreSnapshot => "snapshot restore",
+            Command::DeleteSnapshot => "snapshot delete",
+            Command::Fork => "fork",
+            Command::Export => "snapshot export",
+            Command::Import => "snapshot import",
+            Command::LoadImage => "image load",
+            Command::ResetAddon => "addon reset",
+            Command::SaveEtcd => "snapshot save --etcd-only",
+            Command::RestoreEtcd => "snapshot restore (etcd only)",
+            Command::RunDrill => "drill run",
+            Command::RepairDrill => "drill repair",
+            Command::StartLab => "lab start",
+            Command::CheckLab => "lab check",
+            Command::ResetLab => "lab reset",
+            Command::DownKeepGolden => "down --keep-golden",
+            Command::Down => "down",
+        }
+    }
+
+    /// The command whose rules apply, because both do the same to the cluster.
+    fn equivalent(self) -> Command {
+        match self {
+            Command::ChangeCluster => Command::AddNode,
+            Command::DrainHost => Command::RemoveNode,
+            Command::UndoUpgrade => Command::RestoreSnapshot,
+            other => other,
+        }
+    }
+}
+
+/// Something about a cluster that keeps some commands from running.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Condition {
+    /// `down` could not reach all hosts. New etcd members on the others would have the identity of those that are left.
+    PartlyDeleted,
+    /// Shut down with `down --keep-golden`, and not restored since.
+    GoldenOnly,
+    /// A fork that is being created, or whose command was killed.
+    InterruptedFork,
+    /// The cluster does not have all data of its backup yet.
+    InterruptedImport,
+    /// Machines may be at different snapshot states.
+    InterruptedRestore(String),
+    /// The same, for a restore that `lab reset` started.
+    InterruptedLabReset(String),
+    /// etcd members may be without data.
+    InterruptedEtcdRestore(String),
+    /// Nodes may run different versions.
+    UnfinishedUpgrade,
+    /// The nodes do not match the plan yet. The text names the change.
+    UnfinishedChange(&'static str),
+    /// The fault of a drill that was interrupted.
+    ActiveFault {
+        drill: String,
+        run: String,
+    },
+    OpenLab(Refused),
+    Paused,
+    Off,
+    /// Some machines are not running, or not defined.
+    PartlyRunning(ClusterPower),
+    /// Machines that `stop` or `pause` was called for by name, with their states.
+    StoppedNodes {
+        nodes: Vec<String>,
+        all_paused: bool,
+    },
+}
+
+/// The table. A command that is not listed for a condition ignores it or repairs it first.
+fn refuses(condition: &Condition, command: Command) -> bool {
+    use Command as C;
+    let command = command.equivalent();
+    match condition {
+        Condition::GoldenOnly => !matches!(command, C::Up | C::Fork | C::RestoreSnapshot | C::DownKeepGolden | C::Down),
+        Condition::PartlyDeleted | Condition::InterruptedFork => command != C::Down,
+        Condition::InterruptedImport => !matches!(command, C::Import | C::Down),
+        Condition::InterruptedRestore(_) => !matches!(command, C::RestoreSnapshot | C::DownKeepGolden | C::Down),
+        Condition::InterruptedLabReset(_) => !matches!(command, C::StartLab | C::ResetLab | C::DownKeepGolden | C::Down),
+        Condition::InterruptedEtcdRestore(_) => {
+            !matches!(command, C::Import | C::RestoreEtcd | C::RestoreSnapshot | C::ResetLab | C::DownKeepGolden | C::Down)
+        }
+        Condition::UnfinishedUpgrade => !matches!(
+            command,
+            C::Upgrade
+                | C::Start
+                | C::Stop
+                | C::Pause
+                | C::Resume
+                | C::RestoreSnapshot
+                | C::DeleteSnapshot
+                | C::Fork
+                | C::LoadImage
+                | C::Down
+        ),
+        // An upgrade replaces only the versions, so everything else must match the plan.
+        Condition::UnfinishedChange(_) => command == C::Upgrade,
+        // `up`, `start`, `stop`, `node` and `drill` repair it first.
+        Condition::ActiveFault { .. } => matches!(
+            command,
+            C::Pause
+                | C::Upgrade
+                | C::RenewCerts
+                | C::SaveSnapshot
+                | C::RestoreSnapshot
+                | C::SaveEtcd
+                | C::Export
+                | C::RestoreEtcd
+                | C::StartLab
+                | C::ResetLab
+                | C::DownKeepGolden
+        ),
+        // These would solve the lab, break more, or make its snapshot useless.
+        Condition::OpenLab(_) => {
+            matches!(
+                command,
+                C::AddNode | C::RemoveNode | C::Upgrade | C::RestoreSnapshot | C::RestoreEtcd | C::RunDrill | C::RepairDrill
+            )
+        }
+        Condition::Paused | Condition::Off => {
+            matches!(
+                command,
+                C::RenewCerts
+                    | C::Upgrade
+                    | C::SaveSnapshot
+                    | C::Export
+                    | C::LoadImage
+                    | C::ResetAddon
+                    | C::RestoreEtcd
+                    | C::RunDrill
+                    | C::RepairDrill
+                    | C::StartLab
+            )
+        }
+        // A drill may have switched off single machines; `drill repair` starts them.
+        Condition::PartlyRunning(_) => {
+            matches!(
+                command,
+                C::RenewCerts | C::Upgrade | C::SaveSnapshot | C::Export | C::LoadImage | C::RestoreEtcd | C::StartLab
+            )
+        }
+        Condition::StoppedNodes { .. } => matches!(command, C::RunDrill | C::RepairDrill),
+    }
+}
+
+/// All conditions that block some command, the most important first.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ClusterState(pub Vec<Condition>);
+
+impl ClusterState {
+    /// Conditions from the journal and the open lab. Does not ask libvirt.
+    pub fn recorded(spec: &ClusterSpec, history: &History, lab_records: &LabRecords) -> Result<ClusterState, OpError> {
+        let mut all = Vec::new();
+        if spec.placement.is_some() && is_being_deleted(history) {
+            all.push(Condition::PartlyDeleted);
+        }
+        if golden_record::is_down(history) {
+            all.push(Condition::GoldenOnly);
+        }
+        if preconditions::is_interrupted_fork(history) {
+            all.push(Condition::InterruptedFork);
+        }
+        if history.is_unfinished(&ClusterStep::Import.into()) {
+            all.push(Condition::InterruptedImport);
+        }
+        all.extend(open_restore(history).map(|open| interrupted(open, lab_records)));
+        if history.is_unfinished(&ClusterStep::Upgrade.into()) {
+            all.push(Condition::UnfinishedUpgrade);
+        }
+        if let Some(fault) = inject::log::open(history).map_err(OpError::failed)?.into_iter().next() {
+            all.push(Condition::ActiveFault { drill: fault.drill, run: fault.run });
+        }
+        all.extend(lab_records.blocking_lab().map(Condition::OpenLab));
+        Ok(ClusterState(all))
+    }
+
+    /// Changes that `up` has to finish.
+    pub fn unfinished_changes(spec: &ClusterSpec, history: &History) -> ClusterState {
+        let changes = [
+            (spec.membership.is_changing(), "adding or removing nodes"),
+            (!unfinished::nodes_being_resized(history).is_empty(), "resizing the VMs"),
+            (unfinished::settings_pending(history), "changing the settings"),
+            (unfinished::certificates_pending(history), "renewing the certificates"),
+        ];
+        ClusterState(
+            changes.into_iter().filter_map(|(is_open, what)| is_open.then_some(Condition::UnfinishedChange(what))).collect(),
+        )
+    }
+
+    /// Condition of the machines together.
+    pub fn machines(power: &Power) -> ClusterState {
+        ClusterState(match power.summary() {
+            ClusterPower::Running => Vec::new(),
+            ClusterPower::Paused => vec![Condition::Paused],
+            ClusterPower::Off => vec![Condition::Off],
+            other => vec![Condition::PartlyRunning(other)],
+        })
+    }
+
+    /// Machines that `stop` or `pause` was called for by name. A drill must not treat them as faults.
+    pub fn stopped_nodes(power: &Power, history: &History, plan: &Plan) -> ClusterState {
+        let resting = stopped_or_paused(history, plan);
+        let still: Vec<(&NodeName, &str)> = power.not_running().filter(|(node, _)| resting.contains(node)).collect();
+        let all_paused = still.iter().all(|(node, _)| power.get(node) == Some(DomainState::Paused));
+        let nodes: Vec<String> = still.iter().map(|(node, word)| format!("{node} ({word})")).collect();
+        ClusterState(if nodes.is_empty() { Vec::new() } else { vec![Condition::StoppedNodes { nodes, all_paused }] })
+    }
+}
+
+fn interrupted(open: OpenRestore, lab_records: &LabRecords) -> Condition {
+    match open {
+        OpenRestore { snapshot, etcd_only: true } => Condition::InterruptedEtcdRestore(snapshot),
+        OpenRestore { snapshot, .. } if lab_records.is_reset_snapshot(&snapshot) => Condition::InterruptedLabReset(snapshot),
+        OpenRestore { snapshot, .. } => Condition::InterruptedRestore(snapshot),
+    }
+}
+
+/// Refuses a command that must not run in this state. The hint names the command that resolves it.
+pub fn allowed(command: Command, state: &ClusterState, cluster: &str) -> Result<(), OpError> {
+    match state.0.iter().find(|condition| refuses(condition, command)) {
+        None => Ok(()),
+        Some(condition) => Err(condition.refusal(command, cluster).left("No changes were made.")),
+    }
+}
+
+/// Like `allowed`, with the state recorded in the cluster's directory.
+pub fn check(command: Command, dir: &ClusterDir) -> Result<(), OpError> {
+    let history = dir.history()?;
+    // An unreadable lab record must not block commands that do not depend on labs.
+    let depends = open_restore(&history).is_some() || refuses(&Condition::OpenLab(Refused::None), command);
+    let lab_records = if depends { load_lab_records(dir)? } else { LabRecords::default() };
+    let state = ClusterState::recorded(dir.spec(), &history, &lab_records)?;
+    allowed(command, &state, dir.name().as_str())
+}
+
+/// Refuses a command that needs machines in another state.
+pub fn check_machines(command: Command, power: &Power, cluster: &str) -> Result<(), OpError> {
+    allowed(command, &ClusterState::machines(power), cluster)
+}
+
+impl Condition {
+    fn refusal(&self, command: Command, cluster: &str) -> OpError {
+        OpError::failed(self.message(cluster)).reason(self.reason()).with_hint(self.solution(command, cluster))
+    }
+
+    fn reason(&self) -> Reason {
+        match self {
+            Condition::GoldenOnly => Reason::GoldenOnly,
+            Condition::PartlyDeleted
+            | Condition::InterruptedFork
+            | Condition::InterruptedImport
+            | Condition::InterruptedRestore(_)
+            | Condition::InterruptedLabReset(_)
+            | Condition::InterruptedEtcdRestore(_)
+            | Condition::UnfinishedUpgrade
+            | Condition::UnfinishedChange(_) => Reason::Unfinished,
+            Condition::ActiveFault { .. } => Reason::ActiveFault,
+            Condition::OpenLab(open) => open.reason(),
+            Condition::Paused | Condition::Off | Condition::PartlyRunning(_) | Condition::StoppedNodes { .. } => {
+                Reason::NotRunning
+            }
+        }
+    }
+
+    pub fn message(&self, cluster: &str) -> String {
+        let restore = |snapshot: &String, etcd_only| OpenRestore { snapshot: snapshot.clone(), etcd_only }.to_string();
+        let are =
+            |state: &dyn std::fmt::Display| format!("the VMs of cluster {cluster} are {state}; all of them must be running");
+        match self {
+            Condition::PartlyDeleted => format!("cluster {cluster} is partly deleted"),
+            Condition::GoldenOnly => format!("cluster {cluster} was deleted except for its golden snapshot"),
+            Condition::InterruptedFork => {
+                format!("fork {cluster} is incomplete")
+            }
+            Condition::InterruptedImport => format!("the import of cluster {cluster} has not finished"),
+            Condition::InterruptedRestore(snapshot) | Condition::InterruptedLabReset(snapshot) => restore(snapshot, false),
+            Condition::InterruptedEtcdRestore(snapshot) => restore(snapshot, true),
+            Condition::UnfinishedUpgrade => format!("the upgrade of cluster {cluster} is not finished"),
+            Condition::UnfinishedChange(change) => format!("{change} of cluster {cluster} is not finished"),
+            Condition::ActiveFault { drill, run } => format!("the fault of drill {drill} (run {run}) is still active"),
+            Condition::OpenLab(open) => open.to_string(),
+            Condition::Paused => are(&ClusterPower::Paused),
+            Condition::Off => are(&ClusterPower::Off),
+            Condition::PartlyRunning(whole) => are(whole),
+            Condition::StoppedNodes { nodes, .. } => {
+                format!("VMs of cluster {cluster} were stopped or paused by command: {}", nodes.join(", "))
+            }
+        }
+    }
+
+    /// The hint: what to type to resolve it.
+    pub fn solution(&self, command: Command, cluster: &str) -> Option<String> {
+        let changes_nodes = matches!(command.equivalent(), Command::AddNode | Command::RemoveNode);
+        Some(match self {
+            Condition::GoldenOnly => {
+                format!("ktcw-vm up -c {cluster} restores it; ktcw-vm down -c {cluster} deletes the snapshot too")
+            }
+            Condition::PartlyDeleted => format!("ktcw-vm down -c {cluster} finishes it"),
+            Condition::InterruptedFork => format!("ktcw-vm down -c {cluster}, then fork again"),
+            Condition::InterruptedImport => format!("ktcw-vm snapshot import FILE -c {cluster} finishes it"),
+            Condition::InterruptedRestore(snapshot) | Condition::InterruptedEtcdRestore(snapshot) => {
+                format!("ktcw-vm snapshot restore {snapshot} -c {cluster} finishes it")
+            }
+            Condition::InterruptedLabReset(_) => format!("ktcw-vm lab reset -c {cluster} finishes it"),
+            Condition::UnfinishedUpgrade => unfinished_upgrade_hint(cluster),
+            Condition::UnfinishedChange(_) => format!("ktcw-vm up -c {cluster} finishes it"),
+            Condition::ActiveFault { .. } => format!("ktcw-vm drill repair -c {cluster}"),
+            // A lab that is being closed can only be closed.
+            Condition::OpenLab(open) if !changes_nodes || matches!(open, Refused::Closing(_)) => open.hint(cluster),
+            Condition::OpenLab(_) => format!(
+                "ktcw-vm lab reset -c {cluster} restores the cluster; ktcw-vm lab reset --keep -c {cluster} closes the lab without \
+                 restoring it"
+            ),
+            Condition::Paused => format!("ktcw-vm resume -c {cluster}"),
+            Condition::Off => format!("ktcw-vm start -c {cluster}"),
+            Condition::PartlyRunning(whole) => format!("ktcw-vm {} -c {cluster}", whole.command_to_run()?),
+            Condition::StoppedNodes { all_paused, .. } => {
+                format!("ktcw-vm {} -c {cluster}", if *all_paused { "resume" } else { "start" })
+            }
+        })
+    }
+}
+
+pub fn unfinished_upgrade_hint(cluster: &str) -> String {
+    format!(
+        "ktcw-vm upgrade -c {cluster} finishes it; ktcw-vm upgrade --back -c {cluster} undoes it and loses later writes \
+         (--keep-data keeps them)"
+    )
+}
+
+/// The command that finishes an interrupted restore.
+pub fn command_to_finish(open: &OpenRestore, lab_records: &LabRecords, cluster: &str) -> String {
+    match interrupted(open.clone(), lab_records) {
+        Condition::InterruptedLabReset(_) => format!("ktcw-vm lab reset -c {cluster}"),
+        _ => format!("ktcw-vm snapshot restore {} -c {cluster}", open.snapshot),
+    }
+}
+
+/// The table as Markdown: a row for each command, a column for each condition.
+pub fn markdown() -> String {
+    let mut text = String::from("| command |");
+    for (name, _) in samples() {
+        text.push_str(&format!(" {name} |"));
+    }
+    text.push_str(&format!("\n|---|{}\n", "---|".repeat(samples().len())));
+    for command in Command::ALL {
+        text.push_str(&format!("| `{}` |", command.words()));
+        for (_, condition) in samples() {
+            text.push_str(if refuses(&condition, command) { " no |" } else { "  |" });
+        }
+        text.push('\n');
+    }
+    text
+}
+
+/// One condition of each kind, with its name in the documentation.
+fn samples() -> [(&'static str, Condition); 15] {
+    let one = || "one".to_owned();
+    [
+        ("deleted on some hosts", Condition::PartlyDeleted),
+        ("only the golden snapshot is left", Condition::GoldenOnly),
+        ("interrupted fork", Condition::InterruptedFork),
+        ("interrupted import", Condition::InterruptedImport),
+        ("interrupted restore", Condition::InterruptedRestore(one())),
+        ("interrupted lab reset", Condition::InterruptedLabReset(one())),
+        ("interrupted etcd restore", Condition::InterruptedEtcdRestore(one())),
+        ("unfinished upgrade", Condition::UnfinishedUpgrade),
+        ("unfinished change", Condition::UnfinishedChange("changing the settings")),
+        ("active fault", Condition::ActiveFault { drill: one(), run: one() }),
+        ("open lab", Condition::OpenLab(Refused::Open(one()))),
+        ("paused", Condition::Paused),
+        ("off", Condition::Off),
+        ("VMs down unexpectedly", Condition::PartlyRunning(ClusterPower::Mixed("2 running, 1 off".to_owned()))),
+        ("nodes that you stopped", Condition::StoppedNodes { nodes: vec![one()], all_paused: false }),
+    ]
+}
+
+/// Whether `down` has begun to delete the cluster.
+pub fn is_being_deleted(history: &History) -> bool {
+    history.is_unfinished(&ClusterStep::RemoveCluster.into())
+}
+
+/// Whether the creation of a fork has not finished: its disks may be empty, or its VMs may have the original's keys.
+pub fn is_interrupted_fork(history: &History) -> bool {
+    history.is_unfinished(&ClusterStep::Fork.into())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,210 @@
+//! Gives the VMs of a running cluster other memory, CPUs or disks: one node at a time, so that etcd keeps its quorum and pods can move.
+
+use super::run::Run;
+use crate::apply::{self, Action, Step, World};
+use crate::error::OpError;
+use crate::observe::health::members;
+use crate::power::{self, Machines};
+use crate::preflight::memory::resident_mib;
+use crate::preflight::{Refusal, Subject, hosts};
+use crate::records::unfinished;
+use ktcw_clients::kube::Pods;
+use ktcw_clients::libvirt::{HostFacts, blocking};
+use ktcw_model::event::{Event, Events, Stage};
+use ktcw_model::host::ObservedHost;
+use ktcw_model::plan::{DiskKind, DiskPlan, DomainPlan, NodePlan, Plan};
+use ktcw_model::plural::counted;
+use ktcw_model::spec::{NodeName, Role};
+use ktcw_model::step::NodeStep;
+use ktcw_state::ClusterDir;
+use ktcw_state::journal::{Journal, JournalError};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Whether a VM can get the new definition without being recreated: only its size differs, and no disk shrinks.
+pub fn is_resizable(old: &DomainPlan, new: &DomainPlan) -> bool {
+    let resized = DomainPlan { memory_mib: new.memory_mib, cpus: new.cpus, disks: new.disks.clone(), ..old.clone() };
+    let disks = old.disks.iter().zip(&new.disks).all(|(old, new)| match (&old.kind, &new.kind) {
+        (DiskKind::Root { size_gib: before }, DiskKind::Root { size_gib: after }) => before <= after && old.volume == new.volume,
+        _ => old == new,
+    });
+    resized == *new && disks && old.disks.len() == new.disks.len()
+}
+
+/// Nodes of both plans whose VMs have another size.
+fn resized<'a>(old: &'a Plan, new: &'a Plan) -> impl Iterator<Item = (&'a NodePlan, &'a NodePlan)> {
+    let pairs = new.nodes.iter().filter_map(|node| Some((old.node(&node.name)?, node)));
+    pairs.filter(|(before, after)| before.domain != after.domain)
+}
+
+/// Records the nodes in the journal before the new plan is stored, so that an interrupted run can be continued. `earlier`: the stored plan
+/// and those that add controllers first.
+pub(super) fn journal_resized_nodes<'a>(
+    journal: &Journal,
+    earlier: impl Iterator<Item = &'a Arc<Plan>>,
+    new: &Plan,
+) -> Result<(), JournalError> {
+    let names: BTreeSet<NodeName> =
+        earlier.flat_map(|plan| resized(plan, new).map(|(_, node)| node.name.clone()).collect::<Vec<_>>()).collect();
+    names.iter().try_for_each(|name| journal.begin(NodeStep::Resize.of(name), Some(name)))
+}
+
+/// Whether a VM already has its planned size: after an interruption, or because the user went back to the old one.
+fn has_size(node: &NodePlan, plan: &Plan, seen: &ObservedHost) -> bool {
+    let domain = seen.domains.iter().find(|domain| domain.name == node.domain.name);
+    let same = domain.is_some_and(|domain| {
+        domain.memory_mib == u64::from(node.domain.memory_mib) && domain.cpus == u32::from(node.domain.cpus)
+    });
+    let volumes = seen.pools.iter().filter(|pool| pool.name == plan.storage.pool).flat_map(|pool| &pool.volumes);
+    let small = |disk: &DiskPlan| match disk.kind {
+        DiskKind::Root { size_gib } => {
+            volumes.clone().any(|volume| volume.name == disk.volume && volume.capacity < u64::from(size_gib) << 30)
+        }
+        _ => false,
+    };
+    same && !node.domain.disks.iter().any(small)
+}
+
+/// The reason if this host has too little memory for the larger VMs.
+pub fn memory_refusal(old: &Plan, new: &Plan, facts: &HostFacts) -> Option<Refusal> {
+    if !facts.members.is_empty() {
+        let refusals =
+            hosts::on_each(new, facts, &ObservedHost::default(), |new, member, _| memory_refusal(old, new, &member.libvirt));
+        return refusals.into_iter().next();
+    }
+    let more = |(before, after): (&NodePlan, &NodePlan)| resident_mib(after).saturating_sub(resident_mib(before));
+    let need: u64 = resized(old, new).map(more).sum();
+    (need > facts.free_memory_mib).then(|| Refusal {
+        about: Subject::Memory,
+        message: format!("the larger VMs need {need} MiB more, but the host has only {} MiB free", facts.free_memory_mib),
+        hint: "free some memory, or choose a smaller size".to_owned(),
+    })
+}
+
+impl Run {
+    /// Resizes every node that the journal lists. Each works again before the next one stops.
+    pub(super) async fn resize_nodes(
+        &mut self,
+        dir: &ClusterDir,
+        plan: &Arc<Plan>,
+        world: &Arc<World>,
+        events: &Events,
+    ) -> Result<(), OpError> {
+        for name in unfinished::nodes_being_resized(&dir.history()?) {
+            let host = self.host.clone();
+            let seen = blocking(move || host.observe()).await?;
+            if let Some(node) = plan.node(&name).filter(|node| !has_size(node, plan, &seen)) {
+                events.send(Event::Note {
+                    text: format!(
+                        "resizing {name} to {}, {} MiB of memory and a root disk of {} GiB",
+                        counted(node.domain.cpus.into(), "CPU"),
+                        node.domain.memory_mib,
+                        plan.spec.machines.root_disk_gib
+                    ),
+                });
+                self.resize(dir, plan, node, world, events).await?;
+            }
+            if plan.node(&name).is_some_and(NodePlan::has_kubelet) {
+                allow_pods(plan, &name, world).await?;
+            }
+            self.journal.done(NodeStep::Resize.of(&name), Some(&name))?;
+        }
+        Ok(())
+    }
+
+    async fn resize(
+        &mut self,
+        dir: &ClusterDir,
+        plan: &Arc<Plan>,
+        node: &NodePlan,
+        world: &Arc<World>,
+        events: &Events,
+    ) -> Result<(), OpError> {
+        let name = &node.name;
+        if node.role == Role::Controller && plan.spec.etcd > 1 {
+            check_quorum(plan, world, name).await?;
+        }
+        // Drain only if the pods have somewhere to go.
+        if node.has_kubelet() && plan.kubelets().any(|other| plan.spec.can_take_over(&other.name, name)) {
+            // Pods without a controller restart with the VM.
+            let drain = Step {
+                id: NodeStep::Drain.of(name),
+                stage: Stage::Workers,
+                node: Some(name.clone()),
+                action: Action::Drain { awaited: true, force: false, pods: Pods::Managed },
+                after: Vec::new(),
+            };
+            if let Err(error) = self.run_steps(plan, vec![drain], world, events).await {
+                allow_pods(plan, name, world).await?;
+                let hint = format!("to continue once its pods can move: ktcw-vm up -c {}", plan.cluster);
+                let left = format!("{name} keeps its size, and runs new pods again.");
+                return Err(OpError { left: Some(left), hint: Some(hint), ..error });
+            }
+        }
+        let machines = Machines { plan: plan.clone(), host: self.host.clone(), mark: world.mark.clone() };
+        let on_progress = |text: &str| events.send(Event::Note { text: text.to_owned() });
+        power::stop(&machines, &*world.guest, (&self.journal, &dir.history()?), Some(name), &on_progress).await?;
+        let (host, mark, storage, own) = (self.host.clone(), world.mark.clone(), plan.storage.clone(), node.clone());
+        blocking(move || {
+            for disk in &own.domain.disks {
+                if let DiskKind::Root { size_gib } = disk.kind {
+                    host.grow_disk(&storage, &disk.volume, u64::from(size_gib) << 30, &mark)?;
+                }
+            }
+            host.ensure_domain(&own.domain, &storage, &own.name, &mark)
+        })
+        .await?;
+        let inventory = self.observe(plan, world).await?;
+        self.run_steps(plan, apply::steps(plan, &inventory), world, events).await
+    }
+}
+
+/// Ends the drain of a worker.
+pub(super) async fn allow_pods(plan: &Plan, worker: &NodeName, world: &World) -> Result<(), OpError> {
+    Ok(world.api.cordon(plan.network.vip, worker, false, plan.timers.probe_deadline()).await?)
+}
+
+/// Fails if etcd would lose its quorum while this member is off.
+async fn check_quorum(plan: &Plan, world: &World, node: &NodeName) -> Result<(), OpError> {
+    let (_, silent) = members(plan, &world.keyring, &*world.guest).await;
+    let answers = |member: &NodeName| !silent.iter().any(|(other, _)| other == member);
+    power::check_quorum_without(plan, answers, node).map_err(|(left, needed)| {
+        OpError::failed(format!("cannot restart {node}: only {left} other etcd members answer, and etcd needs {needed}"))
+            .left(format!("{node} keeps its size."))
+            .hint(format!("to see why: ktcw-vm verify -c {0}; then: ktcw-vm up -c {0}", plan.cluster))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ktcw_model::plan::samples;
+
+    #[test]
+    fn only_the_size_of_a_vm_can_change_and_disks_only_grow() {
+        let domain = samples::plan("lab", 1, 1, samples::kvm()).nodes[0].domain.clone();
+        let with_root = |size| {
+            let mut changed = domain.clone();
+            changed.disks[0].kind = DiskKind::Root { size_gib: size };
+            changed
+        };
+        assert!(is_resizable(&domain, &DomainPlan { memory_mib: 4096, cpus: 2, ..with_root(20) }));
+        assert!(!is_resizable(&with_root(20), &domain), "a smaller disk");
+        assert!(!is_resizable(&domain, &DomainPlan { cmdline: "quiet".to_owned(), ..domain.clone() }));
+    }
+
+    #[test]
+    fn larger_vms_need_free_memory() {
+        let plan = samples::plan("lab", 1, 2, samples::kvm());
+        let mut larger = plan.clone();
+        larger.nodes.iter_mut().filter(|node| node.role == Role::Worker).for_each(|node| node.domain.memory_mib += 1000);
+        let facts = |free_memory_mib| {
+            let host = ktcw_clients::libvirt::fake::FakeHost::new();
+            HostFacts { free_memory_mib, ..ktcw_clients::libvirt::Host::facts(&host).expect("facts") }
+        };
+        assert_eq!(memory_refusal(&plan, &larger, &facts(2000)), None);
+        let refusal = memory_refusal(&plan, &larger, &facts(1999)).expect("too little");
+        assert_eq!(refusal.about, Subject::Memory);
+        insta::assert_snapshot!(refusal.to_string());
+    }
+}

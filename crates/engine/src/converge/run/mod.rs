@@ -1,0 +1,350 @@
+//! Applies one plan: creates its keys, observes the cluster, runs the missing steps, and explains their failures.
+
+use crate::apply::{self, ApplyError, World};
+use crate::cluster::routes::route_of;
+use crate::cluster::state_copy;
+use crate::converge::memory_image::{self, MemoryStart};
+use crate::env::Env;
+use crate::error::{Kind, OpError};
+use crate::images::addons;
+use crate::power::state::Power;
+use crate::preflight::resolve;
+use crate::records::adoptions::ensure_not_adopted;
+use crate::records::unfinished;
+use ktcw_clients::hosts::route::RouteConflict;
+use ktcw_clients::libvirt::{Host, blocking};
+use ktcw_clients::ssh::client::keys;
+use ktcw_health::vms::explain_state;
+use ktcw_model::event::{Event, Events, Stage};
+use ktcw_model::host::DomainState;
+use ktcw_model::host::HostError;
+use ktcw_model::host_time;
+use ktcw_model::plan::Plan;
+use ktcw_model::spec::NodeName;
+use ktcw_model::step::ClusterStep;
+use ktcw_pki::{Keyring, Lifetimes};
+use ktcw_state::journal::{History, Journal};
+use ktcw_state::{ClusterDir, Lock, SshKey, SshKeys};
+use std::sync::Arc;
+use std::time::Instant;
+
+/// State shared by all plans of a request.
+pub(super) struct Run {
+    pub env: Env,
+    pub journal: Arc<Journal>,
+    pub history: History,
+    /// Nodes may have files of earlier settings.
+    pub changes_settings: bool,
+    pub host: Arc<dyn Host>,
+    pub files: Option<resolve::Files>,
+    pub only: Option<NodeName>,
+    pub stop: tokio::sync::watch::Receiver<bool>,
+    pub applied: apply::Applied,
+}
+
+impl Run {
+    /// Creates missing keys and the clients for this plan. Returns `true` if keys were created.
+    pub fn world(&self, dir: &ClusterDir, lock: &Lock, plan: &Plan) -> Result<(Arc<World>, bool), OpError> {
+        let (ssh, created_ssh) = ensure_ssh(dir, lock, plan)?;
+        let (keyring, created) = ensure_keys(dir, plan, self.changes_settings, self.env.systems.now())?;
+        let systems = self.env.systems.clone();
+        let (base, kernel, initrd) =
+            self.files.clone().map_or_else(Default::default, |files| (files.base, files.kernel, files.initrd));
+        let world = World {
+            host: self.host.clone(),
+            guest: self.env.systems.nodes(plan, &ssh)?,
+            api: self.env.systems.api(plan, &keyring)?,
+            keyring,
+            ssh,
+            mark: dir.mark(),
+            images: [addons::archives(plan), dir.load_images()?.unwrap_or_default()].concat(),
+            image_dir: dir.images(),
+            clock: Arc::new(move || systems.now()),
+            base,
+            kernel,
+            initrd,
+        };
+        Ok((Arc::new(world), created_ssh + created > 0))
+    }
+
+    /// Observes the cluster and runs steps until it matches this plan.
+    pub async fn apply_plan(
+        &mut self,
+        dir: &ClusterDir,
+        lock: &Lock,
+        plan: &Arc<Plan>,
+        events: &Events,
+    ) -> Result<Arc<World>, OpError> {
+        let stage = StageTimer::begin(events, Stage::Keys);
+        let (world, created) = self.world(dir, lock, plan)?;
+        stage.done(created);
+        events.send(Event::Note { text: "checking the current state of the cluster".to_owned() });
+        self.prepare_hosts(dir, plan, &world, events).await?;
+        let journal = self.journal.clone();
+        let from_memory = MemoryStart { plan, world: &world, journal: &journal, events };
+        from_memory.discard_unfinished(&dir.history()?).await?;
+        let mut inventory = self.observe(plan, &world).await?;
+        // Pools are inactive after a host reboot, and an inactive pool hides its disks: activate it and observe again. A new
+        // cluster has no disks yet.
+        if !inventory.pools_active && !self.history.records.is_empty() {
+            let pools = apply::steps(plan, &inventory).into_iter().filter(|step| step.action == apply::Action::Pools).collect();
+            self.run_steps(plan, pools, &world, events).await?;
+            inventory = self.observe(plan, &world).await?;
+        }
+        if let Some(images) = self.files.as_ref().and_then(|files| files.memory_images.clone())
+            && self.only.is_none()
+            && !memory_image::new_nodes(plan, &inventory).is_empty()
+        {
+            let on_host =
+                apply::steps(plan, &inventory).into_iter().filter(|step| step.stage == Stage::Network && step.node.is_none());
+            self.run_steps(plan, on_host.collect(), &world, events).await?;
+            // Only now is it certain that the pool is active and lists its disks.
+            let new_nodes = memory_image::new_nodes(plan, &self.observe(plan, &world).await?);
+            or_stop(plan, self.stop.clone(), from_memory.create(&new_nodes, &images)).await??;
+            inventory = self.observe(plan, &world).await?;
+        }
+        let mut steps = apply::steps(plan, &inventory);
+        apply::mark_finished_steps(&self.journal, &self.history, &steps)?;
+        if let Some(node) = &self.only {
+            steps = apply::only(plan, &inventory, steps, node);
+        }
+        let uploads = |step: &apply::Step| matches!(step.action, apply::Action::BaseVolume | apply::Action::KernelVolumes);
+        if self.files.is_none() && steps.iter().any(uploads) {
+            return Err(OpError::failed("the image of this cluster is missing, both in libvirt and on this host")
+                .hint(format!("to build it: ktcw-vm up -c {}", plan.cluster)));
+        }
+        if self.changes_files(plan) {
+            if let Some(first) = apply::steps_before_change(plan, &inventory, &steps) {
+                self.run_steps(plan, first, &world, events).await?;
+                inventory = self.observe(plan, &world).await?;
+            }
+            let observing = apply::observe_files(plan, &*world.guest, &world.keyring, &mut inventory);
+            let observed = or_stop(plan, self.stop.clone(), observing).await?;
+            // A node that gives no answer may have outdated files.
+            let unknown: Vec<String> = plan
+                .nodes
+                .iter()
+                .filter(|node| inventory.node(&node.name).ssh && !observed.contains(&node.name))
+                .map(|node| node.name.to_string())
+                .collect();
+            if !unknown.is_empty() {
+                return Err(OpError::failed(format!("could not read the files on {}", unknown.join(", ")))
+                    .left("Changes up to this point were kept.")
+                    .hint(format!("to continue: ktcw-vm up -c {}", plan.cluster)));
+            }
+            steps = apply::steps(plan, &inventory);
+        }
+        if steps.is_empty() {
+            events.send(Event::Note { text: format!("cluster {} is up to date", plan.cluster) });
+        }
+        self.run_steps(plan, steps, &world, events).await?;
+        if self.changes_files(plan) {
+            self.run_steps(plan, apply::seed_steps(plan), &world, events).await?;
+        }
+        Ok(world)
+    }
+
+    /// For a cluster on other hosts. libvirt does not show whether they are connected to each other and to this computer, and nodes cannot
+    /// be observed before they are. The hosts also get a copy of new keys before any VM uses them.
+    async fn prepare_hosts(
+        &mut self,
+        dir: &ClusterDir,
+        plan: &Arc<Plan>,
+        world: &Arc<World>,
+        events: &Events,
+    ) -> Result<(), OpError> {
+        let Some(fleet) = self.host.fleet().cloned() else { return Ok(()) };
+        let (hosts, own) = (fleet.clone(), dir.clone());
+        tokio::task::spawn_blocking(move || ensure_not_adopted(&own, &hosts)).await.map_err(OpError::failed)??;
+        let mut steps = apply::steps(plan, &apply::Inventory::default());
+        steps.retain(|step| matches!(step.action, apply::Action::Network | apply::Action::Pools));
+        self.run_steps(plan, steps, world, events).await?;
+        let (env, dir) = (self.env.clone(), dir.clone());
+        // The command stores the state again when it ends, and reports failures then.
+        tokio::task::spawn_blocking(move || state_copy::store(&env, &dir, &fleet)).await.map_err(OpError::failed)?;
+        Ok(())
+    }
+
+    /// Whether files on running nodes may have to change: a node joins or leaves, certificates were renewed, or settings changed.
+    pub fn changes_files(&self, plan: &Plan) -> bool {
+        let changes =
+            plan.spec.membership.is_changing() || self.changes_settings || unfinished::certificates_pending(&self.history);
+        self.only.is_none() && changes
+    }
+
+    pub async fn observe(&self, plan: &Arc<Plan>, world: &World) -> Result<apply::Inventory, OpError> {
+        Ok(or_stop(plan, self.stop.clone(), apply::observe(plan, world)).await??)
+    }
+
+    pub async fn run_steps(
+        &mut self,
+        plan: &Arc<Plan>,
+        steps: Vec<apply::Step>,
+        world: &Arc<World>,
+        events: &Events,
+    ) -> Result<(), OpError> {
+        let (journal, stop) = (self.journal.clone(), self.stop.clone());
+        let ran = apply::run(plan.clone(), steps, world.clone(), journal, events.clone(), stop).await;
+        match ran {
+            Ok(more) => self.applied.changed += more.changed,
+            Err(error) => {
+                // A route past the cluster's bridge explains why VMs do not answer.
+                let conflict = route_of(Some(self.host.uri().to_owned()), plan.clone()).await;
+                return Err(prepend_route_conflict(conflict, explain_with_host(plan, world.host.clone(), error).await));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The error for the user, after a look at the host. A step that waits for a VM only sees that it does not answer; only libvirt
+/// knows that QEMU paused it because the host's disk is full.
+async fn explain_with_host(plan: &Plan, host: Arc<dyn Host>, error: ApplyError) -> OpError {
+    let ApplyError::Failed { failures, .. } = &error else { return explain(plan, error) };
+    let timed_out = failures.iter().any(|failure| matches!(failure.error, apply::StepError::TimedOut(_)));
+    let awaited_addons = failures.iter().any(|failure| failure.step == ClusterStep::Workloads);
+    let blames_settings = failures.iter().any(|failure| match failure.error {
+        apply::StepError::Unit { .. } => !plan.spec.settings.args.is_empty(),
+        apply::StepError::Debian { .. } => true,
+        _ => false,
+    });
+    let mut explained = explain(plan, error);
+    if blames_settings {
+        explained.hint =
+            explained.hint.map(|hint| format!("if a setting is the cause, correct it and repeat `up --config`; {hint}"));
+    }
+    if awaited_addons {
+        let reset = format!("if you have changed that add-on: ktcw-vm addon reset NAME -c {}", plan.cluster);
+        explained.hint = explained.hint.map(|hint| format!("{reset}; {hint}"));
+    }
+    match blocking(move || host.observe()).await {
+        Ok(seen) => {
+            let power = Power::of(plan, &seen);
+            if let Some(advice) = apply::slow_host::advice(plan).filter(|_| timed_out && power.not_running().next().is_none()) {
+                explained.hint = explained.hint.map(|hint| format!("{advice}; {hint}"));
+            }
+            prepend_paused(plan, &power, explained)
+        }
+        // A lost host explains why its VMs do not answer.
+        Err(outage @ HostError::HostUnreachable { .. }) if !explained.message.contains(&outage.to_string()) => {
+            let cause = OpError::from(outage);
+            let hint = cause.hint.into_iter().chain(explained.hint).collect::<Vec<_>>().join("; ");
+            OpError {
+                message: format!("{}\n{}", cause.message, explained.message),
+                hint: Some(hint),
+                left: explained.left,
+                ..cause
+            }
+        }
+        // Report the original failure, not this one.
+        Err(_) => explained,
+    }
+}
+
+/// Puts a route that leads past the cluster's bridge before the error.
+fn prepend_route_conflict(conflict: Option<RouteConflict>, mut error: OpError) -> OpError {
+    if let Some(RouteConflict { message, hint, .. }) = conflict {
+        error.message = format!("{message}\n{}", error.message);
+        error.hint = Some(error.hint.map_or_else(|| hint.clone(), |next| format!("{hint}; {next}")));
+    }
+    error
+}
+
+/// Puts the VMs that are paused because the host's disk is full before the error, worded as in `verify`.
+fn prepend_paused(plan: &Plan, power: &Power, mut error: OpError) -> OpError {
+    let full = DomainState::PausedIoError;
+    let Some((why, next)) = explain_state(plan, full) else { return error };
+    let stuck: Vec<String> =
+        power.0.iter().filter(|(_, state)| *state == Some(full)).map(|(node, _)| format!("{node}: {why}\n")).collect();
+    if !stuck.is_empty() {
+        error.message = format!("{}{}", stuck.concat(), error.message);
+        error.hint = Some(error.hint.map_or_else(|| next.clone(), |hint| format!("{next}; {hint}")));
+    }
+    error
+}
+
+/// Creates missing SSH keys. Also returns their number.
+pub fn ensure_ssh(dir: &ClusterDir, lock: &Lock, plan: &Plan) -> Result<(SshKeys, usize), OpError> {
+    // Nodes being removed still need SSH access.
+    let names: Vec<NodeName> = plan.nodes.iter().chain(&plan.leaving).map(|node| node.name.clone()).collect();
+    Ok(dir.ensure_ssh(lock, &names, |comment| {
+        let (private, public) = keys::generate(comment).map_err(|error| error.to_string())?;
+        Ok(SshKey { private, public })
+    })?)
+}
+
+/// Creates missing keys and certificates, and checks all of them before a VM boots with them. `changes_settings`: certificates may need
+/// other names.
+fn ensure_keys(dir: &ClusterDir, plan: &Plan, changes_settings: bool, now: jiff::Timestamp) -> Result<(Keyring, usize), OpError> {
+    if changes_settings {
+        let mut keyring = Keyring::load(&dir.pki(), &plan.certs, &plan.kubeconfigs)?;
+        let renamed = keyring.with_other_names(&plan.certs, now);
+        keyring.renew(&renamed, now, Lifetimes::default().leaf)?;
+    }
+    let (keyring, ensured) = Keyring::ensure(&dir.pki(), &plan.certs, &plan.kubeconfigs, now, Lifetimes::default())?;
+    let findings: Vec<String> =
+        keyring.check(&plan.certs, now).iter().filter(|f| !f.problem.is_warning()).map(ToString::to_string).collect();
+    if !findings.is_empty() {
+        return Err(OpError::failed(format!("invalid certificates:\n{}", findings.join("\n"))).hint("ktcw-vm certs list"));
+    }
+    Ok((keyring, ensured.made.len()))
+}
+
+/// On Ctrl-C, cancels work that is safe to drop. Steps handle Ctrl-C themselves, because they change the cluster.
+pub(super) async fn or_stop<T>(
+    plan: &Plan,
+    mut stop: tokio::sync::watch::Receiver<bool>,
+    reading: impl Future<Output = T>,
+) -> Result<T, OpError> {
+    tokio::select! {
+        result = reading => Ok(result),
+        _ = stop.wait_for(|stop| *stop) => Err(explain(plan, ApplyError::Interrupted { done: 0, left: 0 })),
+    }
+}
+
+/// Sends the start and end events of a stage that has no steps.
+pub struct StageTimer {
+    events: Events,
+    stage: Stage,
+    begin: Instant,
+}
+
+impl StageTimer {
+    pub fn begin(events: &Events, stage: Stage) -> Self {
+        events.send(Event::StageStarted { stage });
+        Self { events: events.clone(), stage, begin: host_time::now() }
+    }
+    pub fn done(self, changed: bool) {
+        self.events.send(Event::StageFinished { stage: self.stage, elapsed: self.begin.elapsed(), changed });
+    }
+}
+
+/// Converts an error of `apply` to one for the user, with hints.
+fn explain(plan: &Plan, error: ApplyError) -> OpError {
+    let name = &plan.cluster;
+    let again = format!("to continue: ktcw-vm up -c {name}; to delete the cluster: ktcw-vm down -c {name}");
+    match &error {
+        ApplyError::Failed { failures, done, left } => {
+            let node = failures.iter().find_map(|failure| failure.node.clone());
+            let why =
+                failures.iter().find_map(|failure| failure.error.hint()).map_or_else(String::new, |hint| format!("{hint}; "));
+            let look =
+                node.map_or_else(String::new, |node| format!("to see why: ktcw-vm logs {node} -c {name} (or: console {node}); "));
+            OpError::failed(&error).left(progress(*done, *left)).hint(format!("{why}{look}{again}"))
+        }
+        ApplyError::Interrupted { done, left } => {
+            OpError::new(Kind::Interrupted, "interrupted").left(progress(*done, *left)).hint(again)
+        }
+        ApplyError::Journal(why) => {
+            let why = why.hint().map_or_else(String::new, |hint| format!("{hint}; "));
+            OpError::because(&error).hint(format!("{why}{again}"))
+        }
+    }
+}
+
+fn progress(done: usize, left: usize) -> String {
+    format!("{done} of {} steps were completed.", done + left)
+}
+
+#[cfg(test)]
+mod tests;

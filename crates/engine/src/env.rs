@@ -1,0 +1,213 @@
+//! The environment of an operation: cluster name, state directory, libvirt and front end. Tests use fakes.
+
+use crate::certs::stored::item;
+use crate::error::OpError;
+use crate::error::reason::Reason;
+use crate::records::host_registry::{self, Registry};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use jiff::Timestamp;
+use ktcw_clients::hosts::HostEntry;
+use ktcw_clients::kube::{Api, ApiServers};
+use ktcw_clients::libvirt::client::LibvirtHost;
+use ktcw_clients::libvirt::fleet::Member;
+use ktcw_clients::libvirt::{Fleet, Host};
+use ktcw_clients::ssh::Guest;
+use ktcw_clients::ssh::client::{SshGuests, Target};
+use ktcw_model::host::HostError;
+use ktcw_model::plan::{Ca, PkiItem, Plan};
+use ktcw_model::secret::Secret;
+use ktcw_model::spec::{ClusterName, ClusterSpec, HostState, Placement};
+use ktcw_pki::Keyring;
+use ktcw_state::{ClusterDir, SshKeys};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Becomes true when the user presses Ctrl-C. As long as a receiver exists the first Ctrl-C does not end the process, so that an operation
+/// can resume suspended machines.
+pub type Stop = watch::Receiver<bool>;
+
+/// How an operation communicates with the user.
+pub trait Frontend: Send + Sync {
+    /// Shows a line of progress.
+    fn status(&self, text: &str);
+    /// Asks a yes-or-no question.
+    ///
+    /// # Errors
+    /// There is no terminal to ask on.
+    fn confirm(&self, question: &str) -> Result<bool, OpError>;
+    /// Fails if `confirm` could not ask, for operations that work for some time before they ask.
+    fn can_ask(&self, question: &str) -> Result<(), OpError>;
+    /// Whether all questions are answered with yes (`--yes`).
+    fn assumes_yes(&self) -> bool;
+    /// Like `confirm`, but does not ask with `--yes`.
+    fn approves(&self, question: &str) -> Result<bool, OpError> {
+        Ok(self.assumes_yes() || self.confirm(question)?)
+    }
+    fn interrupted(&self) -> Stop;
+    /// Message for a second Ctrl-C, which ends the program at once; `None`: no message.
+    fn set_abort_message(&self, words: Option<String>);
+}
+
+/// Connections to external systems.
+pub trait Systems: Send + Sync {
+    /// `uri`: `None` is libvirt's default.
+    fn libvirt(&self, uri: Option<&str>) -> Result<Arc<dyn Host>, HostError>;
+    fn nodes(&self, plan: &Plan, keys: &SshKeys) -> Result<Arc<dyn Guest>, OpError>;
+    fn api(&self, plan: &Plan, keyring: &Keyring) -> Result<Arc<dyn ApiServers>, OpError>;
+    /// Waits until every server presents the certificate from the cluster directory.
+    fn await_certificates<'a>(&'a self, plan: &'a Plan, keyring: &'a Keyring) -> BoxFuture<'a, Result<(), OpError>>;
+    fn now(&self) -> Timestamp {
+        Timestamp::now()
+    }
+}
+
+/// Connects to the real systems.
+pub struct RealSystems;
+
+impl Systems for RealSystems {
+    fn libvirt(&self, uri: Option<&str>) -> Result<Arc<dyn Host>, HostError> {
+        Ok(Arc::new(LibvirtHost::connect(uri)?))
+    }
+    fn nodes(&self, plan: &Plan, keys: &SshKeys) -> Result<Arc<dyn Guest>, OpError> {
+        Ok(ssh(plan, keys)?)
+    }
+    fn api(&self, plan: &Plan, keyring: &Keyring) -> Result<Arc<dyn ApiServers>, OpError> {
+        Ok(Arc::new(api(plan, keyring)?))
+    }
+    fn await_certificates<'a>(&'a self, plan: &'a Plan, keyring: &'a Keyring) -> BoxFuture<'a, Result<(), OpError>> {
+        crate::certs::served::in_use(plan, keyring).boxed()
+    }
+}
+
+#[derive(Clone)]
+pub struct Env {
+    pub cluster: ClusterName,
+    /// Directory of all clusters.
+    pub state_dir: PathBuf,
+    /// libvirt URI from the command line.
+    pub libvirt: Option<String>,
+    pub frontend: Arc<dyn Frontend>,
+    pub systems: Arc<dyn Systems>,
+}
+
+impl Env {
+    pub fn status(&self, text: &str) {
+        self.frontend.status(text);
+    }
+
+    /// The same environment for another cluster.
+    pub fn of(&self, cluster: &ClusterName) -> Env {
+        Env { cluster: cluster.clone(), ..self.clone() }
+    }
+
+    pub fn connect(&self) -> Result<Arc<dyn Host>, OpError> {
+        Ok(self.systems.libvirt(self.libvirt.as_deref())?)
+    }
+
+    /// Another host. It connects when it is first needed.
+    pub fn member(&self, entry: &HostEntry) -> Result<Member, OpError> {
+        self.member_in(entry, &host_registry::ensure_ssh_dir(&self.state_dir)?)
+    }
+
+    /// Like `member`, with the files for `ssh` in another directory.
+    pub fn member_in(&self, entry: &HostEntry, ssh_dir: &Path) -> Result<Member, OpError> {
+        host_registry::write_ssh_files(entry, ssh_dir)?;
+        let (systems, uri) = (self.systems.clone(), entry.libvirt_uri(ssh_dir));
+        Ok(Member::new(entry.clone(), entry.shell(ssh_dir), Box::new(move || systems.libvirt(Some(&uri)))))
+    }
+
+    /// The hosts of a placement. They connect when they are first needed.
+    pub fn fleet(&self, placement: &Placement) -> Result<Fleet, OpError> {
+        let registry = Registry::load(&self.state_dir)?;
+        let (lost, others): (Vec<_>, Vec<_>) = placement.hosts.iter().partition(|(_, host)| host.state == HostState::Lost);
+        let members = others.into_iter().map(|(name, _)| self.member(registry.get(name)?)).collect::<Result<_, _>>()?;
+        Ok(Fleet::new(members, lost.into_iter().map(|(name, _)| name.clone()).collect()))
+    }
+
+    /// Connects to the hosts of a specification, or to libvirt if it has none. Fails if a host is unreachable.
+    pub fn connect_for(&self, spec: &ClusterSpec) -> Result<Arc<dyn Host>, OpError> {
+        let Some(placement) = &spec.placement else { return self.connect() };
+        let fleet = self.fleet(placement)?;
+        fleet
+            .check_reachable()
+            .map_err(|error| OpError::from(error).left("No changes were made. VMs on that host may still be running."))?;
+        Ok(Arc::new(fleet))
+    }
+
+    /// Like `connect_to`, for commands that also work while some hosts are unreachable. The VMs of those have the state `Unknown`.
+    pub fn connect_to_reachable(&self, dir: &ClusterDir) -> Result<Arc<dyn Host>, OpError> {
+        match &dir.spec().placement {
+            Some(placement) => Ok(Arc::new(self.fleet(placement)?.reachable())),
+            None => self.connect_to(dir),
+        }
+    }
+
+    /// Connects to the libvirt that has the cluster's machines, or to all of its hosts. Refuses another URI, because for example `down`
+    /// would delete nothing there.
+    pub fn connect_to(&self, dir: &ClusterDir) -> Result<Arc<dyn Host>, OpError> {
+        if dir.spec().placement.is_some() {
+            return self.connect_for(dir.spec());
+        }
+        let recorded = dir.libvirt();
+        let host = self.systems.libvirt(self.libvirt.as_deref().or(recorded))?;
+        match recorded {
+            Some(recorded) if recorded != host.uri() => Err(OpError::usage(format!(
+                "--connect: cluster {} is in the libvirt at {recorded}, not at {}",
+                dir.name(),
+                host.uri()
+            ))
+            .reason(Reason::OtherLibvirt)
+            .hint(format!("use --connect '{recorded}', or leave it out"))),
+            _ => Ok(host),
+        }
+    }
+}
+
+/// SSH to every node of the plan, including one that is being removed.
+pub fn ssh(plan: &Plan, keys: &SshKeys) -> Result<Arc<SshGuests>, OpError> {
+    let targets = plan.nodes.iter().chain(&plan.leaving).filter_map(|node| {
+        let host_key = keys.hosts.get(&node.name)?.public.clone();
+        Some(Target { node: node.name.clone(), addr: SocketAddr::from((node.ip, 22)), host_key })
+    });
+    let guests = SshGuests::new(targets.collect(), "root", &keys.client.private);
+    Ok(Arc::new(guests.map_err(OpError::failed)?))
+}
+
+pub fn api(plan: &Plan, keyring: &Keyring) -> Result<Api, OpError> {
+    let (ca, identity) = admin(keyring)?;
+    Ok(Api::new(ca.expose(), &identity, handshake(plan))?)
+}
+
+/// Like `api`, with a new connection for every request.
+pub fn unpooled_api(plan: &Plan, keyring: &Keyring) -> Result<Api, OpError> {
+    let (ca, identity) = admin(keyring)?;
+    Ok(Api::unpooled(ca.expose(), &identity, handshake(plan))?)
+}
+
+/// Timeout for a TLS handshake.
+fn handshake(plan: &Plan) -> Duration {
+    Duration::from_secs(u64::from(plan.timers.vip_timeout_s))
+}
+
+/// The CA, and the admin's certificate and key.
+fn admin(keyring: &Keyring) -> Result<(Secret, Secret), OpError> {
+    let ca = item(keyring, &PkiItem::CaCert { ca: Ca::Kubernetes })?;
+    let certificate = item(keyring, &PkiItem::Cert { id: "admin".to_owned() })?;
+    let key = item(keyring, &PkiItem::Key { id: "admin".to_owned() })?;
+    let identity = Secret::new(format!("{}\n{}", certificate.expose(), key.expose()));
+    Ok((ca, identity))
+}
+
+/// Default directory of all clusters.
+pub fn default_state_dir() -> Result<PathBuf, OpError> {
+    Ok(ktcw_state::default_parent(std::env::var_os("XDG_STATE_HOME"), std::env::var_os("HOME"))?)
+}
+
+/// Refuses an invalid libvirt URI.
+pub fn check_address(uri: &str) -> Result<(), OpError> {
+    Ok(ktcw_clients::libvirt::client::check_address(uri)?)
+}

@@ -1,0 +1,244 @@
+//! The error type of all operations: what happened, what was left behind, and what to type next.
+//! Converts errors of the other crates and adds hints.
+
+pub mod reason;
+
+use ktcw_clients::kube::ApiError;
+use ktcw_clients::libvirt::client::is_local;
+use ktcw_clients::ssh::GuestError;
+use ktcw_drill::model::catalogue::CatalogueError;
+use ktcw_image::ImageError;
+use ktcw_image::bundle::BundleError;
+use ktcw_image::distro::{self, Init};
+use ktcw_model::host::{Cause, HostError};
+use ktcw_pki::PkiError;
+use ktcw_state::StoreError;
+use ktcw_state::journal::JournalError;
+use reason::Reason;
+
+/// Decides the exit code of the command line.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    Failed,
+    /// The request itself cannot be accepted. Nothing was changed.
+    Usage,
+    /// A health check or a drill failed.
+    CheckFailed,
+    /// A drill gave no valid result.
+    Invalid,
+    /// The host does not meet a requirement: no libvirt, too little memory, a name in use. Nothing was changed.
+    Host,
+    /// Another process is changing the cluster, or changed it after it was read. Nothing was changed.
+    Busy,
+    /// Ctrl-C.
+    Interrupted,
+}
+
+#[derive(Debug)]
+pub struct OpError {
+    pub kind: Kind,
+    /// `None` if nobody needs to tell this error from others of its kind.
+    pub reason: Option<Reason>,
+    pub message: String,
+    /// What the failed operation left behind: a sentence, printed on a line of its own.
+    pub left: Option<String>,
+    /// The next command to type.
+    pub hint: Option<String>,
+}
+
+impl OpError {
+    pub fn new(kind: Kind, message: impl Into<String>) -> Self {
+        Self { kind, reason: None, message: message.into(), left: None, hint: None }
+    }
+    pub fn failed(message: impl ToString) -> Self {
+        Self::new(Kind::Failed, message.to_string())
+    }
+    /// The error's message, followed by its causes.
+    pub fn because(error: &dyn std::error::Error) -> Self {
+        Self::failed(chain(error))
+    }
+    pub fn usage(message: impl Into<String>) -> Self {
+        Self::new(Kind::Usage, message)
+    }
+    pub fn busy(message: impl Into<String>) -> Self {
+        Self::new(Kind::Busy, message)
+    }
+    pub fn host(message: impl ToString) -> Self {
+        Self::new(Kind::Host, message.to_string())
+    }
+    pub fn reason(mut self, reason: Reason) -> Self {
+        self.reason = Some(reason);
+        self
+    }
+    pub fn hint(mut self, hint: impl Into<String>) -> Self {
+        self.hint = Some(hint.into());
+        self
+    }
+    pub fn left(mut self, left: impl Into<String>) -> Self {
+        self.left = Some(left.into());
+        self
+    }
+    /// The error as the command line prints it.
+    pub fn text(&self) -> String {
+        let mut text = format!("error: {}", self.message);
+        if let Some(left) = &self.left {
+            text.push_str(&format!("\n{left}"));
+        }
+        if let Some(hint) = &self.hint {
+            text.push_str(&format!("\nhint: {hint}"));
+        }
+        text
+    }
+
+    pub(crate) fn with_hint(self, hint: Option<String>) -> Self {
+        match hint {
+            Some(hint) => self.hint(hint),
+            None => self,
+        }
+    }
+}
+
+/// An error and its causes in one line, without repetitions.
+pub fn chain(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut cause = error.source();
+    while let Some(inner) = cause {
+        let inner_text = inner.to_string();
+        if !text.contains(&inner_text) {
+            text = format!("{text}: {inner_text}");
+        }
+        cause = inner.source();
+    }
+    text
+}
+
+impl From<StoreError> for OpError {
+    fn from(error: StoreError) -> Self {
+        let kind = match &error {
+            StoreError::Busy { .. } | StoreError::Changed { .. } => Kind::Busy,
+            StoreError::NoCluster { .. } | StoreError::NoHome => Kind::Usage,
+            _ => Kind::Failed,
+        };
+        let reason = match &error {
+            StoreError::NoCluster { .. } => Some(Reason::NotFound),
+            StoreError::Exists { .. } => Some(Reason::AlreadyExists),
+            StoreError::Damaged { .. } => Some(Reason::Damaged),
+            _ => None,
+        };
+        OpError { kind, reason, hint: error.hint(), ..OpError::because(&error) }
+    }
+}
+
+impl From<JournalError> for OpError {
+    fn from(error: JournalError) -> Self {
+        StoreError::from(error).into()
+    }
+}
+
+/// Hint for a host without systemd on which no libvirt daemon answers.
+fn hint_without_systemd(uri: &str, reason: &str, init: Init) -> Option<&'static str> {
+    let reason = reason.to_lowercase();
+    let absent = reason.contains("no such file") || reason.contains("connection refused");
+    (init == Init::None && absent && is_local(uri)).then_some(
+        "this host has no systemd to start libvirtd: as root, `ktcw-vm libvirt start` starts a private one in a separate network \
+         namespace; `ktcw-vm doctor` checks the setup",
+    )
+}
+
+impl From<HostError> for OpError {
+    fn from(error: HostError) -> Self {
+        match &error {
+            HostError::Unreachable { uri, reason } => {
+                let solution =
+                    hint_without_systemd(uri, reason, distro::init_system()).map(str::to_owned).or_else(|| error.hint());
+                let solution = solution.unwrap_or_else(|| "`ktcw-vm doctor` shows what is missing".to_owned());
+                OpError::host(&error)
+                    .reason(Reason::Unreachable)
+                    .hint(format!("{solution}; to use another libvirt: --connect URI"))
+            }
+            HostError::HostUnreachable { cause, .. } => {
+                let reason = if *cause == Cause::HostKey { Reason::HostKeyChanged } else { Reason::Unreachable };
+                OpError::host(&error).reason(reason).with_hint(error.hint())
+            }
+            HostError::Address { .. } => OpError::usage(error.to_string()).with_hint(error.hint()),
+            HostError::NotOurs { .. } => OpError::host(&error).hint("choose another cluster name with -c NAME"),
+            _ => OpError::failed(&error).with_hint(error.hint()),
+        }
+    }
+}
+
+impl From<ApiError> for OpError {
+    fn from(error: ApiError) -> Self {
+        OpError::failed(&error).hint("ktcw-vm verify")
+    }
+}
+
+impl From<PkiError> for OpError {
+    fn from(error: PkiError) -> Self {
+        OpError::because(&error).with_hint(error.hint())
+    }
+}
+
+impl From<GuestError> for OpError {
+    fn from(error: GuestError) -> Self {
+        let hint = match &error {
+            GuestError::HostKey { .. } => "another VM answers at this address; to recreate the cluster: ktcw-vm down, then up",
+            GuestError::Connect { .. } => "ktcw-vm status; ktcw-vm console NODE shows the VM's console",
+            _ => "ktcw-vm verify",
+        };
+        OpError::failed(&error).hint(hint)
+    }
+}
+
+impl From<CatalogueError> for OpError {
+    fn from(error: CatalogueError) -> OpError {
+        let hint = match &error {
+            CatalogueError::Unknown { .. } => "ktcw-vm drill list",
+            _ => "ktcw-vm drill list --schema; an example: ktcw-vm drill list leader-kill --toml",
+        };
+        OpError::usage(error.to_string()).hint(hint)
+    }
+}
+
+impl From<ImageError> for OpError {
+    fn from(error: ImageError) -> Self {
+        let kind = match &error {
+            ImageError::BadMirror { .. } | ImageError::UnknownVersion { .. } => Kind::Usage,
+            ImageError::Busy { .. } => Kind::Busy,
+            ImageError::Unavailable { .. }
+            | ImageError::Packages { .. }
+            | ImageError::Tool { .. }
+            | ImageError::Io { .. }
+            | ImageError::Bundle(_) => Kind::Failed,
+            // The rest are unmet host requirements: tools, namespaces, disk space.
+            _ => Kind::Host,
+        };
+        let reason = match &error {
+            ImageError::Unavailable { .. } => Some(Reason::Unavailable),
+            ImageError::Bundle(BundleError::Download(_) | BundleError::NoDigest(_)) => Some(Reason::Unavailable),
+            ImageError::Bundle(BundleError::OtherProgram(_) | BundleError::OtherArchitecture(_)) => Some(Reason::Incompatible),
+            ImageError::Damaged { .. } | ImageError::Bundle(_) => Some(Reason::Damaged),
+            _ => None,
+        };
+        OpError { reason, hint: error.hint(), ..OpError::new(kind, chain(&error)) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_systemd_the_hint_is_a_private_libvirt_and_not_systemctl() {
+        let missing = "Failed to connect socket to '/var/run/libvirt/libvirt-sock': No such file or directory";
+        let dead = "Failed to connect socket to '/var/run/libvirt/libvirt-sock': Connection refused";
+        let hint = |uri, reason, init| hint_without_systemd(uri, reason, init);
+        for reason in [missing, dead] {
+            let text = hint("qemu:///system", reason, Init::None).expect("a hint");
+            assert!(text.contains("libvirt start") && !text.contains("systemctl"));
+            assert_eq!(hint("qemu:///system", reason, Init::Systemd), None);
+            assert_eq!(hint("qemu+ssh://root@lab/system", reason, Init::None), None);
+        }
+        assert_eq!(hint("qemu:///system", "Permission denied", Init::None), None);
+    }
+}

@@ -1,0 +1,267 @@
+//! Everything that drills need of a locked cluster: machines, etcd members, API and the log of faults. All repairing goes through it.
+
+use crate::cluster::preconditions::{self, ClusterState, Command};
+use crate::cluster::session::Session;
+use crate::env::{self, Env};
+use crate::error::reason::Reason;
+use crate::error::{Kind, OpError};
+use crate::power::state::Power;
+use jiff::Timestamp;
+use ktcw_clients::libvirt::{Host, blocking};
+use ktcw_clients::ssh::Guest;
+use ktcw_drill::inject::etcd_cluster::etcd_cluster;
+use ktcw_drill::inject::kube::ApiProbes;
+use ktcw_drill::inject::log::JournalLog;
+use ktcw_drill::inject::{self, Machines};
+use ktcw_drill::model::hosts::NoHost;
+use ktcw_drill::model::injector::FaultLog as _;
+use ktcw_drill::model::kube::Kube as _;
+use ktcw_drill::model::target::NoTarget;
+use ktcw_drill::run::admin::{await_healthy, partial};
+use ktcw_drill::run::etcd::EtcdCluster;
+use ktcw_drill::run::options::{RunError, SNAPSHOT};
+use ktcw_drill::run::repair::repair;
+use ktcw_model::plan::Plan;
+use ktcw_model::wait::{self, Readiness};
+use ktcw_state::{ClusterDir, Lock};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub struct DrillContext {
+    pub env: Env,
+    pub dir: ClusterDir,
+    pub plan: Arc<Plan>,
+    pub machines: Machines,
+    pub etcd_cluster: EtcdCluster,
+    pub log: JournalLog,
+    pub kube: Arc<ApiProbes>,
+}
+
+impl DrillContext {
+    pub fn new(session: Session, lock: &Lock, host: Arc<dyn Host>, verb: &str) -> Result<DrillContext, OpError> {
+        // After an interrupted restore machines must not run, not even to repair them.
+        preconditions::check(Command::Start, &session.dir)?;
+        DrillContext::with(session, lock, host, verb)
+    }
+
+    /// For a restore of etcd's data, which must also be possible after an interrupted one.
+    pub fn for_restore(session: Session, lock: &Lock, host: Arc<dyn Host>) -> Result<DrillContext, OpError> {
+        DrillContext::with(session, lock, host, "snapshot")
+    }
+
+    fn with(session: Session, lock: &Lock, host: Arc<dyn Host>, verb: &str) -> Result<DrillContext, OpError> {
+        let guest: Arc<dyn Guest> = session.guests()?;
+        let (plan, mark) = (session.plan.clone(), session.mark());
+        let (kept, fresh) = (session.api()?, env::unpooled_api(&plan, &session.keyring)?);
+        let (load, cpus) = host_load_and_cpus();
+        let etcd_cluster = etcd_cluster(&plan, &session.keyring, load, cpus).ok_or_else(|| {
+            OpError::failed("etcd's CA or the host's client certificate is not in the key store")
+                .hint(format!("ktcw-vm up -c {} creates missing keys and certificates", plan.cluster))
+        })?;
+        let (journal, _) = session.dir.journal(lock, ktcw_state::random_id(), verb)?;
+        let log = JournalLog { journal: Arc::new(journal), path: session.dir.journal_path() };
+        let clock = Timestamp::now;
+        let machines = Machines {
+            plan: plan.clone(),
+            host,
+            guest: guest.clone(),
+            mark,
+            keyring: Arc::new(session.keyring),
+            clock,
+            logs_from: std::sync::Mutex::default(),
+            switched_on: std::sync::Mutex::default(),
+            domain_locks: std::sync::Mutex::default(),
+            for_real: false,
+        };
+        let kube = Arc::new(ApiProbes { plan: plan.clone(), kept, fresh, guest, clock, load_balancer: None, only_vip: false });
+        Ok(DrillContext { env: session.env, dir: session.dir, plan, machines, etcd_cluster, log, kube })
+    }
+
+    /// For other commands: repairs the fault of an interrupted drill. If the journal has none, does nothing else.
+    pub async fn repair_after_a_crash(
+        env: &Env,
+        dir: &ClusterDir,
+        lock: &Lock,
+        host: Arc<dyn Host>,
+        verb: &str,
+    ) -> Result<(), OpError> {
+        let open = inject::log::open(&dir.history()?).map_err(OpError::failed)?;
+        if open.is_empty() {
+            return Ok(());
+        }
+        DrillContext::new(Session::open(&env.of(dir.name()))?, lock, host, verb)?.repair_active_fault().await
+    }
+
+    /// Removes the faults and files that drills left behind. Returns what was repaired.
+    pub async fn repair(&self) -> Result<Vec<String>, OpError> {
+        let open = !self.log.pending().map_err(OpError::failed)?.is_empty();
+        let done = repair(&self.etcd_cluster, &self.machines, &self.log).await.map_err(|error| explain(&self.plan, error))?;
+        self.forget_snapshot()?;
+        self.forget_probes(open).await;
+        Ok(done)
+    }
+
+    /// Deletes the objects that probes created. After a fault, waits for the API. If it does not answer, only reports that they may remain.
+    pub async fn forget_probes(&self, after_a_fault: bool) {
+        let mut gone = self.kube.forget().await;
+        if gone.is_err() && after_a_fault {
+            let again = || async {
+                match self.kube.forget().await {
+                    Ok(()) => Readiness::Ready(()),
+                    Err(why) => Readiness::NotYet(why),
+                }
+            };
+            let timeout = self.plan.timers.apiserver_deadline() / 3;
+            let waited = wait::until("the API", timeout, Duration::from_secs(1), |_| (), again).await;
+            gone = waited.map_err(|error| error.to_string());
+        }
+        if let Err(why) = gone {
+            self.env.status(&format!("could not delete the ConfigMaps default/ktcw-drill-probe…: {why}"));
+        }
+    }
+
+    /// Deletes a drill's copy of etcd's data, complete or not, because it has all secrets of the cluster.
+    pub fn forget_snapshot(&self) -> Result<(), OpError> {
+        let path = self.dir.path().join(SNAPSHOT);
+        for path in [partial(&path), path] {
+            match std::fs::remove_file(&path) {
+                Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                    return Err(OpError::failed(format!("{}: {error}", path.display()))
+                        .left("A copy of etcd's data, including all secrets, was not deleted."));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Repairs the fault of an interrupted run. Does nothing if the journal has none.
+    pub async fn repair_active_fault(&self) -> Result<(), OpError> {
+        let open = self.log.pending().map_err(OpError::failed)?;
+        for fault in &open {
+            self.env.status(&format!("drill {} (run {}) was interrupted; removing its fault first", fault.drill, fault.run));
+        }
+        if !open.is_empty() {
+            self.repair().await?.iter().for_each(|what| self.env.status(&format!("repaired: {what}")));
+        }
+        Ok(())
+    }
+
+    /// Refuses a cluster that the user paused or stopped, wholly or in part: `drill repair` must not undo that. Allows everything while a
+    /// fault is active, because that may be the cause.
+    pub async fn ensure_not_stopped(&self) -> Result<(), OpError> {
+        if !self.log.pending().map_err(OpError::failed)?.is_empty() {
+            return Ok(());
+        }
+        let host = self.machines.host.clone();
+        let seen = blocking(move || host.observe()).await?;
+        if let Some(outage) = seen.outages().next() {
+            return Err(outage.into());
+        }
+        let (power, cluster) = (Power::of(&self.plan, &seen), self.plan.cluster.as_str());
+        preconditions::check_machines(Command::RepairDrill, &power, cluster)?;
+        let stopped = ClusterState::stopped_nodes(&power, &self.dir.history()?, &self.plan);
+        preconditions::allowed(Command::RepairDrill, &stopped, cluster)
+    }
+
+    /// Waits until etcd members, API servers and nodes are healthy.
+    pub async fn settle(&self) -> Result<(), OpError> {
+        let timeout = self.plan.timers.node_ready_deadline();
+        await_healthy(&self.etcd_cluster, timeout).await.map_err(OpError::failed)?;
+        let ask = || async {
+            let deadline = self.plan.timers.probe_deadline();
+            for node in self.plan.control_planes() {
+                if let Err(error) = self.kube.fresh.ready(node.ip, deadline).await {
+                    return Readiness::NotYet(format!("{}: {error}", node.name));
+                }
+            }
+            for node in self.plan.kubelets().filter(|_| self.plan.spec.network.cni.is_built_in()) {
+                if let Err(error) = self.kube.fresh.node_ready(self.plan.network.vip, &node.name, deadline).await {
+                    return Readiness::NotYet(format!("{}: {error}", node.name));
+                }
+            }
+            match self.kube.fresh.leaders_elected(self.plan.network.vip, deadline).await {
+                Ok(()) => Readiness::Ready(()),
+                Err(error) => Readiness::NotYet(error.to_string()),
+            }
+        };
+        let waited = wait::until("all API servers and nodes to be ready", timeout, Duration::from_secs(1), |_| (), ask);
+        waited.await.map_err(|error| OpError::failed(error).hint(format!("ktcw-vm verify -c {}", self.plan.cluster)))
+    }
+}
+
+impl DrillContext {
+    /// The etcd cluster for the next run, with the current load of the host.
+    pub fn current_etcd_cluster(&self) -> EtcdCluster {
+        let mut etcd_cluster = self.etcd_cluster.clone();
+        (etcd_cluster.environment.host_load, etcd_cluster.environment.host_cpus) = host_load_and_cpus();
+        etcd_cluster
+    }
+
+    /// `forget_snapshot`, unless an active fault needs the copy.
+    pub fn forget_snapshot_unless_needed(&self) -> Result<(), OpError> {
+        if self.log.pending().map_err(OpError::failed)?.is_empty() { self.forget_snapshot() } else { Ok(()) }
+    }
+}
+
+/// The host's load average over one minute and its number of processors; 0 if unknown.
+fn host_load_and_cpus() -> (f64, usize) {
+    let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
+    let load = text.split_whitespace().next().and_then(|first| first.parse().ok()).unwrap_or(0.0);
+    (load, std::thread::available_parallelism().map_or(0, |n| n.get()))
+}
+
+/// Ctrl-C gives the same exit code before and during a fault.
+fn kind(error: &RunError) -> Kind {
+    match error {
+        RunError::NoTarget(_) => Kind::Usage,
+        RunError::NotStarted | RunError::Interrupted => Kind::Interrupted,
+        _ => Kind::Failed,
+    }
+}
+
+fn reason(error: &RunError) -> Option<Reason> {
+    match error {
+        RunError::NoTarget(NoTarget::Members { .. } | NoTarget::ControlPlanes { .. }) => Some(Reason::TooFewControllers),
+        RunError::NoTarget(NoTarget::Workers { .. }) => Some(Reason::TooFewWorkers),
+        RunError::NoTarget(NoTarget::NoHost { why: NoHost::TooFew, .. }) => Some(Reason::TooFewHosts),
+        RunError::NoTarget(NoTarget::NoHost { why: NoHost::HasQuorum { .. }, .. }) => Some(Reason::WouldLoseQuorum),
+        RunError::Unhealthy(_) => Some(Reason::Unhealthy),
+        RunError::Active { .. } | RunError::Leftovers(_) => Some(Reason::ActiveFault),
+        _ => None,
+    }
+}
+
+/// Converts a failed run to an error with hints for this cluster.
+pub fn explain(plan: &Plan, error: RunError) -> OpError {
+    let text = error.to_string();
+    // Replace the library's hint, which lacks the cluster's name.
+    let message = text.split("\nhint: ").next().unwrap_or(&text).to_owned();
+    let output = OpError { reason: reason(&error), ..OpError::new(kind(&error), message) };
+    let name = &plan.cluster;
+    match &error {
+        RunError::NoTarget(_) => output.hint(format!("ktcw-vm drill list; ktcw-vm status -c {name}")),
+        RunError::NotStarted | RunError::Interrupted => output,
+        RunError::Unhealthy(_) | RunError::Injector(_) => output.hint(format!("ktcw-vm verify -c {name}; ktcw-vm up -c {name}")),
+        RunError::NotRepaired { .. } => {
+            output.left("The fault may still be active.").hint(format!("ktcw-vm drill repair -c {name}"))
+        }
+        RunError::Active { .. } | RunError::Leftovers(_) => output.hint(format!("ktcw-vm drill repair -c {name}")),
+        // The most likely reason for an unwritable journal is a full disk.
+        RunError::NotCleared { .. } | RunError::Log(_) => {
+            output.hint(format!("free disk space (df -h), then: ktcw-vm drill repair -c {name}"))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ctrl_c_always_gives_the_same_exit_code() {
+        assert_eq!([RunError::NotStarted, RunError::Interrupted].map(|error| kind(&error)), [Kind::Interrupted; 2]);
+        assert_eq!(kind(&RunError::Unhealthy("no member leads".to_owned())), Kind::Failed);
+        insta::assert_snapshot!(RunError::NotStarted.to_string());
+    }
+}

@@ -1,0 +1,171 @@
+//! Imports archives of container images on the nodes that lack them.
+
+use crate::error::OpError;
+use futures::future::join_all;
+use jiff::Timestamp;
+use ktcw_clients::ssh::{Cmd, Guest, GuestError, quote, run_ok, succeeded};
+use ktcw_image::archive::ArchivedImage;
+use ktcw_model::plan::Plan;
+use ktcw_model::spec::NodeName;
+use ktcw_state::ClusterDir;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+/// An archive that was loaded, and the images that are still used from it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoadedArchive {
+    /// File name in the cluster's image directory. For an add-on, an absolute path.
+    pub file: String,
+    pub bytes: u64,
+    pub loaded: Timestamp,
+    pub images: Vec<ArchivedImage>,
+}
+
+/// Time for importing an archive on a node.
+pub const IMPORT_TIMEOUT: Duration = Duration::from_secs(20 * 60);
+
+/// Label of an image on a worker: the archive that it was loaded from.
+const ARCHIVE_LABEL: &str = "ktcw-archive";
+
+/// Free space to leave on the host's disk, in bytes.
+pub const RESERVE: u64 = 1 << 30;
+
+/// The names by tag and by digest. Several tags may share a digest.
+pub fn all_names(archives: &[LoadedArchive]) -> BTreeSet<String> {
+    archives
+        .iter()
+        .flat_map(|archive| &archive.images)
+        .flat_map(|image| image.digests.iter().chain([&image.name]))
+        .cloned()
+        .collect()
+}
+
+/// Imports an archive on all workers at the same time. Returns the errors.
+pub async fn import_on_all(guests: &dyn Guest, plan: &Plan, dir: &ClusterDir, archive: &LoadedArchive) -> Vec<GuestError> {
+    let path = dir.images().join(&archive.file);
+    let imports = plan.kubelets().map(|worker| import(guests, &worker.name, &path, &archive.images));
+    join_all(imports).await.into_iter().filter_map(Result::err).collect()
+}
+
+/// Imports an archive on one worker.
+async fn import(guests: &dyn Guest, node: &NodeName, path: &Path, images: &[ArchivedImage]) -> Result<(), GuestError> {
+    let file = path.file_name().unwrap_or_default().to_string_lossy();
+    let line = import_command(images, &file);
+    let output = guests.send_file(node, &line, path, IMPORT_TIMEOUT).await?;
+    succeeded(node, "ctr images import", output).map(drop)
+}
+
+fn import_command(images: &[ArchivedImage], file: &str) -> String {
+    // Without `--local`, ctr streams the archive through containerd's transfer service, which takes half as long again.
+    let chosen_name = images.iter().find(|image| image.reference.is_none()).map(|image| &image.name);
+    let naming = chosen_name.map(|name| format!(" --index-name {}", quote(name))).unwrap_or_default();
+    let mut line = format!("ctr -n k8s.io images import --local{naming} - >/dev/null");
+    for ArchivedImage { reference, name, digests } in images {
+        let (short, name) = (quote(reference.as_ref().or(chosen_name).unwrap_or(name)), quote(name));
+        // containerd completes the names of some archives, but not of all.
+        if short != name {
+            line.push_str(&format!(
+                " && {{ ctr -n k8s.io images tag --force {short} {name} >/dev/null 2>&1 || \
+                 ctr -n k8s.io images list -q name=={name} | grep -q .; }}"
+            ));
+        }
+        for by_digest in digests {
+            line.push_str(&format!(" && ctr -n k8s.io images tag --local --force {name} {} >/dev/null", quote(by_digest)));
+        }
+        // Pinned, the kubelet does not delete the image when the disk gets full: it could not be pulled again. The archive tells
+        // different builds of the same name apart. An import resets the labels.
+        line.push_str(&format!(
+            " && ctr -n k8s.io images label {name} io.cri-containerd.pinned=pinned {ARCHIVE_LABEL}={file} >/dev/null"
+        ));
+    }
+    // containerd flushes its metadata, but not the layers. After a power failure it would run an image with empty files.
+    line + " && sync"
+}
+
+/// The archives with images that a worker does not have. All of them if the worker does not answer.
+pub(crate) async fn missing_on(
+    guests: &dyn Guest,
+    node: &NodeName,
+    archives: &[LoadedArchive],
+    timeout: Duration,
+) -> BTreeSet<String> {
+    if archives.is_empty() {
+        return BTreeSet::new();
+    }
+    let output = run_ok(guests, node, Cmd::new("ctr -n k8s.io images list", timeout)).await;
+    let text = output.map(|output| output.stdout_text()).unwrap_or_default();
+    let has = |name: &str, file: &str| {
+        let label = format!("{ARCHIVE_LABEL}={}", Path::new(file).file_name().unwrap_or_default().display());
+        text.lines().any(|line| line.split_whitespace().next() == Some(name) && line.contains(&label))
+    };
+    let first = archives.iter().position(|archive| archive.images.iter().any(|image| !has(&image.name, &archive.file)));
+    // An archive may contain old images that a later one replaces, so load all later ones again.
+    archives[first.unwrap_or(archives.len())..].iter().map(|archive| archive.file.clone()).collect()
+}
+
+/// Loads the images that a worker does not have. Returns whether there were any. `dir`: directory of the archives.
+pub(crate) async fn load_missing(
+    guests: &dyn Guest,
+    node: &NodeName,
+    archives: &[LoadedArchive],
+    dir: &Path,
+    timeout: Duration,
+) -> Result<bool, GuestError> {
+    let missing = missing_on(guests, node, archives, timeout).await;
+    for archive in archives.iter().filter(|archive| missing.contains(&archive.file)) {
+        import(guests, node, &dir.join(&archive.file), &archive.images).await?;
+    }
+    Ok(!missing.is_empty())
+}
+
+/// Loads missing images again, after a snapshot was restored. Returns a line for each worker where that failed.
+pub async fn reload(dir: &ClusterDir, plan: &Plan, guests: &dyn Guest) -> Result<Vec<String>, OpError> {
+    let archives: Vec<LoadedArchive> = dir.load_images()?.unwrap_or_default();
+    let (images, timeout) = (dir.images(), plan.timers.probe_deadline());
+    let reloads = plan.kubelets().map(|worker| load_missing(guests, &worker.name, &archives, &images, timeout));
+    let failed = join_all(reloads).await.into_iter().filter_map(Result::err);
+    Ok(failed.map(|error| format!("loaded images are missing: {error}; to load them: ktcw-vm up -c {}", plan.cluster)).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ktcw_clients::ssh::fake::{FakeGuests, Reply};
+    use ktcw_image::archive;
+
+    fn archive(file: &str, names: &[&str]) -> LoadedArchive {
+        let image = |name: &&str| ArchivedImage {
+            reference: Some((*name).to_owned()),
+            name: archive::full_name(name),
+            digests: Vec::new(),
+        };
+        LoadedArchive {
+            file: file.to_owned(),
+            bytes: 1,
+            loaded: Timestamp::UNIX_EPOCH,
+            images: names.iter().map(image).collect(),
+        }
+    }
+
+    #[test]
+    fn names_are_quoted_for_the_shell() {
+        let line = import_command(&archive("1.tar", &["a'b"]).images, "1.tar");
+        assert!(line.contains(r"name=='docker.io/library/a'\''b:latest'"), "{line}");
+    }
+
+    #[tokio::test]
+    async fn only_missing_images_are_loaded_again() {
+        let archives = [archive("1.tar", &["a:1"]), archive("2.tar", &["c:1"]), archive("3.tar", &["d:1"])];
+        let list = "REF LABELS\n\
+                    docker.io/library/a:1 io.cri-containerd.pinned=pinned,ktcw-archive=1.tar\n\
+                    docker.io/library/c:1 ktcw-archive=older.tar\n\
+                    docker.io/library/d:1 ktcw-archive=3.tar\n";
+        let guests = FakeGuests::new().on("images list", Reply::ok(list));
+        let missing = missing_on(&guests, &NodeName::worker(0), &archives, Duration::from_secs(1)).await;
+        assert_eq!(missing, BTreeSet::from(["2.tar".to_owned(), "3.tar".to_owned()]));
+        let all = missing_on(&FakeGuests::new(), &NodeName::worker(0), &archives, Duration::from_secs(1)).await;
+        assert_eq!(all.len(), 3, "without an answer, all count as missing");
+    }
+}

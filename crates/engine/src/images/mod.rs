@@ -1,0 +1,6 @@
+//! Gets software onto nodes: add-ons, other versions of Kubernetes and etcd, and container images.
+
+pub mod addons;
+pub mod containers;
+pub mod progress;
+pub mod versions;

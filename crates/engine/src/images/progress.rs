@@ -1,0 +1,31 @@
+//! Turns the events of an image build into lines of progress.
+
+use ktcw_image::ImageEvent;
+use ktcw_model::event::{Event, Events, Stage};
+
+/// Shows a line of a build in the progress of `up`.
+pub(crate) fn report(events: &Events, text: &str) {
+    events.send(Event::StepStatus { stage: Stage::Image, step: "image".to_owned(), node: None, status: text.to_owned() });
+}
+
+/// Formats a build event as one line.
+pub fn line(event: &ImageEvent) -> String {
+    match event {
+        ImageEvent::Present { key } => format!("image {} exists", ktcw_image::short(key)),
+        ImageEvent::Waiting { cache } => format!("another build is running in {}; waiting for it", cache.display()),
+        ImageEvent::Plan { key, steps } => {
+            format!("building image {} in {} steps: {}", ktcw_image::short(key), steps.len(), steps.join(", "))
+        }
+        ImageEvent::Started { index, total, step, remaining } => {
+            format!("[{}/{total}] {step} … (about {} min left)", index + 1, remaining.as_secs().div_ceil(60).max(1))
+        }
+        ImageEvent::Detail { step, line } => format!("{step}: {line}"),
+        ImageEvent::Finished { step, cached: true, bytes, .. } => format!("{step}: cached ({} MiB)", bytes >> 20),
+        ImageEvent::Finished { step, bytes, elapsed, .. } => {
+            format!("{step}: {} MiB in {:.1} s", bytes >> 20, elapsed.as_secs_f64())
+        }
+        ImageEvent::Built { key, bytes, elapsed } => {
+            format!("image {} complete: {} MiB in {:.0} s", ktcw_image::short(key), bytes >> 20, elapsed.as_secs_f64())
+        }
+    }
+}

@@ -1,0 +1,450 @@
+//! Lab definitions: faults, graded checks, hints and a solution. Reads and validates the built-in files of `labs/` and users' files.
+
+use ktcw_drill::model::catalogue::describe_toml_error;
+use ktcw_drill::model::drill::{Drill, Expect, Fault, Keys, Load, Target};
+use ktcw_drill::model::time_bounds::Bound;
+use ktcw_drill::model::validate::problems as drill_problems;
+use ktcw_model::plan::certs::certs_stored_on;
+use ktcw_model::step::{NamedStep, StepId};
+use ktcw_model::suggest::nearest;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::Path;
+
+/// One lab.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(title = "ktcw-vm lab file")]
+pub struct Lab {
+    /// Name on the command line: up to 30 lower-case letters, digits and '-', starting with a letter.
+    pub name: String,
+    pub title: String,
+    /// Introduction for the user: the symptoms, not the cause.
+    pub story: String,
+    pub level: Level,
+    /// Estimated time in minutes for a first attempt, 1 to 240.
+    pub minutes: u16,
+    #[serde(default)]
+    pub needs: Needs,
+    /// Which nodes get the faults, chosen when the lab starts.
+    pub hit: Target,
+    /// Shown one by one, from vague to specific.
+    pub hints: Vec<String>,
+    /// Faults, injected in this order.
+    #[serde(rename = "fault")]
+    pub faults: Vec<Step>,
+    #[serde(rename = "check")]
+    pub checks: Vec<Check>,
+    #[serde(rename = "solution")]
+    pub solution: Vec<Solved>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Level {
+    Beginner,
+    Intermediate,
+    Expert,
+}
+
+impl fmt::Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Level::Beginner => "beginner",
+            Level::Intermediate => "intermediate",
+            Level::Expert => "expert",
+        })
+    }
+}
+
+impl Lab {
+    /// Name of the lab's snapshot. Always a valid snapshot name.
+    pub fn snapshot(&self) -> String {
+        format!("lab-{}", self.name)
+    }
+
+    /// Journal step for the injection of its faults.
+    pub fn step(&self) -> StepId {
+        NamedStep::Lab.of(&self.name)
+    }
+}
+
+/// Minimum size of the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct Needs {
+    /// etcd members, 1 to 7.
+    pub members: u8,
+    pub workers: u8,
+}
+
+impl Default for Needs {
+    fn default() -> Needs {
+        Needs { members: 1, workers: 0 }
+    }
+}
+
+impl Needs {
+    /// Message if a cluster is too small; `None`: it is large enough.
+    pub fn missing(&self, members: usize, workers: usize) -> Option<String> {
+        let short = |what: &str, needs: u8, has: usize| {
+            (has < usize::from(needs))
+                .then(|| format!("{needs} {what}{}, the cluster has {has}", if needs == 1 { "" } else { "s" }))
+        };
+        short("etcd member", self.members, members).or_else(|| short("worker", self.workers, workers))
+    }
+}
+
+/// Where a script runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename = "On", rename_all = "kebab-case")]
+pub enum RunOn {
+    /// On the host, with the cluster's `kubectl` and `etcdctl` in PATH.
+    #[default]
+    Here,
+    /// On every machine with faults.
+    Hit,
+    /// On the first of them.
+    First,
+    /// On the controllers without faults.
+    Others,
+    /// On every etcd member.
+    Members,
+    ControlPlanes,
+    Workers,
+}
+
+/// One fault: a script, a fault of a drill, or an expired certificate. Exactly one of the three.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Step {
+    /// Description for readers of the file.
+    pub does: String,
+    #[serde(default)]
+    pub on: RunOn,
+    /// A bash script. It must be idempotent and must end by itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<String>,
+    /// A fault of a drill, as in `drill list --schema`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drill: Option<Fault>,
+    /// Name of a certificate (for example `apiserver-etcd-client`) to replace with one that expired yesterday.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expire: Option<String>,
+    /// Timeout of the script in seconds, 1 to 300.
+    #[serde(default = "minute")]
+    pub seconds: u16,
+}
+
+/// One check. Passes if its script exits with 0. The script can run at any time and must not change the cluster, except for test writes:
+/// the built-in labs write the etcd key `/ktcw/lab/write`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Check {
+    /// What is true when it passes.
+    pub what: String,
+    /// Points, 1 to 100. If it runs on several machines, each of them gives an equal share.
+    pub points: u16,
+    #[serde(default)]
+    pub on: RunOn,
+    pub run: String,
+    /// Expected output, without leading and trailing white space.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prints: Option<String>,
+    /// It may pass before the user does anything, and must still pass in the end.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stays: bool,
+    /// Timeout in seconds, 1 to 300.
+    #[serde(default = "half_minute")]
+    pub seconds: u16,
+}
+
+/// One step of the solution: an explanation and its commands.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Solved {
+    pub why: String,
+    /// Shell commands with placeholders for names and addresses (`{hit}`, `{hit_ip}`, `{first}`, `{node}` …).
+    #[serde(default)]
+    pub run: Vec<String>,
+    /// Repeat the commands for each of these machines, as `{node}` and `{ip}`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub each: Option<RunOn>,
+}
+
+fn minute() -> u16 {
+    60
+}
+
+fn half_minute() -> u16 {
+    30
+}
+
+/// Built-in labs, in the order of `lab list`.
+const BUILT_IN: [(&str, &str); 13] = [
+    ("lost-quorum.toml", include_str!("../../../../../labs/lost-quorum.toml")),
+    ("scheduler-kubeconfig.toml", include_str!("../../../../../labs/scheduler-kubeconfig.toml")),
+    ("kube-proxy-rules.toml", include_str!("../../../../../labs/kube-proxy-rules.toml")),
+    ("clock-skew.toml", include_str!("../../../../../labs/clock-skew.toml")),
+    ("failed-upgrade.toml", include_str!("../../../../../labs/failed-upgrade.toml")),
+    ("full-disk.toml", include_str!("../../../../../labs/full-disk.toml")),
+    ("nospace.toml", include_str!("../../../../../labs/nospace.toml")),
+    ("partitioned-leader.toml", include_str!("../../../../../labs/partitioned-leader.toml")),
+    ("expired-certificate.toml", include_str!("../../../../../labs/expired-certificate.toml")),
+    ("kubelet-certificate.toml", include_str!("../../../../../labs/kubelet-certificate.toml")),
+    ("wrong-peer-url.toml", include_str!("../../../../../labs/wrong-peer-url.toml")),
+    ("corrupt-member.toml", include_str!("../../../../../labs/corrupt-member.toml")),
+    ("restore-from-backup.toml", include_str!("../../../../../labs/restore-from-backup.toml")),
+];
+
+/// Maximum size of a lab file in bytes.
+const FILE_LIMIT: u64 = 256 << 10;
+
+/// All errors in lab files, one per line, each with its file.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}", .0.join("\n       "))]
+pub struct BadLabs(pub Vec<String>);
+
+/// The built-in labs and those of a directory (each `*.toml` in it), or all errors in them.
+pub fn labs(directory: Option<&Path>) -> Result<Vec<Lab>, BadLabs> {
+    let (mut labs, mut wrong) = (Vec::new(), Vec::new());
+    let mut take = |file: &str, text: Result<String, String>| match text.and_then(|text| parse(&text)) {
+        Ok(lab) => labs.push((file.to_owned(), lab)),
+        Err(problems) => wrong.extend(problems.lines().map(|line| format!("{file}: {line}"))),
+    };
+    BUILT_IN.iter().for_each(|(file, text)| take(file, Ok((*text).to_owned())));
+    if let Some(directory) = directory {
+        let shown = directory.display();
+        match files(directory) {
+            Ok(files) if files.is_empty() => wrong.push(format!("--labs: {shown} has no file that ends in .toml")),
+            Ok(files) => files.iter().for_each(|path| take(&path.display().to_string(), read(path))),
+            Err(error) => wrong.push(format!("--labs: {shown}: {error}")),
+        }
+    }
+    let mut names = BTreeSet::new();
+    for (file, lab) in &labs {
+        if !names.insert(&lab.name) {
+            wrong.push(format!("{file}: name: there is another lab {}", lab.name));
+        }
+    }
+    if wrong.is_empty() { Ok(labs.into_iter().map(|(_, lab)| lab).collect()) } else { Err(BadLabs(wrong)) }
+}
+
+fn files(directory: &Path) -> std::io::Result<Vec<std::path::PathBuf>> {
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(directory)? {
+        let path = entry?.path();
+        if path.extension().is_some_and(|end| end == "toml") {
+            files.push(path);
+        }
+    }
+    files.sort();
+    Ok(files)
+}
+
+fn read(path: &Path) -> Result<String, String> {
+    ktcw_model::input_file::read_text(path, FILE_LIMIT).map_err(|error| error.to_string())
+}
+
+/// Parses a lab file. Returns all errors, one per line.
+pub fn parse(text: &str) -> Result<Lab, String> {
+    let lab: Lab = toml::from_str(text).map_err(|error| describe_toml_error(&error))?;
+    let problems = problems(&lab);
+    if problems.is_empty() { Ok(lab) } else { Err(problems.join("\n")) }
+}
+
+/// All errors that parsing does not find.
+pub fn problems(lab: &Lab) -> Vec<String> {
+    let mut problems = Vec::new();
+    let fits = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+    let begins = lab.name.starts_with(|c: char| c.is_ascii_lowercase());
+    if !begins || lab.name.len() > 30 || !lab.name.chars().all(fits) {
+        problems.push(format!("name: {:?}; accepted: up to 30 of a-z, 0-9 and '-', beginning with a letter", lab.name));
+    }
+    let mut within = |field: String, value: u16, range: std::ops::RangeInclusive<u16>| {
+        if !range.contains(&value) {
+            problems.push(format!("{field}: {value}; accepted: {} to {}", range.start(), range.end()));
+        }
+    };
+    within("minutes".to_owned(), lab.minutes, 1..=240);
+    within("needs.members".to_owned(), lab.needs.members.into(), 1..=7);
+    within("needs.workers".to_owned(), lab.needs.workers.into(), 0..=50);
+    for (i, step) in lab.faults.iter().enumerate() {
+        within(format!("fault {}: seconds", i + 1), step.seconds, 1..=300);
+    }
+    for (i, check) in lab.checks.iter().enumerate() {
+        within(format!("check {}: points", i + 1), check.points, 1..=100);
+        within(format!("check {}: seconds", i + 1), check.seconds, 1..=300);
+    }
+    let texts = [("title", &lab.title), ("story", &lab.story)].map(|(field, text)| (field.to_owned(), text));
+    let hints = lab.hints.iter().enumerate().map(|(i, hint)| (format!("hint {}", i + 1), hint));
+    let explanations = lab.solution.iter().enumerate().map(|(i, step)| (format!("solution {}: why", i + 1), &step.why));
+    let runs = lab.checks.iter().enumerate().map(|(i, check)| (format!("check {}: run", i + 1), &check.run));
+    let descriptions = lab.checks.iter().enumerate().map(|(i, check)| (format!("check {}: what", i + 1), &check.what));
+    for (field, text) in texts.into_iter().chain(hints).chain(explanations).chain(runs).chain(descriptions) {
+        if text.trim().is_empty() {
+            problems.push(format!("{field}: must not be empty"));
+        }
+    }
+    let lists = [("hints", lab.hints.len()), ("fault", lab.faults.len()), ("check", lab.checks.len())];
+    for (list, _) in lists.into_iter().filter(|(_, length)| *length == 0) {
+        problems.push(format!("{list}: missing; accepted: one or more"));
+    }
+    if lab.solution.iter().all(|step| step.run.iter().all(|line| line.trim().is_empty())) {
+        problems.push("solution: has no command".to_owned());
+    }
+    for (i, step) in lab.solution.iter().enumerate() {
+        problems.extend(word_problems(step).into_iter().map(|problem| format!("solution {}: run: {problem}", i + 1)));
+    }
+    problems.extend(hit_problems(lab));
+    for (i, check) in lab.checks.iter().enumerate() {
+        problems.extend(empty_selection_problem(lab, check.on).map(|problem| format!("check {}: {problem}", i + 1)));
+    }
+    for (i, step) in lab.faults.iter().enumerate() {
+        problems.extend(step_problems(lab, step).into_iter().map(|problem| format!("fault {}: {problem}", i + 1)));
+    }
+    problems
+}
+
+/// Checks that the smallest allowed cluster has the nodes that get the faults.
+fn hit_problems(lab: &Lab) -> Vec<String> {
+    if lab.hit == Target::LoadBalancerHolder {
+        return vec!["hit: only drills can target load-balancer-holder; use worker".to_owned()];
+    }
+    if lab.hit.is_host() {
+        return vec!["hit: only drills can target hosts; use leader, follower or worker".to_owned()];
+    }
+    let (members, workers) = min_cluster_size(lab.hit);
+    let needs = [("members", lab.needs.members, members, 7), ("workers", lab.needs.workers, workers, 50)];
+    let short = needs.into_iter().filter(|(_, has, least, _)| has < least);
+    let target = lab.hit.as_str();
+    short
+        .map(|(of, has, least, most)| format!("needs.{of}: {has}; accepted with hit = \"{target}\": {least} to {most}"))
+        .collect()
+}
+
+/// Minimum number of etcd members and workers for a target rule.
+fn min_cluster_size(hit: Target) -> (u8, u8) {
+    match hit {
+        Target::Follower | Target::LeaderAndFollower => (2, 0),
+        Target::TwoFollowers | Target::Minority => (3, 0),
+        Target::Worker | Target::BusiestWorker | Target::LoadBalancerHolder => (1, 1),
+        Target::Leader
+        | Target::Majority
+        | Target::AllMembers
+        | Target::ControllerManagerHolder
+        | Target::SchedulerHolder
+        | Target::VipHolder
+        | Target::Everything
+        | Target::Host
+        | Target::HostOfLeader
+        | Target::HostOfVip
+        | Target::TwoHosts => (1, 0),
+    }
+}
+
+/// Error if `on` selects no machine on the smallest allowed cluster.
+fn empty_selection_problem(lab: &Lab, on: RunOn) -> Option<String> {
+    let Needs { members, workers } = lab.needs;
+    match on {
+        RunOn::Workers if workers == 0 => Some("on: needs.workers is 0; accepted with on = \"workers\": 1 to 50".to_owned()),
+        RunOn::Others if controllers_hit(lab.hit, members) >= members => {
+            let target = lab.hit.as_str();
+            Some(format!("on: hit = \"{target}\" leaves no others where needs.members is {members}"))
+        }
+        _ => None,
+    }
+}
+
+/// Maximum number of controllers that get the faults.
+fn controllers_hit(hit: Target, members: u8) -> u8 {
+    match hit {
+        Target::Worker | Target::BusiestWorker | Target::LoadBalancerHolder => 0,
+        Target::Leader | Target::Follower | Target::ControllerManagerHolder | Target::SchedulerHolder | Target::VipHolder => 1,
+        Target::LeaderAndFollower | Target::TwoFollowers => 2,
+        Target::Minority => members.saturating_sub(1) / 2,
+        Target::Majority => members.saturating_sub(1) / 2 + 1,
+        Target::AllMembers | Target::Everything | Target::Host | Target::HostOfLeader | Target::HostOfVip | Target::TwoHosts => {
+            members
+        }
+    }
+}
+
+fn step_problems(lab: &Lab, step: &Step) -> Vec<String> {
+    let kinds = [step.run.is_some(), step.drill.is_some(), step.expire.is_some()];
+    if kinds.iter().filter(|exists| **exists).count() != 1 {
+        return vec!["accepted: one of run, drill and expire".to_owned()];
+    }
+    if step.run.is_none() && step.on != RunOn::Here {
+        return vec!["on: not allowed with drill and expire, which always apply to the targets".to_owned()];
+    }
+    if let Some(row) = &step.expire {
+        return certificate_problem(lab, row).into_iter().collect();
+    }
+    match &step.drill {
+        // A valid placeholder, because the lab's name is checked separately.
+        Some(fault) => drill_problems(&Drill { name: "lab".to_owned(), ..as_drill(lab, fault.clone()) }),
+        None => empty_selection_problem(lab, step.on).into_iter().collect(),
+    }
+}
+
+/// Error if the targets do not have the certificate.
+fn certificate_problem(lab: &Lab, row: &str) -> Option<String> {
+    let known = certs_stored_on(lab.hit.is_worker());
+    let exists = known.iter().any(|known| known == row);
+    let target = lab.hit.as_str();
+    (!exists).then(|| {
+        format!("expire: the targets have no certificate {row:?}; accepted with hit = \"{target}\": {}", known.join(", "))
+    })
+}
+
+/// Placeholders in solutions.
+const WORDS: [&str; 11] =
+    ["cluster", "vip", "initial_cluster", "hit", "hit_ip", "first", "first_ip", "other", "other_ip", "node", "ip"];
+
+/// Finds misspelled placeholders. Only similar words count, because the shell and awk use braces too.
+fn word_problems(step: &Solved) -> Vec<String> {
+    let mut problems = Vec::new();
+    for text in &step.run {
+        let in_braces = text.split('{').skip(1).filter_map(|rest| rest.split_once('}')).map(|(word, _)| word);
+        for word in in_braces {
+            if matches!(word, "node" | "ip") && step.each.is_none() {
+                problems.push(format!("{{{word}}} needs a list of VMs; accepted with each = \"hit\", \"members\", …"));
+            } else if !WORDS.contains(&word)
+                && let Some(near) = nearest(word, WORDS)
+            {
+                problems.push(format!("unknown placeholder {{{word}}}; did you mean {{{near}}}?"));
+            }
+        }
+    }
+    problems
+}
+
+/// A drill with the given fault, to reuse the drills' validation and choice of targets.
+pub fn as_drill(lab: &Lab, fault: Fault) -> Drill {
+    Drill {
+        name: lab.name.clone(),
+        id: String::new(),
+        title: lab.title.clone(),
+        story: lab.story.clone(),
+        fault,
+        target: lab.hit,
+        // Labs have no load; this one is valid with every fault.
+        load: Load { keys: Keys::Append, ..Load::default() },
+        hold: Bound::seconds(1.0),
+        expect: Expect::default(),
+        min_members: lab.needs.members,
+        min_control_planes: 0,
+        min_workers: lab.needs.workers,
+    }
+}
+
+/// JSON schema of a user's lab file.
+pub fn schema() -> schemars::Schema {
+    schemars::schema_for!(Lab)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,153 @@
+//! Calculates the score of a lab: each machine that passes a check gives its share of the points.
+//! The lab is solved when every check passes on every machine.
+
+use crate::lab_format::catalogue::{Check, Lab};
+use ktcw_model::event::Verdict;
+use ktcw_model::spec::NodeName;
+use serde::Serialize;
+
+/// Result of one check on one machine.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Outcome {
+    /// `None`: the host.
+    pub node: Option<NodeName>,
+    pub verdict: Verdict,
+    /// End of the script's output, on one line.
+    pub evidence: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Graded {
+    pub what: String,
+    pub got: u16,
+    pub of: u16,
+    /// It may pass before the user does anything.
+    pub stays: bool,
+    pub outcomes: Vec<Outcome>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Score {
+    pub got: u32,
+    pub of: u32,
+    pub done: bool,
+    pub checks: Vec<Graded>,
+}
+
+/// Verdict on a check script: it must exit with 0 and print what the check expects, if anything.
+pub fn judge(check: &Check, exit_ok: bool, stdout: &str, stderr: &str) -> (Verdict, String) {
+    let output = stdout.trim();
+    let wanted = check.prints.as_deref().map(str::trim);
+    match (exit_ok, wanted) {
+        (true, None) => (Verdict::Pass, one_line(output)),
+        (true, Some(wanted)) if wanted == output => (Verdict::Pass, one_line(output)),
+        (true, Some(wanted)) => (Verdict::Fail, one_line(&format!("printed {output:?}, expected {wanted:?}"))),
+        (false, _) => {
+            let output = [output, stderr.trim()].into_iter().filter(|text| !text.is_empty()).collect::<Vec<_>>().join("\n");
+            (Verdict::Fail, if output.is_empty() { "no output".to_owned() } else { one_line(&output) })
+        }
+    }
+}
+
+/// The last three lines joined to one of at most 160 characters. Skips JSON log lines if there are others, because etcdctl prints a long
+/// one before its readable error.
+pub fn one_line(text: &str) -> String {
+    let output = || text.lines().map(str::trim).filter(|line| !line.is_empty());
+    let message: Vec<&str> = output().filter(|line| !line.starts_with("{\"level\":")).collect();
+    let lines = if message.is_empty() { output().collect() } else { message };
+    let joined = lines.get(lines.len().saturating_sub(3)..).unwrap_or_default().join(" / ");
+    let clean: String = joined.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
+    if clean.chars().count() <= 160 { clean } else { clean.chars().take(159).chain(['…']).collect() }
+}
+
+/// `outcomes`: results of each check, in the lab's order. A check without results has not passed.
+pub fn score(lab: &Lab, outcomes: Vec<Vec<Outcome>>) -> Score {
+    let mut outcomes = outcomes.into_iter();
+    let checks: Vec<Graded> = lab
+        .checks
+        .iter()
+        .map(|check| {
+            let outcomes = outcomes.next().unwrap_or_default();
+            let passed = outcomes.iter().filter(|outcome| outcome.verdict == Verdict::Pass).count();
+            let got = (usize::from(check.points) * passed).checked_div(outcomes.len()).unwrap_or(0);
+            let got = u16::try_from(got).unwrap_or(check.points);
+            Graded { what: check.what.clone(), got, of: check.points, stays: check.stays, outcomes }
+        })
+        .collect();
+    let passed = |graded: &Graded| !graded.outcomes.is_empty() && graded.outcomes.iter().all(|one| one.verdict == Verdict::Pass);
+    Score {
+        got: checks.iter().map(|graded| u32::from(graded.got)).sum(),
+        of: checks.iter().map(|graded| u32::from(graded.of)).sum(),
+        done: !checks.is_empty() && checks.iter().all(passed),
+        checks,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::catalogue::labs;
+    use super::*;
+    use crate::lab_format::catalogue::RunOn;
+
+    fn lab() -> Lab {
+        let mut lab = labs(None).expect("built in").swap_remove(0);
+        let check = |points| Check {
+            what: "x".to_owned(),
+            points,
+            on: RunOn::Hit,
+            run: "true".to_owned(),
+            prints: None,
+            stays: false,
+            seconds: 5,
+        };
+        lab.checks = vec![check(4), check(3)];
+        lab
+    }
+
+    fn outcomes(verdicts: &[Verdict]) -> Vec<Outcome> {
+        let one = |verdict: &Verdict| Outcome { node: None, verdict: *verdict, evidence: String::new() };
+        verdicts.iter().map(one).collect()
+    }
+
+    #[test]
+    fn each_machine_earns_a_share_of_the_points_and_all_must_pass() {
+        use Verdict::{Fail, Pass, Unknown};
+        let of = |first: &[Verdict], second: &[Verdict]| {
+            let score = score(&lab(), vec![outcomes(first), outcomes(second)]);
+            (score.got, score.of, score.done)
+        };
+        assert_eq!(of(&[Pass, Pass], &[Pass]), (7, 7, true));
+        assert_eq!(of(&[Pass, Fail], &[Pass]), (5, 7, false));
+        assert_eq!(of(&[Pass, Unknown, Fail], &[Fail]), (1, 7, false));
+        assert_eq!(of(&[Pass, Pass], &[Unknown]), (4, 7, false));
+        // A check without results has not passed.
+        assert_eq!(of(&[Pass, Pass], &[]), (4, 7, false));
+        assert!(!score(&lab(), vec![]).done);
+    }
+
+    #[test]
+    fn a_check_passes_with_exit_code_0_and_the_expected_output() {
+        let mut check = lab().checks.swap_remove(0);
+        assert_eq!(judge(&check, true, " fine\n", ""), (Verdict::Pass, "fine".to_owned()));
+        assert_eq!(judge(&check, false, "a\nb\nc\nd\n", "no"), (Verdict::Fail, "c / d / no".to_owned()));
+        let silent = judge(&check, false, "", "");
+        check.prints = Some("kept".to_owned());
+        assert_eq!(judge(&check, true, "kept\n", "").0, Verdict::Pass);
+        let different = judge(&check, true, "", "");
+        assert_eq!((silent.0, different.0), (Verdict::Fail, Verdict::Fail));
+        insta::assert_snapshot!([silent.1, different.1].join("\n"));
+        assert_eq!(judge(&check, false, "kept", "").0, Verdict::Fail);
+        check.prints = Some(String::new());
+        assert_eq!(judge(&check, true, "\n", "").0, Verdict::Pass);
+        assert_eq!(judge(&check, true, "memberID:1 alarm:NOSPACE", "").0, Verdict::Fail);
+    }
+
+    #[test]
+    fn evidence_is_one_short_line_without_control_characters() {
+        assert_eq!(one_line("\u{1b}[2Ja\n\n b "), " [2Ja / b");
+        assert_eq!(one_line(&"x".repeat(500)).chars().count(), 160);
+        let log = r#"{"level":"warn","msg":"retrying of unary invoker failed"}"#;
+        assert_eq!(one_line(&format!("{log}\nError: context deadline exceeded")), "Error: context deadline exceeded");
+        assert_eq!(one_line(log), log);
+    }
+}

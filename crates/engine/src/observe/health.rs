@@ -1,0 +1,130 @@
+//! Runs the health checks, once or until they pass.
+
+use crate::error::OpError;
+use crate::power::state::Power;
+use jiff::Timestamp;
+use ktcw_clients::ssh::Guest;
+use ktcw_health::certs::{Problem, Trust};
+use ktcw_health::vms::FREE_DISK_SPACE;
+use ktcw_health::{Check, Group, Identity, ObservedMember, Report, Since, Tunnels};
+use ktcw_model::cluster_time;
+use ktcw_model::event::{Event, Events, Verdict};
+use ktcw_model::host::DomainState;
+use ktcw_model::plan::{Ca, CertPlan, Plan};
+use ktcw_model::spec::{ClusterName, NodeName};
+use ktcw_model::wait::{Readiness, until};
+use ktcw_pki::{KeyCert, Keyring};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A failed check for each machine, none of which is running.
+pub fn not_running_checks(power: &Power, golden_only: bool, cluster: &ClusterName) -> Vec<Check> {
+    let next_command = if golden_only { Some("up") } else { power.summary().command_to_run() };
+    let next_command = next_command.map(|verb| format!("ktcw-vm {verb} -c {cluster}"));
+    let check = |(node, word): (&NodeName, &'static str)| Check {
+        id: "machine.running".to_owned(),
+        group: Group::Machines,
+        node: Some(node.clone()),
+        verdict: Verdict::Fail,
+        summary: format!("the VM is {word}"),
+        evidence: String::new(),
+        hint: next_command.as_ref().map(|next_command| match power.get(node) {
+            Some(DomainState::PausedIoError) => format!("{FREE_DISK_SPACE}, then: {next_command}"),
+            _ => next_command.clone(),
+        }),
+    };
+    power.not_running().map(check).collect()
+}
+
+/// Message of `status` and `verify` for such a node.
+pub const INTERRUPTED_STOP: &str = "its stop was interrupted: it is off, or will be once its pods have ended";
+
+/// HTTP access to services on the nodes, with the host's client certificates.
+pub fn web<'a>(keyring: &Keyring, guests: &'a dyn Guest) -> Tunnels<'a> {
+    let ours = [(Ca::Etcd, "etcd-admin"), (Ca::Kubernetes, "admin")].map(|(ca, id)| (ca, keyring.identity(id)));
+    let known = ours.iter().filter_map(|(ca, pair)| {
+        let KeyCert { cert, key } = pair.as_ref()?;
+        Some((*ca, Identity { ca: keyring.ca_pem(*ca)?, cert, key }))
+    });
+    Tunnels::new(guests, known)
+}
+
+/// Runs all checks once.
+pub async fn run_checks(plan: &Plan, keyring: &Keyring, guests: &dyn Guest, events: &Events) -> Report {
+    run_checks_since(plan, keyring, guests, Since::default(), events).await
+}
+
+pub async fn run_checks_since(plan: &Plan, keyring: &Keyring, guests: &dyn Guest, since: Since, events: &Events) -> Report {
+    let now = Timestamp::now;
+    let judge = |cert: &CertPlan, pem: &str, _: &str| -> Vec<Problem> {
+        let findings = keyring.check_cert(cert, pem, now());
+        let message =
+            findings.iter().map(|finding| Problem { what: finding.problem.to_string(), warning: finding.problem.is_warning() });
+        message.collect()
+    };
+    let ca = |ca: Ca| keyring.ca_pem(ca).map(str::to_owned);
+    ktcw_health::verify(plan, guests, &web(keyring, guests), &now, since, Trust { judge: &judge, ca: &ca }, events).await
+}
+
+/// Repeats the checks after a change until all pass, because Services, DNS and leases need some time. Returns the last report after two
+/// minutes, or two of the plan's probe deadlines if that is longer.
+pub async fn await_healthy(
+    plan: &Plan,
+    keyring: &Keyring,
+    guests: &dyn Guest,
+    since: Since,
+    events: &Events,
+) -> Result<Report, OpError> {
+    let timeout = Duration::from_secs(u64::from(plan.timers.probe_deadline_s * 2).max(120));
+    let last = RefCell::new(None);
+    let message = |status: &str| {
+        events.send(Event::Note {
+            text: format!("not yet: {status}; retrying for up to {} s", cluster_time::to_host(timeout).as_secs()),
+        });
+    };
+    let asked = until("all checks to pass", timeout, Duration::from_secs(1), message, || async {
+        let report = run_checks_since(plan, keyring, guests, since, events).await;
+        if report.verdict() == Verdict::Pass {
+            return Readiness::Ready(report);
+        }
+        let open = open_checks(&report);
+        last.replace(Some(report));
+        Readiness::NotYet(open)
+    });
+    match asked.await {
+        Ok(report) => Ok(report),
+        Err(timed_out) => last.into_inner().ok_or_else(|| OpError::failed(timed_out)),
+    }
+}
+
+/// `pods.dns worker-0, pods.dns worker-1 and 3 more`
+fn open_checks(report: &Report) -> String {
+    const MAX_SHOWN: usize = 4;
+    let open: Vec<String> = report
+        .checks
+        .iter()
+        .filter(|check| check.verdict != Verdict::Pass)
+        .map(|check| check.node.as_ref().map_or_else(|| check.id.clone(), |node| format!("{} {node}", check.id)))
+        .collect();
+    match open.get(MAX_SHOWN..).map_or(0, <[String]>::len) {
+        0 => open.join(", "),
+        more => format!("{} and {more} more", open[..MAX_SHOWN].join(", ")),
+    }
+}
+
+/// State of the etcd members that answer, and the errors of the others.
+pub async fn members(
+    plan: &Plan,
+    keyring: &Keyring,
+    guests: &dyn Guest,
+) -> (BTreeMap<NodeName, ObservedMember>, Vec<(NodeName, String)>) {
+    let (mut answered, mut silent) = (BTreeMap::new(), Vec::new());
+    for (node, seen) in ktcw_health::members(plan, &web(keyring, guests), None).await {
+        match seen {
+            Ok(seen) => drop(answered.insert(node, seen)),
+            Err(why) => silent.push((node, why)),
+        }
+    }
+    (answered, silent)
+}

@@ -1,0 +1,6 @@
+//! Reads a running cluster, and changes nothing.
+
+pub mod addon_warnings;
+pub mod health;
+pub mod node_memory;
+pub mod quorum;

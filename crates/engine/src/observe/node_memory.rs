@@ -1,0 +1,64 @@
+//! The memory of a node, and when `status`, `top` and `doctor --running` warn about it.
+
+use ktcw_model::plan::{NodePlan, Plan};
+use ktcw_model::spec::Role;
+use serde::Serialize;
+use std::fmt;
+
+/// Shell line whose output [`Memory::parse`] reads.
+pub const QUERY: &str = "grep -E '^(Mem|Swap)' /proc/meminfo\n";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub struct Memory {
+    pub total_mib: u64,
+    /// The kernel's estimate of what programs can get without swapping.
+    pub available_mib: u64,
+    /// Size of the compressed swap device; 0 if the kernel has no zram.
+    pub swap_mib: u64,
+}
+
+impl Memory {
+    /// Finds the lines of /proc/meminfo in a node's answer.
+    pub fn parse(answer: &str) -> Option<Memory> {
+        let mib = |key: &str| {
+            let value = answer.lines().find_map(|line| line.strip_prefix(key))?;
+            value.trim().strip_suffix(" kB")?.parse::<u32>().ok().map(|kib| u64::from(kib >> 10))
+        };
+        Some(Memory { total_mib: mib("MemTotal:")?, available_mib: mib("MemAvailable:")?, swap_mib: mib("SwapTotal:")? })
+    }
+
+    /// Less than 20 % is available. That includes the cached code of running programs, so a node slows down long before it reaches 0.
+    pub fn is_low(self) -> bool {
+        self.available_mib * 5 < self.total_mib
+    }
+
+    /// Less than 5 % is available: the node is about to stop answering.
+    pub fn is_exhausted(self) -> bool {
+        self.available_mib * 20 < self.total_mib
+    }
+}
+
+impl fmt::Display for Memory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} of {} MiB available", self.available_mib, self.total_mib)
+    }
+}
+
+/// The command that doubles the memory of all nodes with this node's role.
+pub fn resize_command(plan: &Plan, node: &NodePlan) -> String {
+    let option = if node.role == Role::Controller { "--controller-mem" } else { "--worker-mem" };
+    format!("ktcw-vm up {option} {} -c {}", node.domain.memory_mib * 2, plan.cluster)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_is_low_long_before_it_is_exhausted() {
+        let answer = |mib: u32| format!("active\nMemTotal:  1024000 kB\nMemAvailable: {} kB\nSwapTotal: 0 kB\n", mib << 10);
+        let graded = |mib| Memory::parse(&answer(mib)).map(|memory| (memory.is_low(), memory.is_exhausted()));
+        assert_eq!([200, 199, 50, 49].map(graded), [(false, false), (true, false), (true, false), (true, true)].map(Some));
+        assert_eq!(Memory::parse("MemTotal:  1024000 kB\nMemAvailable: 12"), None, "the answer is truncated");
+    }
+}

@@ -1,0 +1,78 @@
+//! Refuses to stop or pause a VM that etcd needs for its quorum.
+
+use crate::cluster::locked::{LockedCluster, or_interrupted};
+use crate::error::OpError;
+use crate::error::reason::Reason;
+use crate::observe::health::members;
+use crate::power;
+use ktcw_clients::ssh::Guest;
+use ktcw_model::plan::Plan;
+use ktcw_model::spec::NodeName;
+
+/// Why a single VM will stop answering.
+#[derive(Clone, Copy)]
+pub enum PowerAction {
+    Stop,
+    Pause,
+}
+
+/// Fails if etcd would lose quorum without `node`. Asks etcd, not libvirt: a running VM whose etcd does not answer has no vote.
+pub async fn check_quorum(opened: &LockedCluster, guests: &dyn Guest, how: PowerAction, node: &NodeName) -> Result<(), OpError> {
+    let plan = &opened.session.plan;
+    if plan.controllers().all(|member| member.name != *node) {
+        return Ok(());
+    }
+    let (_, silent) =
+        or_interrupted(&opened.stop, "No changes were made.", members(plan, &opened.session.keyring, guests)).await?;
+    judge_quorum(plan, &silent, how, node)
+}
+
+fn judge_quorum(plan: &Plan, silent: &[(NodeName, String)], how: PowerAction, node: &NodeName) -> Result<(), OpError> {
+    let answers = |member: &NodeName| !silent.iter().any(|(other, _)| other == member);
+    power::check_quorum_without(plan, answers, node).map_err(|(left, needed)| {
+        let why: Vec<String> = silent.iter().map(|(node, why)| format!("{node}: {why}")).collect();
+        let why = if why.is_empty() { String::new() } else { format!(" ({})", why.join("; ")) };
+        let verb = match how {
+            PowerAction::Stop => "stop",
+            PowerAction::Pause => "pause",
+        };
+        OpError::failed(format!("{}{why}", quorum_error(node, left, needed)))
+            .reason(Reason::WouldLoseQuorum)
+            .left("No changes were made.")
+            .hint(format!(
+                "to {verb} all VMs: ktcw-vm {verb} -c {0}; to {verb} {node} anyway: ktcw-vm {verb} --node {node} -c {0} --force",
+                plan.cluster
+            ))
+    })
+}
+
+fn quorum_error(node: &NodeName, left: usize, needed: usize) -> String {
+    let members = if left == 1 { "member" } else { "members" };
+    format!("without {node}, etcd would lose quorum: {left} {members} left, {needed} needed")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_whose_etcd_does_not_answer_does_not_count_towards_quorum() {
+        use ktcw_model::plan::{Accel, samples};
+        let plan = samples::plan("ktcw", 3, 0, Accel::Tcg);
+        let check = |node, silent: &[u8], how| {
+            let silent: Vec<_> = silent.iter().map(|n| (NodeName::controller(*n), "connection refused".to_owned())).collect();
+            judge_quorum(&plan, &silent, how, &NodeName::controller(node)).map_err(|error| error.text())
+        };
+        assert_eq!(check(1, &[], PowerAction::Stop), Ok(()));
+        assert_eq!(check(2, &[2], PowerAction::Stop), Ok(()), "it has no vote anyway");
+        assert_eq!(check(1, &[0, 2], PowerAction::Pause), Ok(()), "quorum is already lost");
+        let errors = [PowerAction::Stop, PowerAction::Pause].map(|how| check(1, &[2], how).expect_err("one of three is left"));
+        insta::assert_snapshot!(errors.join("\n"));
+    }
+
+    #[test]
+    fn the_quorum_error_uses_singular_and_plural() {
+        let text = |left| quorum_error(&NodeName::controller(1), left, 3);
+        insta::assert_snapshot!([1, 2].map(text).join("\n"));
+    }
+}

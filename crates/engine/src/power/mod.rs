@@ -1,0 +1,23 @@
+//! The power state of a cluster's VMs: stop, pause, resume and clock correction.
+//! Does not create or delete VMs.
+
+pub mod clocks;
+pub mod error;
+pub mod pods;
+pub mod state;
+pub mod stop;
+pub mod stopped_by_user;
+pub mod vms;
+
+pub use clocks::{
+    Shift, clocks_lines, mark_clocks_synced, micros, nodes_to_sync, pending_clock_sync, sync_clocks, sync_clocks_after_boot,
+};
+pub use error::PowerError;
+pub use stop::{
+    ShutdownPhase, StopMethod, Stopped, check_quorum_without, finish_stops, interrupted_stops, shutdown_phases, stop,
+};
+pub use stopped_by_user::stopped_or_paused;
+pub use vms::{Machines, Span, window};
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,103 @@
+//! Shuts down workers so that their pods end gracefully and run again after the next start.
+//! The kubelet ends the pods, with the grace periods of cloud-init/kubelet.yaml.
+
+use crate::power::vms::Machines;
+use futures::future::{Either, select};
+use ktcw_clients::ssh::{Cmd, Guest};
+use ktcw_model::cluster_time::Instant;
+use ktcw_model::host::DomainState;
+use ktcw_model::sanitize::one_line;
+use ktcw_model::spec::NodeName;
+use ktcw_model::wait::{Readiness, TimedOut, until};
+use std::pin::pin;
+use std::sync::Mutex;
+use std::time::Duration;
+
+/// Shell command that succeeds while a requested shutdown waits for pods.
+pub const SHUTTING_DOWN: &str = "busctl get-property org.freedesktop.login1 /org/freedesktop/login1 org.freedesktop.login1.Manager \
+     PreparingForShutdown | grep -q true";
+
+/// containerd has a directory here for each running container.
+const TASKS: &str = "/run/containerd/io.containerd.runtime.v2.task/k8s.io";
+
+/// Shell command that shuts down a worker. Succeeds if it is already shutting down.
+///
+/// During a shutdown the kubelet reports its pods as Failed, and pods without a controller would never run again. To prevent
+/// that, the command first blocks the kubelet's connections to the API. Pods can still reach it.
+pub fn shutdown_command() -> String {
+    format!(
+        "nft 'table inet ktcw_stop {{ chain output {{ type filter hook output priority 0; \
+         socket cgroupv2 level 2 \"system.slice/kubelet.service\" tcp dport 6443 reject with tcp reset; }}; }}'; \
+         systemctl poweroff || {SHUTTING_DOWN}"
+    )
+}
+
+/// Shell script that prints the pods with running containers as `namespace/name`, one per line.
+pub fn list_running_pods() -> String {
+    format!(
+        "cd {TASKS} && cat */config.json 2>/dev/null | jq -r '.annotations \
+         | select(.\"io.kubernetes.cri.container-type\" == \"container\") \
+         | .\"io.kubernetes.cri.sandbox-namespace\" + \"/\" + .\"io.kubernetes.cri.sandbox-name\"' | sort -u"
+    )
+}
+
+/// The longest time that a kubelet delays a shutdown for its pods: `shutdownGracePeriod`, and a minute to notice that they have
+/// ended.
+const MAX_POD_SHUTDOWN: Duration = Duration::from_secs(3600 + 60);
+/// Give up on a worker after this time without an answer. A busy worker may answer late.
+const MAX_SILENCE: Duration = Duration::from_secs(60);
+/// Timeout of one query.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Waits until no pod runs on a worker that is shutting down, its VM is off, or it has not answered for `MAX_SILENCE`. Reports
+/// the remaining pods to `on_progress`.
+pub async fn wait_until_pods_ended(machines: &Machines, guest: &dyn Guest, node: &NodeName, on_progress: &(dyn Fn(&str) + Sync)) {
+    // The last answer and its time.
+    let last = Mutex::new((String::new(), Instant::now()));
+    let report = |pods: &str| {
+        if !pods.is_empty() {
+            on_progress(&format!("{node}: waiting for pods to end: {pods}"));
+        }
+    };
+    let waited = until("the pods to end", MAX_POD_SHUTDOWN, Duration::from_secs(1), report, || async {
+        let answer = match select(
+            pin!(wait_until_off(machines, node, QUERY_TIMEOUT * 2)),
+            pin!(guest.run(node, Cmd::new(list_running_pods(), QUERY_TIMEOUT))),
+        )
+        .await
+        {
+            Either::Left(_) => return Readiness::Ready(()),
+            Either::Right((answer, _)) => answer.ok().filter(|output| output.ok()),
+        };
+        let mut last = last.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        if let Some(output) = answer {
+            *last = (one_line(&output.stdout_text().lines().collect::<Vec<_>>().join(", ")), Instant::now());
+            if last.0.is_empty() {
+                return Readiness::Ready(());
+            }
+        }
+        if last.1.elapsed() >= MAX_SILENCE { Readiness::Ready(()) } else { Readiness::NotYet(last.0.clone()) }
+    });
+    // After a timeout the caller cuts the power.
+    let _ = waited.await;
+}
+
+/// Waits until a VM is off.
+pub(super) async fn wait_until_off(machines: &Machines, node: &NodeName, within: Duration) -> Result<(), TimedOut> {
+    until(
+        format!("{node} to power off"),
+        within,
+        Duration::from_millis(200),
+        |_| (),
+        || async {
+            match machines.power().await {
+                Ok(power) if matches!(power.get(node), None | Some(DomainState::ShutOff | DomainState::Crashed)) => {
+                    Readiness::Ready(())
+                }
+                Ok(power) => Readiness::NotYet(crate::power::state::word(power.get(node)).to_owned()),
+                Err(error) => Readiness::NotYet(error.to_string()),
+            }
+        },
+    )
+    .await
+}

@@ -1,0 +1,123 @@
+//! The power state of a cluster's VMs, for each VM and summarized: running, paused, off, or a mixture.
+
+use ktcw_model::host::{DomainState, ObservedHost};
+use ktcw_model::plan::Plan;
+use ktcw_model::spec::NodeName;
+use serde::{Serialize, Serializer};
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// The state of every planned VM, in the plan's order. `None`: the domain is not defined.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Power(pub Vec<(NodeName, Option<DomainState>)>);
+
+/// The state of all VMs together.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ClusterPower {
+    Running,
+    Paused,
+    Off,
+    /// No VM is defined.
+    Absent,
+    /// Different states: `2 running, 1 paused`.
+    Mixed(String),
+}
+
+impl Power {
+    pub fn of(plan: &Plan, seen: &ObservedHost) -> Power {
+        Power(plan.nodes.iter().map(|node| (node.name.clone(), seen.state_of(&node.domain))).collect())
+    }
+
+    pub fn get(&self, node: &NodeName) -> Option<DomainState> {
+        self.0.iter().find(|(name, _)| name == node).and_then(|(_, state)| *state)
+    }
+
+    /// Whether any VM is running.
+    pub fn runs(&self) -> bool {
+        self.0.iter().any(|(_, state)| *state == Some(DomainState::Running))
+    }
+
+    /// Whether any VM is on an unreachable host.
+    pub fn has_unknown(&self) -> bool {
+        self.0.iter().any(|(_, state)| *state == Some(DomainState::Unknown))
+    }
+
+    /// The states by node, without undefined domains.
+    pub fn states(&self) -> BTreeMap<NodeName, DomainState> {
+        self.0.iter().filter_map(|(node, state)| Some((node.clone(), (*state)?))).collect()
+    }
+
+    pub fn is_running(&self, node: &NodeName) -> bool {
+        self.get(node) == Some(DomainState::Running)
+    }
+
+    /// Nodes whose VMs are not running, each with the state as text.
+    pub fn not_running(&self) -> impl Iterator<Item = (&NodeName, &'static str)> {
+        self.0.iter().filter(|(_, state)| *state != Some(DomainState::Running)).map(|(node, state)| (node, word(*state)))
+    }
+
+    pub fn summary(&self) -> ClusterPower {
+        let mut words: Vec<(&'static str, usize)> = Vec::new();
+        for (_, state) in &self.0 {
+            let word = word(*state);
+            match words.iter_mut().find(|(known, _)| *known == word) {
+                Some((_, count)) => *count += 1,
+                None => words.push((word, 1)),
+            }
+        }
+        match words.as_slice() {
+            [] => ClusterPower::Absent,
+            [("running", _)] => ClusterPower::Running,
+            [("paused", _)] => ClusterPower::Paused,
+            [("off", _)] => ClusterPower::Off,
+            [("not there", _)] => ClusterPower::Absent,
+            several => {
+                ClusterPower::Mixed(several.iter().map(|(word, count)| format!("{count} {word}")).collect::<Vec<_>>().join(", "))
+            }
+        }
+    }
+}
+
+/// The state of a VM as text.
+pub fn word(state: Option<DomainState>) -> &'static str {
+    match state {
+        Some(DomainState::Running) => "running",
+        Some(DomainState::Paused) => "paused",
+        Some(DomainState::PausedIoError) => "paused (the host could not write its disk)",
+        Some(DomainState::ShuttingDown) => "shutting down",
+        Some(DomainState::ShutOff) => "off",
+        Some(DomainState::Crashed) => "crashed",
+        Some(DomainState::Unknown) => "unknown",
+        None => "not there",
+    }
+}
+
+impl fmt::Display for ClusterPower {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            ClusterPower::Running => "running",
+            ClusterPower::Paused => "paused",
+            ClusterPower::Off => "off",
+            ClusterPower::Absent => "not there",
+            ClusterPower::Mixed(words) => words,
+        })
+    }
+}
+
+impl Serialize for ClusterPower {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(self)
+    }
+}
+
+impl ClusterPower {
+    /// The command that makes the cluster run again. `None` if it is running.
+    pub fn command_to_run(&self) -> Option<&'static str> {
+        match self {
+            ClusterPower::Running => None,
+            ClusterPower::Paused => Some("resume"),
+            ClusterPower::Off | ClusterPower::Mixed(_) => Some("start"),
+            ClusterPower::Absent => Some("up"),
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Suspends, resumes and starts all VMs of a cluster in parallel.
+
+use crate::power::error::PowerError;
+use crate::power::state::Power;
+use futures::future::join_all;
+use ktcw_clients::hosts::{ResumeGuard, try_in_parallel};
+use ktcw_clients::libvirt::{Host, blocking, ensure_pools_and_network, fleet};
+use ktcw_model::host::HostError;
+use ktcw_model::host::{Done, Owner};
+use ktcw_model::host_time;
+use ktcw_model::plan::{DomainPlan, NodePlan, Plan};
+use ktcw_model::spec::{HostName, NodeName};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The VMs of one cluster.
+#[derive(Clone)]
+pub struct Machines {
+    pub plan: Arc<Plan>,
+    pub host: Arc<dyn Host>,
+    pub mark: Owner,
+}
+
+/// When a call to libvirt began and returned. Its effect happened in between.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Span {
+    pub began: Instant,
+    pub ended: Instant,
+}
+
+/// Time from the first start to the last end: an upper bound for the time between any two effects.
+pub fn window<'a>(spans: impl IntoIterator<Item = &'a Span>) -> Duration {
+    let spans: Vec<&Span> = spans.into_iter().collect();
+    match (spans.iter().map(|span| span.began).min(), spans.iter().map(|span| span.ended).max()) {
+        (Some(first), Some(last)) => last.saturating_duration_since(first),
+        _ => Duration::ZERO,
+    }
+}
+
+impl Machines {
+    /// VMs on an unreachable host have the state `Unknown`.
+    pub async fn power(&self) -> Result<Power, HostError> {
+        let host = fleet::reachable(&self.host);
+        let seen = blocking(move || host.observe()).await?;
+        Ok(Power::of(&self.plan, &seen))
+    }
+
+    /// Fails if the host of the node `only`, or of any node, is unreachable.
+    pub async fn ensure_reachable(&self, only: Option<&NodeName>) -> Result<(), HostError> {
+        let Some(fleet) = self.host.fleet().cloned() else { return Ok(()) };
+        let hosts: BTreeSet<HostName> = self.nodes(only).into_iter().filter_map(|node| node.domain.host).collect();
+        blocking(move || try_in_parallel(&hosts, |host| fleet.member(host)?.libvirt()).map(drop)).await
+    }
+
+    /// Makes each host resume its VMs by itself if it loses contact with this computer.
+    pub async fn arm_resume_guards(&self) -> Result<Vec<ResumeGuard>, HostError> {
+        let (Some(fleet), plan) = (self.host.fleet().cloned(), self.plan.clone()) else { return Ok(Vec::new()) };
+        blocking(move || {
+            try_in_parallel(fleet.members(), |member| {
+                let domains: Vec<String> = plan.on_host(member.name()).nodes.into_iter().map(|node| node.domain.name).collect();
+                ResumeGuard::arm(&member.shell, &domains)
+            })
+        })
+        .await
+    }
+
+    /// The node named `only`, or all nodes.
+    pub fn nodes(&self, only: Option<&NodeName>) -> Vec<NodePlan> {
+        self.plan.nodes.iter().filter(|node| only.is_none_or(|only| node.name == *only)).cloned().collect()
+    }
+
+    /// Makes the same call for each VM in parallel. Waits for all calls, even if one fails.
+    pub async fn each<T, F>(&self, nodes: Vec<NodePlan>, call: F) -> Result<BTreeMap<NodeName, (T, Span)>, PowerError>
+    where
+        T: Send + 'static,
+        F: Fn(&dyn Host, &DomainPlan, &Owner) -> Result<T, HostError> + Clone + Send + 'static,
+    {
+        let calls = nodes.into_iter().map(|node| {
+            let (host, mark, call) = (self.host.clone(), self.mark.clone(), call.clone());
+            async move {
+                let result = blocking(move || {
+                    let began = host_time::now();
+                    let done = call(&*host, &node.domain, &mark)?;
+                    Ok((node.name, done, Span { began, ended: host_time::now() }))
+                });
+                result.await
+            }
+        });
+        let mut all = BTreeMap::new();
+        let mut failed = None;
+        for result in join_all(calls).await {
+            match result {
+                Ok((node, done, span)) => drop(all.insert(node, (done, span))),
+                Err(error) => failed = failed.or(Some(error)),
+            }
+        }
+        match failed {
+            // libvirt's errors name the domain, which contains the node's name.
+            Some(error) => Err(PowerError::Host(error)),
+            None => Ok(all),
+        }
+    }
+
+    /// Host memory that each running VM uses, in bytes.
+    pub async fn resident_bytes(&self, nodes: Vec<NodePlan>) -> Result<BTreeMap<NodeName, u64>, PowerError> {
+        let sizes = self.each(nodes, |host, domain, _| host.resident_bytes(domain)).await?;
+        Ok(sizes.into_iter().map(|(node, (bytes, _))| (node, bytes)).collect())
+    }
+
+    /// Suspends VMs at the same moment. Returns an upper bound for the time between any two.
+    pub async fn suspend(&self, nodes: Vec<NodePlan>) -> Result<Duration, PowerError> {
+        let done = self.each(nodes, |host, domain, mark| host.suspend(domain, mark)).await?;
+        Ok(window(done.values().map(|(_, span)| span)))
+    }
+
+    /// Activates the network and pools, then starts or resumes every VM. Returns the nodes that were not running.
+    pub async fn ensure_running(&self) -> Result<Vec<NodeName>, PowerError> {
+        let (host, mark, plan) = (self.host.clone(), self.mark.clone(), self.plan.clone());
+        blocking(move || ensure_pools_and_network(&*host, &plan, &mark)).await?;
+        let done = self.each(self.nodes(None), |host, domain, mark| host.ensure_running(domain, mark)).await?;
+        Ok(done.into_iter().filter(|(_, (done, _))| *done == Done::Changed).map(|(node, _)| node).collect())
+    }
+
+    /// Resumes paused VMs at the same moment; VMs that are off stay off. Returns the resumed nodes and an upper bound for the
+    /// time between any two.
+    pub async fn resume(&self, nodes: Vec<NodePlan>) -> Result<(Vec<NodeName>, Duration), PowerError> {
+        let done = self.each(nodes, |host, domain, mark| host.resume(domain, mark)).await?;
+        let window = window(done.values().map(|(_, span)| span));
+        Ok((done.into_iter().filter(|(_, (done, _))| *done == Done::Changed).map(|(node, _)| node).collect(), window))
+    }
+}

@@ -1,0 +1,133 @@
+//! What another host needs beyond capacity: programs, recent versions and a correct clock.
+
+use super::refusal::{Refusal, Subject};
+use ktcw_clients::hosts::SystemFacts;
+use ktcw_clients::libvirt::fleet::version_numbers;
+use ktcw_clients::libvirt::{HostFacts, MemberFacts};
+use ktcw_image::distro::{self, Family};
+use ktcw_model::host::ObservedHost;
+use ktcw_model::plan::Plan;
+
+/// The domain XML uses `<tb-cache>` (libvirt 8.0) and free page reporting (QEMU 5.1).
+const MIN_LIBVIRT: &str = "8.0";
+const MIN_QEMU: &str = "5.1";
+/// VMs start with their host's time, and `verify` accepts a second.
+const CLOCK_TOLERANCE_MS: u64 = 1000;
+pub const SET_CLOCK: &str = "switch on time synchronization on both: sudo timedatectl set-ntp true";
+
+/// Runs a check for each reachable host of a fleet, with that host's part of the plan. The messages get the host's name.
+pub fn on_each<R: IntoIterator<Item = Refusal>>(
+    plan: &Plan,
+    facts: &HostFacts,
+    seen: &ObservedHost,
+    check: impl Fn(&Plan, &MemberFacts, &ObservedHost) -> R,
+) -> Vec<Refusal> {
+    let nothing = ObservedHost::default();
+    let of_host = |(name, member)| {
+        let refusals = check(&plan.on_host(name), member, seen.members.get(name).unwrap_or(&nothing));
+        refusals.into_iter().map(move |refusal| Refusal { message: format!("{name}: {}", refusal.message), ..refusal })
+    };
+    facts.members.iter().flat_map(of_host).collect()
+}
+
+pub fn refusals(plan: &Plan, member: &MemberFacts) -> Vec<Refusal> {
+    let encrypt = plan.network.overlay.as_ref().is_some_and(|overlay| overlay.encrypt);
+    system_refusals(&member.system, encrypt).into_iter().chain(version_refusal(&member.libvirt)).collect()
+}
+
+pub fn system_refusals(system: &SystemFacts, encrypt: bool) -> Vec<Refusal> {
+    let processor = (system.architecture != "x86_64").then(|| Refusal {
+        about: Subject::Processor,
+        message: format!("the host is {}, but guests need x86_64", system.architecture),
+        hint: "use another host".to_owned(),
+    });
+    let missing: Vec<&str> = system.missing.iter().map(String::as_str).filter(|program| encrypt || *program != "wg").collect();
+    processor.into_iter().chain(programs(&missing, Family::of(&system.os_release), "the host")).collect()
+}
+
+/// The programs with which this computer joins a cluster's network.
+pub fn own_programs(encrypt: bool) -> Option<Refusal> {
+    let needed = ["ssh", "ip", "bridge", "nft", "ping"].into_iter().chain(encrypt.then_some("wg"));
+    programs(&needed.filter(|program| !ktcw_image::installed(program)).collect::<Vec<_>>(), distro::current(), "this computer")
+}
+
+fn programs(missing: &[&str], family: Family, place: &str) -> Option<Refusal> {
+    (!missing.is_empty()).then(|| Refusal {
+        about: Subject::Programs,
+        message: format!("{place} lacks {}", missing.join(", ")),
+        hint: format!("on {place}: {}", family.install(missing)),
+    })
+}
+
+pub fn version_refusal(facts: &HostFacts) -> Option<Refusal> {
+    let (libvirt, qemu) = (&facts.libvirt_version, &facts.qemu_version);
+    let is_too_old = version_numbers(libvirt) < version_numbers(MIN_LIBVIRT) || version_numbers(qemu) < version_numbers(MIN_QEMU);
+    is_too_old.then(|| Refusal {
+        about: Subject::Libvirt,
+        message: format!("the host has libvirt {libvirt} and QEMU {qemu}, but needs at least {MIN_LIBVIRT} and {MIN_QEMU}"),
+        hint: "upgrade the host, for example to Debian 12 or Ubuntu 22.04, or use other hosts".to_owned(),
+    })
+}
+
+pub fn clock_problem(system: &SystemFacts) -> Option<String> {
+    let (off_ms, direction) =
+        (system.clock_ahead_ms.unsigned_abs(), if system.clock_ahead_ms > 0 { "ahead of" } else { "behind" });
+    (off_ms > CLOCK_TOLERANCE_MS).then(|| format!("the clock is {} s {direction} this computer's", off_ms / 1000))
+}
+
+/// What the user should know about the hosts of a fleet, although the cluster works.
+pub fn notes(facts: &HostFacts) -> Vec<String> {
+    let clock = |(name, member): (_, &MemberFacts)| Some(format!("{name}: {}; {SET_CLOCK}", clock_problem(&member.system)?));
+    let mut notes: Vec<String> = facts.members.iter().filter_map(clock).collect();
+    let versions =
+        |member: &MemberFacts| format!("libvirt {}, QEMU {}", member.libvirt.libvirt_version, member.libvirt.qemu_version);
+    let all: Vec<String> = facts.members.values().map(versions).collect();
+    if all.windows(2).any(|pair| pair[0] != pair[1]) {
+        let each: Vec<String> = facts.members.keys().zip(all).map(|(name, versions)| format!("{name}: {versions}")).collect();
+        notes
+            .push(format!("the hosts have different versions ({}); this works, because no VM changes its host", each.join("; ")));
+    }
+    notes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::preflight::judge;
+    use crate::preflight::memory::Measured;
+    use ktcw_clients::libvirt::{Host as _, fake};
+    use ktcw_model::plan::plan;
+    use ktcw_model::plan::samples::{host, kvm, resolved, spread};
+
+    /// The refusals and notes for a 3 + 3 cluster, after a change to host b.
+    fn judged(change: impl Fn(&mut MemberFacts)) -> (Vec<Refusal>, Vec<String>) {
+        let (fleet, _) = fake::fleet(&["a", "b", "c"]);
+        let (mut facts, seen) = (fleet.facts().expect("facts"), fleet.observe().expect("observed"));
+        for member in facts.members.values_mut() {
+            member.system =
+                SystemFacts { architecture: "x86_64".to_owned(), os_release: "ID=debian".to_owned(), ..SystemFacts::default() };
+        }
+        change(facts.members.get_mut(&host("b")).expect("a member"));
+        let plan = plan(&spread(3, 3, &["a", "b", "c"]), &resolved(kvm()));
+        (judge(&plan, &facts, &seen, None, &Measured::default(), 1200, None), notes(&facts))
+    }
+
+    #[test]
+    fn each_host_is_judged_by_its_own_part_of_the_cluster() {
+        assert_eq!(judged(|b| b.libvirt.free_memory_mib = 3000), (vec![], vec![]));
+        let (refusals, _) = judged(|b| {
+            (b.libvirt.free_memory_mib, b.system.free_disk_mib) = (2000, Some(3000));
+            (b.libvirt.libvirt_version, b.system.missing) = ("7.0.0".to_owned(), vec!["nft".to_owned(), "wg".to_owned()]);
+        });
+        let subjects: Vec<Subject> = refusals.iter().map(|refusal| refusal.about).collect();
+        assert_eq!(subjects, [Subject::Programs, Subject::Libvirt, Subject::Memory, Subject::Disk]);
+        insta::assert_snapshot!(refusals.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"));
+    }
+
+    #[test]
+    fn other_versions_and_a_wrong_clock_are_only_notes() {
+        let (refusals, notes) = judged(|b| (b.libvirt.qemu_version, b.system.clock_ahead_ms) = ("7.2.0".to_owned(), -4200));
+        assert_eq!((refusals, notes.len()), (vec![], 2));
+        insta::assert_snapshot!(notes.join("\n"));
+    }
+}

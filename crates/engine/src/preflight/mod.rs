@@ -1,0 +1,280 @@
+//! Checks whether this host can run a cluster: memory, disk space, names and subnets. Reports all problems at once.
+
+pub mod firewall;
+pub mod hosts;
+pub mod memory;
+pub mod network;
+pub mod placement;
+pub mod refusal;
+pub mod resolve;
+pub mod settings;
+pub mod snapshot_space;
+
+use crate::error::OpError;
+use crate::error::reason::Reason;
+use crate::preflight::memory::Measured;
+use ktcw_clients::faketime;
+use ktcw_clients::libvirt::HostFacts;
+use ktcw_clients::libvirt::client::is_local;
+use ktcw_image::distro;
+use ktcw_model::host::{ObservedHost, ObservedPool, Owner};
+use ktcw_model::plan::{Accel, DiskKind, NodePlan, Plan};
+use refusal::owned;
+pub use refusal::{Refusal, Subject};
+use snapshot_space::{SpaceEstimate, at_most};
+
+/// Expected growth of a root overlay on the first day: journals, container layers.
+const ROOT_GROWTH_MIB: u64 = 1024;
+/// Kept free on the host, because a full disk pauses every VM.
+const DISK_RESERVE_MIB: u64 = 1024;
+
+/// All reasons against the cluster. VMs that already run and volumes that exist need no further resources.
+/// `base_mib`: size of the base image if it still has to be uploaded.
+pub fn judge(
+    plan: &Plan,
+    facts: &HostFacts,
+    seen: &ObservedHost,
+    mark: Option<&Owner>,
+    measured: &Measured,
+    base_mib: u64,
+    free_disk_mib: Option<u64>,
+) -> Vec<Refusal> {
+    if !facts.members.is_empty() {
+        return hosts::on_each(plan, facts, seen, |plan, member, seen| {
+            let capacity = judge(plan, &member.libvirt, seen, mark, measured, base_mib, member.system.free_disk_mib);
+            [hosts::refusals(plan, member), capacity].concat()
+        });
+    }
+    all_refusals(plan, facts, seen, mark, measured, None, disk(plan, seen, mark, base_mib, free_disk_mib))
+}
+
+/// Like `judge`, without the disk space check, for VMs that already have disks. `only`: the node to start; `None`: all VMs that
+/// are off.
+pub fn judge_start(
+    plan: &Plan,
+    facts: &HostFacts,
+    seen: &ObservedHost,
+    mark: Option<&Owner>,
+    measured: &Measured,
+    only: Option<&NodePlan>,
+) -> Vec<Refusal> {
+    if !facts.members.is_empty() {
+        return hosts::on_each(plan, facts, seen, |plan, member, seen| {
+            judge_start(plan, &member.libvirt, seen, mark, measured, only)
+        });
+    }
+    all_refusals(plan, facts, seen, mark, measured, only, None)
+}
+
+fn all_refusals(
+    plan: &Plan,
+    facts: &HostFacts,
+    seen: &ObservedHost,
+    mark: Option<&Owner>,
+    measured: &Measured,
+    only: Option<&NodePlan>,
+    disk: Option<Refusal>,
+) -> Vec<Refusal> {
+    let mut refusals = Vec::new();
+    refusals.extend(remote_libvirt(facts).filter(|_| plan.spec.placement.is_none()));
+    refusals.extend(no_bridges(facts));
+    refusals.extend(no_faketime(facts).filter(|_| plan.nodes.iter().any(|node| !node.domain.dilation.is_none())));
+    refusals.extend(memory::refusal(plan, facts, seen, mark, measured, only));
+    refusals.extend(disk);
+    refusals.extend(names(plan, seen, mark));
+    refusals.extend(ranges(plan, seen));
+    refusals
+}
+
+/// VMs on another host are behind its NAT, so SSH from here cannot reach them.
+fn remote_libvirt(facts: &HostFacts) -> Option<Refusal> {
+    (!is_local(&facts.uri)).then(|| Refusal {
+        about: Subject::Libvirt,
+        message: format!("{} is on another host, whose VMs cannot be reached from here", facts.uri),
+        hint: "add the host with `ktcw-vm host add`, then use --hosts instead of --connect".to_owned(),
+    })
+}
+
+/// Found early: otherwise creating the network would fail after the directory and keys were created.
+fn no_bridges(facts: &HostFacts) -> Option<Refusal> {
+    (!facts.bridges).then(|| Refusal {
+        about: Subject::Libvirt,
+        message: format!("{} is a user session, which cannot create the bridge that the VMs need", facts.uri),
+        hint: "use --connect qemu:///system; members of the group libvirt have access".to_owned(),
+    })
+}
+
+/// Matters only for VMs with time dilation.
+pub fn no_faketime(facts: &HostFacts) -> Option<Refusal> {
+    (!facts.faketime).then(|| Refusal {
+        about: Subject::Programs,
+        message: format!(
+            "without KVM, the VMs need libfaketime to slow their clocks, but {} cannot be loaded",
+            faketime::LIBRARY
+        ),
+        hint: if is_local(&facts.uri) { distro::current() } else { distro::Family::Other }.install(&["libfaketime"]),
+    })
+}
+
+/// Warning if the disk may be too small for the golden snapshot, though large enough for the cluster. `up` checks again before it
+/// saves the snapshot, when the real memory use is known.
+pub fn golden(
+    plan: &Plan,
+    seen: &ObservedHost,
+    mark: Option<&Owner>,
+    base_mib: u64,
+    free_disk_mib: Option<u64>,
+) -> Option<String> {
+    if !seen.members.is_empty() {
+        // The free space of a host is known here once it has a pool.
+        let of_host = |(host, seen)| Some(format!("host {host}: {}", golden(&plan.on_host(host), seen, mark, base_mib, None)?));
+        return seen.members.iter().find_map(of_host);
+    }
+    let Disks { need, free, .. } = disks(plan, seen, mark, base_mib, free_disk_mib)?;
+    let SpaceEstimate { memory_mib, growth_mib } = at_most(plan);
+    let all = need + memory_mib + growth_mib;
+    (need <= free && all > free).then(|| {
+        format!(
+            "there may be too little disk space for a golden snapshot: up to {all} MiB needed (VM memory {memory_mib}, later writes \
+             {growth_mib}), {free} MiB free"
+        )
+    })
+}
+
+/// Maximum size of the disks that still have to be created, in MiB.
+struct Disks {
+    base: u64,
+    machines: u64,
+    /// Both, and the reserve. 0 if no disk has to be created.
+    need: u64,
+    free: u64,
+}
+
+/// `None`: the free space is unknown.
+fn disks(plan: &Plan, seen: &ObservedHost, mark: Option<&Owner>, base_mib: u64, free_disk_mib: Option<u64>) -> Option<Disks> {
+    let pool = |name: &str| seen.pools.iter().find(|pool| pool.name == name);
+    let (own, images) = (pool(&plan.storage.pool), pool(&plan.storage.image_pool));
+    let has = |pool: Option<&ObservedPool>, volume: &str| pool.is_some_and(|p| p.volumes.iter().any(|v| v.name == volume));
+    // After a host reboot, pools are inactive and libvirt does not list their volumes. But a defined VM proves that its disks and
+    // the base image exist, because they are created first.
+    let is_inactive = |pool: Option<&ObservedPool>| pool.is_some_and(|pool| !pool.active);
+    let defined = |node: &NodePlan| {
+        let mut domains = seen.domains.iter().filter(|domain| owned(mark, domain.mark.as_ref()));
+        domains.any(|domain| domain.name == node.domain.name)
+    };
+    let free = own.or(images).and_then(|p| p.available).map(|bytes| bytes >> 20).or(free_disk_mib)?;
+    let base_exists = has(images, &plan.storage.base_volume) || (is_inactive(images) && plan.nodes.iter().any(defined));
+    let base = if base_exists { 0 } else { base_mib };
+    let hidden = is_inactive(own) && own.is_some_and(|own| owned(mark, own.mark.as_ref()));
+    let new = plan.nodes.iter().filter(|node| !(hidden && defined(node))).flat_map(|node| &node.domain.disks);
+    let machines: u64 = new
+        .filter(|disk| !has(own, &disk.volume))
+        .map(|disk| match disk.kind {
+            DiskKind::Root { .. } => ROOT_GROWTH_MIB,
+            DiskKind::Etcd { size_gib } => u64::from(size_gib) << 10,
+            DiskKind::Seed => 1,
+        })
+        .sum();
+    let total = base + machines;
+    Some(Disks { base, machines, need: if total == 0 { 0 } else { total + DISK_RESERVE_MIB }, free })
+}
+
+fn disk(plan: &Plan, seen: &ObservedHost, mark: Option<&Owner>, base_mib: u64, free_disk_mib: Option<u64>) -> Option<Refusal> {
+    let Disks { base, machines, need, free } = disks(plan, seen, mark, base_mib, free_disk_mib)?;
+    (need > free).then(|| Refusal {
+        about: Subject::Disk,
+        message: format!(
+            "the disks need up to {need} MiB (image {base}, VMs {machines}, reserve {DISK_RESERVE_MIB}), but the pool has only {free} MiB \
+             free"
+        ),
+        hint: "free some disk space, run `ktcw-vm image prune`, or use a smaller --etcd-disk".to_owned(),
+    })
+}
+
+/// Domains, networks and pools with this cluster's names that belong to another state directory or were not created by ktcw-vm.
+fn names(plan: &Plan, seen: &ObservedHost, mark: Option<&Owner>) -> Vec<Refusal> {
+    let mut refusals = Vec::new();
+    let mut check = |kind: &'static str, name: &str, theirs: &Option<Owner>| {
+        let ours = theirs.as_ref().is_some_and(|theirs| mark.is_some_and(|m| m.instance == theirs.instance));
+        if ours {
+            return;
+        }
+        let (message, hint) = match theirs {
+            Some(theirs) => (
+                format!("{kind} {name} belongs to cluster {} in another state directory: {}", theirs.cluster, theirs.state_dir),
+                format!(
+                    "use that cluster (--state-dir {1}) or another name (-c {0}-2); if the directory no longer exists: ktcw-vm down -c {0} \
+                     --state-dir {1}",
+                    plan.cluster,
+                    std::path::Path::new(&theirs.state_dir).parent().unwrap_or(std::path::Path::new("/")).display()
+                ),
+            ),
+            None => (
+                format!("{kind} {name} already exists and was not created by ktcw-vm"),
+                format!("use another cluster name: -c {}-2", plan.cluster),
+            ),
+        };
+        refusals.push(Refusal { about: Subject::Name, message, hint });
+    };
+    for domain in &seen.domains {
+        if plan.nodes.iter().any(|node| node.domain.name == domain.name || node.uuid == domain.uuid) {
+            check("VM", &domain.name, &domain.mark);
+        }
+    }
+    for network in seen.networks.iter().filter(|n| n.name == plan.network.name || n.uuid == plan.network.uuid) {
+        check("network", &network.name, &network.mark);
+    }
+    for pool in seen.pools.iter().filter(|p| p.name == plan.storage.pool || p.uuid == plan.storage.pool_uuid) {
+        check("pool", &pool.name, &pool.mark);
+    }
+    // All clusters share the image pool, so it has no ownership mark. It is ours only if both its name and its UUID match.
+    let (name, uuid) = (&plan.storage.image_pool, plan.storage.image_pool_uuid);
+    for pool in seen.pools.iter().filter(|pool| (pool.name == *name) != (pool.uuid == uuid)) {
+        refusals.push(Refusal {
+            about: Subject::Name,
+            message: format!("pool {} conflicts with the image pool {name} of ktcw-vm, and was not created by it", pool.name),
+            hint: format!("rename the pool or remove it: virsh pool-undefine {}", pool.name),
+        });
+    }
+    refusals
+}
+
+fn ranges(plan: &Plan, seen: &ObservedHost) -> Vec<Refusal> {
+    let overlaps = |a: &ipnet::Ipv4Net, b: &ipnet::Ipv4Net| a.contains(b) || b.contains(a);
+    // A fork's network is in its own namespace, so its addresses cannot conflict.
+    let others = seen.networks.iter().filter(|network| network.name != plan.network.name && !plan.network.namespace);
+    others
+        .filter(|network| network.subnets.iter().any(|subnet| overlaps(subnet, &plan.network.subnet)))
+        .map(|network| Refusal {
+            about: Subject::Subnet,
+            message: format!("{} is already used by libvirt network {}", plan.network.subnet, network.name),
+            hint: "use another --subnet, or omit it to have a free one chosen".to_owned(),
+        })
+        .collect()
+}
+
+/// Refuses TCG on an old QEMU, which crashes modern guests (double faults after cmpxchg16b).
+pub fn judge_accel(accel: &Accel, qemu_refusal: Option<String>) -> Option<Refusal> {
+    match (accel, qemu_refusal) {
+        (Accel::Tcg, Some(message)) => Some(Refusal {
+            about: Subject::Qemu,
+            message,
+            hint: "install QEMU 8.2 or later (Debian 12: from bookworm-backports), or use a host with KVM".to_owned(),
+        }),
+        _ => None,
+    }
+}
+
+/// Fails if there are any refusals, and lists all of them.
+pub fn refuse(refusals: &[Refusal]) -> Result<(), OpError> {
+    if refusals.is_empty() {
+        return Ok(());
+    }
+    let all: Vec<String> = refusals.iter().map(ToString::to_string).collect();
+    Err(OpError::host(format!("this host cannot run the cluster:\n{}", all.join("\n")))
+        .reason(Reason::HostUnfit)
+        .left("No changes were made."))
+}
+
+#[cfg(test)]
+mod tests;

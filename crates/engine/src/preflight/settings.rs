@@ -1,0 +1,400 @@
+//! The files that the settings of a cluster name: reads them, creates containerd's registry configuration, and checks the arguments of the
+//! Kubernetes components with the components themselves.
+
+use crate::error::OpError;
+use crate::error::reason::Reason;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use ktcw_model::secret::Secret;
+use ktcw_model::spec::settings::{RawPullProxy, RawRegistry};
+use ktcw_model::spec::{ClusterSpec, Component, Problem, RawSpec, UserFile};
+use ktcw_model::version::Product;
+use ktcw_model::{digest, input_file};
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::io;
+use std::net::{TcpStream, ToSocketAddrs as _};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+/// Contents of files, by their SHA-256.
+type Contents = BTreeMap<String, Secret>;
+
+/// What `read_files` found beside the specification.
+#[derive(Debug, Clone, Default)]
+pub struct SettingsFiles {
+    pub contents: Contents,
+    /// URLs of registries and mirrors that must be reachable.
+    pub registries: Vec<String>,
+}
+
+/// Maximum size of one file in bytes. All files of a node are part of its cloud-init data.
+const LIMIT: u64 = 256 << 10;
+
+/// Where containerd looks for the configuration of each registry.
+const REGISTRIES: &str = "/etc/containerd/certs.d";
+
+/// Read at containerd's start.
+const PULL_PROXY: &str = "/etc/systemd/system/containerd.service.d/proxy.conf";
+
+/// Reads the files that `raw` names and adds them to `spec`. Tables that `raw` does not have keep their files.
+pub fn read_files(raw: &RawSpec, spec: &mut ClusterSpec) -> Result<SettingsFiles, Vec<Problem>> {
+    let mut reader = Reader::default();
+    let mut tables = Vec::new();
+    for component in Component::ALL {
+        if let Some(table) = raw.component(component) {
+            tables.push(component.table());
+            table.files.iter().for_each(|path| reader.component_file(component, path));
+        }
+    }
+    if let Some(registries) = &raw.registries {
+        tables.push("registries");
+        reader.registries(registries);
+    }
+    if let Some(proxy) = &raw.pull_proxy {
+        tables.push("pull-proxy");
+        reader.pull_proxy(proxy);
+    }
+    let Reader { mut files, mut contents, problems, for_all } = reader;
+    if !problems.is_empty() {
+        return Err(problems);
+    }
+    for old in std::mem::take(&mut spec.settings.files) {
+        if !tables.contains(&old.table.as_str()) {
+            files.push(old);
+        } else if !files.iter().any(|new| new.path == old.path) {
+            // Nodes may still have the file. An empty one has the same effect as none, but because of it containerd would ignore the
+            // settings for all registries.
+            let text = for_all.clone().filter(|_| old.path.ends_with("/hosts.toml")).unwrap_or_default();
+            files.push(UserFile { sha256: add(&mut contents, text), ..old });
+        }
+    }
+    files.sort_by(|a, b| a.path.cmp(&b.path));
+    spec.settings.files = files;
+    // Behind a proxy, this computer cannot tell whether workers reach a mirror.
+    let empty = digest::sha256(io::empty()).unwrap_or_default();
+    let has_proxy = spec.settings.files.iter().any(|file| file.path == PULL_PROXY && file.sha256 != empty);
+    let direct = raw.registries.iter().filter(|_| !has_proxy).flatten();
+    Ok(SettingsFiles { contents, registries: direct.flat_map(|(name, registry)| first_urls(name, registry)).collect() })
+}
+
+/// Where workers look first for the images of a registry.
+fn first_urls(name: &str, registry: &RawRegistry) -> Vec<String> {
+    if registry.mirrors.is_empty() && name != "*" { vec![format!("https://{name}")] } else { registry.mirrors.clone() }
+}
+
+/// Tries to connect to each registry or mirror, because workers would otherwise wait for it at every pull.
+pub fn check_registries(urls: &[String]) -> Result<(), OpError> {
+    for url in urls {
+        let host = mirror_host(url).unwrap_or_default();
+        let port = if url.starts_with("https") { ":443" } else { ":80" };
+        let address = if host.contains(':') { host.to_owned() } else { format!("{host}{port}") };
+        let connected = address.to_socket_addrs().and_then(|found| {
+            let mut result = Err(io::Error::other("no address found"));
+            for address in found {
+                result = result.or_else(|_| TcpStream::connect_timeout(&address, Duration::from_secs(5)));
+            }
+            result
+        });
+        if let Err(error) = connected {
+            return Err(OpError::usage(format!("registries: cannot connect to {url}: {error}"))
+                .reason(Reason::Unreachable)
+                .left("No changes were made.")
+                .hint("start the registry, or remove it from the config file"));
+        }
+    }
+    Ok(())
+}
+
+fn add(contents: &mut Contents, text: String) -> String {
+    // Reading from memory does not fail.
+    let sha256 = digest::sha256(text.as_bytes()).unwrap_or_default();
+    contents.insert(sha256.clone(), Secret::from(text));
+    sha256
+}
+
+#[derive(Default)]
+struct Reader {
+    files: Vec<UserFile>,
+    contents: Contents,
+    problems: Vec<Problem>,
+    /// The configuration for registries without a table of their own.
+    for_all: Option<String>,
+}
+
+impl Reader {
+    fn reject(&mut self, field: &'static str, message: String) {
+        self.problems.push(Problem { field, message });
+    }
+
+    fn put(&mut self, table: &str, path: String, text: String) {
+        let sha256 = add(&mut self.contents, text);
+        self.files.push(UserFile { table: table.to_owned(), path, sha256 });
+    }
+
+    fn read(&mut self, field: &'static str, path: &Path) -> Option<String> {
+        input_file::read_text(path, LIMIT).map_err(|error| self.reject(field, format!("{}: {error}", path.display()))).ok()
+    }
+
+    fn component_file(&mut self, component: Component, path: &Path) {
+        let table = component.table();
+        let Some(text) = self.read(table, path) else { return };
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let target = format!("{}/{name}", component.directory());
+        if !name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) {
+            self.reject(table, format!("{name:?} is not a valid file name; accepted: a-z, A-Z, 0-9, '.', '_' and '-'"));
+        } else if self.files.iter().any(|file| file.path == target) {
+            self.reject(table, format!("two files are called {name}, but they go into the same directory; rename one"));
+        } else {
+            self.put(table, target, text);
+        }
+    }
+
+    /// A `hosts.toml` and the CA certificates for each registry.
+    fn registries(&mut self, registries: &BTreeMap<String, RawRegistry>) {
+        const FIELD: &str = "registries";
+        let mut access = BTreeMap::new();
+        for (name, registry) in registries {
+            if name != "*" && !is_host(name) {
+                self.reject(
+                    FIELD,
+                    format!("{name:?} is not a registry; accepted: a host such as docker.io or 10.1.2.3:5000, or *"),
+                );
+                continue;
+            }
+            let ca = registry.ca.as_ref().and_then(|path| {
+                let text = self.read(FIELD, path)?;
+                let is_pem = text.contains("-----BEGIN CERTIFICATE-----");
+                if !is_pem {
+                    self.reject(FIELD, format!("{}: no PEM certificate in this file", path.display()));
+                }
+                let target = format!("{}/ca.pem", directory(name));
+                is_pem.then(|| self.put(FIELD, target.clone(), text)).map(|()| target)
+            });
+            let login = match (&registry.username, &registry.password_file) {
+                (Some(_), Some(_)) if name == "*" => {
+                    self.reject(FIELD, "* cannot have a username and password: they would be sent to every registry".to_owned());
+                    None
+                }
+                (Some(user), Some(path)) => self
+                    .read(FIELD, path)
+                    .map(|password| BASE64.encode(format!("{user}:{}", password.trim_end_matches(['\r', '\n'])))),
+                (None, None) => None,
+                _ => {
+                    self.reject(FIELD, format!("{name}: username and password-file are needed together"));
+                    None
+                }
+            };
+            access.insert(name.as_str(), Access { ca, login });
+        }
+        for (name, registry) in registries {
+            for mirror in registry.mirrors.iter().filter(|mirror| mirror_host(mirror).is_none()) {
+                self.reject(
+                    FIELD,
+                    format!("{mirror:?} is not the URL of a mirror; accepted: for example https://mirror.example:5000"),
+                );
+            }
+            let text = hosts(name, &registry.mirrors, &access);
+            if name == "*" {
+                self.for_all = Some(text.clone());
+            }
+            self.put(FIELD, format!("{}/hosts.toml", directory(name)), text);
+        }
+    }
+
+    fn pull_proxy(&mut self, proxy: &RawPullProxy) {
+        let plain = |text: &str| text.chars().all(|c| matches!(c, '!'..='~') && !"\"'\\$`".contains(c));
+        if proxy.url.is_empty() && proxy.exclude.is_empty() {
+            return;
+        }
+        let url = proxy
+            .url
+            .split_once("://")
+            .is_some_and(|(scheme, rest)| ["http", "https", "socks5"].contains(&scheme) && !rest.is_empty() && plain(rest));
+        if !url {
+            // Without the value, which may contain a password.
+            self.reject(
+                "pull-proxy",
+                "url is not the URL of a proxy; accepted: for example http://proxy.example:3128".to_owned(),
+            );
+        }
+        for host in proxy.exclude.iter().filter(|host| host.is_empty() || !plain(host) || host.contains(',')) {
+            self.reject(
+                "pull-proxy",
+                format!("{host:?} is not valid; accepted: a name, a domain such as .example, or a network"),
+            );
+        }
+        let (url, exclude) = (&proxy.url, proxy.exclude.join(","));
+        let text = format!(
+            "[Service]\nEnvironment=\"HTTP_PROXY={url}\"\nEnvironment=\"HTTPS_PROXY={url}\"\nEnvironment=\"NO_PROXY={exclude}\"\n"
+        );
+        // systemd expands %, which an encoded password contains.
+        self.put("pull-proxy", PULL_PROXY.to_owned(), text.replace('%', "%%"));
+    }
+}
+
+/// How to reach a registry or mirror.
+struct Access {
+    /// Path of its CA certificates on the nodes.
+    ca: Option<String>,
+    /// User name and password as in HTTP basic authentication.
+    login: Option<String>,
+}
+
+/// The directory of a registry's configuration.
+fn directory(name: &str) -> String {
+    format!("{REGISTRIES}/{}", if name == "*" { "_default" } else { name })
+}
+
+/// Whether this is a host name or IPv4 address, with or without a port.
+fn is_host(name: &str) -> bool {
+    let (host, port) = name.split_once(':').unwrap_or((name, "1"));
+    let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || ".-".contains(c);
+    host.starts_with(|c: char| c.is_ascii_alphanumeric()) && host.chars().all(plain) && port.parse::<u16>().is_ok()
+}
+
+/// Host and port in the URL of a mirror. A path may follow.
+fn mirror_host(url: &str) -> Option<&str> {
+    let rest = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"))?;
+    let valid = rest.chars().all(|c| matches!(c, '!'..='~') && !"\"'\\".contains(c));
+    rest.split('/').next().filter(|host| valid && is_host(host))
+}
+
+/// containerd's `hosts.toml` for a registry. A mirror uses the CA and the login of its own table.
+///
+/// containerd sends the `Authorization` header to the registry and to its token server, but not to the hosts that they redirect to.
+fn hosts(name: &str, mirrors: &[String], access: &BTreeMap<&str, Access>) -> String {
+    let of = |host: &str, header: &str| {
+        let own = access.get(host);
+        let ca = own.and_then(|own| own.ca.as_ref()).or_else(|| access.get("*")?.ca.as_ref());
+        let mut lines = ca.map_or_else(String::new, |ca| format!("ca = \"{ca}\"\n"));
+        if let Some(login) = own.and_then(|own| own.login.as_ref()) {
+            // Writing to a String does not fail.
+            let _ = write!(lines, "[{header}]\nAuthorization = \"Basic {login}\"\n");
+        }
+        lines
+    };
+    let mut text = of(name, "header");
+    for url in mirrors {
+        let own = of(mirror_host(url).unwrap_or_default(), &format!("host.\"{url}\".header"));
+        let _ = write!(text, "\n[host.\"{url}\"]\ncapabilities = [\"pull\", \"resolve\"]\n{own}");
+    }
+    text
+}
+
+/// Lets each component of a product parse its arguments, and returns an error for each one that rejects them. `programs`: their directory.
+///
+/// Flags are parsed before `--version` takes effect, so the program ends right after that.
+pub fn rejected_args(spec: &ClusterSpec, product: Product, programs: &Path) -> Vec<OpError> {
+    let check = |(component, args): (&Component, &Vec<String>)| {
+        let (name, table) = (component.program(), component.table());
+        let program = programs.join(name);
+        // The kubelet checks its feature gates only after `--version`, but before it reads its configuration.
+        let last = if *component == Component::Kubelet { "--config=/dev/null/missing" } else { "--version" };
+        let output = Command::new(&program).args(args).arg(last).stdin(Stdio::null()).output();
+        let output = output.map_err(|error| OpError::failed(format!("{}: {error}", program.display())))?;
+        let reason = reason(&String::from_utf8_lossy(&output.stderr));
+        if output.status.success() || reason.contains("/dev/null/missing") {
+            return Ok(());
+        }
+        Err(OpError::usage(format!("{name} rejects the arguments in [{table}]: {reason}"))
+            .reason(Reason::InvalidSettings)
+            .left("No changes were made.")
+            .hint(format!("{} --help lists them", program.display())))
+    };
+    spec.settings.args.iter().filter(|(component, _)| component.product() == product).map(check).filter_map(Result::err).collect()
+}
+
+/// The reason in a component's output: after `Error: `, or in the field `err` of a log line.
+fn reason(output: &str) -> String {
+    // Warnings about deprecated flags may come first.
+    let error = output.lines().find(|line| line.starts_with("Error: ") || line.contains("command failed"));
+    let line = error.or_else(|| output.lines().find(|line| !line.trim().is_empty())).unwrap_or("it did not say why");
+    let logged = line.split_once("err=").and_then(|(_, quoted)| serde_json::from_str(quoted).ok());
+    ktcw_model::sanitize::one_line(&logged.unwrap_or_else(|| line.trim_start_matches("Error: ").to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ktcw_model::spec::{parse_config, validate, validate_existing};
+
+    /// Reads a configuration whose relative paths start at `dir`.
+    fn read(dir: &Path, text: &str, existing: Option<&ClusterSpec>) -> Result<(ClusterSpec, Contents), String> {
+        let (mut raw, errors) = parse_config(text);
+        assert_eq!(errors, []);
+        raw.files_mut().into_iter().for_each(|path| *path = dir.join(&*path));
+        let raw = existing.map_or_else(|| raw.clone(), |existing| raw.clone().or(existing.into()));
+        let mut spec = validate_existing(&raw, existing).expect("valid");
+        let contents = read_files(&raw, &mut spec);
+        contents.map(|files| (spec, files.contents)).map_err(|found| found.iter().map(|one| format!("{one}\n")).collect())
+    }
+
+    fn text<'a>(spec: &ClusterSpec, contents: &'a Contents, path: &str) -> &'a str {
+        let file = spec.settings.files.iter().find(|file| file.path == path).unwrap_or_else(|| panic!("{path}: {spec:?}"));
+        contents[&file.sha256].expose()
+    }
+
+    #[test]
+    fn files_are_kept_until_their_table_changes_and_are_then_emptied() {
+        let dir = tempfile::tempdir().expect("a directory");
+        std::fs::write(dir.path().join("audit.yaml"), "kind: Policy\n").expect("written");
+        let (first, contents) = read(dir.path(), "[apiserver]\nfiles = [\"audit.yaml\"]", None).expect("read");
+        assert_eq!(text(&first, &contents, "/etc/kubernetes/apiserver/audit.yaml"), "kind: Policy\n");
+        std::fs::remove_file(dir.path().join("audit.yaml")).expect("removed");
+        let (same, contents) = read(dir.path(), "[kubelet]", Some(&first)).expect("read");
+        assert_eq!((&same.settings.files, contents.len()), (&first.settings.files, 0));
+        let (emptied, contents) = read(dir.path(), "[apiserver]", Some(&first)).expect("read");
+        assert_eq!(text(&emptied, &contents, "/etc/kubernetes/apiserver/audit.yaml"), "");
+        let missing = read(dir.path(), "[apiserver]\nfiles = [\"audit.yaml\"]", Some(&first)).expect_err("it is missing");
+        assert!(missing.contains("audit.yaml"), "{missing}");
+    }
+
+    #[test]
+    fn a_mirror_gets_only_its_own_login() {
+        let dir = tempfile::tempdir().expect("a directory");
+        std::fs::write(dir.path().join("token"), "secret\n").expect("written");
+        std::fs::write(dir.path().join("ca.pem"), "-----BEGIN CERTIFICATE-----\n").expect("written");
+        let config = r#"
+            [registries."docker.io"]
+            mirrors = ["https://mirror.example:5000", "http://10.1.2.3/hub"]
+            username = "jane"
+            password-file = "token"
+            [registries."mirror.example:5000"]
+            ca = "ca.pem"
+            [registries."*"]
+        "#;
+        let (spec, contents) = read(dir.path(), config, None).expect("read");
+        let expected = "[header]\nAuthorization = \"Basic amFuZTpzZWNyZXQ=\"\n\n\
+             [host.\"https://mirror.example:5000\"]\ncapabilities = [\"pull\", \"resolve\"]\n\
+             ca = \"/etc/containerd/certs.d/mirror.example:5000/ca.pem\"\n\n\
+             [host.\"http://10.1.2.3/hub\"]\ncapabilities = [\"pull\", \"resolve\"]\n";
+        assert_eq!(text(&spec, &contents, "/etc/containerd/certs.d/docker.io/hosts.toml"), expected);
+        toml::from_str::<toml::Table>(expected).expect("TOML");
+        assert!(!format!("{spec:?}").contains("amFuZ"), "the specification has no secrets");
+        let invalid = [
+            "[registries.\"*\"]\nusername = \"a\"\npassword-file = \"token\"",
+            "[registries.\"a.b\"]\nusername = \"a\"",
+            "[registries.\"a.b\"]\nca = \"token\"",
+            "[registries.\"a.b\"]\nmirrors = [\"mirror\"]",
+            "[registries.\"https://a.b\"]",
+            "[pull-proxy]\nurl = \"proxy:3128\"",
+        ];
+        let errors = invalid.map(|config| read(dir.path(), config, None).expect_err(config));
+        insta::assert_snapshot!(errors.concat().replace(&dir.path().display().to_string(), "DIR"));
+    }
+
+    #[test]
+    fn the_reason_is_found_in_errors_and_in_log_lines() {
+        assert_eq!(reason("Error: unknown flag: --x\nUsage:"), "unknown flag: --x");
+        let logged = "E1223 09:31:18.6 14747 run.go:72] \"command failed\" err=\"invalid argument \\\"many\\\"\"\n";
+        assert_eq!(reason(logged), "invalid argument \"many\"");
+    }
+
+    #[test]
+    fn a_new_cluster_without_settings_has_no_files() {
+        let mut spec = validate(&RawSpec::default()).expect("valid");
+        assert!(read_files(&RawSpec::default(), &mut spec).expect("read").contents.is_empty() && spec.settings.files.is_empty());
+    }
+}

@@ -1,0 +1,145 @@
+//! Removes a node, unless that would break quorum or remove the last control plane.
+//! The node is stored in the specification first, so that `up` can finish an interrupted removal.
+
+use crate::apply::outcome::Outcome;
+use crate::cluster::preconditions::Command;
+use crate::cluster::session::{MIGRATE, Session, check_same_program};
+use crate::converge::{ConvergeRequest, converge};
+use crate::env::Env;
+use crate::error::OpError;
+use crate::error::reason::Reason;
+use crate::faults::context::DrillContext;
+use crate::observe::health::members;
+use crate::preflight::resolve;
+use crate::provision::data_loss::{self, RemoveRequest};
+use crate::records::golden_record;
+use ktcw_clients::libvirt::Host;
+use ktcw_model::event::Events;
+use ktcw_model::plan::{Plan, plan};
+use ktcw_model::spec::{ClusterSpec, Component, NodeName, Role, quorum};
+use ktcw_state::{ClusterDir, Lock};
+use std::sync::Arc;
+
+/// A removal that passed all checks and that the user has confirmed.
+pub struct Removal {
+    pub request: RemoveRequest,
+    pub session: Session,
+    pub host: Arc<dyn Host>,
+    pub lock: Lock,
+    pub next: ClusterSpec,
+}
+
+/// Removes a node without a question, for a caller that has asked the user and holds the lock.
+pub async fn remove_confirmed(env: &Env, lock: Lock, request: RemoveRequest, events: &Events) -> Result<Outcome, OpError> {
+    let session = Session::open(env)?;
+    let (next, host) = (spec_without(&session, &request)?, env.connect_to(&session.dir)?);
+    DrillContext::repair_after_a_crash(env, &session.dir, &lock, host.clone(), "node remove").await?;
+    if session.plan.spec.runs(&request.node, Component::Kubelet) && !request.force {
+        data_loss::check(&session, &request).await?;
+    }
+    Box::pin(remove(env, Removal { request, session, host, lock, next }, events)).await
+}
+
+/// Whether an earlier run began to remove the node.
+pub fn is_leaving(dir: &ClusterDir, node: &NodeName) -> bool {
+    dir.spec().membership.leaving.as_ref().is_some_and(|leaving| leaving.node == *node)
+}
+
+/// The spec without the node, or an error that says why it cannot be removed. Finishes an interrupted removal of this node. If
+/// the node is still joining, it is removed right away; any other membership change is completed first.
+pub fn spec_without(session: &Session, args: &RemoveRequest) -> Result<ClusterSpec, OpError> {
+    check_same_program(&session.plan, MIGRATE)?;
+    let (stored, node) = (session.dir.spec(), &args.node);
+    if let Some(leaving) = stored.membership.leaving.as_ref().filter(|leaving| leaving.node == *node) {
+        let mut again = stored.clone();
+        again.membership.leaving = Some(ktcw_model::spec::Leaving { force: leaving.force || args.force, ..leaving.clone() });
+        return Ok(again);
+    }
+    let settled = if stored.membership.joining.as_ref() == Some(node) { stored.clone() } else { stored.settled() };
+    if !settled.nodes_of(node.role()).contains(node) {
+        session.node(node)?;
+    }
+    settled.without(node, args.force).map_err(|why| {
+        OpError::usage(format!("{node} cannot be removed: {why}"))
+            .reason(Reason::NotRemovable)
+            .hint(format!("to delete the whole cluster: ktcw-vm down -c {}", stored.name))
+    })
+}
+
+/// Removes the node from etcd and the API, then deletes its VM and disks.
+pub async fn remove(env: &Env, removal: Removal, events: &Events) -> Result<Outcome, OpError> {
+    let Removal { request: args, session, host, lock, next } = removal;
+    let dir = session.dir.clone();
+    if args.node.role() == Role::Controller && !is_leaving(&dir, &args.node) {
+        // Ask etcd, not libvirt: a running VM whose etcd does not answer has no vote.
+        let (_, silent) = members(&session.plan, &session.keyring, &*session.guests()?).await;
+        check_quorum(&session.plan, &args.node, &silent)?;
+    }
+    let resolved = &session.plan.resolved;
+    let plans = dir.spec().steps_to(&next).iter().map(|spec| Arc::new(plan(spec, resolved))).collect();
+    let files = resolve::cached_files(&session.plan);
+    let golden = golden_record::is_kept(&dir);
+    let request =
+        ConvergeRequest { dir, lock, plans, host, files, command: Command::RemoveNode, only: None, verify: args.verify, golden };
+    converge(env, request, events).await
+}
+
+/// Fails unless etcd has quorum now and still has it after the removal. A joining member that does not answer has no vote yet.
+fn check_quorum(plan: &Plan, node: &NodeName, silent: &[(NodeName, String)]) -> Result<(), OpError> {
+    let joining = |member: &NodeName| plan.spec.membership.joining.as_ref() == Some(member);
+    let votes = |member: &&NodeName| !joining(member) || !silent.iter().any(|(other, _)| other == *member);
+    let members: Vec<&NodeName> = plan.controllers().map(|member| &member.name).filter(votes).collect();
+    let refused = |why: String| {
+        OpError::failed(format!("{node} cannot be removed: {why}"))
+            .reason(Reason::WouldLoseQuorum)
+            .left("No changes were made.")
+            .hint(format!(
+                "to see details: ktcw-vm verify -c {0}; to start members that are off: ktcw-vm up -c {0}",
+                plan.cluster
+            ))
+    };
+    let answers = |member: &NodeName| !silent.iter().any(|(other, _)| other == member);
+    let why = || silent.iter().map(|(node, why)| format!("{node}: {why}")).collect::<Vec<_>>().join("; ");
+    let healthy: Vec<&&NodeName> = members.iter().filter(|member| answers(member)).collect();
+    let needed_now = quorum(members.len());
+    if healthy.len() < needed_now {
+        let count = format!("only {} of {} etcd members answer; quorum is {needed_now}", healthy.len(), members.len());
+        return Err(refused(format!("{count} ({})", why())));
+    }
+    let left = healthy.iter().filter(|member| ***member != node).count();
+    let remaining = members.iter().filter(|member| **member != node).count();
+    let needed = quorum(remaining);
+    if left < needed {
+        let count = format!("only {left} of the {remaining} remaining etcd members answer; quorum is {needed}");
+        return Err(refused(format!("{count} ({})", why())));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ktcw_model::plan::{Accel, samples};
+
+    #[test]
+    fn a_member_whose_etcd_does_not_answer_does_not_count_towards_quorum() {
+        let plan = samples::plan("ktcw", 3, 0, Accel::Tcg);
+        let silent = |members: &[u8]| -> Vec<(NodeName, String)> {
+            members.iter().map(|n| (NodeName::controller(*n), "connection refused".to_owned())).collect()
+        };
+        let check = |node, members: &[u8]| check_quorum(&plan, &NodeName::controller(node), &silent(members));
+        assert!(check(2, &[]).is_ok());
+        assert!(check(1, &[1]).is_ok(), "a failed member can be removed");
+        let would_lose = check(2, &[1]).expect_err("the remaining two have no quorum");
+        let has_lost = check(1, &[1, 2]).expect_err("there is no quorum");
+        insta::assert_snapshot!([would_lose.text(), has_lost.text()].join("\n"));
+
+        // A second member was added but never started, so it is at most a learner.
+        let one = samples::plan("ktcw", 1, 0, Accel::Tcg);
+        let mut spec = one.spec.with_one_more(Role::Controller).expect("room");
+        spec.membership.joining = Some(NodeName::controller(1));
+        let growing = ktcw_model::plan::plan(&spec, &one.resolved);
+        assert!(check_quorum(&growing, &NodeName::controller(1), &silent(&[1])).is_ok());
+        assert!(check_quorum(&growing, &NodeName::controller(1), &silent(&[0, 1])).is_err());
+    }
+}

@@ -1,0 +1,53 @@
+//! The records of snapshots that have only etcd's data.
+
+use crate::error::OpError;
+use crate::records::snapshot::Name;
+use jiff::Timestamp;
+use ktcw_model::version::Releases;
+use ktcw_state::{ClusterDir, StoreError};
+use serde::{Deserialize, Serialize};
+
+/// Record of one snapshot of etcd.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EtcdSnapshot {
+    pub name: Name,
+    pub note: Option<String>,
+    pub taken: Timestamp,
+    /// Lowest revision of all members before the save: the snapshot has everything up to it.
+    pub revision: i64,
+    pub bytes: u64,
+    pub sha256: String,
+    /// The versions that wrote the data; `None`: not recorded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub releases: Option<Releases>,
+}
+
+/// All readable records, sorted by name.
+pub fn all(dir: &ClusterDir) -> Result<Vec<EtcdSnapshot>, OpError> {
+    Ok(dir.load_etcd_snapshots::<EtcdSnapshot>()?.into_iter().filter_map(|(_, record)| record.ok()).collect())
+}
+
+/// `, 2 snapshots of etcd`, for the confirmation before the directory is deleted; empty if there are none or they cannot be read.
+pub fn count_suffix(dir: &ClusterDir) -> String {
+    match dir.load_etcd_snapshots::<EtcdSnapshot>().map_or(0, |all| all.len()) {
+        0 => String::new(),
+        1 => ", 1 snapshot of etcd".to_owned(),
+        n => format!(", {n} snapshots of etcd"),
+    }
+}
+
+/// Names of unreadable records, each with the reason.
+pub fn unreadable(dir: &ClusterDir) -> Result<Vec<(String, String)>, OpError> {
+    let broken = |(name, record): (String, Result<EtcdSnapshot, _>)| record.err().map(|why: StoreError| (name, why.to_string()));
+    Ok(dir.load_etcd_snapshots::<EtcdSnapshot>()?.into_iter().filter_map(broken).collect())
+}
+
+/// The readable record of that name.
+pub fn named(dir: &ClusterDir, name: &Name) -> Result<Option<EtcdSnapshot>, OpError> {
+    Ok(all(dir)?.into_iter().find(|one| one.name == *name))
+}
+
+/// Whether there is a record of that name, readable or not.
+pub fn exists(dir: &ClusterDir, name: &str) -> Result<bool, OpError> {
+    Ok(dir.load_etcd_snapshots::<EtcdSnapshot>()?.iter().any(|(known, _)| known == name))
+}

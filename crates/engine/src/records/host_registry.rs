@@ -1,0 +1,141 @@
+//! The hosts that `host add` has recorded, in `hosts.toml` of the state directory. A cluster names its hosts; this file says how to
+//! reach them, so a new address or key changes no plan.
+
+use super::adoptions;
+use crate::error::OpError;
+use crate::error::reason::Reason;
+use ktcw_clients::hosts::{HostEntry, HostKey};
+use ktcw_model::host::Owner;
+use ktcw_model::secret::Secret;
+use ktcw_model::spec::HostName;
+use ktcw_model::suggest::did_you_mean;
+use ktcw_state::{ClusterDir, StoreError, files, shared};
+use serde::{Deserialize, Serialize};
+use std::path::{Path, PathBuf};
+
+const FILE: &str = "hosts.toml";
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Registry {
+    #[serde(default, rename = "host")]
+    pub hosts: Vec<HostEntry>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub abandoned: Vec<Abandoned>,
+}
+
+/// VMs that a cluster has left on a lost host. They are still there if the host comes back, even after `down`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Abandoned {
+    /// Identifies the host, which may come back under another name.
+    pub host_key: HostKey,
+    pub owner: Owner,
+    /// How often the cluster had been adopted. A host that knows of more adoptions has joined the cluster again.
+    pub adoptions: u32,
+}
+
+impl Abandoned {
+    pub fn new(dir: &ClusterDir, host: &HostEntry) -> Abandoned {
+        Abandoned { host_key: host.host_key.clone(), owner: dir.mark(), adoptions: adoptions::count(dir) }
+    }
+}
+
+impl Registry {
+    pub fn parse(text: &str) -> Result<Registry, String> {
+        toml::from_str(text).map_err(|error| error.to_string().trim_end().to_owned())
+    }
+
+    pub fn to_text(&self) -> Result<String, String> {
+        toml::to_string(self).map_err(|error| error.to_string())
+    }
+
+    /// Empty if the file does not exist.
+    pub fn load(state_dir: &Path) -> Result<Registry, OpError> {
+        let path = state_dir.join(FILE);
+        let text = files::if_exists(files::read_secret(&path)).map_err(StoreError::from)?;
+        Registry::parse(text.as_ref().map_or("", Secret::expose)).map_err(|why| {
+            OpError::failed(format!("{}: {why}", path.display()))
+                .reason(Reason::Damaged)
+                .hint("correct the file, or delete the entry")
+        })
+    }
+
+    /// Changes the file atomically.
+    pub fn edit(state_dir: &Path, change: impl FnOnce(&mut Registry)) -> Result<(), OpError> {
+        ktcw_state::ensure_state_dir(state_dir)?;
+        shared::edit(&state_dir.join(FILE), |text| {
+            let mut registry = Registry::parse(text)?;
+            change(&mut registry);
+            registry.hosts.sort_by(|a, b| a.name.cmp(&b.name));
+            Ok(Some(Secret::new(registry.to_text()?)))
+        })?;
+        Ok(())
+    }
+
+    pub fn find(&self, name: &HostName) -> Option<&HostEntry> {
+        self.hosts.iter().find(|entry| entry.name == *name)
+    }
+
+    /// The error says how to add the host.
+    pub fn get(&self, name: &HostName) -> Result<&HostEntry, OpError> {
+        self.find(name).ok_or_else(|| {
+            let suggestion = did_you_mean(name.as_str(), self.hosts.iter().map(|entry| entry.name.as_str()));
+            OpError::usage(format!("there is no host {name}{suggestion}"))
+                .reason(Reason::NotFound)
+                .hint(format!("ktcw-vm host list; to add it: ktcw-vm host add {name} qemu+ssh://root@{name}/system"))
+        })
+    }
+
+    /// Adds the entry, or replaces that of the same name.
+    pub fn put(&mut self, entry: HostEntry) {
+        self.hosts.retain(|other| other.name != entry.name);
+        self.hosts.push(entry);
+    }
+}
+
+/// Creates the directory for the files that `ssh` needs. Its name has a dot, so it is not a cluster's.
+pub fn ensure_ssh_dir(state_dir: &Path) -> Result<PathBuf, OpError> {
+    ktcw_state::ensure_state_dir(state_dir)?;
+    let dir = state_dir.join("hosts.d");
+    files::ensure_dir(&dir).map_err(StoreError::from)?;
+    Ok(dir)
+}
+
+/// Writes the host's pinned key and its wrapper for `ssh` to `dir`, unless they are up to date.
+pub fn write_ssh_files(entry: &HostEntry, dir: &Path) -> Result<(), OpError> {
+    for (path, text, mode) in entry.ssh_files(dir) {
+        if std::fs::read_to_string(&path).ok().as_ref() != Some(&text) {
+            files::write_atomic(&path, text.as_bytes(), mode).map_err(StoreError::from)?;
+        }
+    }
+    Ok(())
+}
+
+/// The clusters that run on other hosts. Those whose directories cannot be read are left out.
+pub fn placed_clusters(state_dir: &Path) -> Result<Vec<ClusterDir>, OpError> {
+    let readable = ktcw_state::list(state_dir)?.into_iter().filter_map(|listed| listed.opened.ok());
+    Ok(readable.filter(|dir| dir.spec().placement.is_some()).collect())
+}
+
+pub fn uses_host(dir: &ClusterDir, host: &HostName) -> bool {
+    dir.spec().placement.as_ref().is_some_and(|placement| placement.hosts.contains_key(host))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ktcw_clients::libvirt::fake::entry;
+
+    #[test]
+    fn entries_are_kept_by_name_and_a_typo_in_the_file_is_an_error() {
+        let dir = tempfile::tempdir().expect("a directory");
+        assert_eq!(Registry::load(dir.path()).expect("no file"), Registry::default());
+        for host in [entry("b", 1), entry("a", 2), entry("b", 3)] {
+            Registry::edit(dir.path(), |registry| registry.put(host)).expect("saved");
+        }
+        let registry = Registry::load(dir.path()).expect("readable");
+        assert_eq!(registry.hosts, [entry("a", 2), entry("b", 3)]);
+        assert!(Registry::parse(&format!("{}power_off = \"true\"\n", registry.to_text().expect("TOML"))).is_err());
+    }
+}

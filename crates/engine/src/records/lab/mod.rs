@@ -1,0 +1,255 @@
+//! Lab records of a cluster: the open lab with its phase, and past results.
+//! Every phase is saved before it begins, so that the next command can recover from a crash.
+
+use crate::error::reason::Reason;
+use crate::error::{Kind, OpError};
+use crate::lab_format::catalogue::Lab;
+use crate::lab_format::grade::Score;
+use crate::records::snapshot::Name;
+use jiff::Timestamp;
+use ktcw_model::spec::NodeName;
+use ktcw_state::{ClusterDir, Lock};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Phase of the open lab, saved before it begins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Phase {
+    /// The snapshot is being saved; there are no faults yet.
+    Saving,
+    /// The faults are being injected; some may exist.
+    Breaking,
+    /// The user can solve it.
+    Open,
+    /// The snapshot is being restored.
+    Rewinding,
+    /// The snapshot and this record are being deleted.
+    Closing,
+}
+
+/// The open lab, with a copy of its definition, because the file may change.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Open {
+    pub lab: Lab,
+    pub phase: Phase,
+    /// Random seed that chose the targets.
+    pub seed: u64,
+    /// Nodes with faults. Empty before the injection.
+    pub hit: Vec<NodeName>,
+    pub begun: Timestamp,
+    /// Number of hints shown.
+    pub hints: usize,
+    /// How often it was checked.
+    pub looks: u32,
+    pub best: u32,
+    pub solved: Option<Timestamp>,
+}
+
+/// Result of a lab when it was last closed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Done {
+    pub best: u32,
+    pub of: u32,
+    pub hints: usize,
+    pub looks: u32,
+    pub solved: bool,
+    pub closed: Timestamp,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct LabRecords {
+    pub open: Option<Open>,
+    #[serde(default)]
+    pub done: BTreeMap<String, Done>,
+}
+
+/// Where `lab start` must begin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StartFrom {
+    /// The lab was not started yet.
+    Fresh,
+    /// Interrupted during the save: machines may be paused, and the snapshot may be incomplete.
+    Saving,
+    /// Interrupted during the injection: restore the snapshot first.
+    Breaking,
+}
+
+/// How `lab reset` ends a lab.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ResetAction {
+    /// There are no faults, or the snapshot is already restored: only delete the snapshot.
+    Nothing { may_be_paused: bool },
+    /// Restore the snapshot.
+    Restore,
+    /// Keep the cluster as it is.
+    Keep,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Refused {
+    #[error("no lab is open")]
+    None,
+    #[error("lab {0} is open")]
+    Open(String),
+    #[error("lab {0} could not be closed, or closing it was interrupted")]
+    Closing(String),
+    #[error("the start of lab {0} was interrupted")]
+    StartInterrupted(String),
+    #[error("the snapshot of lab {0} is missing, so the cluster cannot be restored")]
+    SnapshotMissing(String),
+}
+
+impl Refused {
+    /// The reason of the error that reports it.
+    pub fn reason(&self) -> Reason {
+        match self {
+            Refused::None | Refused::SnapshotMissing(_) => Reason::NotFound,
+            Refused::Open(_) => Reason::LabOpen,
+            Refused::Closing(_) | Refused::StartInterrupted(_) => Reason::Unfinished,
+        }
+    }
+
+    /// The next command to type.
+    pub fn hint(&self, cluster: &str) -> String {
+        match self {
+            Refused::None => format!("ktcw-vm lab list -c {cluster}; ktcw-vm lab start NAME -c {cluster}"),
+            Refused::Open(_) => format!("ktcw-vm lab status -c {cluster}; ktcw-vm lab reset -c {cluster} restores the cluster"),
+            Refused::Closing(_) => format!("ktcw-vm lab reset -c {cluster} finishes it"),
+            Refused::StartInterrupted(name) => {
+                format!(
+                    "ktcw-vm lab start {name} -c {cluster} starts it again; ktcw-vm lab reset -c {cluster} restores the cluster"
+                )
+            }
+            Refused::SnapshotMissing(_) => {
+                format!("ktcw-vm lab reset --keep -c {cluster} closes the lab without restoring the cluster")
+            }
+        }
+    }
+}
+
+impl LabRecords {
+    /// Whether a lab can be started, and where the start must begin.
+    pub fn may_start(&self, name: &str) -> Result<StartFrom, Refused> {
+        match &self.open {
+            None => Ok(StartFrom::Fresh),
+            Some(open) if matches!(open.phase, Phase::Rewinding | Phase::Closing) => Err(Refused::Closing(open.lab.name.clone())),
+            Some(open) if open.lab.name != name || open.phase == Phase::Open => Err(Refused::Open(open.lab.name.clone())),
+            Some(open) if open.phase == Phase::Saving => Ok(StartFrom::Saving),
+            Some(_) => Ok(StartFrom::Breaking),
+        }
+    }
+
+    /// The open lab, as the reason why other commands are refused.
+    pub fn blocking_lab(&self) -> Option<Refused> {
+        match self.running() {
+            Err(Refused::None) => None,
+            Ok(open) => Some(Refused::Open(open.lab.name.clone())),
+            Err(cut_off) => Some(cut_off),
+        }
+    }
+
+    /// The lab that the user can solve now.
+    pub fn running(&self) -> Result<&Open, Refused> {
+        match &self.open {
+            None => Err(Refused::None),
+            Some(open) => match open.phase {
+                Phase::Open => Ok(open),
+                Phase::Saving | Phase::Breaking => Err(Refused::StartInterrupted(open.lab.name.clone())),
+                Phase::Rewinding | Phase::Closing => Err(Refused::Closing(open.lab.name.clone())),
+            },
+        }
+    }
+
+    pub fn running_mut(&mut self) -> Result<&mut Open, Refused> {
+        self.running()?;
+        self.open.as_mut().ok_or(Refused::None)
+    }
+
+    /// How to end the open lab. `snapshot_complete`: its snapshot is complete. `mixed`: a restore was interrupted, and machines may be
+    /// at different snapshot states.
+    pub fn may_reset(&self, snapshot_complete: bool, keep: bool, mixed: bool) -> Result<ResetAction, Refused> {
+        let open = self.open.as_ref().ok_or(Refused::None)?;
+        match open.phase {
+            Phase::Saving => Ok(ResetAction::Nothing { may_be_paused: true }),
+            Phase::Closing => Ok(ResetAction::Nothing { may_be_paused: false }),
+            // Machines at different snapshot states cannot be kept: finish the restore, if the snapshot exists.
+            Phase::Breaking | Phase::Open | Phase::Rewinding if snapshot_complete && (mixed || !keep) => Ok(ResetAction::Restore),
+            Phase::Breaking | Phase::Open | Phase::Rewinding if keep => Ok(ResetAction::Keep),
+            _ => Err(Refused::SnapshotMissing(open.lab.name.clone())),
+        }
+    }
+
+    /// Whether it is the snapshot that `lab reset` restores.
+    pub fn is_reset_snapshot(&self, snapshot: &str) -> bool {
+        self.open.as_ref().is_some_and(|open| open.lab.snapshot() == snapshot)
+    }
+
+    /// Closes the open lab, and records its result if the user worked on it.
+    pub fn close(&mut self, now: Timestamp) {
+        let Some(open) = self.open.take() else { return };
+        if open.looks == 0 && open.hints == 0 {
+            return;
+        }
+        let of = open.lab.checks.iter().map(|check| u32::from(check.points)).sum();
+        let Open { lab, best, hints, looks, solved, .. } = open;
+        self.done.insert(lab.name, Done { best, of, hints, looks, solved: solved.is_some(), closed: now });
+    }
+}
+
+impl Open {
+    /// Sets the phase after the restore. If the cluster is not healthy, the next reset restores the snapshot again.
+    pub fn rewound(&mut self, healthy: bool) {
+        self.phase = if healthy { Phase::Closing } else { Phase::Rewinding };
+    }
+
+    /// Records the score of a check.
+    pub fn record_score(&mut self, score: &Score, now: Timestamp) {
+        self.looks = self.looks.saturating_add(1);
+        self.best = self.best.max(score.got);
+        if score.done {
+            self.solved = self.solved.or(Some(now));
+        }
+    }
+
+    /// The next hint with its number, counted as shown. `None` after the last one.
+    pub fn next_hint(&mut self) -> Option<(usize, &str)> {
+        let hint = self.lab.hints.get(self.hints)?;
+        self.hints += 1;
+        Some((self.hints, hint))
+    }
+}
+
+/// The lab records of a cluster.
+pub fn load_lab_records(dir: &ClusterDir) -> Result<LabRecords, OpError> {
+    Ok(dir.load_labs()?.unwrap_or_default())
+}
+
+/// Adds to an error that an open lab may be the cause, before the error's own hint.
+pub fn blame_open_lab(dir: &ClusterDir, mut error: OpError) -> OpError {
+    if let (true, Ok(Some(why))) =
+        (error.kind != Kind::Interrupted, load_lab_records(dir).map(|lab_records| lab_records.blocking_lab()))
+    {
+        let then = error.hint.map_or_else(String::new, |hint| format!("; {hint}"));
+        error.hint = Some(format!("{why}, which may be the cause: {}{then}", why.hint(dir.name().as_str())));
+    }
+    error
+}
+
+/// Whether it is the snapshot that `lab reset` restores.
+pub fn needs(dir: &ClusterDir, snapshot: &Name) -> Result<bool, OpError> {
+    Ok(load_lab_records(dir)?.is_reset_snapshot(snapshot.as_str()))
+}
+
+/// Closes the open lab, if any, of a cluster that is deleted or shut down to its golden snapshot.
+pub fn close_with_its_cluster(dir: &ClusterDir, lock: &Lock) -> Result<(), OpError> {
+    let mut lab_records = load_lab_records(dir)?;
+    if lab_records.open.is_some() {
+        lab_records.close(Timestamp::now());
+        dir.save_labs(lock, &lab_records)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

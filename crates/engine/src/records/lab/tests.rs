@@ -1,0 +1,153 @@
+//! Every lab command in every phase of a lab.
+
+use super::*;
+use crate::lab_format::catalogue::labs;
+use crate::samples::with_open_lab;
+
+fn at() -> Timestamp {
+    Timestamp::from_second(1_795_000_000).expect("a time")
+}
+
+fn sample_records(phase: Phase) -> LabRecords {
+    let lab = labs(None).expect("built in").swap_remove(0);
+    let open =
+        Open { lab, phase, seed: 1, hit: vec![NodeName::controller(1)], begun: at(), hints: 0, looks: 0, best: 0, solved: None };
+    LabRecords { open: Some(open), done: BTreeMap::new() }
+}
+
+fn name() -> String {
+    sample_records(Phase::Open).open.expect("open").lab.name
+}
+
+#[test]
+fn only_one_lab_can_be_open_and_an_interrupted_start_can_be_repeated() {
+    assert_eq!(LabRecords::default().may_start("nospace"), Ok(StartFrom::Fresh));
+    assert_eq!(sample_records(Phase::Saving).may_start(&name()), Ok(StartFrom::Saving));
+    assert_eq!(sample_records(Phase::Breaking).may_start(&name()), Ok(StartFrom::Breaking));
+    assert_eq!(sample_records(Phase::Open).may_start(&name()), Err(Refused::Open(name())));
+    for phase in [Phase::Saving, Phase::Breaking, Phase::Open] {
+        assert_eq!(sample_records(phase).may_start("another"), Err(Refused::Open(name())), "{phase:?}");
+    }
+    for phase in [Phase::Rewinding, Phase::Closing] {
+        assert_eq!(sample_records(phase).may_start(&name()), Err(Refused::Closing(name())), "{phase:?}");
+        assert_eq!(sample_records(phase).may_start("another"), Err(Refused::Closing(name())), "{phase:?}");
+    }
+}
+
+#[test]
+fn a_reset_depends_on_the_phase_and_never_restores_a_missing_snapshot() {
+    let nothing = |may_be_paused| Ok(ResetAction::Nothing { may_be_paused });
+    for (phase, whole, keep, wanted) in [
+        (Phase::Saving, false, false, nothing(true)),
+        (Phase::Saving, true, false, nothing(true)),
+        (Phase::Saving, true, true, nothing(true)),
+        (Phase::Breaking, true, false, Ok(ResetAction::Restore)),
+        (Phase::Breaking, false, false, Err(Refused::SnapshotMissing(name()))),
+        (Phase::Breaking, true, true, Ok(ResetAction::Keep)),
+        (Phase::Open, true, false, Ok(ResetAction::Restore)),
+        (Phase::Open, false, false, Err(Refused::SnapshotMissing(name()))),
+        (Phase::Open, false, true, Ok(ResetAction::Keep)),
+        (Phase::Rewinding, true, true, Ok(ResetAction::Keep)),
+        (Phase::Rewinding, false, true, Ok(ResetAction::Keep)),
+        (Phase::Rewinding, true, false, Ok(ResetAction::Restore)),
+        (Phase::Rewinding, false, false, Err(Refused::SnapshotMissing(name()))),
+        (Phase::Closing, false, false, nothing(false)),
+        (Phase::Closing, true, true, nothing(false)),
+    ] {
+        assert_eq!(sample_records(phase).may_reset(whole, keep, false), wanted, "{phase:?} {whole} {keep}");
+    }
+    assert_eq!(LabRecords::default().may_reset(true, false, false), Err(Refused::None));
+    // Machines in states from different points in time are always restored, unless the snapshot is missing.
+    for phase in [Phase::Breaking, Phase::Open, Phase::Rewinding] {
+        for keep in [false, true] {
+            assert_eq!(sample_records(phase).may_reset(true, keep, true), Ok(ResetAction::Restore), "{phase:?} {keep}");
+        }
+        assert_eq!(sample_records(phase).may_reset(false, true, true), Ok(ResetAction::Keep), "{phase:?}");
+    }
+}
+
+/// If the cluster is unhealthy after a rewind, the snapshot remains, so a reset can restore it again or keep the current state.
+#[test]
+fn an_unhealthy_rewind_can_be_repeated_or_abandoned() {
+    for (healthy, next) in [(true, Ok(ResetAction::Nothing { may_be_paused: false })), (false, Ok(ResetAction::Restore))] {
+        let mut lab_records = sample_records(Phase::Rewinding);
+        lab_records.open.as_mut().expect("open").rewound(healthy);
+        assert_eq!(lab_records.may_reset(true, false, false), next, "{healthy}");
+    }
+    assert_eq!(sample_records(Phase::Rewinding).may_reset(true, true, false), Ok(ResetAction::Keep));
+}
+
+#[test]
+fn checks_and_hints_need_an_open_lab() {
+    assert!(sample_records(Phase::Open).running().is_ok());
+    assert_eq!(sample_records(Phase::Breaking).running(), Err(Refused::StartInterrupted(name())));
+    assert_eq!(sample_records(Phase::Closing).running(), Err(Refused::Closing(name())));
+    assert_eq!(LabRecords::default().running(), Err(Refused::None));
+}
+
+/// The refusal that other commands get depends on the phase. Only the open lab's own snapshot counts as its reset snapshot.
+#[test]
+fn a_blocking_lab_is_reported_according_to_its_phase() {
+    assert_eq!(LabRecords::default().blocking_lab(), None);
+    assert_eq!(sample_records(Phase::Open).blocking_lab(), Some(Refused::Open(name())));
+    for phase in [Phase::Saving, Phase::Breaking] {
+        assert_eq!(sample_records(phase).blocking_lab(), Some(Refused::StartInterrupted(name())));
+    }
+    for phase in [Phase::Rewinding, Phase::Closing] {
+        assert_eq!(sample_records(phase).blocking_lab(), Some(Refused::Closing(name())));
+        assert!(
+            sample_records(phase).is_reset_snapshot(&format!("lab-{}", name()))
+                && !sample_records(phase).is_reset_snapshot("one")
+        );
+    }
+    assert!(!LabRecords::default().is_reset_snapshot(&format!("lab-{}", name())));
+}
+
+#[test]
+fn hints_come_in_order_and_are_remembered() {
+    let mut lab_records = sample_records(Phase::Open);
+    let hints = lab_records.open.as_ref().expect("open").lab.hints.clone();
+    for (i, wanted) in hints.iter().enumerate() {
+        let shown = lab_records.running_mut().expect("open").next_hint().map(|(n, hint)| (n, hint.to_owned()));
+        assert_eq!(shown, Some((i + 1, wanted.clone())));
+        // Reload the records, as the next process would.
+        lab_records = serde_json::from_str(&serde_json::to_string(&lab_records).expect("prints")).expect("reads");
+    }
+    assert_eq!(lab_records.running_mut().expect("open").next_hint(), None);
+    assert_eq!(lab_records.open.expect("open").hints, hints.len());
+}
+
+#[test]
+fn closing_a_lab_keeps_its_result() {
+    let score = |got, done| Score { got, of: 12, done, checks: vec![] };
+    let mut lab_records = sample_records(Phase::Open);
+    let open = lab_records.running_mut().expect("open");
+    open.record_score(&score(3, false), at());
+    open.record_score(&score(12, true), at());
+    open.record_score(&score(5, false), at());
+    lab_records.close(at());
+    assert_eq!(lab_records.open, None);
+    let done = &lab_records.done[&name()];
+    assert_eq!((done.best, done.looks, done.solved), (12, 3, true));
+    lab_records.close(at());
+    assert_eq!(lab_records.done.len(), 1);
+}
+
+/// A lab that is started and reset right away has no result worth recording.
+#[test]
+fn a_lab_that_was_never_checked_leaves_no_record() {
+    let mut lab_records = sample_records(Phase::Saving);
+    lab_records.close(at());
+    assert_eq!(lab_records, LabRecords::default());
+}
+
+#[test]
+fn errors_name_the_open_lab_as_a_possible_cause() {
+    let place = tempfile::tempdir().expect("a directory");
+    let (dir, lock) = with_open_lab(place.path());
+    let masked = || OpError::failed("Unit etcd.service is masked").hint("ktcw-vm up -c ktcw");
+    insta::assert_snapshot!(blame_open_lab(&dir, masked()).hint.expect("a hint"));
+    assert_eq!(blame_open_lab(&dir, OpError::new(Kind::Interrupted, "interrupted")).hint, None);
+    close_with_its_cluster(&dir, &lock).expect("closed");
+    assert_eq!(blame_open_lab(&dir, masked()).hint, masked().hint);
+}

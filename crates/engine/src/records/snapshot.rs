@@ -1,0 +1,247 @@
+//! The record of a snapshot: name, parent, the cluster state it can be restored to, and the etcd members at that time.
+//! Does not know whether the machines still have the snapshot; see `parts`.
+
+use jiff::Timestamp;
+use ktcw_clients::libvirt::HostFacts;
+use ktcw_health::ObservedMember;
+use ktcw_model::dilation::Dilation;
+use ktcw_model::plan::Plan;
+use ktcw_model::spec::versions::VersionSpec;
+use ktcw_model::spec::{HostName, NodeName};
+use ktcw_model::suggest::did_you_mean;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+/// `[a-z0-9][a-z0-9._-]{0,39}`: also used in file names and in libvirt.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Name(String);
+
+impl Name {
+    pub fn parse(text: &str) -> Result<Name, String> {
+        let fits = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+        let first = text.chars().next().is_some_and(fits);
+        if first && text.len() <= 40 && text.chars().all(|c| fits(c) || "._-".contains(c)) {
+            return Ok(Name(text.to_owned()));
+        }
+        let shown: String = text.chars().take(40).collect();
+        Err(format!(
+            "{shown:?} is not a valid snapshot name; accepted: up to 40 of a-z, 0-9, '.', '_' and '-', starting with a letter or digit"
+        ))
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl TryFrom<String> for Name {
+    type Error = String;
+    fn try_from(text: String) -> Result<Self, String> {
+        Name::parse(&text)
+    }
+}
+
+impl From<Name> for String {
+    fn from(name: Name) -> String {
+        name.0
+    }
+}
+
+impl fmt::Display for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.0)
+    }
+}
+
+/// Only a complete snapshot can be restored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum State {
+    Making,
+    #[serde(rename = "whole")]
+    Complete,
+    Removing,
+}
+
+/// What must be the same for a restore, because saved machine memory works only with it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Compatibility {
+    pub plan_sha256: String,
+    pub image_key: String,
+    pub kernel_sha256: String,
+    pub qemu_version: String,
+    #[serde(default)]
+    pub time_dilation: Dilation,
+    /// For a cluster on other hosts: the QEMU version of each.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub qemu_of_hosts: BTreeMap<HostName, String>,
+    /// Nodes in the snapshot; empty in records of older versions.
+    #[serde(default)]
+    pub nodes: BTreeSet<NodeName>,
+    /// A restore returns the cluster to these versions, see `Record::restored_plan`.
+    #[serde(default, skip_serializing_if = "VersionSpec::is_default")]
+    pub versions: VersionSpec,
+}
+
+impl Compatibility {
+    pub fn of(plan: &Plan, facts: &HostFacts) -> Compatibility {
+        // A plan has only strings, numbers and lists, so this cannot fail.
+        let text = serde_json::to_vec(plan).unwrap_or_default();
+        let image = &plan.resolved.image;
+        let kernel = plan.resolved.kernel.as_ref().map_or(&image.kernel_sha256, |kernel| &kernel.sha256);
+        Compatibility {
+            plan_sha256: Sha256::digest(&text).iter().map(|byte| format!("{byte:02x}")).collect(),
+            image_key: image.key.clone(),
+            kernel_sha256: kernel.clone(),
+            time_dilation: plan.resolved.dilation,
+            versions: plan.spec.versions.clone(),
+            qemu_version: facts.qemu_version.clone(),
+            qemu_of_hosts: facts
+                .members
+                .iter()
+                .map(|(host, member)| (host.clone(), member.libvirt.qemu_version.clone()))
+                .collect(),
+            nodes: plan.nodes.iter().map(|node| node.name.clone()).collect(),
+        }
+    }
+
+    /// Reasons why it cannot be restored into `now`; empty: it can.
+    pub fn differs(&self, now: &Compatibility) -> Vec<String> {
+        let short = |text: &str| text.chars().take(12).collect::<String>();
+        let compare = |what: &str, then: &str, now: &str| {
+            (then != now).then(|| format!("{what} changed from {} to {}", short(then), short(now)))
+        };
+        let parts = [
+            compare("the image", &self.image_key, &now.image_key),
+            compare("the kernel", &self.kernel_sha256, &now.kernel_sha256),
+            compare("the time dilation", &self.time_dilation.to_string(), &now.time_dilation.to_string()),
+            compare("QEMU", &self.qemu_version, &now.qemu_version).filter(|_| self.qemu_of_hosts.is_empty()),
+        ];
+        let mut all: Vec<String> = parts.into_iter().flatten().collect();
+        let on_host =
+            |(host, then): (&HostName, &String)| compare(&format!("QEMU on {host}"), then, now.qemu_of_hosts.get(host)?);
+        all.extend(self.qemu_of_hosts.iter().filter_map(on_host));
+        let (came, went) = self.moved(now);
+        all.extend(went.iter().map(|node| format!("{node} was removed since")));
+        all.extend(came.iter().map(|node| format!("{node} was added since")));
+        all.extend((self.versions != now.versions).then(|| "it has other versions of Kubernetes or etcd".to_owned()));
+        // A changed image, kernel or node also changes the plan; do not report that twice.
+        if all.is_empty() && self.plan_sha256 != now.plan_sha256 {
+            all.push("the cluster's nodes, their sizes or their settings have changed since the snapshot".to_owned());
+        }
+        all
+    }
+
+    /// Nodes that were added since, and nodes that were removed since.
+    pub fn moved(&self, now: &Compatibility) -> (Vec<NodeName>, Vec<NodeName>) {
+        if self.nodes.is_empty() {
+            return (Vec::new(), Vec::new());
+        }
+        let only = |there: &BTreeSet<NodeName>, here: &BTreeSet<NodeName>| there.difference(here).cloned().collect();
+        (only(&now.nodes, &self.nodes), only(&self.nodes, &now.nodes))
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Record {
+    pub name: Name,
+    pub state: State,
+    pub note: Option<String>,
+    pub taken: Timestamp,
+    /// The snapshot that was saved or restored last before this one.
+    pub parent: Option<Name>,
+    pub fits: Compatibility,
+    /// etcd members right before the save; a member that did not answer is missing.
+    pub members: BTreeMap<NodeName, ObservedMember>,
+    /// Checks that did not pass and were accepted with --force.
+    pub accepted: Vec<String>,
+    /// Upper bound of the time between the first and the last suspend, in microseconds.
+    pub skew_at_most_us: u64,
+    /// How long the machines were suspended, in milliseconds.
+    pub stood_ms: u64,
+    /// By how much the disks grew, in bytes.
+    pub bytes: u64,
+    /// Host memory that each VM used, in MiB; empty in records of older versions.
+    #[serde(default)]
+    pub resident_mib: BTreeMap<NodeName, u64>,
+}
+
+impl Record {
+    /// The cluster's plan after a restore.
+    pub fn restored_plan(&self, current: &Plan) -> Plan {
+        current.with_versions(self.fits.versions.clone())
+    }
+
+    /// Record of a snapshot that is about to be taken.
+    pub fn begun(name: Name, fits: Compatibility, members: BTreeMap<NodeName, ObservedMember>, taken: Timestamp) -> Record {
+        Record {
+            name,
+            state: State::Making,
+            note: None,
+            taken,
+            parent: None,
+            fits,
+            members,
+            accepted: Vec::new(),
+            skew_at_most_us: 0,
+            stood_ms: 0,
+            bytes: 0,
+            resident_mib: BTreeMap::new(),
+        }
+    }
+}
+
+/// Warning before nodes are added or removed: snapshots that cannot be restored afterwards; `None`: no snapshots. `except`: a snapshot that
+/// is renewed automatically.
+pub fn invalidation_warning(records: &[Record], except: Option<&str>) -> Option<String> {
+    let complete = records.iter().filter(|record| record.state == State::Complete && Some(record.name.as_str()) != except);
+    let names: Vec<&str> = complete.map(|record| record.name.as_str()).collect();
+    match names.as_slice() {
+        [] => None,
+        [one] => Some(format!("1 snapshot can no longer be restored after this change: {one}")),
+        all => Some(format!("{} snapshots can no longer be restored after this change: {}", all.len(), all.join(", "))),
+    }
+}
+
+/// The complete snapshot of that name, or a message that lists the existing ones.
+pub fn chosen<'a>(records: &'a [Record], name: &Name) -> Result<&'a Record, String> {
+    let complete = || records.iter().filter(|record| record.state == State::Complete);
+    complete().find(|record| record.name == *name).ok_or_else(|| {
+        let known: Vec<&str> = complete().map(|record| record.name.as_str()).collect();
+        match known.as_slice() {
+            [] => format!("there is no snapshot {name}; the cluster has none"),
+            [one] => format!("there is no snapshot {name}; existing: {one}"),
+            known => {
+                let suggestion = did_you_mean(name.as_str(), known.iter().copied());
+                format!("there is no snapshot {name}; existing: {}{suggestion}", known.join(", "))
+            }
+        }
+    })
+}
+
+/// Records in tree order, each with its depth: children after their parents, siblings by age. A record whose parent does not exist is a
+/// root.
+pub fn tree(records: &[Record]) -> Vec<(usize, &Record)> {
+    let names: BTreeSet<&Name> = records.iter().map(|record| &record.name).collect();
+    let mut children: BTreeMap<Option<&Name>, Vec<&Record>> = BTreeMap::new();
+    for record in records {
+        let parent = record.parent.as_ref().filter(|parent| names.contains(parent) && **parent != record.name);
+        children.entry(parent).or_default().push(record);
+    }
+    children.values_mut().for_each(|list| list.sort_by_key(|record| record.taken));
+    let mut order = Vec::new();
+    let mut stack: Vec<(usize, &Record)> = children.remove(&None).into_iter().flatten().rev().map(|root| (0, root)).collect();
+    while let Some((depth, record)) = stack.pop() {
+        order.push((depth, record));
+        stack.extend(children.remove(&Some(&record.name)).into_iter().flatten().rev().map(|child| (depth + 1, child)));
+    }
+    order
+}
+
+/// `worker-1, worker-2`
+pub fn listed(nodes: &[NodeName]) -> String {
+    nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}

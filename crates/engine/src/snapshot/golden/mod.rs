@@ -1,0 +1,309 @@
+//! The golden snapshot, which `up` saves once the cluster is healthy. After `down --keep-golden`, `up` restores it instead of booting.
+//! It is an ordinary snapshot named `golden`.
+
+use crate::apply::outcome::{Golden, Outcome};
+use crate::cluster::locked::or_interrupted;
+use crate::env::Env;
+use crate::error::OpError;
+use crate::images::containers;
+use crate::observe::health::{await_healthy, members};
+use crate::power::Machines;
+use crate::power::state::ClusterPower;
+use crate::records::golden_record::{NAME, is_kept, record};
+use crate::records::lab::{LabRecords, close_with_its_cluster};
+use crate::records::snapshot::{Compatibility, Name, Record};
+use crate::records::{self, etcd_snapshot};
+use crate::snapshot;
+use crate::snapshot::error::SnapshotError;
+use crate::snapshot::lookup::{failed_save_leftovers, shown_time};
+use crate::snapshot::parts::Parts;
+use crate::snapshot::post_resume::{PostResumeState, clock_sync_hint, sync_and_compare};
+use crate::snapshot::save::ensure_disk_space;
+use crate::snapshot::vms::SnapshotContext;
+use jiff::Timestamp;
+use ktcw_clients::libvirt::{Host, HostFacts, blocking};
+use ktcw_clients::ssh::Guest;
+use ktcw_health::Since;
+use ktcw_model::event::{Event, Events, Stage};
+use ktcw_model::host_time;
+use ktcw_model::plan::Plan;
+use ktcw_model::spec::NodeName;
+use ktcw_model::step::ClusterStep;
+use ktcw_pki::Keyring;
+use ktcw_state::{ClusterDir, Lock};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// When it was taken, as shown to the user.
+pub fn taken(record: &Record) -> String {
+    shown_time(record.taken)
+}
+
+/// Result of `keep`.
+#[derive(Debug)]
+pub enum SaveOutcome {
+    /// No VM was paused: a valid snapshot exists, or none can be taken (already reported).
+    Skipped,
+    /// All VMs were paused for it, and run again.
+    Attempted {
+        /// `None`: the save failed (already reported) and was cleaned up.
+        saved: Option<Box<Record>>,
+        /// Clocks are synced and the etcd members are unchanged.
+        healthy: bool,
+    },
+}
+
+/// Saves a golden snapshot of a cluster that was just verified, unless a valid one exists. If that is impossible or fails, reports it
+/// and returns `Ok`: the cluster itself works.
+///
+/// # Errors
+/// VMs are paused and could not be resumed, or libvirt does not answer.
+pub async fn keep(
+    context: &SnapshotContext<'_>,
+    keyring: &Keyring,
+    guests: &dyn Guest,
+    host: &Arc<dyn Host>,
+    events: &Events,
+) -> Result<SaveOutcome, OpError> {
+    let plan = &context.machines.plan;
+    let note = |text: String| events.send(Event::Note { text });
+    if let Some(text) = name_conflict(context.dir).unwrap_or_default() {
+        note(text);
+        return Ok(SaveOutcome::Skipped);
+    }
+    let asked = host.clone();
+    let facts = blocking(move || asked.facts()).await?;
+    let fits = Compatibility::of(plan, &facts);
+    let parts = snapshot::parts(context.machines).await?;
+    let existing = record(context.dir).unwrap_or_default();
+    if let Some(record) = &existing
+        && incompatibility(record, &fits, &parts).is_none()
+    {
+        return Ok(SaveOutcome::Skipped);
+    }
+    if let Err(error) = ensure_disk_space(context.machines, host).await {
+        note(format!("no golden snapshot was saved: {}", error.message));
+        return Ok(SaveOutcome::Skipped);
+    }
+    let (then, silent) = members(plan, keyring, guests).await;
+    if let Some((node, why)) = silent.first() {
+        note(format!("no golden snapshot was saved: {node}: etcd does not answer: {why}"));
+        return Ok(SaveOutcome::Skipped);
+    }
+    let name = Name::parse(NAME).map_err(OpError::failed)?;
+    // Also if only the VMs have a snapshot of that name: the new record must not include an old one.
+    if existing.is_some() || parts.names().contains(NAME) {
+        snapshot::remove(context, &name).await?;
+    }
+    let begun = Record::begun(name.clone(), fits, then.clone(), Timestamp::now());
+    let record = Record { note: Some("as up left it".to_owned()), ..begun };
+    let saved = match snapshot::save(context, record).await {
+        Ok(record) => Some(Box::new(record)),
+        Err(error) if context.machines.power().await?.summary() == ClusterPower::Running => {
+            note(format!("no golden snapshot was saved: {error}"));
+            None
+        }
+        Err(error) => {
+            let cluster = &plan.cluster;
+            return Err(OpError::from(error)
+                .left(format!("{}; VMs may be paused.", failed_save_leftovers(context.dir, &name)))
+                .hint(format!("ktcw-vm resume -c {cluster}; to do without the snapshot: ktcw-vm up -c {cluster} --no-golden")));
+        }
+    };
+    let after = sync_and_compare(context.journal, plan, keyring, guests, &then).await;
+    if !after.is_healthy() {
+        after.lines().into_iter().for_each(note);
+    }
+    Ok(SaveOutcome::Attempted { saved, healthy: after.is_healthy() })
+}
+
+/// What `down --keep-golden` deletes besides all later changes: every other snapshot of the machines, and the open lab.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Discarded {
+    snapshots: Vec<String>,
+    lab: Option<String>,
+}
+
+impl Discarded {
+    pub fn of(dir: &ClusterDir) -> Result<Discarded, OpError> {
+        let lab_records: Option<LabRecords> = dir.load_labs()?;
+        Ok(Discarded {
+            snapshots: others(dir)?,
+            lab: lab_records.and_then(|lab_records| lab_records.open).map(|open| open.lab.name),
+        })
+    }
+}
+
+impl fmt::Display for Discarded {
+    /// `, snapshots one, two and open lab nospace`; empty if nothing is lost.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let snapshots = match self.snapshots.as_slice() {
+            [] => None,
+            [one] => Some(format!("snapshot {one}")),
+            all => Some(format!("snapshots {}", all.join(", "))),
+        };
+        let lab = self.lab.as_ref().map(|lab| format!("open lab {lab}"));
+        let all: Vec<String> = snapshots.into_iter().chain(lab).collect();
+        if all.is_empty() { Ok(()) } else { write!(f, ", and {}", all.join(" and ")) }
+    }
+}
+
+/// File names of all snapshots except the golden one.
+fn others(dir: &ClusterDir) -> Result<Vec<String>, OpError> {
+    Ok(dir.load_snapshots::<Record>()?.into_iter().map(|(name, _)| name).filter(|name| name != NAME).collect())
+}
+
+/// Warning if etcd has a snapshot named `golden`, which older versions allowed: `restore` and `delete` would find only that one.
+fn name_conflict(dir: &ClusterDir) -> Result<Option<String>, OpError> {
+    if !etcd_snapshot::exists(dir, NAME)? {
+        return Ok(None);
+    }
+    let what = match is_kept(dir) {
+        true => "the golden snapshot cannot be restored, deleted or renewed",
+        false => "no golden snapshot was saved",
+    };
+    Ok(Some(format!(
+        "{what}: an etcd snapshot has the same name; delete that one: ktcw-vm snapshot delete {NAME} -c {}",
+        dir.name()
+    )))
+}
+
+/// Shuts a cluster down to its golden snapshot: powers machines off, deletes all other snapshots and the network, closes an open lab.
+/// Returns the size of the remaining disks in bytes.
+pub async fn shut_down_to_snapshot(context: &SnapshotContext<'_>) -> Result<u64, OpError> {
+    let machines = context.machines;
+    context.journal.begin(ClusterStep::DownToGolden, None)?;
+    (context.on_progress)("powering off all VMs");
+    let existing = machines.power().await?;
+    let defined = machines.nodes(None).into_iter().filter(|node| existing.get(&node.name).is_some()).collect();
+    machines.each(defined, |host, domain, mark| host.power_off(domain, mark)).await?;
+    for name in others(context.dir)? {
+        let Ok(name) = Name::parse(&name) else { continue };
+        (context.on_progress)(&format!("deleting snapshot {name}"));
+        snapshot::remove(context, &name).await?;
+    }
+    close_with_its_cluster(context.dir, context.lock)?;
+    let (host, mark, plan) = (machines.host.clone(), machines.mark.clone(), machines.plan.clone());
+    let seen = blocking(move || {
+        host.remove_network(&plan.network.name, &mark)?;
+        host.observe()
+    });
+    let pool = &machines.plan.storage.pool;
+    let bytes =
+        seen.await?.pools.iter().filter(|found| found.name == *pool).flat_map(|found| &found.volumes).map(|v| v.allocation).sum();
+    context.journal.done(ClusterStep::DownToGolden, None)?;
+    Ok(bytes)
+}
+
+/// Why `up` of `wanted` cannot restore the golden snapshot; `None`: it can.
+pub fn restore_obstacle(record: Option<&Record>, old: &Plan, wanted: &Plan, facts: &HostFacts, parts: &Parts) -> Option<String> {
+    if old != wanted {
+        return Some("it was taken with other settings".to_owned());
+    }
+    let Some(record) = record else { return Some("it does not exist any more".to_owned()) };
+    incompatibility(record, &Compatibility::of(wanted, facts), parts)
+}
+
+/// Why the cluster in its present state cannot be restored from it.
+fn incompatibility(record: &Record, now: &Compatibility, parts: &Parts) -> Option<String> {
+    let mut all = record.fits.differs(now);
+    let missing = parts.missing(&record.name);
+    if all.is_empty() && !missing.is_empty() {
+        all.push(format!("it does not include the current VM of {}", records::snapshot::listed(&missing)));
+    }
+    (!all.is_empty()).then(|| all.join("; "))
+}
+
+/// Refuses `down --keep-golden` if `up` could not restore the golden snapshot.
+pub async fn ensure_restorable(machines: &Machines, host: &Arc<dyn Host>, record: &Record) -> Result<(), OpError> {
+    let asked = host.clone();
+    let facts = blocking(move || asked.facts()).await?;
+    let (plan, parts) = (&machines.plan, snapshot::parts(machines).await?);
+    let Some(why) = restore_obstacle(Some(record), plan, plan, &facts, &parts) else { return Ok(()) };
+    let cluster = &plan.cluster;
+    Err(OpError::host(format!("the golden snapshot of cluster {cluster} could not be restored: {why}"))
+        .left("No changes were made.")
+        .hint(format!("ktcw-vm stop -c {cluster} powers the cluster off; ktcw-vm down -c {cluster} deletes it")))
+}
+
+/// Arguments of `restore_golden`.
+pub struct RestoreRequest<'a> {
+    pub dir: &'a ClusterDir,
+    pub lock: &'a Lock,
+    pub plan: Arc<Plan>,
+    pub host: Arc<dyn Host>,
+    pub verify: bool,
+}
+
+/// Restores the golden snapshot for `up`: machines, clocks, etcd members, then verify.
+pub async fn restore_golden(
+    env: &Env,
+    request: RestoreRequest<'_>,
+    record: &Record,
+    events: &Events,
+) -> Result<Outcome, OpError> {
+    let RestoreRequest { dir, lock, plan, host, verify } = request;
+    let cluster = plan.cluster.clone();
+    let stop = env.frontend.interrupted();
+    let (journal, _) = dir.journal(lock, ktcw_state::random_id(), "up")?;
+    let names: Vec<NodeName> = plan.nodes.iter().map(|node| node.name.clone()).collect();
+    let (ssh, keyring) = (dir.ssh(&names)?, Keyring::load(&dir.pki(), &plan.certs, &plan.kubeconfigs)?);
+    let guests = env.systems.nodes(&plan, &ssh)?;
+    let machines = Machines { plan: plan.clone(), host, mark: dir.mark() };
+    let stage = |stage| {
+        events.send(Event::StageStarted { stage });
+        host_time::now()
+    };
+    let over = |stage, step: &str, since: Instant| {
+        let (step, elapsed) = (step.to_owned(), since.elapsed());
+        events.send(Event::StepFinished { stage, step, node: None, elapsed, changed: true });
+        events.send(Event::StageFinished { stage, elapsed, changed: true });
+    };
+    events.send(Event::Note { text: format!("restoring the golden snapshot of {}", shown_time(record.taken)) });
+    let began = stage(Stage::Machines);
+    let on_progress = |text: &str| events.send(Event::Note { text: text.to_owned() });
+    let context = SnapshotContext { machines: &machines, dir, lock, journal: &journal, on_progress: &on_progress };
+    snapshot::restore(&context, record).await.map_err(|error| match error {
+        SnapshotError::MissingParts { .. } => error.into(),
+        error => OpError::from(error)
+            .left("Machines are paused or off, and may be at different snapshot states.")
+            .hint(format!("retry: ktcw-vm up -c {cluster}; or delete the cluster: ktcw-vm down -c {cluster}")),
+    })?;
+    let resumed_at = Timestamp::now();
+    over(Stage::Machines, "golden restore", began);
+    let began = stage(Stage::Etcd);
+    let left = format!("Cluster {cluster} is restored from its golden snapshot, but not verified, and its clocks may be late.");
+    let setting = sync_and_compare(&journal, &plan, &keyring, &*guests, &record.members);
+    let late = |error: OpError| error.hint(clock_sync_hint(&cluster));
+    let after: PostResumeState = or_interrupted(&stop, &left, setting).await.map_err(late)?;
+    let left = format!("Cluster {cluster} is restored from its golden snapshot, but not verified.");
+    over(Stage::Etcd, "clocks and etcd members", began);
+    for text in or_interrupted(&stop, &left, containers::reload(dir, &plan, &*guests)).await?? {
+        events.send(Event::Note { text });
+    }
+    let report = match verify {
+        false => None,
+        true => {
+            let began = stage(Stage::Verify);
+            let verifying = await_healthy(&plan, &keyring, &*guests, Since::restored(resumed_at), events);
+            let report = or_interrupted(&stop, &left, verifying).await??;
+            events.send(Event::StageFinished { stage: Stage::Verify, elapsed: began.elapsed(), changed: false });
+            Some(report)
+        }
+    };
+    if !after.is_healthy() {
+        after.lines().into_iter().for_each(|text| events.send(Event::Note { text }));
+    }
+    Ok(Outcome {
+        changed: plan.nodes.len(),
+        plan,
+        report,
+        golden: Some(Golden::Used),
+        as_recorded: after.is_healthy(),
+        replaced: None,
+    })
+}
+
+#[cfg(test)]
+mod tests;

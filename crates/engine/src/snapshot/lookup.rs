@@ -1,0 +1,64 @@
+//! Finds snapshots by name, and formats their times and durations.
+
+use crate::cluster::locked::LockedCluster;
+use crate::error::OpError;
+use crate::error::reason::Reason;
+use crate::records::golden_record;
+use crate::records::snapshot::{Name, Record, chosen, invalidation_warning};
+use crate::snapshot::vms::SnapshotContext;
+use jiff::Timestamp;
+use ktcw_state::ClusterDir;
+use ktcw_state::journal::Journal;
+use std::time::Duration;
+
+/// What a failed save left behind. The snapshot is complete if only resuming the machines failed.
+pub fn failed_save_leftovers(dir: &ClusterDir, name: &Name) -> String {
+    match named(dir, name) {
+        Ok(_) => format!("Snapshot {name} was saved"),
+        Err(_) => "No snapshot was saved".to_owned(),
+    }
+}
+
+/// Context for saving and restoring.
+pub fn context<'a>(
+    opened: &'a LockedCluster,
+    journal: &'a Journal,
+    on_progress: &'a (dyn Fn(&str) + Sync),
+) -> SnapshotContext<'a> {
+    SnapshotContext { machines: &opened.machines, dir: &opened.session.dir, lock: &opened.lock, journal, on_progress }
+}
+
+/// The complete snapshot of that name, or an error that lists the existing ones or says why it cannot be read.
+pub fn named(dir: &ClusterDir, name: &Name) -> Result<Record, OpError> {
+    let mut records = Vec::new();
+    for (file, record) in dir.load_snapshots::<Record>()? {
+        match record {
+            Ok(record) => records.push(record),
+            Err(error) if file == name.as_str() => {
+                let solution = format!("ktcw-vm snapshot delete {name} -c {} deletes it", dir.name());
+                return Err(OpError::from(error).hint(solution));
+            }
+            Err(_) => {}
+        }
+    }
+    let hint = format!("ktcw-vm snapshot list -c {}", dir.name());
+    chosen(&records, name).cloned().map_err(|message| OpError::usage(message).reason(Reason::NotFound).hint(hint))
+}
+
+pub fn shown_time(at: Timestamp) -> String {
+    at.strftime("%Y-%m-%d %H:%M:%S UTC").to_string()
+}
+
+pub fn seconds(millis: u64) -> f64 {
+    f64::from(u32::try_from(millis).unwrap_or(u32::MAX)) / 1000.0
+}
+
+pub fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Warning about snapshots that adding or removing a node makes useless. `renewed`: the golden snapshot is saved again afterwards.
+pub fn node_change_warning(dir: &ClusterDir, renewed: bool) -> Result<Option<String>, OpError> {
+    let records: Vec<Record> = dir.load_snapshots()?.into_iter().filter_map(|(_, record)| record.ok()).collect();
+    Ok(invalidation_warning(&records, renewed.then_some(golden_record::NAME)))
+}

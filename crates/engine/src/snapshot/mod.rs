@@ -1,0 +1,20 @@
+//! Snapshots of a cluster: memory and disks of all machines at one point in time, or the data of etcd alone.
+
+pub mod compare;
+pub mod disk_space;
+pub mod error;
+pub mod golden;
+pub mod lookup;
+pub mod parts;
+pub mod post_resume;
+pub mod restore;
+pub mod save;
+pub mod vms;
+
+pub use disk_space::check_disk_space;
+pub use error::SnapshotError;
+pub use parts::{Parts, complete, parts};
+pub use vms::{SnapshotContext, remove, remove_incomplete, restore, save, unfinished};
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,48 @@
+//! Asks libvirt which machine has which snapshot.
+//! Records cannot tell: a recreated machine has the same name, UUID and plan as the old one, but none of its snapshots.
+
+use crate::power::Machines;
+use crate::records::snapshot::Name;
+use crate::snapshot::error::SnapshotError;
+use ktcw_model::spec::NodeName;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Names of the snapshots that each machine has; none for a machine that does not exist.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Parts(BTreeMap<NodeName, BTreeSet<String>>);
+
+impl Parts {
+    /// Nodes whose machines do not have that snapshot.
+    pub fn missing(&self, name: &Name) -> Vec<NodeName> {
+        self.0.iter().filter(|(_, kept)| !kept.contains(name.as_str())).map(|(node, _)| node.clone()).collect()
+    }
+
+    /// Names of all snapshots.
+    pub fn names(&self) -> BTreeSet<&str> {
+        self.0.values().flatten().map(String::as_str).collect()
+    }
+}
+
+impl FromIterator<(NodeName, BTreeSet<String>)> for Parts {
+    fn from_iter<I: IntoIterator<Item = (NodeName, BTreeSet<String>)>>(all: I) -> Parts {
+        Parts(all.into_iter().collect())
+    }
+}
+
+/// Lists the snapshots of all machines.
+pub async fn parts(machines: &Machines) -> Result<Parts, SnapshotError> {
+    let power = machines.power().await?;
+    let (defined, absent): (Vec<_>, Vec<_>) = machines.nodes(None).into_iter().partition(|node| power.get(&node.name).is_some());
+    let kept = machines.each(defined, |host, domain, mark| host.snapshots(domain, mark)).await?;
+    let kept = kept.into_iter().map(|(node, (names, _))| (node, names.into_iter().collect()));
+    Ok(kept.chain(absent.into_iter().map(|node| (node.name, BTreeSet::new()))).collect())
+}
+
+/// Refuses a snapshot that some machine does not have.
+pub async fn complete(machines: &Machines, name: &Name) -> Result<(), SnapshotError> {
+    let nodes = parts(machines).await?.missing(name);
+    if nodes.is_empty() {
+        return Ok(());
+    }
+    Err(SnapshotError::MissingParts { cluster: machines.plan.cluster.clone(), name: name.clone(), nodes })
+}

@@ -1,0 +1,109 @@
+//! After paused machines resume: syncs their clocks and compares the etcd members with those recorded before.
+
+use crate::observe::health;
+use crate::power::clocks::{Memory, clocks_lines};
+use crate::power::{self, Shift};
+use crate::snapshot::compare::{Compared, compare};
+use jiff::Timestamp;
+use ktcw_clients::ssh::Guest;
+use ktcw_health::ObservedMember;
+use ktcw_model::event::Verdict;
+use ktcw_model::plan::Plan;
+use ktcw_model::spec::{ClusterName, NodeName};
+use ktcw_model::step::ClusterStep;
+use ktcw_pki::Keyring;
+use ktcw_state::journal::Journal;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// State of clocks and etcd members after machines resumed.
+pub struct PostResumeState {
+    pub clocks: Vec<(NodeName, Result<Shift, String>)>,
+    pub compared: Vec<Compared>,
+    /// Why the clock sync could not be recorded in the journal.
+    pub journal_error: Option<String>,
+}
+
+/// Sets the clocks of all nodes, then polls the members until all answer or the deadline passes.
+async fn after(plan: &Plan, keyring: &Keyring, guests: &dyn Guest, then: &BTreeMap<NodeName, ObservedMember>) -> PostResumeState {
+    let now: fn() -> Timestamp = Timestamp::now;
+    let nodes: Vec<NodeName> = plan.nodes.iter().map(|node| node.name.clone()).collect();
+    let clocks = power::sync_clocks(plan, guests, now, &nodes, Memory::Restored).await;
+    let at = then.values().map(|member| member.hashed).next();
+    let timeout = plan.timers.etcd_deadline();
+    let web = health::web(keyring, guests);
+    let last = std::cell::RefCell::new(Vec::new());
+    let asked = ktcw_model::wait::until(
+        "every etcd member to answer",
+        timeout,
+        Duration::from_millis(500),
+        |_| (),
+        || async {
+            let compared = compare(then, &ktcw_health::members(plan, &web, at).await);
+            let open =
+                compared.iter().find(|one| one.verdict == Verdict::Unknown).map(|one| format!("{}: {}", one.node, one.message));
+            last.replace(compared);
+            open.map_or(ktcw_model::wait::Readiness::Ready(()), ktcw_model::wait::Readiness::NotYet)
+        },
+    );
+    // The last comparison shows members that never answered.
+    let _ = asked.await;
+    PostResumeState { clocks, compared: last.into_inner(), journal_error: None }
+}
+
+/// Syncs clocks and compares members. The journal entry stays open until every clock is set, so that an interruption is noticed later.
+pub async fn sync_and_compare(
+    journal: &Journal,
+    plan: &Plan,
+    keyring: &Keyring,
+    guests: &dyn Guest,
+    then: &BTreeMap<NodeName, ObservedMember>,
+) -> PostResumeState {
+    let begun = journal.begin(ClusterStep::Clocks, None);
+    let after = after(plan, keyring, guests, then).await;
+    let all_set = after.clocks.iter().all(|(_, shift)| shift.is_ok());
+    // An unwritable journal must not prevent the clock sync.
+    let journal_error = begun.and_then(|()| if all_set { journal.done(ClusterStep::Clocks, None) } else { Ok(()) }).err();
+    PostResumeState { journal_error: journal_error.map(|error| error.to_string()), ..after }
+}
+
+/// Hint for a run that was interrupted before the clocks were set.
+pub fn clock_sync_hint(cluster: &ClusterName) -> String {
+    format!("ktcw-vm up -c {cluster} syncs the clocks")
+}
+
+impl PostResumeState {
+    pub fn lines(&self) -> Vec<String> {
+        let mut lines = clocks_lines(&self.clocks);
+        lines.extend(self.journal_error.clone());
+        if self.compared.is_empty() {
+            lines.push("  etcd: not compared, because no member answered during the save".to_owned());
+        }
+        lines.extend(self.compared.iter().map(|one| format!("  {}  etcd {}: {}", one.node, one.verdict, one.message)));
+        lines
+    }
+    pub fn shifts(&self) -> Vec<&Shift> {
+        self.clocks.iter().filter_map(|(_, shift)| shift.as_ref().ok()).collect()
+    }
+    /// All clocks are set and all members passed the comparison. False if there was none to compare.
+    pub fn is_healthy(&self) -> bool {
+        !self.compared.is_empty()
+            && self.clocks.iter().all(|(_, shift)| shift.is_ok())
+            && self.compared.iter().all(|one| one.verdict == Verdict::Pass)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_a_compared_member_the_result_is_unhealthy() {
+        let of = |compared| PostResumeState { clocks: Vec::new(), compared, journal_error: None };
+        let one = |verdict| Compared { node: NodeName::controller(0), verdict, message: String::new() };
+        assert!(of(vec![one(Verdict::Pass)]).is_healthy());
+        assert!(!of(vec![one(Verdict::Pass), one(Verdict::Unknown)]).is_healthy());
+        assert!(!of(vec![]).is_healthy());
+        insta::assert_snapshot!(of(vec![]).lines().join("\n"));
+    }
+}

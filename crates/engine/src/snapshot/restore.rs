@@ -1,0 +1,152 @@
+//! Restores a snapshot of all machines, syncs their clocks, compares the etcd members and verifies.
+
+use crate::apply;
+use crate::cluster::locked::{LockedCluster, or_interrupted};
+use crate::error::OpError;
+use crate::error::reason::Reason;
+use crate::images::containers;
+use crate::observe::health::await_healthy;
+use crate::preflight::memory::Measured;
+use crate::preflight::{judge_start, refuse};
+use crate::records::snapshot::{Compatibility, Name, Record};
+use crate::records::unfinished;
+use crate::records::upgrade::{Upgrade, abandon};
+use crate::snapshot::error::SnapshotError;
+use crate::snapshot::lookup::{context, named, shown_time};
+use crate::snapshot::post_resume::{PostResumeState, clock_sync_hint, sync_and_compare};
+use crate::snapshot::vms;
+use jiff::Timestamp;
+use ktcw_clients::libvirt::blocking;
+use ktcw_health::Since;
+use ktcw_model::event::{Events, Verdict};
+use ktcw_model::host_time;
+use ktcw_model::plan::Plan;
+use ktcw_model::spec::Role;
+use ktcw_model::step::ClusterStep;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Result of a restore.
+pub struct Restored {
+    pub plan: Arc<Plan>,
+    pub record: Record,
+    /// Between the first machine that was resumed and the last.
+    pub window: Duration,
+    /// Time until all machines ran again.
+    pub back: Duration,
+    pub after: PostResumeState,
+    pub report: Option<ktcw_health::Report>,
+    pub took: Duration,
+}
+
+/// The record, or the reason why it cannot be restored. Changes nothing.
+pub async fn may_restore(opened: &LockedCluster, name: &Name) -> Result<Record, OpError> {
+    let plan = opened.session.plan.clone();
+    let record = named(&opened.session.dir, name)?;
+    let host = opened.host.clone();
+    let (facts, seen) = blocking(move || Ok((host.facts()?, host.observe()?))).await?;
+    ensure_compatible(&record, &Compatibility::of(&record.restored_plan(&plan), &facts), plan.cluster.as_str())?;
+    crate::snapshot::parts::complete(&opened.machines, name).await?;
+    let mark = opened.session.mark();
+    refuse(&judge_start(&plan, &facts, &seen, Some(&mark), &Measured::of(&record), None))?;
+    Ok(record)
+}
+
+/// Refuses a snapshot that the cluster has changed too much for. The hint says how to undo the change, if possible.
+fn ensure_compatible(record: &Record, now: &Compatibility, cluster: &str) -> Result<(), OpError> {
+    let (name, differs) = (&record.name, record.fits.differs(now));
+    if differs.is_empty() {
+        return Ok(());
+    }
+    let (came, went) = record.fits.moved(now);
+    let delete = format!("ktcw-vm snapshot delete {name} -c {cluster} deletes it");
+    let hint = match (came.as_slice(), went.as_slice()) {
+        ([], []) => {
+            format!("saved memory can be restored only with the same plan, kernel, image and QEMU version; {delete}")
+        }
+        // Removing a worker restores the old plan; removing an etcd member may not.
+        ([one], []) if one.role() == Role::Worker => {
+            format!("ktcw-vm node remove {one} -c {cluster} makes it restorable again; {delete}")
+        }
+        _ => format!("adding a removed node again does not help, because its new VM is not in the snapshot; {delete}"),
+    };
+    Err(OpError::host(format!("snapshot {name} does not fit any more: {}", differs.join("; ")))
+        .reason(Reason::Incompatible)
+        .left("No changes were made.")
+        .hint(hint))
+}
+
+/// Restores a record that `may_restore` returned.
+pub async fn restore_record(opened: &LockedCluster, record: Record, verify: bool) -> Result<Restored, OpError> {
+    let (env, begin) = (&opened.session.env, host_time::now());
+    let plan = Arc::new(record.restored_plan(&opened.session.plan));
+    let (cluster, name) = (&plan.cluster, &record.name);
+    let (journal, history) = opened.journal("snapshot")?;
+    if plan != opened.session.plan || Upgrade::unfinished(&history).is_some() {
+        // From here on the plan does not match the VMs, and only a restore may run.
+        journal.begin_with(ClusterStep::Restore, None, serde_json::json!({ "snapshot": name }))?;
+        // Seeds are not part of a snapshot. The next boot would install their versions again.
+        apply::update_seeds(opened, &plan, None).await?;
+        opened.session.dir.clone().save_target(&opened.lock, &plan)?;
+        abandon(&journal, &history)?;
+        env.status(&format!("returning to {}", plan.releases()));
+    }
+    let window =
+        vms::restore(&context(opened, &journal, &|text| env.status(text)), &record).await.map_err(|error| match error {
+            SnapshotError::MissingParts { .. } => error.into(),
+            error => OpError::from(error).left("Machines are paused, and may be at different snapshot states.").hint(format!(
+                "retry: ktcw-vm snapshot restore {name} -c {cluster}; or delete the cluster: ktcw-vm down -c {cluster}"
+            )),
+        })?;
+    let (back, resumed_at) = (begin.elapsed(), Timestamp::now());
+    if let Some(message) = unfinished::reopen_later_renewal(&history, record.taken, &journal, cluster.as_str())? {
+        env.status(&message);
+    }
+    env.status(if verify { "syncing the clocks, then verifying" } else { "syncing the clocks" });
+    let guests = opened.session.guests()?;
+    let verifying = async {
+        let after = sync_and_compare(&journal, &plan, &opened.session.keyring, &*guests, &record.members).await;
+        for line in containers::reload(&opened.session.dir, &plan, &*guests).await? {
+            env.status(&line);
+        }
+        let report = match verify {
+            false => None,
+            true => Some(
+                await_healthy(&plan, &opened.session.keyring, &*guests, Since::restored(resumed_at), &Events::discard()).await?,
+            ),
+        };
+        Ok::<_, OpError>((after, report))
+    };
+    let left = format!("Cluster {cluster} is restored to snapshot {name}, but not verified, and its clocks may be late.");
+    let verified = or_interrupted(&opened.stop, &left, verifying).await;
+    let (after, report) = verified.map_err(|error| error.hint(clock_sync_hint(cluster)))??;
+    Ok(Restored { plan, record, window, back, after, report, took: begin.elapsed() })
+}
+
+impl Restored {
+    /// Whether clocks are synced, the etcd members are unchanged, and all requested checks pass.
+    pub fn is_healthy(&self) -> bool {
+        self.after.is_healthy() && self.report.as_ref().is_none_or(|report| report.verdict() == Verdict::Pass)
+    }
+
+    /// The result for the user: checks, clocks, etcd members and duration.
+    pub fn lines(&self) -> Vec<String> {
+        let mut lines: Vec<String> =
+            self.report.iter().map(|report| ktcw_health::render::table(report).trim_end().to_owned()).collect();
+        lines.extend(self.after.lines());
+        lines.push(self.line());
+        lines
+    }
+
+    /// Summary in one line.
+    pub fn line(&self) -> String {
+        format!(
+            "cluster {} restored to snapshot {} of {}: VMs ready after {:.1} s, {:.1} s in total",
+            self.plan.cluster,
+            self.record.name,
+            shown_time(self.record.taken),
+            self.back.as_secs_f64(),
+            self.took.as_secs_f64()
+        )
+    }
+}

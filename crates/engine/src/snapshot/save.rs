@@ -1,0 +1,165 @@
+//! Saves a snapshot of a healthy cluster, then syncs the clocks and compares the etcd members.
+
+use crate::cluster::locked::{LockedCluster, or_interrupted};
+use crate::cluster::preconditions::{self, Command};
+use crate::error::reason::Reason;
+use crate::error::{Kind, OpError};
+use crate::observe::health::{await_healthy, members, run_checks};
+use crate::power::Machines;
+use crate::power::clocks::micros;
+use crate::records::etcd_snapshot;
+use crate::records::snapshot::{Compatibility, Name, Record};
+use crate::snapshot::disk_space::check_disk_space;
+use crate::snapshot::lookup::{context, failed_save_leftovers, seconds, shown_time};
+use crate::snapshot::post_resume::{PostResumeState, sync_and_compare};
+use crate::snapshot::vms::{self, remove_incomplete};
+use jiff::Timestamp;
+use ktcw_clients::libvirt::{Host, HostFacts, blocking};
+use ktcw_health::Since;
+use ktcw_model::event::Events;
+use ktcw_model::host_time;
+use ktcw_model::plan::Plan;
+use ktcw_model::plural::counted;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Result of a save.
+pub struct Saved {
+    pub plan: Arc<Plan>,
+    pub record: Record,
+    pub after: PostResumeState,
+    pub took: Duration,
+}
+
+/// Options of a save.
+pub struct SaveRequest {
+    pub name: Name,
+    pub note: Option<String>,
+    /// Save even if checks fail; the record lists them.
+    pub force: bool,
+}
+
+/// Saves a locked cluster.
+pub async fn save_opened(opened: &LockedCluster, args: &SaveRequest) -> Result<Saved, OpError> {
+    let env = &opened.session.env;
+    let begin = host_time::now();
+    let name = &args.name;
+    let plan = opened.session.plan.clone();
+    let cluster = &plan.cluster;
+    preconditions::check(Command::SaveSnapshot, &opened.session.dir)?;
+    let (journal, _) = opened.journal("snapshot")?;
+    let on_progress = |text: &str| env.status(text);
+    let context = context(opened, &journal, &on_progress);
+    remove_incomplete(&context).await?;
+    if let Some((_, there)) = opened.session.dir.load_snapshots::<Record>()?.into_iter().find(|(known, _)| known == name.as_str())
+    {
+        let taken = there.map_or_else(|error| error.to_string(), |record| format!("taken {}", shown_time(record.taken)));
+        return Err(OpError::usage(format!("snapshot {name} already exists, {taken}"))
+            .reason(Reason::AlreadyExists)
+            .hint(format!("choose another name, or ktcw-vm snapshot delete {name} -c {cluster}")));
+    }
+    if etcd_snapshot::named(&opened.session.dir, name)?.is_some() {
+        return Err(OpError::usage(format!("etcd snapshot {name} already exists"))
+            .reason(Reason::AlreadyExists)
+            .hint(format!("choose another name, or ktcw-vm snapshot delete {name} -c {cluster}")));
+    }
+    opened.check_machines(Command::SaveSnapshot, &opened.machines.power().await?)?;
+    let fits = Compatibility::of(&plan, &ensure_disk_space(&opened.machines, &opened.host).await?);
+    let guests = opened.session.guests()?;
+    let no_events = Events::discard();
+    let (keyring, stop) = (&opened.session.keyring, &opened.stop);
+    env.status(if args.force { "verifying first" } else { "verifying first, with up to two minutes for all checks to pass" });
+    let report = match args.force {
+        true => or_interrupted(stop, "No changes were made.", run_checks(&plan, keyring, &*guests, &no_events)).await?,
+        // A cluster that was just restored or repaired may need some time.
+        false => {
+            or_interrupted(stop, "No changes were made.", await_healthy(&plan, keyring, &*guests, Since::default(), &no_events))
+                .await??
+        }
+    };
+    let accepted: Vec<String> = report
+        .problems()
+        .map(|check| check.node.as_ref().map_or_else(|| check.id.clone(), |node| format!("{} {node}", check.id)))
+        .collect();
+    let unfit = |what: String| {
+        OpError::new(Kind::CheckFailed, format!("cluster {cluster} is not healthy: {what}"))
+            .reason(Reason::Unhealthy)
+            .hint(format!("ktcw-vm verify -c {cluster} shows details; --force saves it anyway and records the failed checks"))
+    };
+    if !args.force && !accepted.is_empty() {
+        return Err(unfit(accepted.join(", ")));
+    }
+    let parent = opened.session.dir.current_snapshot()?.and_then(|name| Name::parse(&name).ok());
+    let (then, silent) = members(&plan, keyring, &*guests).await;
+    match silent.first() {
+        Some((node, why)) if !args.force => return Err(unfit(format!("{node}: etcd does not answer: {why}"))),
+        _ => silent.iter().for_each(|(node, why)| env.status(&format!("{node}: etcd does not answer: {why}"))),
+    }
+    let begun = Record::begun(name.clone(), fits, then, Timestamp::now());
+    let record = Record { note: args.note.clone(), parent, accepted, ..begun };
+    let record = vms::save(&context, record).await.map_err(|error| {
+        OpError::from(error)
+            .left(format!("{}; VMs may be paused.", failed_save_leftovers(&opened.session.dir, name)))
+            .hint(format!("ktcw-vm resume -c {cluster}"))
+    })?;
+    // The clocks stopped while the machines were suspended.
+    let after = sync_and_compare(&journal, &plan, &opened.session.keyring, &*guests, &record.members).await;
+    Ok(Saved { plan, record, after, took: begin.elapsed() })
+}
+
+impl Saved {
+    /// Summary in one line.
+    pub fn line(&self) -> String {
+        let Saved { plan, record, took, .. } = self;
+        format!(
+            "snapshot {} of cluster {} saved: {} suspended for {:.1} s, at most {:.1} ms apart; {} MiB on disk; {:.1} s in total",
+            record.name,
+            plan.cluster,
+            counted(plan.nodes.len(), "VM"),
+            seconds(record.stood_ms),
+            micros(Duration::from_micros(record.skew_at_most_us)),
+            record.bytes >> 20,
+            took.as_secs_f64()
+        )
+    }
+}
+
+/// Facts about the host, or an error if it has no room for a snapshot.
+pub async fn ensure_disk_space(machines: &Machines, host: &Arc<dyn Host>) -> Result<HostFacts, OpError> {
+    let resident = machines.resident_bytes(machines.nodes(None)).await?;
+    let free_disk_mib = host.free_disk_mib();
+    let host = host.clone();
+    let (facts, seen) = blocking(move || Ok((host.facts()?, host.observe()?))).await?;
+    let cluster = &machines.plan.cluster;
+    check_disk_space(&machines.plan, &seen, &resident, free_disk_mib).map_err(|message| {
+        OpError::host(message)
+            .left("No changes were made.")
+            .hint(format!("free disk space, for example with ktcw-vm snapshot delete NAME -c {cluster} or ktcw-vm image prune"))
+    })?;
+    Ok(facts)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::records::snapshot::State;
+    use ktcw_state::ClusterDir;
+    use std::collections::BTreeMap;
+
+    /// The record is marked complete before the first machine resumes.
+    #[test]
+    fn if_only_resuming_fails_the_error_says_that_the_snapshot_was_saved() {
+        let place = tempfile::tempdir().expect("a directory");
+        let spec = ktcw_model::spec::validate(&ktcw_model::spec::RawSpec::default()).expect("valid");
+        let (dir, lock) = ClusterDir::create(place.path(), &spec, "up", Timestamp::now()).expect("made");
+        let name = Name::parse("one").expect("a name");
+        let not_saved = failed_save_leftovers(&dir, &name);
+        let plan = ktcw_model::plan::samples::plan("ktcw", 1, 0, ktcw_model::plan::samples::kvm());
+        let facts = ktcw_clients::libvirt::fake::FakeHost::new().facts().expect("facts");
+        let making = Record::begun(name.clone(), Compatibility::of(&plan, &facts), BTreeMap::new(), Timestamp::now());
+        dir.save_snapshot(&lock, name.as_str(), &making).expect("saved");
+        assert_eq!(failed_save_leftovers(&dir, &name), not_saved);
+        dir.save_snapshot(&lock, name.as_str(), &Record { state: State::Complete, ..making }).expect("saved");
+        insta::assert_snapshot!([not_saved, failed_save_leftovers(&dir, &name)].join("\n"));
+    }
+}

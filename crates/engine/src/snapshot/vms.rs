@@ -1,0 +1,331 @@
+//! Saves, restores and deletes snapshots of all machines. Every step is journaled first, so that a crash leaves either the old or the new
+//! state complete. Does not check whether the cluster is healthy or whether a snapshot fits the host: callers do.
+
+use crate::power::Machines;
+use crate::power::error::PowerError;
+use crate::power::state::Power;
+use crate::records::restore::open_restore;
+use crate::records::snapshot::{Name, Record, State};
+use crate::snapshot::error::SnapshotError;
+use crate::snapshot::parts::{complete, parts};
+use ktcw_clients::hosts::ResumeGuard;
+use ktcw_clients::libvirt::{Host, blocking, fleet};
+use ktcw_model::host::HostError;
+use ktcw_model::host::{DomainState, Owner};
+use ktcw_model::host_time;
+use ktcw_model::step::{ClusterStep, NamedStep, StepId};
+use ktcw_state::journal::{Entry, History, Journal, Phase, Record as JournalRecord};
+use ktcw_state::{ClusterDir, Lock};
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// What saving, restoring and deleting need.
+pub struct SnapshotContext<'a> {
+    pub machines: &'a Machines,
+    pub dir: &'a ClusterDir,
+    pub lock: &'a Lock,
+    pub journal: &'a Journal,
+    pub on_progress: &'a (dyn Fn(&str) + Sync),
+}
+
+impl SnapshotContext<'_> {
+    fn records(&self) -> Result<Vec<Record>, SnapshotError> {
+        Ok(self.dir.load_snapshots::<Record>()?.into_iter().filter_map(|(_, record)| record.ok()).collect())
+    }
+
+    fn save_record(&self, record: &Record) -> Result<(), SnapshotError> {
+        Ok(self.dir.save_snapshot(self.lock, record.name.as_str(), record)?)
+    }
+
+    /// Runs one journaled step.
+    async fn step<T>(&self, name: ClusterStep, work: impl Future<Output = Result<T, PowerError>>) -> Result<T, SnapshotError> {
+        self.journal.begin(name, None)?;
+        match work.await {
+            Ok(done) => {
+                self.journal.done(name, None)?;
+                Ok(done)
+            }
+            Err(error) => {
+                self.journal.failed(name, None, &error.to_string())?;
+                Err(error.into())
+            }
+        }
+    }
+
+    /// Resumes paused machines, even if the journal cannot be written: a full disk must not leave them paused.
+    async fn resume_paused(&self) -> Result<Duration, SnapshotError> {
+        let begun = self.journal.begin(ClusterStep::ResumeAfterSnapshot, None);
+        match resume_paused(self.machines).await {
+            Ok(window) => {
+                begun.and_then(|_| self.journal.done(ClusterStep::ResumeAfterSnapshot, None))?;
+                Ok(window)
+            }
+            Err(error) => {
+                begun.and_then(|_| self.journal.failed(ClusterStep::ResumeAfterSnapshot, None, &error.to_string()))?;
+                Err(error.into())
+            }
+        }
+    }
+
+    async fn pool_bytes(&self) -> Result<u64, SnapshotError> {
+        let (host, pool) = (self.machines.host.clone(), self.machines.plan.storage.pool.clone());
+        let seen = blocking(move || host.observe()).await?;
+        let pool = seen.pools.iter().find(|found| found.name == pool);
+        Ok(pool.map_or(0, |pool| pool.volumes.iter().map(|volume| volume.allocation).sum()))
+    }
+}
+
+/// Suspends all machines, saves them and resumes them. All machines must run. Returns `record` with the measured values filled in.
+/// A failed save resumes the machines and deletes its parts; if only resuming fails, the snapshot is complete.
+pub async fn save(context: &SnapshotContext<'_>, record: Record) -> Result<Record, SnapshotError> {
+    let step = save_step(&record.name);
+    let before = context.pool_bytes().await?;
+    context.journal.begin_with(&step, None, json!({ "snapshot": record.name, "pool_bytes": before }))?;
+    let mut record = Record { state: State::Making, ..record };
+    context.save_record(&record)?;
+    let mut guards = Vec::new();
+    let captured = capture(context, &mut record, &mut guards).await;
+    // Also after an error: no machine may stay paused.
+    (context.on_progress)("resuming the VMs");
+    let resumed = context.resume_paused().await;
+    // Other hosts now resume whatever this computer could not.
+    drop(guards);
+    match captured.and(resumed) {
+        Ok(_) => {
+            finish_save(context, &mut record, Some(before)).await?;
+            Ok(record)
+        }
+        Err(error) => {
+            // Errors of the cleanup are only reported: the next save repeats it, and the caller needs the first error.
+            if let Err(also) = context.journal.failed(&step, None, &error.to_string()) {
+                (context.on_progress)(&also.to_string());
+            } else if let Err(also) = remove_incomplete(context).await {
+                // `remove_incomplete` keeps a complete snapshot, whose machines only failed to resume.
+                (context.on_progress)(&also.to_string());
+            }
+            Err(error)
+        }
+    }
+}
+
+/// Finishes a complete save: records its size and makes it the current snapshot. `before`: size of the pool before the save, in bytes.
+async fn finish_save(context: &SnapshotContext<'_>, record: &mut Record, before: Option<u64>) -> Result<(), SnapshotError> {
+    if let Some(before) = before {
+        record.bytes = context.pool_bytes().await?.saturating_sub(before);
+        context.save_record(record)?;
+    }
+    context.dir.set_current_snapshot(context.lock, Some(record.name.as_str()))?;
+    Ok(context.journal.done(save_step(&record.name), None)?)
+}
+
+/// Journal step of a save.
+fn save_step(name: &Name) -> StepId {
+    NamedStep::SaveSnapshot.of(name.as_str())
+}
+
+/// Suspends and saves all machines, then marks the record complete. The caller keeps `guards` until it has resumed the machines.
+async fn capture(context: &SnapshotContext<'_>, record: &mut Record, guards: &mut Vec<ResumeGuard>) -> Result<(), SnapshotError> {
+    let machines = context.machines;
+    *guards = machines.arm_resume_guards().await?;
+    let sizes = machines.resident_bytes(machines.nodes(None)).await?;
+    record.resident_mib = sizes.into_iter().map(|(node, bytes)| (node, bytes >> 20)).collect();
+    (context.on_progress)("suspending all VMs");
+    let began = host_time::now();
+    let skew = context.step(ClusterStep::SuspendForSnapshot, machines.suspend(machines.nodes(None))).await?;
+    record.skew_at_most_us = u64::try_from(skew.as_micros()).unwrap_or(u64::MAX);
+    (context.on_progress)("saving memory and disks of all VMs");
+    let name = record.name.to_string();
+    let saving = machines.each(machines.nodes(None), move |host, domain, mark| host.ensure_snapshot(domain, &name, mark));
+    context.step(ClusterStep::CaptureSnapshot, saving).await?;
+    // A VM that its host has resumed too early is ahead of the others.
+    guards.iter().try_for_each(ResumeGuard::confirm_waiting)?;
+    record.state = State::Complete;
+    record.stood_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
+    context.save_record(record)
+}
+
+/// Resumes all paused machines that it can reach, and fails if there are others. Returns the time between the first resume and the last.
+async fn resume_paused(machines: &Machines) -> Result<Duration, PowerError> {
+    let host = fleet::reachable(&machines.host);
+    let seen = blocking(move || host.observe()).await?;
+    let power = Power::of(&machines.plan, &seen);
+    let is_paused = |state| matches!(state, Some(DomainState::Paused | DomainState::PausedIoError));
+    let nodes = machines.nodes(None).into_iter().filter(|node| is_paused(power.get(&node.name))).collect();
+    let (_, window) = machines.resume(nodes).await?;
+    seen.outages().next().map_or(Ok(window), |outage| Err(outage.into()))
+}
+
+/// Reverts all machines, then resumes them together. None runs before the last is reverted, so that machines at different snapshot states
+/// never talk to each other. Returns the time between the first resume and the last.
+pub async fn restore(context: &SnapshotContext<'_>, record: &Record) -> Result<Duration, SnapshotError> {
+    let machines = context.machines;
+    // Before the journal entry: an unfinished restore blocks most other commands.
+    complete(machines, &record.name).await?;
+    context.journal.begin_with(ClusterStep::Restore, None, json!({ "snapshot": record.name }))?;
+    let done = async {
+        let (storage, network) = (machines.plan.storage.clone(), machines.plan.network.clone());
+        let existing = host_call(machines, move |host, mark| {
+            host.ensure_pools(&storage, mark)?;
+            host.ensure_network(&network, mark)
+        });
+        context.step(ClusterStep::Network, existing).await?;
+        (context.on_progress)("suspending all running VMs");
+        let power = machines.power().await?;
+        let running = machines.nodes(None).into_iter().filter(|node| power.is_running(&node.name)).collect();
+        context.step(ClusterStep::SuspendForSnapshot, machines.suspend(running)).await?;
+        (context.on_progress)("reverting all VMs");
+        let name = record.name.to_string();
+        let reverting = machines.each(machines.nodes(None), move |host, domain, mark| host.revert(domain, &name, mark));
+        context.step(ClusterStep::RevertMachines, reverting).await?;
+        (context.on_progress)("resuming the VMs");
+        let window = context.resume_paused().await?;
+        context.dir.set_current_snapshot(context.lock, Some(record.name.as_str()))?;
+        Ok(window)
+    };
+    match done.await {
+        Ok(window) => {
+            context.journal.done(ClusterStep::Restore, None)?;
+            Ok(window)
+        }
+        Err(error) => {
+            let error: SnapshotError = error;
+            context.journal.failed(ClusterStep::Restore, None, &error.to_string())?;
+            Err(error)
+        }
+    }
+}
+
+async fn host_call<T: Send + 'static>(
+    machines: &Machines,
+    call: impl FnOnce(&dyn Host, &Owner) -> Result<T, HostError> + Send + 'static,
+) -> Result<T, PowerError> {
+    let (host, mark) = (machines.host.clone(), machines.mark.clone());
+    Ok(blocking(move || call(&*host, &mark)).await?)
+}
+
+/// Deletes a complete or partial snapshot. Its children get its parent.
+pub async fn remove(context: &SnapshotContext<'_>, name: &Name) -> Result<(), SnapshotError> {
+    let step = NamedStep::RemoveSnapshot.of(name.as_str());
+    let records = context.records()?;
+    let own = records.iter().find(|record| record.name == *name);
+    context.journal.begin(&step, None)?;
+    if let Some(record) = own.filter(|record| record.state != State::Removing) {
+        context.save_record(&Record { state: State::Removing, ..record.clone() })?;
+    }
+    let gone = name.to_string();
+    context
+        .machines
+        .each(context.machines.nodes(None), move |host, domain, mark| host.remove_snapshot(domain, &gone, mark))
+        .await?;
+    let parent = own.and_then(|record| record.parent.clone());
+    for child in records.iter().filter(|record| record.parent.as_ref() == Some(name)) {
+        context.save_record(&Record { parent: parent.clone(), ..child.clone() })?;
+    }
+    if context.dir.current_snapshot()?.as_deref() == Some(name.as_str()) {
+        context.dir.set_current_snapshot(context.lock, parent.as_ref().map(Name::as_str))?;
+    }
+    context.dir.remove_snapshot(context.lock, name.as_str())?;
+    context.journal.done(&step, None)?;
+    Ok(())
+}
+
+/// Deletes snapshots that an interrupted save or deletion left incomplete, and those without a record. Returns their names.
+pub async fn remove_incomplete(context: &SnapshotContext<'_>) -> Result<Vec<Name>, SnapshotError> {
+    let listed = context.dir.load_snapshots::<Record>()?;
+    let mut halves: BTreeSet<Name> = BTreeSet::new();
+    for (_, record) in &listed {
+        if let Ok(record) = record
+            && record.state != State::Complete
+        {
+            halves.insert(record.name.clone());
+        }
+    }
+    for name in parts(context.machines).await?.names() {
+        // An unreadable record may be of a complete snapshot, so keep that.
+        if !listed.iter().any(|(file, _)| file == name)
+            && let Ok(name) = Name::parse(name)
+        {
+            halves.insert(name);
+        }
+    }
+    for name in &halves {
+        (context.on_progress)(&format!("deleting incomplete snapshot {name}"));
+        remove(context, name).await?;
+        context.journal.done(save_step(name), None)?;
+    }
+    for pending in unfinished_saves(&context.dir.history()?) {
+        match context.records()?.into_iter().find(|record| record.name.as_str() == pending.name) {
+            Some(mut record) if pending.last => finish_save(context, &mut record, pending.before).await?,
+            Some(record) => context.journal.done(save_step(&record.name), None)?,
+            // The record was never written, or is unreadable.
+            None => context.journal.done(NamedStep::SaveSnapshot.of(&pending.name), None)?,
+        }
+    }
+    close_steps(context)?;
+    Ok(halves.into_iter().collect())
+}
+
+/// The step of a journal record, if `remove_incomplete` finishes it.
+fn cleanup_step(record: &JournalRecord) -> Option<&StepId> {
+    let Entry::Step { step, .. } = &record.entry else { return None };
+    let ours = matches!(
+        step,
+        StepId::Cluster(ClusterStep::SuspendForSnapshot | ClusterStep::CaptureSnapshot)
+            | StepId::Named(NamedStep::SaveSnapshot | NamedStep::RemoveSnapshot, _)
+    );
+    ours.then_some(step)
+}
+
+/// Whether a save or a deletion was interrupted and not tidied up yet.
+pub fn unfinished(history: &History) -> bool {
+    history.pending().into_iter().any(|record| cleanup_step(record).is_some())
+}
+
+/// Closes the journal steps of interrupted runs after the cleanup. Leaves open that machines were resumed: their clocks may not be synced.
+fn close_steps(context: &SnapshotContext<'_>) -> Result<(), SnapshotError> {
+    let history = context.dir.history()?;
+    if open_restore(&history).is_some() {
+        return Ok(());
+    }
+    let listed = context.dir.load_snapshots::<Record>()?;
+    for step in history.pending().into_iter().filter_map(cleanup_step) {
+        let kept = matches!(step, StepId::Named(NamedStep::RemoveSnapshot, name) if listed.iter().any(|(file, _)| file == name));
+        match kept {
+            true => context.journal.failed(step, None, "interrupted before anything was deleted")?,
+            false => context.journal.done(step, None)?,
+        }
+    }
+    Ok(())
+}
+
+/// A save that the journal does not show as finished.
+#[derive(Debug, PartialEq, Eq)]
+struct UnfinishedSave {
+    name: String,
+    /// No save or restore followed, so this is the current snapshot.
+    last: bool,
+    /// Size of the pool before it, in bytes.
+    before: Option<u64>,
+}
+
+fn unfinished_saves(history: &History) -> Vec<UnfinishedSave> {
+    let mut open: Vec<UnfinishedSave> = Vec::new();
+    for record in &history.records {
+        let Entry::Step { step, phase, detail, .. } = &record.entry else { continue };
+        let save = match step {
+            StepId::Named(NamedStep::SaveSnapshot, name) => Some(name),
+            _ => None,
+        };
+        let (begins, ends) = (*phase == Phase::Begin, *phase == Phase::Done);
+        open.retain(|pending| save != Some(&pending.name) || !(begins || ends));
+        if (begins && save.is_some()) || (ends && (save.is_some() || *step == ClusterStep::Restore)) {
+            open.iter_mut().for_each(|pending| pending.last = false);
+        }
+        if let (true, Some(name)) = (begins, save) {
+            let before = detail.get("pool_bytes").and_then(|bytes| bytes.as_u64());
+            open.push(UnfinishedSave { name: name.to_owned(), last: true, before });
+        }
+    }
+    open
+}

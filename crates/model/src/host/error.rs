@@ -1,0 +1,270 @@
+//! Errors of the libvirt client, and hints on how to fix them.
+//! Hints are chosen by libvirt's message text, so the fake host can produce the same errors without libvirt.
+
+use crate::sanitize::one_line;
+use crate::spec::HostName;
+use serde::Serialize;
+use std::io;
+
+#[derive(Debug, thiserror::Error)]
+pub enum HostError {
+    #[error("libvirt at {uri} cannot be reached: {reason}")]
+    Unreachable { uri: String, reason: String },
+    #[error("invalid libvirt URI {uri}: {reason}")]
+    Address { uri: String, reason: String },
+    /// A resource of that name exists without this cluster's ownership mark.
+    #[error("{kind} {name} already exists and does not belong to this cluster ({whose})")]
+    NotOurs { kind: &'static str, name: String, whose: String },
+    #[error("{kind} {name} does not exist")]
+    Missing { kind: &'static str, name: String },
+    /// It belongs to the cluster but does not match the plan. It is not recreated because that would lose data.
+    #[error("{kind} {name} exists but differs from the plan: {what}")]
+    Differs { kind: &'static str, name: String, what: String },
+    #[error("libvirt could not {action} {kind} {name}: {reason}")]
+    Libvirt { action: &'static str, kind: &'static str, name: String, reason: String },
+    /// The file's digest does not match the volume's name. The uploaded volume was deleted.
+    #[error("{path} is damaged: its SHA-256 digest does not match the volume name {volume}")]
+    Damaged { path: String, volume: String },
+    #[error("{path}: {source}")]
+    File { path: String, source: io::Error },
+    /// An upload failed, and the incomplete volume could not be deleted.
+    #[error("{cause}; the incomplete volume {volume} in pool {pool} could not be deleted: {cleanup_error}")]
+    PartialUpload { cause: Box<HostError>, pool: String, volume: String, cleanup_error: String },
+    /// A host of a fleet does not answer. Its VMs may still be running.
+    #[error("host {host} is unreachable: {detail}")]
+    HostUnreachable { host: HostName, cause: Cause, detail: String },
+    #[error("host {host}: {error}")]
+    OnHost { host: HostName, error: Box<HostError> },
+    /// A shell script failed on a host or on this computer.
+    #[error("{place}: could not {action}: {reason}")]
+    Script { place: String, action: &'static str, reason: String },
+    #[error("no packets of the cluster's network get through between {between}")]
+    LinkBlocked { between: String, port: u16 },
+    #[error("packets of {mtu} bytes do not get through between {between}, although small ones do")]
+    PacketsTooLarge { between: String, mtu: u16 },
+}
+
+impl HostError {
+    /// Adds the name of the host on which the call failed. `Missing` stays as it is, because callers react to it.
+    pub fn on_host(self, host: &HostName) -> HostError {
+        match self {
+            HostError::Unreachable { reason, .. } => Cause::classify(host, &reason),
+            HostError::Missing { .. } | HostError::HostUnreachable { .. } | HostError::Script { .. } => self,
+            error => HostError::OnHost { host: host.clone(), error: Box::new(error) },
+        }
+    }
+
+    /// `Some` if a host of a fleet does not answer.
+    pub fn outage(&self) -> Option<Outage> {
+        match self {
+            HostError::HostUnreachable { cause, detail, .. } => Some(Outage { cause: *cause, detail: detail.clone() }),
+            _ => None,
+        }
+    }
+
+    /// What the user can do about it, if known.
+    pub fn hint(&self) -> Option<String> {
+        match self {
+            HostError::Unreachable { uri, reason } => Some(unreachable_hint(uri, reason)),
+            HostError::Address { .. } => Some(VALID_URIS.to_owned()),
+            HostError::NotOurs { kind, name, .. } => Some(format!(
+                "choose another cluster name with --cluster, or delete the {kind} yourself (it is called {name} in virsh)"
+            )),
+            HostError::Differs { .. } => {
+                Some("use the previous value, or run `down` first, which deletes the cluster's disks".to_owned())
+            }
+            HostError::Libvirt { reason, .. } => libvirt_hint(reason).map(str::to_owned),
+            HostError::Damaged { .. } => {
+                Some("run `ktcw-vm image build --force`, or pass the correct files with --kernel and --initrd".to_owned())
+            }
+            HostError::PartialUpload { cause, pool, volume, .. } => {
+                let delete = format!("delete the volume: virsh vol-delete --pool {pool} {volume}");
+                Some(cause.hint().map_or_else(|| delete.clone(), |hint| format!("{hint}; {delete}")))
+            }
+            HostError::HostUnreachable { host, cause, .. } => Some(cause.hint(host)),
+            HostError::OnHost { host, error } if error.to_string().contains("No space left") => {
+                Some(format!("free disk space on {host}; ktcw-vm host list shows how much is free"))
+            }
+            HostError::OnHost { error, .. } => error.hint(),
+            HostError::Script { reason, .. } if reason.contains("sudo") && !reason.contains("sudo ip") => {
+                Some("use root, or a user who may run sudo; on a host, sudo must not ask for a password".to_owned())
+            }
+            HostError::LinkBlocked { port, .. } => Some(format!(
+                "both must accept UDP port {port} from each other, without NAT in between; with ufw: sudo ufw allow {port}/udp"
+            )),
+            HostError::PacketsTooLarge { .. } => {
+                Some("the path has a smaller MTU than when the cluster was created; check the interfaces and switches".to_owned())
+            }
+            HostError::Missing { .. } | HostError::File { .. } | HostError::Script { .. } => None,
+        }
+    }
+}
+
+const VALID_URIS: &str = "--connect accepts qemu:///system, or qemu+unix:///system?socket=PATH for another socket; \
+                          the default is the local system libvirt";
+
+/// What to do about the most likely cause of a failed connection.
+fn unreachable_hint(uri: &str, reason: &str) -> String {
+    let mentions = |words: &str| reason.to_lowercase().contains(words);
+    if mentions("no such file") {
+        "is libvirt installed and its daemon running? `systemctl start libvirtd` (or virtqemud.socket); `ktcw-vm doctor` checks the setup".to_owned()
+    } else if mentions("permission denied") || mentions("authentication") || mentions("polkit") {
+        "this user may not use libvirt: run `sudo usermod -aG libvirt $USER` and log in again, or run as root".to_owned()
+    } else if mentions("no response for") {
+        "the libvirt daemon accepts connections but does not respond; restart it: `systemctl restart libvirtd`".to_owned()
+    } else if mentions(TIMED_OUT) {
+        "the libvirt daemon hangs; restart it: `systemctl restart libvirtd` (or virtqemud). Running VMs are not affected"
+            .to_owned()
+    } else if mentions("connection refused") {
+        "the socket exists but the daemon is not running: `systemctl restart libvirtd`".to_owned()
+    } else if mentions("no connection driver")
+        || mentions("unsupported uri")
+        || mentions("unable to parse")
+        || mentions("missing scheme")
+    {
+        format!("libvirt does not support the URI {uri}; examples: qemu:///system, qemu+ssh://user@host/system")
+    } else {
+        format!("try `virsh -c {uri} version`")
+    }
+}
+
+/// Start of the reason when another process replaced the volume during our upload.
+pub const UPLOAD_TAKEN_OVER: &str = "another upload took over";
+
+/// Part of the reason when a call exceeded its timeout.
+pub const TIMED_OUT: &str = "timed out after";
+
+/// What to do about the most likely cause of an error from libvirt.
+fn libvirt_hint(reason: &str) -> Option<&'static str> {
+    let mentions = |words: &str| reason.contains(words);
+    if mentions("/dev/kvm") || mentions("KVM kernel module") || mentions("does not support virt type 'kvm'") {
+        Some("libvirt cannot use KVM on this host; `--accel tcg` works without KVM but is about ten times slower")
+    } else if mentions("O_DIRECT") {
+        Some("the pool's file system does not support direct I/O; set KTCW_POOL_DIR to a directory on another file system")
+    } else if mentions("Cannot allocate memory") || mentions("cannot set up guest memory") {
+        Some("the host is out of memory; use fewer or smaller VMs (--controller-mem, --worker-mem)")
+    } else if mentions(UPLOAD_TAKEN_OVER) {
+        Some("run the same command again; it waits for the other upload")
+    } else if mentions("No space left") {
+        Some("the storage pool's file system is full; `ktcw-vm image prune` deletes unused images")
+    } else if mentions("cannot access storage file") && mentions("Permission denied") {
+        Some("QEMU's user cannot access the pool's directory; give all its parent directories o+x, or set KTCW_POOL_DIR")
+    } else {
+        None
+    }
+}
+
+/// Why a host does not answer.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
+pub struct Outage {
+    pub cause: Cause,
+    pub detail: String,
+}
+
+impl Outage {
+    pub fn error(&self, host: &HostName) -> HostError {
+        HostError::HostUnreachable { host: host.clone(), cause: self.cause, detail: self.detail.clone() }
+    }
+
+    pub fn lost() -> Outage {
+        Outage { cause: Cause::Lost, detail: "it was declared lost".to_owned() }
+    }
+}
+
+/// Why a host is unreachable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Cause {
+    NoAnswer,
+    /// It is on, but its SSH server is not running.
+    Refused,
+    /// Its key is not the pinned one.
+    HostKey,
+    Login,
+    /// SSH works, but libvirt does not.
+    Libvirt,
+    /// The user has declared that it is off for good.
+    Lost,
+}
+
+impl Cause {
+    /// The error for a failed connection. libvirt's message includes the error output of `ssh`.
+    pub fn classify(host: &HostName, message: &str) -> HostError {
+        let mentions = |words: &[&str]| words.iter().any(|word| message.contains(word));
+        let of_ssh = |from: &str| message.find(from).and_then(|at| message[at..].lines().next());
+        let (cause, detail) = if mentions(&["Host key verification failed", "no matching host key type"]) {
+            (Cause::HostKey, "its SSH host key has changed")
+        } else if mentions(&["Permission denied ("]) {
+            (Cause::Login, "it refuses the SSH login")
+        } else if let Some(line) = of_ssh("ssh: ").filter(|_| !mentions(&["virt-ssh-helper"])) {
+            let cause = if line.contains("Connection refused") { Cause::Refused } else { Cause::NoAnswer };
+            (cause, line.trim_end_matches(": Connection reset by peer").trim_end_matches(": Input/output error"))
+        } else if message.trim().is_empty()
+            || mentions(&["timed out", "not responding", "Connection closed", "Connection reset by 1"])
+        {
+            (Cause::NoAnswer, "the SSH connection timed out or was closed")
+        } else {
+            (Cause::Libvirt, message)
+        };
+        HostError::HostUnreachable { host: host.clone(), cause, detail: one_line(detail.trim()) }
+    }
+
+    /// What the user can do about it.
+    pub fn hint(self, host: &HostName) -> String {
+        match self {
+            Cause::NoAnswer => {
+                format!("switch {host} on, or check its cable; if it is gone for good: ktcw-vm host remove {host} --lost")
+            }
+            Cause::Refused => format!("wait until {host} has booted, or start its SSH server"),
+            Cause::HostKey => format!("ktcw-vm host add {host} shows the new key, and how to accept it"),
+            Cause::Login => format!("load your key with ssh-add, or install it on {host} with ssh-copy-id"),
+            Cause::Libvirt => format!("on {host}: sudo systemctl restart libvirtd; ktcw-vm host add {host} checks its setup"),
+            Cause::Lost => format!("to finish its removal: ktcw-vm host remove {host} --lost"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_connection_failure_has_its_own_hint() {
+        let hint =
+            |reason: &str| HostError::Unreachable { uri: "qemu:///system".into(), reason: reason.into() }.hint().expect("a hint");
+        let missing = hint("Failed to connect socket to '/var/run/libvirt/libvirt-sock': No such file or directory");
+        let denied = hint("Failed to connect socket to '/var/run/libvirt/libvirt-sock': Permission denied");
+        let dead = hint("Failed to connect socket to '/var/run/libvirt/libvirt-sock': Connection refused");
+        let wrong = hint("no connection driver available for foo:///bar");
+        assert!(missing.contains("systemctl start"), "{missing}");
+        assert!(denied.contains("usermod -aG libvirt"), "{denied}");
+        assert!(dead.contains("systemctl restart"), "{dead}");
+        assert!(wrong.contains("qemu:///system"), "{wrong}");
+    }
+
+    #[test]
+    fn ownership_errors_name_the_resource_and_its_owner() {
+        let error =
+            HostError::NotOurs { kind: "domain", name: "lab-controller-0".into(), whose: "it was not created by ktcw-vm".into() };
+        insta::assert_snapshot!(error.to_string());
+        assert!(error.hint().is_some_and(|hint| hint.contains("--cluster")));
+    }
+
+    #[test]
+    fn a_failed_cleanup_names_the_volume_and_how_to_delete_it() {
+        let upload_error =
+            |reason: &str| HostError::Libvirt { action: "upload", kind: "volume", name: "base".into(), reason: reason.into() };
+        let error = HostError::PartialUpload {
+            cause: Box::new(upload_error("No space left on device")),
+            pool: "ktcw.images".into(),
+            volume: "base".into(),
+            cleanup_error: "in use".into(),
+        };
+        let message = error.to_string();
+        assert!(message.contains("No space left"), "{message}");
+        let hint = error.hint().expect("a hint");
+        assert!(hint.contains("image prune") && hint.contains("virsh vol-delete --pool ktcw.images base"), "{hint}");
+        let taken_over = upload_error(UPLOAD_TAKEN_OVER).hint().expect("a hint");
+        insta::assert_snapshot!(format!("{message}\n{taken_over}"));
+    }
+}

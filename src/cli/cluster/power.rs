@@ -1,0 +1,102 @@
+//! `ktcw-vm stop`, `pause` and `resume`.
+
+use crate::cli::args::{Format, Global, Pause, Resume, Stop};
+use crate::cli::{exit, render};
+use ktcw_commands::cluster::{pause as ops, stop as stopping};
+use ktcw_engine::OpError;
+use ktcw_engine::power::clocks::{clocks_lines, micros};
+use ktcw_engine::power::{Shift, StopMethod, Stopped};
+use ktcw_engine::snapshot::post_resume::clock_sync_hint;
+use ktcw_model::event::Verdict;
+use ktcw_model::host_time;
+use ktcw_model::plural::counted;
+use serde_json::json;
+
+pub async fn stop(global: &Global, args: &Stop) -> Result<u8, OpError> {
+    let (begin, env) = (host_time::now(), global.env()?);
+    let stopped = stopping::stop(&env, args.node.as_ref(), args.force).await?;
+    match global.format {
+        Format::Json => {
+            let elapsed = u64::try_from(begin.elapsed().as_millis()).unwrap_or(u64::MAX);
+            render::print_line(&json!({ "cluster": env.cluster, "nodes": stopped, "elapsed_ms": elapsed }).to_string());
+        }
+        Format::Text => {
+            stopped.iter().for_each(|one| render::print_line(&stopped_line(one)));
+            render::print_line(&format!(
+                "cluster {}: {} stopped in {:.1} s; to start again: ktcw-vm start -c {0}",
+                env.cluster,
+                args.node.as_ref().map_or_else(|| "all VMs".to_owned(), ToString::to_string),
+                begin.elapsed().as_secs_f64()
+            ));
+        }
+    }
+    // The node is off, but not cleanly.
+    Ok(if stopped.iter().any(|one| one.how == StopMethod::PowerCut) { exit::FAILED } else { exit::OK })
+}
+
+fn stopped_line(one: &Stopped) -> String {
+    let seconds = f64::from(u32::try_from(one.took_ms).unwrap_or(u32::MAX)) / 1000.0;
+    let how = match one.how {
+        StopMethod::WasOff => "was already off".to_owned(),
+        StopMethod::Clean => format!("off in {seconds:.1} s"),
+        StopMethod::Acpi => format!("off in {seconds:.1} s (ACPI shutdown)"),
+        StopMethod::PowerCut => format!("forced off after {seconds:.1} s"),
+    };
+    match &one.why {
+        Some(why) => format!("  {}  {how} ({why})", one.node),
+        None => format!("  {}  {how}", one.node),
+    }
+}
+
+pub async fn pause(global: &Global, args: &Pause) -> Result<u8, OpError> {
+    let env = global.env()?;
+    let (name, paused) = (&env.cluster, ops::pause(&env, args.node.as_ref(), args.force).await?);
+    render::print_line(&match global.format {
+        Format::Json => json!({
+            "cluster": name, "paused": paused.nodes, "was_paused": paused.was_paused, "skew_at_most_ms": micros(paused.skew),
+        })
+        .to_string(),
+        Format::Text => {
+            let how = match paused.was_paused {
+                true => "already paused".to_owned(),
+                false => format!("paused within {:.1} ms", micros(paused.skew)),
+            };
+            format!("cluster {name}: {} {how}; to continue: ktcw-vm resume -c {name}", counted(paused.nodes.len(), "VM"))
+        }
+    });
+    Ok(exit::OK)
+}
+
+pub async fn resume(global: &Global, args: &Resume) -> Result<u8, OpError> {
+    let env = global.env()?;
+    let resumed = ops::resume(&env, args.node.as_ref(), !args.no_verify).await?;
+    let (name, skew) = (&env.cluster, micros(resumed.skew));
+    let unset: Vec<&String> = resumed.clocks.iter().filter_map(|(_, shift)| shift.as_ref().err()).collect();
+    match global.format {
+        Format::Json => {
+            let shifts: Vec<&Shift> = resumed.clocks.iter().filter_map(|(_, shift)| shift.as_ref().ok()).collect();
+            let mut summary = json!({
+                "cluster": name, "resumed": resumed.nodes, "skew_at_most_ms": skew, "clocks": shifts, "clocks_not_set": unset,
+            });
+            if let Some(report) = &resumed.report {
+                summary["verify"] = serde_json::to_value(report).unwrap_or_default();
+            }
+            render::print_line(&summary.to_string());
+        }
+        Format::Text => {
+            if let Some(report) = &resumed.report {
+                render::print(&ktcw_health::render::table(report));
+            }
+            clocks_lines(&resumed.clocks).iter().for_each(|line| render::print_line(line));
+            let what = match resumed.nodes.len() {
+                0 => "clocks checked".to_owned(),
+                nodes => format!("{} resumed within {skew:.1} ms", counted(nodes, "VM")),
+            };
+            render::print_line(&format!("cluster {name}: {what}; all VMs {}", resumed.machines));
+        }
+    }
+    if !unset.is_empty() {
+        return Err(OpError::failed("could not set all clocks").hint(clock_sync_hint(name)));
+    }
+    Ok(exit::of_checks(resumed.report.is_none_or(|report| report.verdict() == Verdict::Pass)))
+}

@@ -1,0 +1,143 @@
+//! `ktcw-vm upgrade` and `ktcw-vm versions`.
+
+use crate::cli::args::{Format, Global, UpgradeArgs};
+use crate::cli::state::snapshot;
+use crate::cli::{exit, render};
+use ktcw_commands::cluster::upgrade::{self, Goal, Prepared, RunOptions, Upgraded};
+use ktcw_commands::cluster::versions;
+use ktcw_drill::judge::DrillOutcome;
+use ktcw_drill::report::{Report, text};
+use ktcw_engine::OpError;
+use ktcw_engine::cluster::preconditions::unfinished_upgrade_hint;
+use ktcw_engine::faults::runs::RunObserver;
+use ktcw_model::event::Verdict;
+use ktcw_model::host_time;
+use ktcw_model::version::Product;
+use serde_json::json;
+use std::time::Instant;
+
+pub async fn run(global: &Global, args: &UpgradeArgs) -> Result<u8, OpError> {
+    let (env, begin) = (global.env()?, host_time::now());
+    if args.back && !args.keep_data {
+        if args.check || args.cut_power || args.stop_after.is_some() {
+            return Err(OpError::usage("with --back, the options --check, --cut-power and --stop-after need --keep-data"));
+        }
+        let restored = upgrade::restore_snapshot(&env).await?;
+        snapshot::print_restored(global, &env, &restored);
+        return Ok(exit::of_checks(restored.is_healthy()));
+    }
+    let goal = if args.back { Goal::Rollback } else { Goal::Versions(args.versions.wanted()) };
+    let prepared = upgrade::prepare(&env, goal, args.ignore_requests).await?;
+    let mut printer = Printer { format: global.format, cluster: env.cluster.as_str() };
+    printer.preview(&prepared)?;
+    prepared.check()?;
+    if args.check || prepared.is_up_to_date() {
+        return Ok(exit::OK);
+    }
+    let options = RunOptions { stop_after: args.stop_after.map(Into::into), cut_power: args.cut_power };
+    let upgraded = upgrade::run(&prepared, options, &mut printer).await?;
+    printer.summary(&prepared, &upgraded, begin);
+    Ok(match (upgraded.health.verdict(), upgraded.measured) {
+        (Verdict::Pass, None | Some(DrillOutcome::Pass)) => exit::OK,
+        (Verdict::Pass, Some(DrillOutcome::Invalid)) => exit::INVALID,
+        _ => exit::CHECK_FAILED,
+    })
+}
+
+struct Printer<'a> {
+    format: Format,
+    cluster: &'a str,
+}
+
+impl Printer<'_> {
+    fn preview(&self, prepared: &Prepared) -> Result<(), OpError> {
+        let Prepared { upgrade, steps, obstacles, .. } = prepared;
+        let (cluster, from, to) = (self.cluster, upgrade.source(), upgrade.target());
+        if self.format == Format::Json {
+            let obstacles: Vec<_> =
+                obstacles.iter().map(|error| json!({ "message": error.message, "hint": error.hint })).collect();
+            render::print_line(
+                &json!({ "event": "plan", "from": from, "to": to, "steps": steps, "obstacles": obstacles }).to_string(),
+            );
+        } else if prepared.is_up_to_date() {
+            render::print_line(&format!("cluster {cluster} already runs {to}; nothing to do"));
+        } else {
+            render::print_line(&format!("cluster {cluster}: from {from} to {to}\n"));
+            if prepared.takes_snapshot() {
+                render::print_line(&format!("      save snapshot {}", upgrade.snapshot().map_err(OpError::failed)?));
+            }
+            (1..).zip(steps).for_each(|(number, step)| render::print_line(&format!("  {number:>2}. {step}")));
+            if prepared.interrupts_api() {
+                render::print_line("\nThis cluster is not highly available, so its API does not answer during some steps.");
+            }
+            render::print_line(if obstacles.is_empty() && !prepared.is_midway { "\nNo obstacles found.\n" } else { "" });
+        }
+        Ok(())
+    }
+
+    fn summary(&self, prepared: &Prepared, Upgraded { remaining_steps, measured, health }: &Upgraded, begin: Instant) {
+        let (cluster, elapsed) = (self.cluster, begin.elapsed());
+        if self.format == Format::Json {
+            let summary = json!({
+                "event": "summary", "remaining_steps": remaining_steps, "result": measured, "verify": health,
+                "elapsed_ms": elapsed.as_millis() as u64,
+            });
+            return render::print_line(&summary.to_string());
+        }
+        if health.verdict() != Verdict::Pass {
+            render::print(&ktcw_health::render::table(health));
+        }
+        if *remaining_steps > 0 {
+            return render::print_line(&format!(
+                "cluster {cluster} runs mixed versions; steps left: {remaining_steps}\n{}",
+                unfinished_upgrade_hint(cluster)
+            ));
+        }
+        let (target, seconds) = (prepared.upgrade.target(), elapsed.as_secs_f64());
+        render::print_line(&format!("cluster {cluster} runs {target}; health checks: {}; {seconds:.1} s", health.verdict()));
+        if !prepared.upgrade.rollback {
+            render::print_line(&format!("to undo the upgrade and everything written since: ktcw-vm upgrade --back -c {cluster}"));
+        }
+    }
+}
+
+impl RunObserver for Printer<'_> {
+    fn judged(&mut self, report: &Report) {
+        if self.format == Format::Text {
+            render::print(&format!("\n{}", text(report, false)));
+        }
+    }
+    fn json(&mut self, json: &str) {
+        if self.format == Format::Json {
+            render::print_line(json);
+        }
+    }
+    fn saved(&mut self, run: &str, _hint_for_drills: Option<String>) {
+        if self.format == Format::Text {
+            render::print_line(&format!("  report    ktcw-vm drill report {run} -c {}\n", self.cluster));
+        }
+    }
+    fn save_failed(&mut self, why: &OpError) {
+        render::error(why);
+    }
+}
+
+pub fn versions(global: &Global) -> Result<u8, OpError> {
+    let all: Vec<_> = Product::ALL.into_iter().flat_map(versions::list).collect();
+    if global.format == Format::Json {
+        render::print_line(&serde_json::to_string_pretty(&all).map_err(OpError::failed)?);
+        return Ok(exit::OK);
+    }
+    let mut table = render::table(["software", "version", "tested", "built"]);
+    let yes = |yes| if yes { "yes" } else { "no" };
+    for line in all {
+        let version = format!("{}{}", line.version, if line.default { " (default)" } else { "" });
+        table.add_row([&line.product.to_string(), &version, yes(line.tested), yes(line.built)]);
+    }
+    render::print_line(&format!(
+        "{table}\n\nEach tested Kubernetes version works with each tested etcd version.\n\
+         An upgrade can go to the next minor version, but cannot skip one.\n\
+         You can also choose another patch release. A version is built when it is first used."
+    ));
+    Ok(exit::OK)
+}

@@ -1,0 +1,58 @@
+//! `ktcw-vm doctor`: checks this host, or with `--running` the cluster, and says how to fix each problem.
+
+use crate::cli::args::{Format, Global, SpecArgs};
+use crate::cli::spec::spec_of;
+use crate::cli::{exit, render};
+use ktcw_commands::inspect::doctor::running::facts::Severity;
+use ktcw_commands::inspect::doctor::{self, running};
+use ktcw_engine::OpError;
+use ktcw_engine::preflight::refusal::Finding;
+
+/// Returns exit code 69 if `up` would fail on this host.
+pub fn run(global: &Global, args: &SpecArgs) -> Result<u8, OpError> {
+    let spec = spec_of(global, args)?.spec;
+    let findings = doctor::examine(&global.env_of(spec.name.clone())?, &spec)?;
+    print_findings(global, &findings)
+}
+
+/// Returns exit code 69 if a requirement is missing.
+pub fn print_findings(global: &Global, findings: &[Finding]) -> Result<u8, OpError> {
+    if global.format == Format::Json {
+        render::print_line(&serde_json::to_string_pretty(&findings).map_err(OpError::failed)?);
+    } else {
+        for finding in findings {
+            let sign = match (finding.ok, finding.optional) {
+                (true, _) => "ok     ",
+                (false, true) => "note   ",
+                (false, false) => "missing",
+            };
+            render::print_line(&format!("{sign}  {:<10} {}", finding.what, finding.message));
+            if let Some(solution) = &finding.solution {
+                render::print_line(&format!("         {:<10} → {solution}", ""));
+            }
+        }
+    }
+    let missing = findings.iter().any(|finding| !finding.ok && !finding.optional);
+    Ok(if missing { exit::HOST } else { exit::OK })
+}
+
+pub async fn running(global: &Global) -> Result<u8, OpError> {
+    let lines = running::examine(&global.env()?).await?;
+    if global.format == Format::Json {
+        render::print_line(&serde_json::to_string_pretty(&lines).map_err(OpError::failed)?);
+    } else {
+        for line in &lines {
+            let sign = match line.state {
+                Severity::Pass => "pass",
+                Severity::Warn => "warn",
+                Severity::Fail => "fail",
+            };
+            let node = line.node.as_ref().map_or_else(|| "cluster".to_owned(), ToString::to_string);
+            render::print_line(&format!("{sign}  {:<12} {node:<13} {}", line.what, line.message));
+            if let Some(next) = &line.next {
+                render::print_line(&format!("      {:<12} {:<13} → {next}", "", ""));
+            }
+        }
+    }
+    Ok(exit::of_checks(lines.iter().all(|line| line.state != Severity::Fail)))
+}

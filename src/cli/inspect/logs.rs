@@ -1,0 +1,44 @@
+//! `ktcw-vm logs`.
+
+use crate::cli::args::{Format, Global, Logs};
+use crate::cli::{exit, render};
+use ktcw_commands::inspect::logs::entry::Line;
+use ktcw_commands::inspect::logs::merge::End;
+use ktcw_commands::inspect::logs::{self, LogRequest};
+use ktcw_engine::OpError;
+
+pub async fn run(global: &Global, args: &Logs) -> Result<u8, OpError> {
+    let Logs { what, other, follow, lines, since } = args.clone();
+    let request = LogRequest { what, other, lines, since, follow };
+    let print = |line: &Line| render::try_print(&format!("{}\n", format_line(line, global.format)));
+    Ok(match logs::read(&global.env()?, &request, print).await? {
+        End::OutputClosed | End::Finished => exit::OK,
+        End::Stopped => exit::INTERRUPTED,
+        End::Failed => exit::FAILED,
+    })
+}
+
+/// Text has the time of day only, JSON the full timestamp.
+fn format_line(line: &Line, format: Format) -> String {
+    let at = i64::try_from(line.at).ok().and_then(|at| jiff::Timestamp::from_microsecond(at).ok());
+    if format == Format::Json {
+        return serde_json::json!({ "at": at, "node": line.node, "unit": line.unit, "message": line.text }).to_string();
+    }
+    let at = at.map_or_else(|| "-".to_owned(), |at| at.strftime("%H:%M:%S%.3f").to_string());
+    format!("{at} {:<13} {:<24} {}", line.node.to_string(), line.unit, line.text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ktcw_model::spec::NodeName;
+
+    #[test]
+    fn text_shows_the_time_of_day_and_json_shows_the_full_timestamp() {
+        let (node, unit, text) = (NodeName::controller(1), "etcd".to_owned(), "ready".to_owned());
+        let line = Line { at: 1_700_000_000_123_456, node, unit, text };
+        assert_eq!(format_line(&line, Format::Text), "22:13:20.123 controller-1  etcd                     ready");
+        let json = r#"{"at":"2023-11-14T22:13:20.123456Z","message":"ready","node":"controller-1","unit":"etcd"}"#;
+        assert_eq!(format_line(&line, Format::Json), json);
+    }
+}

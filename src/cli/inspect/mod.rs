@@ -1,0 +1,9 @@
+//! The output of the commands in `ktcw_commands::inspect`.
+
+pub mod doctor;
+pub mod list;
+pub mod logs;
+pub mod status;
+pub mod support;
+pub mod top;
+pub mod verify;

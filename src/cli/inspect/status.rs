@@ -1,0 +1,160 @@
+//! `ktcw-vm status`. Shows "no answer" where a node or the API did not respond.
+
+use crate::cli::args::{Format, Global, Output};
+use crate::cli::{exit, render};
+use ktcw_commands::inspect::status::{self, RouteConflict, Status, WORKER};
+use ktcw_engine::OpError;
+use ktcw_engine::cluster::preconditions::unfinished_upgrade_hint;
+use ktcw_engine::observe::health::INTERRUPTED_STOP;
+use ktcw_engine::power::state::word;
+
+pub async fn status(global: &Global, output: &Output) -> Result<u8, OpError> {
+    let status = status::status(&global.env()?).await?;
+    match output.output.unwrap_or(global.format) {
+        Format::Json => render::print_line(&serde_json::to_string_pretty(&status).map_err(OpError::failed)?),
+        Format::Text => render::print(&text(&status)),
+    }
+    Ok(exit::OK)
+}
+
+fn node_table(status: &Status) -> comfy_table::Table {
+    let mut table = match status.nodes.iter().any(|node| node.host.is_some()) {
+        true => render::table(["node", "host", "role", "address", "VM", "etcd", "units"]),
+        false => render::table(["node", "role", "address", "VM", "etcd", "units"]),
+    };
+    for node in &status.nodes {
+        let machine = word(node.machine).to_owned();
+        let etcd = match &node.etcd {
+            Some(etcd) if etcd.leader => format!("leader, term {}", etcd.term),
+            Some(etcd) => format!("follower, term {}", etcd.term),
+            None if node.role.starts_with("etcd") && node.runs() => "no answer".to_owned(),
+            None => String::new(),
+        };
+        let inactive: Vec<String> = node.units.iter().filter(|(_, s)| *s != "active").map(|(u, s)| format!("{u} {s}")).collect();
+        let units = match (node.ssh, inactive.is_empty()) {
+            (false, _) if !node.runs() => String::new(),
+            (false, _) => "no answer".to_owned(),
+            (true, true) => format!("{} active", node.units.len()),
+            (true, false) => inactive.join(", "),
+        };
+        let ready = match node.kubernetes_ready {
+            Some(true) if node.runs() => ", Ready",
+            Some(false) if node.runs() => ", not Ready",
+            None if node.role == WORKER && node.runs() => ", no answer from the API",
+            _ => "",
+        };
+        let mut row = vec![node.name.clone(), node.role.clone(), node.address.clone(), machine, etcd, format!("{units}{ready}")];
+        row.splice(1..1, node.host.as_ref().map(ToString::to_string));
+        table.add_row(row);
+    }
+    table
+}
+
+fn text(status: &Status) -> String {
+    let holder = holder_name(status.vip_holder.as_deref(), "unknown, no node responded");
+    let mut out = format!("cluster {}  {}  (VIP holder: {holder})\n", status.cluster, status.api);
+    let next_command = if status.golden_only { Some("up") } else { status.machines.command_to_run() };
+    if let Some(verb) = next_command.filter(|_| status.unreachable_hosts.is_empty()) {
+        out.push_str(&format!("VMs: {}; to run the cluster: ktcw-vm {verb} -c {}\n", status.machines, status.cluster));
+    }
+    for node in &status.interrupted_stops {
+        out.push_str(&format!("{node}: {INTERRUPTED_STOP}; ktcw-vm start -c {} --node {node}\n", status.cluster));
+    }
+    for warning in &status.warnings {
+        out.push_str(&format!("warning: {warning}\n"));
+    }
+    if let Some(RouteConflict { message, hint, .. }) = &status.detour {
+        out.push_str(&format!("{message}\n  → {hint}\n"));
+    }
+    out.push_str(&format!("{}\n", node_table(status)));
+    out.push_str(&match status.upgrading_to {
+        None => format!("versions: {}\n", status.versions),
+        Some(target) => {
+            format!("versions: the change to {target} is not finished\n  {}\n", unfinished_upgrade_hint(&status.cluster))
+        }
+    });
+    if !status.time_dilation.is_none() {
+        let factor = status.time_dilation;
+        out.push_str(&format!("time dilation: {factor} (the VMs are emulated; one second in the cluster takes {factor} s)\n"));
+    }
+    for (lease, holder) in &status.leases {
+        out.push_str(&format!("{lease}: {}\n", holder_name(holder.as_deref(), "no answer")));
+    }
+    let addon = |(name, ready): (&String, &Option<bool>)| match ready {
+        Some(true) => name.clone(),
+        Some(false) => format!("{name} (not ready)"),
+        None => format!("{name} (no answer)"),
+    };
+    if !status.addons.is_empty() {
+        out.push_str(&format!("add-ons: {}\n", status.addons.iter().map(addon).collect::<Vec<_>>().join(", ")));
+    }
+    out
+}
+
+fn holder_name<'a>(holder: Option<&'a str>, unknown: &'a str) -> &'a str {
+    match holder {
+        None => unknown,
+        Some("") => "none",
+        Some(holder) => holder,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ktcw_commands::inspect::status::{DomainState, NodeStatus};
+    use ktcw_engine::power::state::ClusterPower;
+    use ktcw_model::plan::{Accel, ELECTIONS, samples};
+    use ktcw_model::spec::NodeName;
+
+    /// The status text, made independent of the terminal width and the pinned versions.
+    fn transcript(status: &Status) -> String {
+        let mut table = node_table(status);
+        let fitted = table.to_string();
+        table.set_width(200);
+        text(status).replace(&fitted, &table.to_string()).replace(&status.versions.to_string(), "VERSIONS")
+    }
+
+    #[test]
+    fn a_missing_answer_is_not_shown_as_no_holder() {
+        let plan = samples::plan("ktcw", 3, 1, Accel::Tcg);
+        let running = |node| NodeStatus { machine: Some(DomainState::Running), ..NodeStatus::of(node) };
+        let mut status = Status {
+            cluster: "ktcw".to_owned(),
+            api: "https://192.168.77.10:6443".to_owned(),
+            machines: ClusterPower::Running,
+            golden_only: false,
+            vip_holder: None,
+            nodes: plan.nodes.iter().map(running).collect(),
+            leases: ELECTIONS.map(|name| (name.to_owned(), None)).into(),
+            addons: [("metrics".to_owned(), Some(false)), ("storage".to_owned(), Some(true))].into(),
+            detour: None,
+            versions: ktcw_image::release::defaults(),
+            time_dilation: 8.try_into().expect("a factor"),
+            upgrading_to: None,
+            interrupted_stops: vec![NodeName::worker(0)],
+            unreachable_hosts: Default::default(),
+            warnings: Vec::new(),
+        };
+        let no_answer = transcript(&status);
+        let json = serde_json::to_value(&status).expect("JSON");
+        let missing = ["/vip_holder", "/leases/kube-scheduler", "/nodes/3/kubernetes_ready"].map(|at| json.pointer(at).cloned());
+        assert_eq!(missing, [const { Some(serde_json::Value::Null) }; 3]);
+
+        status.vip_holder = Some(String::new());
+        status.leases = ELECTIONS.map(|name| (name.to_owned(), Some(String::new()))).into();
+        status.nodes.iter_mut().filter(|node| node.role == WORKER).for_each(|node| node.kubernetes_ready = Some(false));
+        let no_holder = transcript(&status);
+
+        status.detour = Some(RouteConflict {
+            interfaces: vec!["vpn0".to_owned()],
+            routes: vec!["192.168.77.0/24".to_owned()],
+            subnet: plan.network.subnet,
+            message: "vpn0 has the route to 192.168.77.0/24".to_owned(),
+            hint: "disconnect it".to_owned(),
+        });
+        insta::assert_snapshot!([no_answer, no_holder, transcript(&status)].join("\n"));
+        let json = serde_json::to_value(&status).expect("JSON");
+        assert_eq!(json.pointer("/detour/interfaces/0"), Some(&"vpn0".into()));
+    }
+}

@@ -1,0 +1,98 @@
+//! `ktcw-vm drill list`. Needs no cluster, so time limits are shown as formulas.
+//! The keys of expected results are those of `drill run --gate`.
+
+use crate::cli::args::{DrillList, Format, Global};
+use crate::cli::columns::{width, wrap};
+use crate::cli::{exit, render};
+use ktcw_commands::practice::drill::choose::drills;
+use ktcw_drill::model::catalogue::schema;
+use ktcw_drill::model::drill::Drill;
+use ktcw_engine::OpError;
+use serde_json::Value;
+
+const UNITS: &str = "Time limits are multiples of the cluster's timers: election, heartbeat, lease, retry, vip, grace and boot. latency is the \
+                     99th percentile of write latency before the fault, at most a tenth of an election timeout.";
+
+pub fn list(global: &Global, args: &DrillList) -> Result<u8, OpError> {
+    if args.schema {
+        render::print_line(&serde_json::to_string_pretty(&schema()).map_err(OpError::failed)?);
+        return Ok(exit::OK);
+    }
+    let drills = drills(args.drill.as_deref().unwrap_or("all"))?;
+    if let (true, [drill]) = (args.toml, drills.as_slice()) {
+        render::print(&drill.to_template().map_err(OpError::failed)?);
+        return Ok(exit::OK);
+    }
+    match global.format {
+        Format::Json => render::print_line(&serde_json::to_string_pretty(&drills).map_err(OpError::failed)?),
+        Format::Text => {
+            let texts: Vec<String> = drills.iter().map(|drill| text(drill, width())).collect();
+            render::print(&format!("{}\n{}\n", texts.join("\n"), wrap(UNITS.split(' '), width()).join("\n")));
+        }
+    }
+    Ok(exit::OK)
+}
+
+fn text(drill: &Drill, width: usize) -> String {
+    let id = if drill.id.is_empty() { String::new() } else { format!(" ({})", drill.id) };
+    let needs = [(drill.min_members, "member"), (drill.min_control_planes, "control plane"), (drill.min_workers, "worker")];
+    // Every cluster has a member and a control plane, but not always a worker.
+    let needs = needs.iter().filter(|(count, what)| *count > u8::from(*what != "worker"));
+    let needs: Vec<String> = needs.map(|(n, what)| format!("{n} {what}{}", if *n == 1 { "" } else { "s" })).collect();
+    let needs = if needs.is_empty() { String::new() } else { format!("; needs {}", needs.join(" and ")) };
+    let title = format!("{}{id}: {}", drill.name, drill.title);
+    let target = format!("{}, for {}{needs}", word(&drill.target), drill.hold);
+    // Lines wrap between expectations, not within one.
+    let gates = expectations(drill).join(" ·\n");
+    [
+        paragraph("", title.split(' '), width),
+        paragraph("    ", drill.story.split_whitespace(), width),
+        paragraph("    target    ", target.split(' '), width),
+        paragraph("    expected  ", gates.lines(), width),
+    ]
+    .concat()
+}
+
+/// Wrapped words after a label. Further lines are indented to the first word.
+fn paragraph<'a>(label: &str, words: impl IntoIterator<Item = &'a str>, width: usize) -> String {
+    let indent = label.chars().count();
+    format!("{label}{}\n", wrap(words, width - indent).join(&format!("\n{}", " ".repeat(indent))))
+}
+
+fn word(value: &impl serde::Serialize) -> String {
+    serde_json::to_value(value).ok().and_then(|value| value.as_str().map(str::to_owned)).unwrap_or_default()
+}
+
+/// Expected results as `key value`. Invariants that hold for every drill are not listed.
+fn expectations(drill: &Drill) -> Vec<String> {
+    let expect = serde_json::to_value(&drill.expect).unwrap_or_default();
+    let shown = |(key, value): (&String, &Value)| match value {
+        Value::Null => None,
+        Value::Array(all) if all.is_empty() => None,
+        Value::Array(all) => {
+            let all: Vec<&str> = all.iter().filter_map(Value::as_str).collect();
+            Some(format!("{key} {}", all.join(if key == "not_ready" { " … " } else { ", " })))
+        }
+        Value::String(text) if text.starts_with(|c: char| c.is_ascii_digit()) => Some(format!("{key} ≤ {text}")),
+        Value::String(text) => Some(format!("{key} {text}")),
+        other => Some(format!("{key} ≤ {other}")),
+    };
+    expect.as_object().into_iter().flatten().filter_map(shown).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_drill_shows_its_duration_and_expectations() {
+        for drill in drills("all").expect("the catalogue") {
+            assert!(text(&drill, 80).lines().all(|line| line.chars().count() <= 80), "{}", text(&drill, 80));
+            let text = text(&drill, 400);
+            assert!(!expectations(&drill).is_empty(), "{} expects nothing", drill.name);
+            assert!(text.contains(&drill.hold.to_string()), "{text}");
+        }
+        let one = |name: &str| text(&drills(name).expect("there")[0], 400);
+        insta::assert_snapshot!(["leader-kill", "kubelet-stop", "blackout", "control-plane-power-off"].map(one).join("\n"));
+    }
+}

@@ -1,0 +1,35 @@
+//! `ktcw-vm drill`.
+
+mod list;
+mod report;
+mod run;
+
+use crate::cli::args::{DrillCommand, Format, Global};
+use crate::cli::{exit, render};
+use ktcw_commands::practice::drill::{run as drills, watchdog};
+use ktcw_engine::OpError;
+
+pub async fn run(global: &Global, command: &DrillCommand) -> Result<u8, OpError> {
+    match command {
+        DrillCommand::List(args) => list::list(global, args),
+        DrillCommand::Run(args) => run::run(global, args).await,
+        DrillCommand::Repair => repair(global).await,
+        DrillCommand::Report(args) => report::report(global, args),
+        DrillCommand::Watch(args) => watchdog::watch(&global.env()?, &args.run, args.after).await.map(|()| exit::OK),
+    }
+}
+
+async fn repair(global: &Global) -> Result<u8, OpError> {
+    let done = drills::repair(&global.env()?).await?;
+    if global.format == Format::Json {
+        render::print_line(&serde_json::json!({ "repaired": done }).to_string());
+        return Ok(exit::OK);
+    }
+    for what in &done {
+        render::print_line(&format!("repaired: {what}"));
+    }
+    if done.is_empty() {
+        render::print_line("nothing to repair: no faults found");
+    }
+    Ok(exit::OK)
+}

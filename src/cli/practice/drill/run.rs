@@ -1,0 +1,193 @@
+//! `ktcw-vm drill run`: prints each run, then a summary of all runs.
+
+use crate::cli::args::{DrillRun, Format, Global};
+use crate::cli::{exit, render};
+use ktcw_commands::practice::drill;
+use ktcw_commands::practice::drill::choose::{drills, each_adjusted};
+use ktcw_commands::practice::drill::run::{self, RunRequest};
+use ktcw_drill::judge::DrillOutcome;
+use ktcw_drill::model::clock::human;
+use ktcw_drill::model::drill::Drill;
+use ktcw_drill::report::{Report, RunSummary, Runs, SERIES_FORMAT, Series, text};
+use ktcw_engine::OpError;
+use ktcw_engine::faults::runs::RunObserver;
+
+pub async fn run(global: &Global, args: &DrillRun) -> Result<u8, OpError> {
+    let env = global.env()?;
+    let drills = each_adjusted(drills(&args.drill)?, &args.gates, args.target.as_deref())?;
+    let alone = drills.len() == 1 && args.repeat == 1;
+    let request = RunRequest { name: args.drill.clone(), drills, repeat: args.repeat, seed: args.seed, for_real: args.for_real };
+    let mut printer = Printer { format: global.format, checks: args.checks, alone, cluster: env.cluster.to_string() };
+    let drill::run::Series { runs, ended } = run::run(&env, &request, &mut printer).await?;
+    // Print finished runs even if a later one failed or was interrupted.
+    if !alone && !runs.is_empty() {
+        summary(global, &request.drills, &runs, ended.as_ref().err())?;
+    }
+    ended?;
+    Ok(exit_code(&runs))
+}
+
+/// Prints each run as soon as it has a result.
+struct Printer {
+    format: Format,
+    /// Print all checks, not only failed ones.
+    checks: bool,
+    /// There is only one run, so no summary follows.
+    alone: bool,
+    cluster: String,
+}
+
+impl RunObserver for Printer {
+    fn judged(&mut self, report: &Report) {
+        if self.format == Format::Text {
+            render::print(&format!("\n{}", text(report, self.checks)));
+        }
+    }
+    fn json(&mut self, json: &str) {
+        if self.alone && self.format == Format::Json {
+            render::print_line(json);
+        }
+    }
+    fn saved(&mut self, run: &str, hint: Option<String>) {
+        if self.format == Format::Text {
+            render::print_line(&format!("  report    ktcw-vm drill report {run} -c {}", self.cluster));
+            render::print_line(&hint.map_or_else(String::new, |hint| format!("hint: {hint}\n")));
+        }
+    }
+    fn save_failed(&mut self, why: &OpError) {
+        render::error(why);
+    }
+}
+
+/// A failed run takes precedence over an invalid one, and that over a report that could not be saved. It is also invalid if no drill
+/// could run at all.
+fn exit_code(all: &[RunSummary]) -> u8 {
+    let results = || {
+        all.iter().filter_map(|ran| match ran {
+            RunSummary::Judged { result, .. } => Some(*result),
+            RunSummary::Skipped { .. } => None,
+        })
+    };
+    let unsaved = |ran: &RunSummary| matches!(ran, RunSummary::Judged { report: None, .. });
+    if results().any(|result| result == DrillOutcome::Fail) {
+        exit::CHECK_FAILED
+    } else if results().any(|result| result == DrillOutcome::Invalid) || results().next().is_none() {
+        exit::INVALID
+    } else if all.iter().any(unsaved) {
+        exit::FAILED
+    } else {
+        exit::OK
+    }
+}
+
+fn summary(global: &Global, chosen: &[Drill], all: &[RunSummary], ended: Option<&OpError>) -> Result<(), OpError> {
+    let series = |name: &str| {
+        let own = all.iter().filter_map(|ran| match ran {
+            RunSummary::Judged { drill, result, figures, .. } if drill == name => Some((*result, &**figures)),
+            _ => None,
+        });
+        Series::of_figures(name, &own.collect::<Vec<_>>())
+    };
+    let series: Vec<Series> = chosen.iter().map(|drill| series(&drill.name)).collect();
+    if global.format == Format::Json {
+        let ended = ended.map(|error| error.message.clone());
+        let runs = Runs { form: SERIES_FORMAT.to_owned(), runs: all.to_vec(), series, ended };
+        render::print_line(&serde_json::to_string_pretty(&runs).map_err(OpError::failed)?);
+        return Ok(());
+    }
+    if chosen.len() > 1 {
+        render::print(&table(all));
+    } else {
+        series.iter().for_each(|series| render::print(&series.to_string()));
+    }
+    Ok(())
+}
+
+/// One line per run with its result and figures, or the reason why it was skipped.
+fn table(all: &[RunSummary]) -> String {
+    let mut out =
+        format!("  {:24} {:9} {:>10} {:>11} {:>11} {:>5}\n", "", "result", "write gap", "new leader", "recovered", "lost");
+    let us = |us: Option<u64>| us.map_or_else(|| "–".to_owned(), |us| human(std::time::Duration::from_micros(us)));
+    for ran in all {
+        match ran {
+            RunSummary::Judged { drill, result, reasons, figures, .. } => {
+                out.push_str(&format!(
+                    "  {drill:24} {:9} {:>10} {:>11} {:>11} {:>5}\n",
+                    word(*result),
+                    human(figures.longest_write_gap.length()),
+                    us(figures.time_to_new_leader_us),
+                    us(figures.time_to_full_membership_us),
+                    figures.lost_acknowledged_writes.map_or_else(|| "?".to_owned(), |lost| lost.to_string()),
+                ));
+                reasons.iter().for_each(|reason| out.push_str(&format!("      {reason}\n")));
+            }
+            RunSummary::Skipped { drill, reason } => out.push_str(&format!("  {drill:24} skipped: {reason}\n")),
+        }
+    }
+    out
+}
+
+fn word(result: DrillOutcome) -> &'static str {
+    match result {
+        DrillOutcome::Pass => "pass",
+        DrillOutcome::Fail => "FAIL",
+        DrillOutcome::Invalid => "invalid",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ktcw_drill::judge::judge;
+    use ktcw_drill::model::sample_record::leader_kill;
+    use ktcw_drill::report::series_schema;
+
+    fn ran(result: DrillOutcome) -> RunSummary {
+        let judgement = judge(&leader_kill());
+        RunSummary::Judged {
+            drill: "leader-kill".to_owned(),
+            run: "leader-kill-1".to_owned(),
+            seed: 7,
+            result,
+            reasons: vec![],
+            figures: Box::new(judgement.figures),
+            report: Some("/reports/leader-kill-1.json".to_owned()),
+        }
+    }
+
+    fn skipped() -> RunSummary {
+        RunSummary::Skipped { drill: "kubelet-stop".to_owned(), reason: "it needs 1 workers".to_owned() }
+    }
+
+    #[test]
+    fn a_failed_run_takes_precedence_over_an_invalid_one() {
+        let of = |results: &[DrillOutcome]| exit_code(&results.iter().copied().map(ran).collect::<Vec<_>>());
+        assert_eq!(of(&[DrillOutcome::Pass, DrillOutcome::Pass]), exit::OK);
+        assert_eq!(of(&[DrillOutcome::Pass, DrillOutcome::Invalid]), exit::INVALID);
+        assert_eq!(of(&[DrillOutcome::Invalid, DrillOutcome::Fail, DrillOutcome::Pass]), exit::CHECK_FAILED);
+        assert_eq!(of(&[]), exit::INVALID);
+        assert_eq!(exit_code(&[skipped()]), exit::INVALID);
+        assert_eq!(exit_code(&[skipped(), ran(DrillOutcome::Pass)]), exit::OK);
+    }
+
+    #[test]
+    fn the_json_of_several_runs_matches_its_schema() {
+        let figures = judge(&leader_kill()).figures;
+        let runs = Runs {
+            form: SERIES_FORMAT.to_owned(),
+            runs: vec![ran(DrillOutcome::Pass), skipped()],
+            series: vec![Series::of_figures("leader-kill", &[(DrillOutcome::Pass, &figures)])],
+            ended: Some("interrupted between two drills".to_owned()),
+        };
+        let value = serde_json::to_value(&runs).expect("prints");
+        let schema = series_schema().to_value();
+        let validator = jsonschema::validator_for(&schema).expect("a schema");
+        let errors: Vec<String> = validator.iter_errors(&value).map(|error| error.to_string()).collect();
+        assert_eq!(errors, Vec::<String>::new());
+        assert_eq!(serde_json::from_value::<Runs>(value.clone()).expect("reads"), runs);
+        assert_eq!(value["runs"][0]["seed"], 7);
+        let mut broken = value;
+        broken["runs"][0]["result"] = "green".into();
+        assert!(!validator.is_valid(&broken));
+    }
+}

@@ -1,0 +1,5 @@
+//! The output of the commands in `ktcw_commands::practice`.
+
+pub mod drill;
+pub mod lab;
+pub mod tour;

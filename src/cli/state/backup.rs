@@ -1,0 +1,53 @@
+//! `ktcw-vm snapshot export` and `import`.
+
+use crate::cli::args::{BackupFile, Format, Global, SnapshotImport};
+use crate::cli::cluster::up;
+use crate::cli::{exit, render};
+use ktcw_commands::state::snapshot::backup;
+use ktcw_engine::{OpError, Reason};
+use ktcw_model::input_file;
+use ktcw_model::secret::Secret;
+use std::io::IsTerminal as _;
+
+pub async fn export(global: &Global, args: &BackupFile) -> Result<u8, OpError> {
+    let env = global.env()?;
+    let passphrase = passphrase(args)?;
+    if args.passphrase_file.is_none() && prompt("Repeat the passphrase: ")? != passphrase {
+        return Err(OpError::usage("the passphrases differ"));
+    }
+    let bytes = backup::export(&env, &args.file, passphrase).await?;
+    let (cluster, file) = (&env.cluster, args.file.display().to_string());
+    render::print_line(&match global.format {
+        Format::Json => serde_json::json!({ "cluster": cluster, "file": file, "bytes": bytes }).to_string(),
+        Format::Text => format!("cluster {cluster} exported to {file} ({} MiB)", bytes.div_ceil(1 << 20)),
+    });
+    Ok(exit::OK)
+}
+
+pub async fn import(global: &Global, args: &SnapshotImport) -> Result<u8, OpError> {
+    let (env, passphrase) = (&global.env()?, passphrase(&args.backup)?);
+    let work =
+        |events| async move { Box::pin(backup::import(env, &args.backup.file, &passphrase, args.host.raw(), &events)).await };
+    up::shown(global, &env.cluster, false, work).await
+}
+
+fn passphrase(args: &BackupFile) -> Result<Secret, OpError> {
+    let passphrase = match &args.passphrase_file {
+        None => prompt("Passphrase: ")?,
+        Some(path) => {
+            let text = input_file::read_text(path, 64 << 10).map(Secret::from);
+            let text = text.map_err(|error| OpError::usage(format!("--passphrase-file: {}: {error}", path.display())))?;
+            Secret::new(text.expose().lines().next().unwrap_or_default())
+        }
+    };
+    if passphrase.is_empty() { Err(OpError::usage("the passphrase is empty")) } else { Ok(passphrase) }
+}
+
+fn prompt(text: &str) -> Result<Secret, OpError> {
+    if !std::io::stdin().is_terminal() {
+        return Err(OpError::usage("cannot ask for the passphrase without a terminal")
+            .reason(Reason::NeedsTerminal)
+            .hint("add --passphrase-file FILE"));
+    }
+    rpassword::prompt_password(text).map(Secret::from).map_err(OpError::failed)
+}
