@@ -81,11 +81,11 @@ fn seeds_and_domain_xml() {
         // The `files-*` snapshots already cover the files, so keep only the user-data before `write_files`.
         let (user_data, _) = seed.user_data.expose().split_once("write_files:").expect("there are files");
         let instance = uuid::Uuid::from_u128(7);
-        let mark = Owner { cluster: plan.cluster.clone(), instance, state_dir: "/state/ktcw".to_owned() };
-        let xml = domain_xml(&node.domain, &plan.storage, &layout, &name, &mark).expect("renders");
+        let owner = Owner { cluster: plan.cluster.clone(), instance, state_dir: "/state/ktcw".to_owned() };
+        let xml = domain_xml(&node.domain, &plan.storage, &layout, &name, &owner).expect("renders");
         let all =
             format!("{}=== user-data\n{user_data}=== network-config\n{}=== domain\n{xml}", seed.meta_data, seed.network_config);
-        insta::assert_snapshot!(format!("machine-{of}-{name}"), all);
+        insta::assert_snapshot!(format!("vm-{of}-{name}"), all);
     }
 }
 

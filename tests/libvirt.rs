@@ -29,7 +29,7 @@ const VOLUMES: [&str; 3] = ["base-0123456789abcdef.qcow2", "kernel-0123456789abc
 
 /// The driver's state is shared by the whole process, so each test uses a different cluster name.
 struct Lab {
-    mark: Owner,
+    owner: Owner,
     node: NodeName,
     network: NetworkPlan,
     storage: StoragePlan,
@@ -42,7 +42,7 @@ fn lab(name: &str, accel: Accel) -> Lab {
     let disk = |target: &str, kind: DiskKind, volume: &str| DiskPlan { target: target.into(), volume: volume.into(), kind };
     let third = identity::uuid(&cluster, "subnet").as_bytes()[0];
     Lab {
-        mark: Owner {
+        owner: Owner {
             cluster: cluster.clone(),
             instance: identity::uuid(&cluster, "instance"),
             state_dir: format!("/state/{name}"),
@@ -85,36 +85,39 @@ fn libvirt() -> Connect {
 /// The contract for both the real and the fake host: observe, ensure twice, refuse foreign objects, remove twice.
 fn contract(host: &dyn Host, name: &str) {
     let lab = lab(name, Accel::Tcg);
-    let (mark, storage, network, domain) = (&lab.mark, &lab.storage, &lab.network, &lab.domain);
-    let early = host.ensure_domain(domain, storage, &lab.node, mark).expect_err("no pool yet");
+    let (owner, storage, network, domain) = (&lab.owner, &lab.storage, &lab.network, &lab.domain);
+    let early = host.ensure_domain(domain, storage, &lab.node, owner).expect_err("no pool yet");
     assert!(matches!(early, HostError::Missing { kind: "storage pool", .. }), "{early}");
 
-    assert_eq!(host.ensure_network(network, mark).expect("network"), Done::Changed);
-    assert_eq!(host.ensure_network(network, mark).expect("network"), Done::Unchanged);
-    assert_eq!(host.ensure_pools(storage, mark).expect("pools"), Done::Changed);
-    assert_eq!(host.ensure_pools(storage, mark).expect("pools"), Done::Unchanged);
-    assert_eq!(host.ensure_blank(storage, "controller-0-etcd.qcow2", 2 << 30, mark).expect("blank"), Done::Changed);
-    assert_eq!(host.ensure_blank(storage, "controller-0-etcd.qcow2", 2 << 30, mark).expect("blank"), Done::Unchanged);
-    let error = host.ensure_blank(storage, "controller-0-etcd.qcow2", 3 << 30, mark).expect_err("another size");
+    assert_eq!(host.ensure_network(network, owner).expect("network"), Done::Changed);
+    assert_eq!(host.ensure_network(network, owner).expect("network"), Done::Unchanged);
+    assert_eq!(host.ensure_pools(storage, owner).expect("pools"), Done::Changed);
+    assert_eq!(host.ensure_pools(storage, owner).expect("pools"), Done::Unchanged);
+    assert_eq!(host.ensure_blank(storage, "controller-0-etcd.qcow2", 2 << 30, owner).expect("blank"), Done::Changed);
+    assert_eq!(host.ensure_blank(storage, "controller-0-etcd.qcow2", 2 << 30, owner).expect("blank"), Done::Unchanged);
+    let error = host.ensure_blank(storage, "controller-0-etcd.qcow2", 3 << 30, owner).expect_err("another size");
     assert!(matches!(error, HostError::Differs { .. }), "{error}");
-    let error = host.ensure_overlay(storage, "controller-0-root.qcow2", "no-such-base", 2 << 30, mark).expect_err("no base");
+    let error = host.ensure_overlay(storage, "controller-0-root.qcow2", "no-such-base", 2 << 30, owner).expect_err("no base");
     assert!(matches!(error, HostError::Missing { kind: "volume", .. }), "{error}");
-    assert_eq!(host.ensure_domain(domain, storage, &lab.node, mark).expect("domain"), Done::Changed);
-    assert_eq!(host.ensure_domain(domain, storage, &lab.node, mark).expect("domain"), Done::Unchanged);
+    assert_eq!(host.ensure_domain(domain, storage, &lab.node, owner).expect("domain"), Done::Changed);
+    assert_eq!(host.ensure_domain(domain, storage, &lab.node, owner).expect("domain"), Done::Unchanged);
     let bigger = DomainPlan { memory_mib: 2048, ..domain.clone() };
-    assert_eq!(host.ensure_domain(&bigger, storage, &lab.node, mark).expect("domain"), Done::Changed);
+    assert_eq!(host.ensure_domain(&bigger, storage, &lab.node, owner).expect("domain"), Done::Changed);
 
     let seen = host.observe().expect("observe");
     let found = seen.domains.iter().find(|found| found.name == domain.name).expect("listed");
     assert_eq!(
-        (found.uuid, found.state, found.mark.as_ref(), found.node.as_ref()),
-        (domain.uuid, DomainState::ShutOff, Some(mark), Some(&lab.node))
+        (found.uuid, found.state, found.owner.as_ref(), found.node.as_ref()),
+        (domain.uuid, DomainState::ShutOff, Some(owner), Some(&lab.node))
     );
     let found = seen.networks.iter().find(|found| found.name == network.name).expect("listed");
-    assert_eq!((found.uuid, found.active, found.mark.as_ref()), (network.uuid, true, Some(mark)));
+    assert_eq!((found.uuid, found.active, found.owner.as_ref()), (network.uuid, true, Some(owner)));
     assert_eq!((found.bridge.as_deref(), &found.subnets[..]), (Some(network.bridge.as_str()), &[network.subnet][..]));
     let found = seen.pools.iter().find(|found| found.name == storage.pool).expect("listed");
-    assert!(found.active && found.available.is_some() && found.mark.as_ref().is_some_and(|found| found.owns(mark)), "{found:?}");
+    assert!(
+        found.active && found.available.is_some() && found.owner.as_ref().is_some_and(|found| found.owns(owner)),
+        "{found:?}"
+    );
     assert!(
         found.volumes.iter().any(|volume| volume.name == "controller-0-etcd.qcow2" && volume.capacity == 2 << 30),
         "{found:?}"
@@ -122,7 +125,7 @@ fn contract(host: &dyn Host, name: &str) {
     assert_eq!(host.resident_bytes(domain).expect("off"), 0);
 
     // A cluster with the same name from another state directory must not modify any of these objects.
-    let other_owner = Owner { instance: Uuid::from_u128(99), state_dir: "/elsewhere".into(), ..mark.clone() };
+    let other_owner = Owner { instance: Uuid::from_u128(99), state_dir: "/elsewhere".into(), ..owner.clone() };
     let refusals = [
         ("ensure_network", host.ensure_network(network, &other_owner)),
         ("remove_network", host.remove_network(&network.name, &other_owner)),
@@ -152,18 +155,18 @@ fn contract(host: &dyn Host, name: &str) {
         seen.domains.iter().find(|found| found.name == domain.name)
     );
 
-    assert_eq!(host.remove_volume(storage, "controller-0-etcd.qcow2", mark).expect("volume"), Done::Changed);
-    assert_eq!(host.remove_volume(storage, "controller-0-etcd.qcow2", mark).expect("volume"), Done::Unchanged);
+    assert_eq!(host.remove_volume(storage, "controller-0-etcd.qcow2", owner).expect("volume"), Done::Changed);
+    assert_eq!(host.remove_volume(storage, "controller-0-etcd.qcow2", owner).expect("volume"), Done::Unchanged);
     for expected in [Done::Changed, Done::Unchanged] {
-        assert_eq!(host.remove_domain(&domain.name, domain.uuid, mark).expect("domain"), expected);
-        assert_eq!(host.remove_network(&network.name, mark).expect("network"), expected);
-        assert_eq!(host.remove_pool(&storage.pool, mark).expect("pool"), expected);
+        assert_eq!(host.remove_domain(&domain.name, domain.uuid, owner).expect("domain"), expected);
+        assert_eq!(host.remove_network(&network.name, owner).expect("network"), expected);
+        assert_eq!(host.remove_pool(&storage.pool, owner).expect("pool"), expected);
     }
     let seen = host.observe().expect("observe");
     assert!(!seen.domains.iter().any(|left| left.name == domain.name));
     assert!(!seen.networks.iter().any(|left| left.name == network.name));
     assert!(!seen.pools.iter().any(|left| left.name == storage.pool));
-    let gone = host.power_off(domain, mark).expect_err("gone");
+    let gone = host.power_off(domain, owner).expect_err("gone");
     assert!(matches!(gone, HostError::Missing { kind: "domain", .. }), "{gone}");
 }
 
@@ -178,7 +181,7 @@ fn the_fake_keeps_the_same_contract() {
 }
 
 #[test]
-fn every_kind_of_machine_and_network_passes_libvirts_schema() {
+fn every_kind_of_vm_and_network_passes_libvirts_schema() {
     let host = test_host();
     let accels = [
         Accel::Tcg,
@@ -194,18 +197,18 @@ fn every_kind_of_machine_and_network_passes_libvirts_schema() {
             lab.domain.disks.truncate(2);
         }
         // User input ends up in the XML: the state directory and the kernel arguments.
-        lab.mark.state_dir = "/home/o'hara & sons/\"lab\" <1>/%41".into();
+        lab.owner.state_dir = "/home/o'hara & sons/\"lab\" <1>/%41".into();
         lab.domain.cmdline.push_str(" dyndbg=\"file drivers/* +p\" a<b>&c'd");
-        host.ensure_pools(&lab.storage, &lab.mark).expect("pools");
-        assert_eq!(host.ensure_network(&lab.network, &lab.mark).expect("network"), Done::Changed);
-        let done = host.ensure_domain(&lab.domain, &lab.storage, &lab.node, &lab.mark);
+        host.ensure_pools(&lab.storage, &lab.owner).expect("pools");
+        assert_eq!(host.ensure_network(&lab.network, &lab.owner).expect("network"), Done::Changed);
+        let done = host.ensure_domain(&lab.domain, &lab.storage, &lab.node, &lab.owner);
         assert_eq!(done.unwrap_or_else(|error| panic!("{accel:?}: {error}")), Done::Changed);
         let seen = host.observe().expect("observe");
         let found = seen.domains.iter().find(|domain| domain.name == lab.domain.name).expect("defined");
-        assert_eq!(found.mark.as_ref(), Some(&lab.mark));
-        host.remove_domain(&lab.domain.name, lab.domain.uuid, &lab.mark).expect("removed");
-        host.remove_network(&lab.network.name, &lab.mark).expect("removed");
-        host.remove_pool(&lab.storage.pool, &lab.mark).expect("removed");
+        assert_eq!(found.owner.as_ref(), Some(&lab.owner));
+        host.remove_domain(&lab.domain.name, lab.domain.uuid, &lab.owner).expect("removed");
+        host.remove_network(&lab.network.name, &lab.owner).expect("removed");
+        host.remove_pool(&lab.storage.pool, &lab.owner).expect("removed");
     }
 }
 
@@ -213,7 +216,7 @@ fn every_kind_of_machine_and_network_passes_libvirts_schema() {
 fn a_foreign_domain_of_our_name_is_refused_and_stays_as_it_was() {
     let (host, conn) = (test_host(), libvirt());
     let lab = lab("foreign-name", Accel::Tcg);
-    host.ensure_pools(&lab.storage, &lab.mark).expect("pools");
+    host.ensure_pools(&lab.storage, &lab.owner).expect("pools");
     let theirs = format!(
         "<domain type='test'><name>{}</name><memory unit='MiB'>64</memory><os><type>hvm</type></os></domain>",
         lab.domain.name
@@ -221,10 +224,10 @@ fn a_foreign_domain_of_our_name_is_refused_and_stays_as_it_was() {
     let domain = conn.define_domain_xml(&theirs).expect("defined");
     let before = domain.xml_desc(0).expect("xml");
     for refusal in [
-        host.ensure_domain(&lab.domain, &lab.storage, &lab.node, &lab.mark),
-        host.ensure_running(&lab.domain, &lab.mark),
-        host.remove_domain(&lab.domain.name, lab.domain.uuid, &lab.mark),
-        host.remove_domain(&lab.domain.name, domain.uuid().expect("uuid"), &lab.mark),
+        host.ensure_domain(&lab.domain, &lab.storage, &lab.node, &lab.owner),
+        host.ensure_running(&lab.domain, &lab.owner),
+        host.remove_domain(&lab.domain.name, lab.domain.uuid, &lab.owner),
+        host.remove_domain(&lab.domain.name, domain.uuid().expect("uuid"), &lab.owner),
     ] {
         let error = refusal.expect_err("foreign");
         assert!(matches!(&error, HostError::NotOurs { whose, .. } if *whose == describe_owner(None)), "{error}");
@@ -237,16 +240,16 @@ fn a_foreign_domain_of_our_name_is_refused_and_stays_as_it_was() {
 fn a_foreign_domain_of_our_uuid_is_refused_and_stays_as_it_was() {
     let (host, conn) = (test_host(), libvirt());
     let lab = lab("foreign-uuid", Accel::Tcg);
-    host.ensure_pools(&lab.storage, &lab.mark).expect("pools");
+    host.ensure_pools(&lab.storage, &lab.owner).expect("pools");
     let theirs = format!(
         "<domain type='test'><name>somebody-elses</name><uuid>{}</uuid><memory unit='MiB'>64</memory><os><type>hvm</type></os></domain>",
         lab.domain.uuid
     );
     let domain = conn.define_domain_xml(&theirs).expect("defined");
     let before = domain.xml_desc(0).expect("xml");
-    let error = host.ensure_domain(&lab.domain, &lab.storage, &lab.node, &lab.mark).expect_err("foreign");
+    let error = host.ensure_domain(&lab.domain, &lab.storage, &lab.node, &lab.owner).expect_err("foreign");
     assert!(matches!(&error, HostError::NotOurs { name, .. } if name == "somebody-elses"), "{error}");
-    assert_eq!(host.remove_domain(&lab.domain.name, lab.domain.uuid, &lab.mark).expect("nothing to remove"), Done::Unchanged);
+    assert_eq!(host.remove_domain(&lab.domain.name, lab.domain.uuid, &lab.owner).expect("nothing to remove"), Done::Unchanged);
     assert_eq!(domain.xml_desc(0).expect("still there"), before);
     domain.undefine().expect("undefined");
 }
@@ -265,11 +268,11 @@ fn foreign_networks_and_pools_are_refused_and_stay_as_they_were() {
     let pool = conn.define_storage_pool_xml(&pool_xml, 0).expect("defined");
     let before = (network.xml_desc(0).expect("xml"), pool.xml_desc(0).expect("xml"));
     for refusal in [
-        host.ensure_network(&lab.network, &lab.mark),
-        host.remove_network(&lab.network.name, &lab.mark),
-        host.ensure_pools(&lab.storage, &lab.mark),
-        host.remove_pool(&lab.storage.pool, &lab.mark),
-        host.ensure_blank(&lab.storage, "x", 1 << 20, &lab.mark),
+        host.ensure_network(&lab.network, &lab.owner),
+        host.remove_network(&lab.network.name, &lab.owner),
+        host.ensure_pools(&lab.storage, &lab.owner),
+        host.remove_pool(&lab.storage.pool, &lab.owner),
+        host.ensure_blank(&lab.storage, "x", 1 << 20, &lab.owner),
     ] {
         let error = refusal.expect_err("foreign");
         assert!(matches!(error, HostError::NotOurs { .. }), "{error}");
@@ -316,21 +319,21 @@ fn foreign_objects_with_our_name_and_uuid_or_our_prefix_are_untouched() {
         texts
     };
     let before = all();
-    let (storage, domain, mark) = (&lab.storage, &lab.domain, &lab.mark);
+    let (storage, domain, owner) = (&lab.storage, &lab.domain, &lab.owner);
     for (call, refusal) in [
-        ("ensure_network", host.ensure_network(&lab.network, mark)),
-        ("remove_network", host.remove_network(&lab.network.name, mark)),
-        ("ensure_pools", host.ensure_pools(storage, mark)),
-        ("remove_pool", host.remove_pool(&storage.pool, mark)),
-        ("ensure_blank", host.ensure_blank(storage, "x", 1 << 20, mark)),
-        ("ensure_content", host.ensure_content(storage, "x", b"x", mark)),
-        ("ensure_domain", host.ensure_domain(domain, storage, &lab.node, mark)),
-        ("ensure_running", host.ensure_running(domain, mark)),
-        ("suspend", host.suspend(domain, mark)),
-        ("resume", host.resume(domain, mark)),
-        ("shutdown", host.shutdown(domain, mark)),
-        ("power_off", host.power_off(domain, mark)),
-        ("remove_domain", host.remove_domain(&domain.name, domain.uuid, mark)),
+        ("ensure_network", host.ensure_network(&lab.network, owner)),
+        ("remove_network", host.remove_network(&lab.network.name, owner)),
+        ("ensure_pools", host.ensure_pools(storage, owner)),
+        ("remove_pool", host.remove_pool(&storage.pool, owner)),
+        ("ensure_blank", host.ensure_blank(storage, "x", 1 << 20, owner)),
+        ("ensure_content", host.ensure_content(storage, "x", b"x", owner)),
+        ("ensure_domain", host.ensure_domain(domain, storage, &lab.node, owner)),
+        ("ensure_running", host.ensure_running(domain, owner)),
+        ("suspend", host.suspend(domain, owner)),
+        ("resume", host.resume(domain, owner)),
+        ("shutdown", host.shutdown(domain, owner)),
+        ("power_off", host.power_off(domain, owner)),
+        ("remove_domain", host.remove_domain(&domain.name, domain.uuid, owner)),
     ] {
         let error = refusal.expect_err(call);
         assert!(matches!(error, HostError::NotOurs { .. }), "{call}: {error}");
@@ -338,10 +341,10 @@ fn foreign_objects_with_our_name_and_uuid_or_our_prefix_are_untouched() {
         assert_eq!(all(), before, "{call}");
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
-    let removed = runtime.block_on(apply::remove(host.clone(), mark, |_| ())).expect("nothing to remove");
+    let removed = runtime.block_on(apply::remove(host.clone(), owner, |_| ())).expect("nothing to remove");
     assert!(removed.is_empty(), "{removed:?}");
     assert_eq!(all(), before, "down");
-    assert_eq!(host.definitions(mark).expect("read").iter().filter(|(name, _)| !name.contains("images")).count(), 0);
+    assert_eq!(host.definitions(owner).expect("read").iter().filter(|(name, _)| !name.contains("images")).count(), 0);
     domains.iter().for_each(|domain| domain.undefine().expect("undefined"));
     networks.iter().for_each(|network| network.undefine().expect("undefined"));
     pools.iter().for_each(|pool| pool.undefine().expect("undefined"));
@@ -359,13 +362,13 @@ fn observing_never_fails_while_other_clusters_are_created_and_removed() {
                     let (host, lab) = (test_host(), lab(name, Accel::Tcg));
                     let mut rounds = 0;
                     while begin.elapsed() < std::time::Duration::from_secs(3) {
-                        host.ensure_network(&lab.network, &lab.mark).expect("network");
-                        host.ensure_pools(&lab.storage, &lab.mark).expect("pools");
-                        host.ensure_blank(&lab.storage, "x", 1 << 20, &lab.mark).expect("blank");
-                        host.ensure_domain(&lab.domain, &lab.storage, &lab.node, &lab.mark).expect("domain");
-                        host.remove_domain(&lab.domain.name, lab.domain.uuid, &lab.mark).expect("removed");
-                        host.remove_network(&lab.network.name, &lab.mark).expect("removed");
-                        host.remove_pool(&lab.storage.pool, &lab.mark).expect("removed");
+                        host.ensure_network(&lab.network, &lab.owner).expect("network");
+                        host.ensure_pools(&lab.storage, &lab.owner).expect("pools");
+                        host.ensure_blank(&lab.storage, "x", 1 << 20, &lab.owner).expect("blank");
+                        host.ensure_domain(&lab.domain, &lab.storage, &lab.node, &lab.owner).expect("domain");
+                        host.remove_domain(&lab.domain.name, lab.domain.uuid, &lab.owner).expect("removed");
+                        host.remove_network(&lab.network.name, &lab.owner).expect("removed");
+                        host.remove_pool(&lab.storage.pool, &lab.owner).expect("removed");
                         rounds += 1;
                     }
                     rounds
@@ -388,30 +391,30 @@ fn observing_never_fails_while_other_clusters_are_created_and_removed() {
 fn a_vm_runs_pauses_stops_and_is_removed_with_its_snapshots() {
     let (host, conn) = (test_host(), libvirt());
     let lab = lab("states", Accel::Tcg);
-    let (domain, mark) = (&lab.domain, &lab.mark);
-    host.ensure_network(&lab.network, mark).expect("network");
-    host.ensure_pools(&lab.storage, mark).expect("pools");
-    host.ensure_domain(domain, &lab.storage, &lab.node, mark).expect("domain");
+    let (domain, owner) = (&lab.domain, &lab.owner);
+    host.ensure_network(&lab.network, owner).expect("network");
+    host.ensure_pools(&lab.storage, owner).expect("pools");
+    host.ensure_domain(domain, &lab.storage, &lab.node, owner).expect("domain");
     let state =
         || host.observe().expect("observe").domains.into_iter().find(|found| found.name == domain.name).map(|found| found.state);
     for (expected, call) in [(Done::Changed, "first"), (Done::Unchanged, "second")] {
-        assert_eq!(host.ensure_running(domain, mark).expect(call), expected);
+        assert_eq!(host.ensure_running(domain, owner).expect(call), expected);
     }
-    assert_eq!(host.suspend(domain, mark).expect("suspend"), Done::Changed);
-    assert_eq!((host.suspend(domain, mark).expect("again"), state()), (Done::Unchanged, Some(DomainState::Paused)));
-    assert_eq!(host.ensure_running(domain, mark).expect("resumed"), Done::Changed);
-    assert_eq!((host.resume(domain, mark).expect("runs"), state()), (Done::Unchanged, Some(DomainState::Running)));
-    assert_eq!(host.power_off(domain, mark).expect("off"), Done::Changed);
-    assert_eq!((host.power_off(domain, mark).expect("again"), state()), (Done::Unchanged, Some(DomainState::ShutOff)));
-    assert_eq!(host.shutdown(domain, mark).expect("off already"), Done::Unchanged);
+    assert_eq!(host.suspend(domain, owner).expect("suspend"), Done::Changed);
+    assert_eq!((host.suspend(domain, owner).expect("again"), state()), (Done::Unchanged, Some(DomainState::Paused)));
+    assert_eq!(host.ensure_running(domain, owner).expect("resumed"), Done::Changed);
+    assert_eq!((host.resume(domain, owner).expect("runs"), state()), (Done::Unchanged, Some(DomainState::Running)));
+    assert_eq!(host.power_off(domain, owner).expect("off"), Done::Changed);
+    assert_eq!((host.power_off(domain, owner).expect("again"), state()), (Done::Unchanged, Some(DomainState::ShutOff)));
+    assert_eq!(host.shutdown(domain, owner).expect("off already"), Done::Unchanged);
 
     // libvirt refuses to undefine a domain with snapshots or a saved state, unless the call also removes them.
-    host.ensure_running(domain, mark).expect("on");
+    host.ensure_running(domain, owner).expect("on");
     let theirs = conn.lookup_domain_by_name(&domain.name).expect("it exists");
     theirs.create_snapshot_xml("<domainsnapshot><name>before</name></domainsnapshot>", 0).expect("snapshot");
     theirs.managed_save(0).expect("saved");
     assert!(theirs.undefine().is_err(), "this test assumes that a plain undefine fails");
-    assert_eq!(host.remove_domain(&domain.name, domain.uuid, mark).expect("removed"), Done::Changed);
+    assert_eq!(host.remove_domain(&domain.name, domain.uuid, owner).expect("removed"), Done::Changed);
     assert_eq!(state(), None);
 }
 
@@ -423,41 +426,41 @@ fn a_vm_reverts_to_a_snapshot_and_stays_paused() {
     for (host, real) in [(&test_host() as &dyn Host, true), (&FakeHost::new(), false)] {
         let conn = libvirt();
         let lab = lab(if real { "snapped" } else { "snapped-fake" }, Accel::Tcg);
-        let (domain, mark) = (&lab.domain, &lab.mark);
-        host.ensure_network(&lab.network, mark).expect("network");
-        host.ensure_pools(&lab.storage, mark).expect("pools");
-        host.ensure_domain(domain, &lab.storage, &lab.node, mark).expect("domain");
+        let (domain, owner) = (&lab.domain, &lab.owner);
+        host.ensure_network(&lab.network, owner).expect("network");
+        host.ensure_pools(&lab.storage, owner).expect("pools");
+        host.ensure_domain(domain, &lab.storage, &lab.node, owner).expect("domain");
         let state = || {
             host.observe().expect("observe").domains.into_iter().find(|found| found.name == domain.name).map(|found| found.state)
         };
-        let error = host.ensure_snapshot(domain, "early", mark).expect_err("it is off");
+        let error = host.ensure_snapshot(domain, "early", owner).expect_err("it is off");
         assert!(matches!(error, HostError::Libvirt { .. }), "{error}");
         messages.push(error.to_string());
         if real {
-            host.ensure_running(domain, mark).expect("running");
+            host.ensure_running(domain, owner).expect("running");
             let theirs = conn.lookup_domain_by_name(&domain.name).expect("it exists");
             theirs.create_snapshot_xml("<domainsnapshot><name>theirs</name></domainsnapshot>", 0).expect("snapshot");
-            host.suspend(domain, mark).expect("paused");
-            assert_eq!(host.snapshots(domain, mark).expect("listed"), Vec::<String>::new());
+            host.suspend(domain, owner).expect("paused");
+            assert_eq!(host.snapshots(domain, owner).expect("listed"), Vec::<String>::new());
             for name in ["one", "two"] {
-                assert_eq!(host.ensure_snapshot(domain, name, mark).expect(name), Done::Changed);
-                assert_eq!(host.ensure_snapshot(domain, name, mark).expect(name), Done::Unchanged);
+                assert_eq!(host.ensure_snapshot(domain, name, owner).expect(name), Done::Changed);
+                assert_eq!(host.ensure_snapshot(domain, name, owner).expect(name), Done::Unchanged);
             }
             assert_eq!(
-                (host.snapshots(domain, mark).expect("listed"), state()),
+                (host.snapshots(domain, owner).expect("listed"), state()),
                 (vec!["one".into(), "two".into()], Some(DomainState::Paused))
             );
-            host.resume(domain, mark).expect("running");
-            host.revert(domain, "one", mark).expect("from running");
+            host.resume(domain, owner).expect("running");
+            host.revert(domain, "one", owner).expect("from running");
             assert_eq!(state(), Some(DomainState::Paused));
-            host.power_off(domain, mark).expect("off");
-            host.revert(domain, "two", mark).expect("from off");
+            host.power_off(domain, owner).expect("off");
+            host.revert(domain, "two", owner).expect("from off");
             if real {
                 // Simulate a managed save, which libvirt-guests performs when the host shuts down.
-                host.resume(domain, mark).expect("resumed");
+                host.resume(domain, owner).expect("resumed");
                 let theirs = conn.lookup_domain_by_name(&domain.name).expect("it exists");
                 theirs.managed_save(0).expect("saved");
-                host.revert(domain, "two", mark).expect("from saved");
+                host.revert(domain, "two", owner).expect("from saved");
                 assert!(
                     !theirs.has_managed_save(0).expect("managed save state"),
                     "the next start would load a stale managed save"
@@ -465,15 +468,15 @@ fn a_vm_reverts_to_a_snapshot_and_stays_paused() {
             }
             assert_eq!(state(), Some(DomainState::Paused));
             for expected in [Done::Changed, Done::Unchanged] {
-                assert_eq!(host.remove_snapshot(domain, "one", mark).expect("removed"), expected);
+                assert_eq!(host.remove_snapshot(domain, "one", owner).expect("removed"), expected);
             }
-            assert_eq!(host.snapshots(domain, mark).expect("listed"), ["two"]);
-            host.resume(domain, mark).expect("running");
+            assert_eq!(host.snapshots(domain, owner).expect("listed"), ["two"]);
+            host.resume(domain, owner).expect("running");
         }
-        let error = host.revert(domain, "nowhere", mark).expect_err("unknown");
+        let error = host.revert(domain, "nowhere", owner).expect_err("unknown");
         assert!(matches!(&error, HostError::Missing { name, .. } if name.contains("nowhere")), "{error}");
-        assert_eq!(host.remove_domain(&domain.name, domain.uuid, mark).expect("removed"), Done::Changed);
-        assert_eq!(host.remove_snapshot(domain, "two", mark).expect("deleted with the domain"), Done::Unchanged);
+        assert_eq!(host.remove_domain(&domain.name, domain.uuid, owner).expect("removed"), Done::Changed);
+        assert_eq!(host.remove_snapshot(domain, "two", owner).expect("deleted with the domain"), Done::Unchanged);
     }
     insta::assert_snapshot!(messages.join("\n"));
 }
@@ -482,7 +485,7 @@ fn a_vm_reverts_to_a_snapshot_and_stays_paused() {
 fn overlays_need_a_finished_base_and_keep_it() {
     let (host, conn) = (test_host(), libvirt());
     let lab = lab("overlays", Accel::Tcg);
-    host.ensure_pools(&lab.storage, &lab.mark).expect("pools");
+    host.ensure_pools(&lab.storage, &lab.owner).expect("pools");
     let images = conn.lookup_storage_pool_by_name(&lab.storage.image_pool).expect("image pool");
     let make = |name: &str, capacity: u64| {
         let xml =
@@ -490,7 +493,7 @@ fn overlays_need_a_finished_base_and_keep_it() {
         StorageVol::create_xml(&images, &xml, 0).expect("created");
     };
     let (base, root) = ("base-of-overlays.qcow2", "controller-0-root.qcow2");
-    let ensure = |base: &str, size: u64| host.ensure_overlay(&lab.storage, root, base, size, &lab.mark);
+    let ensure = |base: &str, size: u64| host.ensure_overlay(&lab.storage, root, base, size, &lab.owner);
     make(base, 3 << 30);
     let error = ensure(base, 10 << 30).expect_err("an unfinished upload cannot be a base");
     assert!(matches!(error, HostError::Missing { kind: "volume", .. }), "{error}");
@@ -507,7 +510,7 @@ fn overlays_need_a_finished_base_and_keep_it() {
     make("another-base.qcow2.complete", 0);
     let error = ensure("another-base.qcow2", 10 << 30).expect_err("another base");
     assert!(matches!(&error, HostError::Differs { what, .. } if what.contains(base)), "{error}");
-    host.remove_pool(&lab.storage.pool, &lab.mark).expect("removed");
+    host.remove_pool(&lab.storage.pool, &lab.owner).expect("removed");
 }
 
 /// The driver rejects all data, like a full pool. The volume created for the upload is deleted. This also holds after another
@@ -516,7 +519,7 @@ fn overlays_need_a_finished_base_and_keep_it() {
 fn an_upload_that_fails_leaves_nothing_on_the_disk() {
     let (host, conn) = (test_host().with_abandoned_after(Duration::from_millis(300)), libvirt());
     let lab = lab("uploads", Accel::Tcg);
-    host.ensure_pools(&lab.storage, &lab.mark).expect("pools");
+    host.ensure_pools(&lab.storage, &lab.owner).expect("pools");
     let images = conn.lookup_storage_pool_by_name(&lab.storage.image_pool).expect("image pool");
     let mut file = tempfile::NamedTempFile::new().expect("a file");
     file.write_all(&[7; 4096]).expect("written");
@@ -541,17 +544,17 @@ fn an_upload_that_fails_leaves_nothing_on_the_disk() {
     let done = std::thread::scope(|scope| {
         let file = file.path();
         let upload = scope.spawn(|| host.ensure_image_volume(&lab.storage, image, VolumeFormat::Raw, file, &mut |_, _| ()));
-        let mark = format!("<volume><name>{image}.complete</name><capacity>0</capacity></volume>");
+        let owner = format!("<volume><name>{image}.complete</name><capacity>0</capacity></volume>");
         while !upload.is_finished() {
             // The call deletes any existing completion mark before it waits, so our first mark may come too early.
             std::thread::sleep(Duration::from_millis(500));
-            let _ = StorageVol::create_xml(&images, &mark, 0);
+            let _ = StorageVol::create_xml(&images, &owner, 0);
         }
         upload.join().expect("no panic")
     });
     assert_eq!(done.expect("it is there"), Done::Unchanged);
     assert_eq!(host.remove_image_volume(&lab.storage, image).expect("removed"), Done::Changed);
-    host.remove_pool(&lab.storage.pool, &lab.mark).expect("removed");
+    host.remove_pool(&lab.storage.pool, &lab.owner).expect("removed");
 }
 
 #[test]

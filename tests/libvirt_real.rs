@@ -130,7 +130,7 @@ fn read_until(console: &Arc<dyn Console>, text: &'static str, times: usize) -> S
     receiver.recv_timeout(Duration::from_secs(30)).expect("the console ends or answers")
 }
 
-fn mark(cluster: &ClusterName) -> Owner {
+fn owner(cluster: &ClusterName) -> Owner {
     Owner { cluster: cluster.clone(), instance: identity::uuid(cluster, "drawn"), state_dir: format!("/state/{cluster}") }
 }
 
@@ -148,7 +148,7 @@ fn full_vm_lifecycle_on_a_real_libvirt() {
 
     let cluster = ClusterName::parse("real").expect("name");
     let node = NodeName::controller(0);
-    let mark = mark(&cluster);
+    let owner = owner(&cluster);
     let network = network(&cluster, [192, 168, 77]);
     let storage = storage(&cluster, VOLUMES);
     let disk = |target: &str, kind: DiskKind, volume: &str| DiskPlan { target: target.into(), volume: volume.into(), kind };
@@ -173,15 +173,15 @@ fn full_vm_lifecycle_on_a_real_libvirt() {
 
     // Network: the bridge has its address, inside the namespace and nowhere else.
     for expected in [Done::Changed, Done::Unchanged] {
-        assert_eq!(host.ensure_network(&network, &mark).expect("network"), expected);
+        assert_eq!(host.ensure_network(&network, &owner).expect("network"), expected);
     }
     assert!(private.in_namespace(&["ip", "-o", "addr", "show", &network.bridge]).contains("192.168.77.1/24"));
     for expected in [Done::Changed, Done::Unchanged] {
-        assert_eq!(host.ensure_pools(&storage, &mark).expect("pools"), expected);
+        assert_eq!(host.ensure_pools(&storage, &owner).expect("pools"), expected);
     }
-    let own_dir = pools.join(format!("real.{}", mark.instance));
+    let own_dir = pools.join(format!("real.{}", owner.instance));
     let written: Owner = serde_json::from_slice(&std::fs::read(own_dir.join("ktcw-mark.json")).expect("mark")).expect("json");
-    assert_eq!(written, mark);
+    assert_eq!(written, owner);
 
     // Images: two concurrent calls upload only once; a partial upload is repaired; a complete one is left alone.
     let base = base_image(&private);
@@ -252,37 +252,37 @@ fn full_vm_lifecycle_on_a_real_libvirt() {
     // Disks and content; a seed that a crash left half-written is recreated.
     for expected in [Done::Changed, Done::Unchanged] {
         assert_eq!(
-            host.ensure_overlay(&storage, "controller-0-root.qcow2", "base.qcow2", 20 << 30, &mark).expect("overlay"),
+            host.ensure_overlay(&storage, "controller-0-root.qcow2", "base.qcow2", 20 << 30, &owner).expect("overlay"),
             expected
         );
-        assert_eq!(host.ensure_blank(&storage, "controller-0-etcd.qcow2", 1 << 30, &mark).expect("blank"), expected);
-        assert_eq!(host.ensure_content(&storage, "controller-0-seed.iso", &vec![1; 300_000], &mark).expect("seed"), expected);
+        assert_eq!(host.ensure_blank(&storage, "controller-0-etcd.qcow2", 1 << 30, &owner).expect("blank"), expected);
+        assert_eq!(host.ensure_content(&storage, "controller-0-seed.iso", &vec![1; 300_000], &owner).expect("seed"), expected);
     }
     let mode = std::os::unix::fs::PermissionsExt::mode(
         &std::fs::metadata(own_dir.join("controller-0-seed.iso")).expect("seed").permissions(),
     );
     assert_eq!(mode & 0o777, 0o600, "the seed contains private keys");
     std::fs::write(own_dir.join("controller-0-seed.iso"), vec![0; 300_000]).expect("write");
-    assert_eq!(host.ensure_content(&storage, "controller-0-seed.iso", &vec![1; 300_000], &mark).expect("seed"), Done::Changed);
+    assert_eq!(host.ensure_content(&storage, "controller-0-seed.iso", &vec![1; 300_000], &owner).expect("seed"), Done::Changed);
     assert!(std::fs::read(own_dir.join("controller-0-seed.iso")).expect("seed") == vec![1; 300_000]);
 
     let etcd = "controller-0-etcd.qcow2";
-    assert_eq!(host.grow_disk(&storage, etcd, 2 << 30, &mark).expect("grown"), Done::Changed);
-    assert_eq!(host.grow_disk(&storage, etcd, 1 << 30, &mark).expect("larger already"), Done::Unchanged);
-    assert_eq!(host.ensure_blank(&storage, etcd, 2 << 30, &mark).expect("this size"), Done::Unchanged);
-    let error = host.grow_disk(&storage, "nothing", 2 << 30, &mark).expect_err("no disk");
+    assert_eq!(host.grow_disk(&storage, etcd, 2 << 30, &owner).expect("grown"), Done::Changed);
+    assert_eq!(host.grow_disk(&storage, etcd, 1 << 30, &owner).expect("larger already"), Done::Unchanged);
+    assert_eq!(host.ensure_blank(&storage, etcd, 2 << 30, &owner).expect("this size"), Done::Unchanged);
+    let error = host.grow_disk(&storage, "nothing", 2 << 30, &owner).expect_err("no disk");
     assert!(matches!(error, HostError::Missing { .. }), "{error}");
 
     // Create all nodes' disks concurrently, as `up` does: the calls must not interfere with each other.
     let start = Instant::now();
     let errors: Vec<HostError> = std::thread::scope(|scope| {
-        let (host, storage, mark) = (&host, &storage, &mark);
+        let (host, storage, owner) = (&host, &storage, &owner);
         let node = |i: u8| {
-            host.ensure_overlay(storage, &format!("worker-{i}-root.qcow2"), "base.qcow2", 20 << 30, mark)?;
-            host.ensure_content(storage, &format!("worker-{i}-seed.iso"), &vec![i; 400_000], mark)?;
-            host.ensure_blank(storage, &format!("worker-{i}-etcd.qcow2"), 2 << 30, mark)?;
+            host.ensure_overlay(storage, &format!("worker-{i}-root.qcow2"), "base.qcow2", 20 << 30, owner)?;
+            host.ensure_content(storage, &format!("worker-{i}-seed.iso"), &vec![i; 400_000], owner)?;
+            host.ensure_blank(storage, &format!("worker-{i}-etcd.qcow2"), 2 << 30, owner)?;
             host.observe()?;
-            host.remove_volume(storage, &format!("worker-{i}-root.qcow2"), mark)
+            host.remove_volume(storage, &format!("worker-{i}-root.qcow2"), owner)
         };
         let all: Vec<_> = (0..12).map(|i| scope.spawn(move || node(i))).collect();
         all.into_iter().filter_map(|thread| thread.join().expect("thread").err()).collect()
@@ -296,21 +296,21 @@ fn full_vm_lifecycle_on_a_real_libvirt() {
     // The VM.
     assert_eq!(host.console_tail(&storage, &domain, 10).expect("never ran"), "");
     for expected in [Done::Changed, Done::Unchanged] {
-        assert_eq!(host.ensure_domain(&domain, &storage, &node, &mark).expect("define"), expected);
+        assert_eq!(host.ensure_domain(&domain, &storage, &node, &owner).expect("define"), expected);
     }
     let start = Instant::now();
     for expected in [Done::Changed, Done::Unchanged] {
-        assert_eq!(host.ensure_running(&domain, &mark).expect("start"), expected);
+        assert_eq!(host.ensure_running(&domain, &owner).expect("start"), expected);
     }
     println!("start call: {:.2} s", start.elapsed().as_secs_f32());
     let tail = || host.console_tail(&storage, &domain, 50).expect("console");
     let up = wait_until("up", Duration::from_secs(120), || tail().contains("guest-up"));
     println!("guest-up after {:.1} s; {} MiB resident", up.as_secs_f32(), host.resident_bytes(&domain).expect("resident") >> 20);
     assert!(host.resident_bytes(&domain).expect("resident") > 20 << 20);
-    assert_eq!(host.ensure_domain(&domain, &storage, &node, &mark).expect("define"), Done::Unchanged, "while it runs");
+    assert_eq!(host.ensure_domain(&domain, &storage, &node, &owner).expect("define"), Done::Unchanged, "while it runs");
 
-    let console = host.open_console(&domain, &mark).expect("console");
-    assert!(host.open_console(&domain, &mark).is_err(), "a second reader would take part of the output");
+    let console = host.open_console(&domain, &owner).expect("console");
+    assert!(host.open_console(&domain, &owner).is_err(), "a second reader would take part of the output");
     console.write(b"hello there\r").expect("written");
     let seen = read_until(&console, "hello there", 2);
     assert!(seen.matches("hello there").count() >= 2, "both the terminal and the guest must echo: {seen:?}");
@@ -323,44 +323,44 @@ fn full_vm_lifecycle_on_a_real_libvirt() {
 
     let state =
         || host.observe().expect("observe").domains.into_iter().find(|found| found.name == domain.name).map(|found| found.state);
-    assert_eq!(host.suspend(&domain, &mark).expect("suspend"), Done::Changed);
+    assert_eq!(host.suspend(&domain, &owner).expect("suspend"), Done::Changed);
     assert_eq!(state(), Some(DomainState::Paused));
-    assert_eq!(host.resume(&domain, &mark).expect("resume"), Done::Changed);
+    assert_eq!(host.resume(&domain, &owner).expect("resume"), Done::Changed);
 
     // libvirtd is killed and restarted: the same host object still works, and the VM keeps running.
     private.restart_daemon();
     assert_eq!(state(), Some(DomainState::Running));
-    assert_eq!(host.ensure_pools(&storage, &mark).expect("pools"), Done::Unchanged);
-    assert_eq!(host.ensure_network(&network, &mark).expect("network"), Done::Unchanged);
+    assert_eq!(host.ensure_pools(&storage, &owner).expect("pools"), Done::Unchanged);
+    assert_eq!(host.ensure_network(&network, &owner).expect("network"), Done::Unchanged);
 
     // A cluster with the same name from another state directory.
-    let other_owner = Owner { instance: identity::uuid(&cluster, "another"), state_dir: "/elsewhere".into(), ..mark.clone() };
+    let other_owner = Owner { instance: identity::uuid(&cluster, "another"), state_dir: "/elsewhere".into(), ..owner.clone() };
     let error = host.remove_pool(&storage.pool, &other_owner).expect_err("not theirs");
     assert!(matches!(&error, HostError::NotOurs { .. }), "{error}");
     let seen = host.observe().expect("observe");
     let pool = seen.pools.iter().find(|pool| pool.name == storage.pool).expect("pool");
-    assert_eq!(pool.mark.as_ref(), Some(&mark), "the mark must include the state directory, which messages show");
+    assert_eq!(pool.owner.as_ref(), Some(&owner), "the mark must include the state directory, which messages show");
 
-    assert_eq!(host.power_off(&domain, &mark).expect("off"), Done::Changed);
+    assert_eq!(host.power_off(&domain, &owner).expect("off"), Done::Changed);
     assert_eq!((state(), host.resident_bytes(&domain).expect("resident")), (Some(DomainState::ShutOff), 0));
-    assert_eq!(host.ensure_running(&domain, &mark).expect("on again"), Done::Changed);
+    assert_eq!(host.ensure_running(&domain, &owner).expect("on again"), Done::Changed);
     wait_until("up again", Duration::from_secs(120), || tail().matches("guest-up").count() == 2);
 
     // A foreign file among the disks is kept, and so is the pool.
     std::fs::write(own_dir.join("holiday.qcow2"), "theirs").expect("written");
-    assert_eq!(host.remove_domain(&domain.name, domain.uuid, &mark).expect("domain"), Done::Changed);
+    assert_eq!(host.remove_domain(&domain.name, domain.uuid, &owner).expect("domain"), Done::Changed);
     for expected in [Done::Changed, Done::Unchanged] {
-        assert_eq!(host.remove_pool(&storage.pool, &mark).expect("kept"), expected);
+        assert_eq!(host.remove_pool(&storage.pool, &owner).expect("kept"), expected);
     }
     assert_eq!(std::fs::read_to_string(own_dir.join("holiday.qcow2")).expect("kept"), "theirs");
     std::fs::remove_file(own_dir.join("holiday.qcow2")).expect("removed");
-    assert_eq!(host.ensure_pools(&storage, &mark).expect("it exists"), Done::Unchanged);
+    assert_eq!(host.ensure_pools(&storage, &owner).expect("it exists"), Done::Unchanged);
 
     // Nothing is left but the shared images.
     for expected in [Done::Changed, Done::Unchanged] {
-        assert_eq!(host.remove_domain(&domain.name, domain.uuid, &mark).expect("domain"), Done::Unchanged);
-        assert_eq!(host.remove_network(&network.name, &mark).expect("network"), expected);
-        assert_eq!(host.remove_pool(&storage.pool, &mark).expect("pool"), expected);
+        assert_eq!(host.remove_domain(&domain.name, domain.uuid, &owner).expect("domain"), Done::Unchanged);
+        assert_eq!(host.remove_network(&network.name, &owner).expect("network"), expected);
+        assert_eq!(host.remove_pool(&storage.pool, &owner).expect("pool"), expected);
     }
     let seen = host.observe().expect("observe");
     assert!(seen.domains.is_empty() && seen.networks.is_empty() && seen.pools.len() == 1, "{seen:?}");
@@ -435,15 +435,15 @@ fn clusters_are_created_concurrently_on_a_freshly_started_daemon() {
                 scope.spawn(move || {
                     let cluster = ClusterName::parse(&format!("at-once-{number}")).expect("name");
                     let host = LibvirtHost::connect(Some(&uri)).expect("connected").with_pool_root(Some(pools));
-                    let (network, storage, mark) =
-                        (network(&cluster, [192, 168, 100 + number]), storage(&cluster, VOLUMES), mark(&cluster));
+                    let (network, storage, owner) =
+                        (network(&cluster, [192, 168, 100 + number]), storage(&cluster, VOLUMES), owner(&cluster));
                     barrier.wait();
                     if number % 2 == 0 {
-                        host.ensure_network(&network, &mark).unwrap_or_else(|error| panic!("round {round}: {error}"));
-                        host.remove_network(&network.name, &mark).expect("removed");
+                        host.ensure_network(&network, &owner).unwrap_or_else(|error| panic!("round {round}: {error}"));
+                        host.remove_network(&network.name, &owner).expect("removed");
                     } else {
-                        host.ensure_pools(&storage, &mark).unwrap_or_else(|error| panic!("round {round}: {error}"));
-                        host.remove_pool(&storage.pool, &mark).expect("removed");
+                        host.ensure_pools(&storage, &owner).unwrap_or_else(|error| panic!("round {round}: {error}"));
+                        host.remove_pool(&storage.pool, &owner).expect("removed");
                     }
                 });
             }

@@ -8,7 +8,7 @@
     reason = "tests panic on failure, report what they skip, and wait for real processes"
 )]
 
-use ktcw_clients::ssh::client::{SshGuests, Target, Timing};
+use ktcw_clients::ssh::client::{SshGuests, SshTarget, Timing};
 use ktcw_clients::ssh::clock;
 use ktcw_clients::ssh::{Cmd, Exit, Guest, GuestError, keys, put, run_ok};
 use ktcw_model::secret::Secret;
@@ -100,7 +100,7 @@ impl Sshd {
     }
 
     fn guests(&self, timing: Timing) -> SshGuests {
-        let target = Target { node: node(), addr: self.addr, host_key: self.host_key.clone() };
+        let target = SshTarget { node: node(), addr: self.addr, host_key: self.host_key.clone() };
         SshGuests::with_timing(vec![target], &user(), &self.client_key, timing).expect("keys")
     }
 
@@ -168,11 +168,11 @@ async fn an_uploaded_file_is_intact() {
 async fn a_timed_out_command_is_killed_in_the_guest() {
     let Some(sshd) = Sshd::start("") else { return };
     let guests = sshd.guests(Timing::default());
-    let mark = sshd.path("mark");
-    let line = format!("echo $$ > {mark}; exec sleep 300");
+    let owner = sshd.path("mark");
+    let line = format!("echo $$ > {owner}; exec sleep 300");
     let error = guests.run(&node(), Cmd::new(line, Duration::from_secs(3))).await.expect_err("a timeout");
     assert!(matches!(error, GuestError::Deadline { .. }), "{error}");
-    let pid = std::fs::read_to_string(&mark).expect("it ran");
+    let pid = std::fs::read_to_string(&owner).expect("it ran");
     let wait_for_exit = format!("for i in $(seq 100); do kill -0 {} 2>/dev/null || exit 0; sleep 0.1; done; exit 1", pid.trim());
     run_ok(&guests, &node(), cmd(&wait_for_exit)).await.expect("its process has ended");
 }
@@ -210,11 +210,11 @@ async fn a_stopped_server_is_noticed_and_a_new_one_is_used() {
     let timing = Timing { keepalive: Duration::from_secs(2), keepalive_max: 4, ..Timing::default() };
     let guests = sshd.guests(timing);
     let parent = run_ok(&guests, &node(), cmd("ps -o ppid= -p $PPID")).await.expect("ran").stdout_text();
-    let (mark, name) = (sshd.path("ran"), node());
-    let line = format!("echo x >> {mark}; sleep 20");
+    let (owner, name) = (sshd.path("ran"), node());
+    let line = format!("echo x >> {owner}; sleep 20");
     let signal = |signal: &str| Command::new("kill").args([signal, parent.trim()]).status().expect("kill runs");
     let stop = async {
-        while !Path::new(&mark).exists() {
+        while !Path::new(&owner).exists() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         assert!(signal("-STOP").success());
@@ -223,7 +223,7 @@ async fn a_stopped_server_is_noticed_and_a_new_one_is_used() {
     assert!(signal("-CONT").success());
     assert!(matches!(result, Err(GuestError::Lost { .. })), "{result:?}");
     assert!(guests.run(&node(), cmd("true")).await.expect("ran").ok());
-    assert_eq!(std::fs::read_to_string(&mark).expect("it exists"), "x\n", "the command must not be retried");
+    assert_eq!(std::fs::read_to_string(&owner).expect("it exists"), "x\n", "the command must not be retried");
 
     sshd.child.kill().expect("killed");
     sshd.child.wait().expect("gone");
@@ -236,7 +236,7 @@ async fn a_stopped_server_is_noticed_and_a_new_one_is_used() {
 async fn a_wrong_host_key_is_rejected() {
     let Some(sshd) = Sshd::start("") else { return };
     let (_, other) = keys::generate("other").expect("created");
-    let target = Target { node: node(), addr: sshd.addr, host_key: other };
+    let target = SshTarget { node: node(), addr: sshd.addr, host_key: other };
     let guests = SshGuests::new(vec![target], &user(), &sshd.client_key).expect("keys");
     let error = guests.run(&node(), cmd("true")).await.expect_err("refused");
     assert!(matches!(error, GuestError::HostKey { .. }), "{error}");

@@ -127,10 +127,10 @@ fn row(state: &State, node: &Node) -> Row<'static> {
     let (api, api_style) = api(node);
     let (units, units_style) = units(node);
     // libvirt adds the reason in brackets.
-    let machine = node.machine.split(" (").next().unwrap_or_default().to_owned();
+    let vm = node.vm.split(" (").next().unwrap_or_default().to_owned();
     Row::new(vec![
         Cell::from(node.name.clone()),
-        cell(machine, if node.runs() { Style::new() } else { bad() }),
+        cell(vm, if node.runs() { Style::new() } else { bad() }),
         cell(role, role_style),
         Cell::from(number(etcd.map(|etcd| etcd.term.to_string()))),
         Cell::from(number(etcd.map(|etcd| etcd.index.to_string()))),
@@ -148,7 +148,7 @@ fn cell(text: impl Into<String>, style: Style) -> Cell<'static> {
 
 fn api(node: &Node) -> (String, Style) {
     match (&node.api, &node.ready) {
-        _ if !node.runs() && node.machine != "?" => (String::new(), Style::new()),
+        _ if !node.runs() && node.vm != "?" => (String::new(), Style::new()),
         (Reading::Value(Ok(ms)), _) => (format!("{ms} ms"), good()),
         (Reading::Value(Err(_)), _) => ("refuses".to_owned(), bad()),
         (Reading::NoAnswer, _) => ("silent".to_owned(), bad()),

@@ -103,7 +103,7 @@ fn data_loss_is_cleaned_up() {
 }
 
 /// Faults that need VMs. `tests/e2e` covers those.
-fn needs_machines(fault: &Fault) -> bool {
+fn needs_vms(fault: &Fault) -> bool {
     match fault {
         Fault::Kill { process } | Fault::Stop { process } | Fault::Pause { process } => *process != Process::Etcd,
         Fault::Freeze {}
@@ -123,7 +123,7 @@ fn every_kind_of_process_fault_is_covered() {
     let drills = built_in().expect("the catalogue");
     let covered: BTreeSet<String> = drills.iter().filter(|d| killed.contains(d.name.as_str())).map(|d| kind(&d.fault)).collect();
     let missing: Vec<String> =
-        drills.iter().map(|d| &d.fault).filter(|f| !needs_machines(f)).map(kind).filter(|kind| !covered.contains(kind)).collect();
+        drills.iter().map(|d| &d.fault).filter(|f| !needs_vms(f)).map(kind).filter(|kind| !covered.contains(kind)).collect();
     assert!(missing.is_empty(), "no row covers the fault types {missing:?}");
 }
 

@@ -1,6 +1,6 @@
 //! Checks the warnings about host firewalls and routes that block a cluster's network, with real packets.
 //!
-//! One network namespace with a bridge is the host, two are machines, and one is the Internet. Each test checks the warning, runs
+//! One network namespace with a bridge is the host, two are VMs, and one is the Internet. Each test checks the warning, runs
 //! the suggested command, and checks that packets pass.
 
 use crate::cluster::run_checked;
@@ -27,7 +27,7 @@ const PACKET_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Exit code: the host does not meet a requirement, and nothing was changed.
 const HOST_UNFIT: i32 = 69;
 
-/// A host with a cluster's bridge, two machines and Internet access. Removed when dropped.
+/// A host with a cluster's bridge, two VMs and Internet access. Removed when dropped.
 struct TestHost {
     name: String,
     plan: Plan,
@@ -47,7 +47,7 @@ impl TestHost {
         run_checked("ip", &["-n", &hub, "link", "set", &network.bridge, "up"]);
         for (i, node) in test_host.plan.nodes.iter().take(2).enumerate() {
             let port = format!("port{i}");
-            test_host.join(&format!("machine{i}"), &port, &format!("{}/24", node.ip), network.gateway);
+            test_host.join(&format!("vm{i}"), &port, &format!("{}/24", node.ip), network.gateway);
             run_checked("ip", &["-n", &hub, "link", "set", &port, "master", &network.bridge]);
         }
         let uplink = Ipv4Addr::new(198, 51, 100, 2);
@@ -118,20 +118,20 @@ impl TestHost {
         self.inside(from, || TcpStream::connect_timeout(&address, PACKET_TIMEOUT)).is_ok()
     }
 
-    fn machines_connect(&self) -> bool {
-        self.connects("machine1", "machine0", self.plan.nodes[0].ip, 2380)
+    fn vms_connect(&self) -> bool {
+        self.connects("vm1", "vm0", self.plan.nodes[0].ip, 2380)
     }
 
-    fn machines_reach_the_internet(&self) -> bool {
-        self.connects("machine0", "internet", INTERNET_ADDRESS, 443)
+    fn vms_reach_the_internet(&self) -> bool {
+        self.connects("vm0", "internet", INTERNET_ADDRESS, 443)
     }
 
-    /// Whether UDP packets from a machine reach the port of libvirt's DNS server.
+    /// Whether UDP packets from a VM reach the port of libvirt's DNS server.
     fn dns_queries_arrive(&self) -> bool {
         let server = SocketAddr::from((self.plan.network.gateway, 53));
         let socket = self.inside("hub", || UdpSocket::bind(server)).expect("a free port");
         socket.set_read_timeout(Some(PACKET_TIMEOUT)).expect("a timeout");
-        let sent = self.inside("machine0", || UdpSocket::bind("0.0.0.0:0").and_then(|client| client.send_to(b"?", server)));
+        let sent = self.inside("vm0", || UdpSocket::bind("0.0.0.0:0").and_then(|client| client.send_to(b"?", server)));
         assert_eq!(sent.expect("sent"), 1);
         socket.recv(&mut [0; 8]).is_ok()
     }
@@ -154,7 +154,7 @@ impl TestHost {
 
 impl Drop for TestHost {
     fn drop(&mut self) {
-        for part in ["machine0", "machine1", "internet", "hub"] {
+        for part in ["vm0", "vm1", "internet", "hub"] {
             let _ = Command::new("ip").args(["netns", "delete", &self.namespace(part)]).output();
         }
     }
@@ -175,13 +175,13 @@ fn remove_stale() {
 /// Checks that `rules` block packets, that this is detected, and that the suggested commands fix it.
 fn rules_are_detected_and_fixed(rules: &str) {
     let test_host = TestHost::new();
-    assert!(test_host.machines_connect() && test_host.dns_queries_arrive() && test_host.machines_reach_the_internet());
+    assert!(test_host.vms_connect() && test_host.dns_queries_arrive() && test_host.vms_reach_the_internet());
     assert_eq!(test_host.obstacles(), []);
 
     test_host.run_commands(rules);
-    assert!(!test_host.machines_connect() && !test_host.dns_queries_arrive() && !test_host.machines_reach_the_internet());
+    assert!(!test_host.vms_connect() && !test_host.dns_queries_arrive() && !test_host.vms_reach_the_internet());
     assert_eq!(test_host.follow_hints(), (1, 2));
-    assert!(test_host.machines_connect() && test_host.dns_queries_arrive() && test_host.machines_reach_the_internet());
+    assert!(test_host.vms_connect() && test_host.dns_queries_arrive() && test_host.vms_reach_the_internet());
     assert_eq!(test_host.obstacles(), []);
 }
 
@@ -209,9 +209,9 @@ fn an_nftables_drop_policy_is_detected_and_the_hint_fixes_it() {
 fn without_bridge_netfilter_a_drop_policy_does_not_prevent_a_cluster() {
     let test_host = TestHost::new();
     test_host.run_commands("iptables -P FORWARD DROP; echo 0 >/proc/sys/net/bridge/bridge-nf-call-iptables");
-    assert!(test_host.machines_connect() && !test_host.machines_reach_the_internet());
+    assert!(test_host.vms_connect() && !test_host.vms_reach_the_internet());
     assert_eq!(test_host.follow_hints(), (0, 1));
-    assert!(test_host.machines_reach_the_internet());
+    assert!(test_host.vms_reach_the_internet());
 }
 
 #[test]
@@ -220,7 +220,7 @@ fn a_conflicting_route_is_named_and_the_hint_fixes_it() {
     let (network, address) = (&test_host.plan.network, test_host.plan.nodes[0].ip);
     let addresses: Vec<Ipv4Addr> = test_host.plan.nodes.iter().map(|node| node.ip).collect();
     let found = || test_host.inside("hub", || route_conflict(network, &addresses));
-    let reached = || test_host.connects("hub", "machine0", address, 22);
+    let reached = || test_host.connects("hub", "vm0", address, 22);
     assert!(reached());
     assert_eq!(found(), None);
 
@@ -238,9 +238,9 @@ fn a_conflicting_route_is_named_and_the_hint_fixes_it() {
     assert!(found().is_some_and(|blocked| blocked.routes.is_empty() && blocked.interfaces.is_empty()));
 }
 
-/// The cluster exists only as a directory. libvirt's test driver has none of its machines.
+/// The cluster exists only as a directory. libvirt's test driver has none of its VMs.
 #[test]
-fn commands_that_cannot_reach_machines_name_the_conflicting_route() {
+fn commands_that_cannot_reach_vms_name_the_conflicting_route() {
     let (test_host, home) = (TestHost::new(), tempfile::tempdir().expect("a directory"));
     cluster_dir(&home.path().join("clusters"), &test_host.plan);
     let printed = |arguments: &[&str]| {

@@ -56,7 +56,7 @@ fn up_plan_and_verify_meet_their_targets() {
         ("own peak resident", of("peak_rss_mb"), 100.0, " MB"),
         ("plan of 7 + 50 nodes", median(&plan), 50.0, " ms"),
         ("verify of a healthy 3 + 2", median(&verify), 3.0, " s"),
-        ("five machines resident after ten minutes", resident, 5.0, " GiB"),
+        ("five VMs resident after ten minutes", resident, 5.0, " GiB"),
         ("up from the golden snapshot / cold up", back / of("up_s"), 0.2, ""),
     ];
     rig.run(&["down", "--yes"]).exits(0);
@@ -103,7 +103,7 @@ pub struct Up {
     pub ready_s: f64,
     /// Until pods run on both and DNS answers.
     served_s: f64,
-    /// From the first machine's start until SSH answers on the last.
+    /// From the first VM's start until SSH answers on the last.
     ssh_s: f64,
     cpu_s: f64,
     peak_mb: f64,
@@ -201,12 +201,12 @@ fn read_proc(pid: u32, file: &str) -> String {
 
 /// The sum of these fields of `smaps_rollup` for the `count` VMs whose names start with `prefix`.
 fn qemu_memory_gib(prefix: &str, fields: &[&str], count: usize) -> f64 {
-    let machines: Vec<String> = qemu_processes(prefix, count).into_iter().map(|pid| read_proc(pid, "smaps_rollup")).collect();
+    let vms: Vec<String> = qemu_processes(prefix, count).into_iter().map(|pid| read_proc(pid, "smaps_rollup")).collect();
     let kib = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
         [field, kib, "kB"] if fields.contains(&field) => kib.parse().expect("a number"),
         _ => 0.0,
     };
-    machines.concat().lines().map(kib).sum::<f64>() / f64::from(1 << 20)
+    vms.concat().lines().map(kib).sum::<f64>() / f64::from(1 << 20)
 }
 
 pub fn median(values: &[f64]) -> f64 {

@@ -1,7 +1,7 @@
 //! Runs drills that must pass, on a healthy cluster.
 
 use crate::kernel_crashes::{Consoles, excuse, healthy};
-use crate::rig::{Ran, Rig, step};
+use crate::rig::{Finished, Rig, step};
 use serde_json::Value;
 
 /// Runs a drill that must pass and returns its table row.
@@ -15,7 +15,7 @@ pub fn passing_report(rig: &Rig, name: &str, flags: &[&str]) -> Value {
     let crashes = consoles.crashes();
     let mut ran = drill(rig, name, flags);
     // A run that exited before the drill started has no report.
-    let report_of = |ran: &Ran| serde_json::from_str::<Value>(&ran.out).unwrap_or_default();
+    let report_of = |ran: &Finished| serde_json::from_str::<Value>(&ran.out).unwrap_or_default();
     if ran.code != 0
         && let Some(why) = excuse(&report_of(&ran)["judgement"], consoles.crashes() > crashes)
     {
@@ -43,7 +43,7 @@ pub fn in_figures(name: &str, figures: &Value) -> String {
     )
 }
 
-fn drill(rig: &Rig, name: &str, flags: &[&str]) -> Ran {
+fn drill(rig: &Rig, name: &str, flags: &[&str]) -> Finished {
     healthy(rig);
     rig.run(&[&["drill", "run", name, "--format", "json"], flags].concat())
 }

@@ -58,7 +58,7 @@ fn a_host_without_a_link_is_unknown(lan: &Lan, rig: &Rig, placed: &BTreeMap<Stri
     assert_eq!(status["unreachable_hosts"]["nuc2"]["cause"], "no-answer", "{status}");
     for node in status["nodes"].as_array().expect("nodes") {
         let is_cut_off = placed[node["name"].as_str().expect("a name")] == "nuc2";
-        assert_eq!(node["machine"], if is_cut_off { "unknown" } else { "running" }, "{node}");
+        assert_eq!(node["vm"], if is_cut_off { "unknown" } else { "running" }, "{node}");
     }
     rig.up(&JSON).exits(69).fails_with(Reason::Unreachable).mentions("nuc2");
     rig.refuses(&["snapshot", "save", "partial"], Reason::Unreachable);

@@ -13,7 +13,7 @@ journalctl --sync
 journalctl --lines 1 --output json | jq -r '"journal machine ID \(._MACHINE_ID)", "journal boot ID \(._BOOT_ID)"'
 "#;
 
-pub fn of_machines(rig: &Rig, nodes: &[&str]) -> Vec<String> {
+pub fn of_vms(rig: &Rig, nodes: &[&str]) -> Vec<String> {
     let lines: Vec<String> = rig.on_each(nodes, IDENTITY).join("\n").lines().map(str::to_owned).collect();
     assert_eq!(lines.len(), nodes.len() * 6, "{lines:#?}");
     lines

@@ -171,7 +171,7 @@ fn a_crash_excuses_only_its_own_run_and_no_violated_invariant() {
 
     let runs = [
         json!({ "run": "bridge-20260102-030405" }),
-        json!({ "drill": "kubelet-stop", "not_here": "no workers" }),
+        json!({ "drill": "kubelet-stop", "skipped": "no workers" }),
         json!({ "run": "leader-kill-20260102-030505" }),
     ];
     let in_each = |moment: &str| {

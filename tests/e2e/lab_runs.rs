@@ -1,7 +1,7 @@
 //! Solves a lab as a user would: starts it, checks it, runs the commands of its solution, checks it again, resets it.
 
 use crate::kernel_crashes::healthy;
-use crate::rig::{Ran, Rig, command, eventually, step};
+use crate::rig::{Finished, Rig, command, eventually, step};
 use ktcw_engine::Reason;
 use serde_json::Value;
 use std::time::{Duration, Instant};
@@ -9,21 +9,21 @@ use std::time::{Duration, Instant};
 /// How long a cluster may take to recover after the solution's commands have run.
 const PATIENCE: Duration = Duration::from_secs(300);
 
-fn score(ran: &Ran) -> (u64, u64) {
+fn score(ran: &Finished) -> (u64, u64) {
     let result = ran.json();
     let number = |pointer: &str| result.pointer(pointer).and_then(Value::as_u64).unwrap_or_else(|| panic!("{result}"));
     (number("/score/got"), number("/score/of"))
 }
 
 /// The checks that did not pass.
-fn missing(ran: &Ran) -> String {
+fn missing(ran: &Finished) -> String {
     let result = ran.json();
     let open = result["score"]["checks"].as_array().into_iter().flatten().filter(|check| check["got"] != check["of"]);
     open.map(|check| format!("{}: {}", check["what"], check["outcomes"])).collect::<Vec<_>>().join("\n")
 }
 
 /// The checks that already pass, except those that are meant to pass throughout.
-fn already_passing(ran: &Ran) -> Vec<String> {
+fn already_passing(ran: &Finished) -> Vec<String> {
     let result = ran.json();
     let checks = result["score"]["checks"].as_array().into_iter().flatten();
     let green = checks.filter(|check| check["got"] == check["of"] && check["stays"] == false);
@@ -31,7 +31,7 @@ fn already_passing(ran: &Ran) -> Vec<String> {
 }
 
 /// Runs the commands of the open lab's solution in one shell, which exits at the first failure.
-fn run_solution(rig: &Rig) -> Ran {
+fn run_solution(rig: &Rig) -> Finished {
     let commands = rig.run(&["lab", "solution", "--commands"]).exits(0).out;
     let place = tempfile::tempdir().expect("a directory");
     let bin = std::path::Path::new(env!("CARGO_BIN_EXE_ktcw-vm")).parent().expect("a directory").display().to_string();

@@ -1,6 +1,6 @@
 //! Simulated physical hosts, named nuc1, nuc2 and so on. `setup/test-hosts.sh` creates them.
 
-use crate::rig::{JSON, Ran, Rig, artefacts, command, program};
+use crate::rig::{Finished, JSON, Rig, artefacts, command, program};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -95,7 +95,7 @@ fn number(host: &str) -> &str {
 }
 
 /// `ktcw-vm host <words> --yes --format json`
-pub fn host_command(words: &[&str]) -> Ran {
+pub fn host_command(words: &[&str]) -> Finished {
     program(&[&["host"], words, &["--yes"], &JSON].concat())
 }
 

@@ -1,4 +1,4 @@
-//! The VM suite: the real program and real machines. `setup/e2e.sh` starts it in a network namespace with a libvirt of its own,
+//! The VM suite: the real program and real VMs. `setup/e2e.sh` starts it in a network namespace with a libvirt of its own,
 //! and selects tests by the names of their modules:
 //!
 //! - `emulated`: the cluster that `make up` creates without KVM. `kvm`: one VM with KVM. `bad_input` needs no VM. All are in `make e2e`.
@@ -13,7 +13,7 @@
     clippy::panic,
     clippy::print_stderr,
     clippy::disallowed_methods,
-    reason = "a test may fail loudly, says what it does, and waits for real machines"
+    reason = "a test may fail loudly, says what it does, and waits for real VMs"
 )]
 
 mod bad_input;

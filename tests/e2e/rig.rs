@@ -24,7 +24,7 @@ pub struct Rig {
     accel: Vec<String>,
 }
 
-pub struct Ran {
+pub struct Finished {
     pub code: i32,
     pub out: String,
     pub err: String,
@@ -32,10 +32,10 @@ pub struct Ran {
     what: String,
 }
 
-impl Ran {
+impl Finished {
     /// The run must have ended with `code`.
     #[track_caller]
-    pub fn exits(self, code: i32) -> Ran {
+    pub fn exits(self, code: i32) -> Finished {
         // A drill also fails for a violated invariant; `kernel_crashes` decides about drills.
         if code == 0 && self.code != 0 && !self.what.starts_with("ktcw-vm drill ") {
             FAILED_AS_IN_AN_OUTAGE.store(true, Ordering::Relaxed);
@@ -64,7 +64,7 @@ impl Ran {
     }
     /// The run, with `--format json`, must have failed for this reason.
     #[track_caller]
-    pub fn fails_with(self, reason: Reason) -> Ran {
+    pub fn fails_with(self, reason: Reason) -> Finished {
         assert_eq!(self.last_event()["reason"], serde_json::json!(reason), "{}\n{}\n{}", self.what, self.out, self.err);
         self
     }
@@ -77,7 +77,7 @@ impl Ran {
     /// The output must contain `part`. Only for data: names, options, versions, commands in hints, and the output of other
     /// programs such as kubectl. Our own wording is checked only by the transcripts.
     #[track_caller]
-    pub fn mentions(self, part: &str) -> Ran {
+    pub fn mentions(self, part: &str) -> Finished {
         let all = format!("{}\n{}", self.out, self.err);
         assert!(all.contains(part), "{}: {part:?} is not in\n{all}", self.what);
         self
@@ -141,7 +141,7 @@ impl Rig {
     }
 
     /// `ktcw-vm <words> -c <cluster>`, without a terminal.
-    pub fn run(&self, words: &[&str]) -> Ran {
+    pub fn run(&self, words: &[&str]) -> Finished {
         let (verb, rest) = words.split_first().expect("a verb");
         let mut all = vec![*verb, "-c", self.cluster];
         all.extend(rest);
@@ -149,14 +149,14 @@ impl Rig {
     }
 
     /// Like `run`, with `--format json`.
-    pub fn run_json(&self, words: &[&str]) -> Ran {
+    pub fn run_json(&self, words: &[&str]) -> Finished {
         let (verb, rest) = words.split_at(1);
         self.run(&[verb, &JSON[..], rest].concat())
     }
 
     /// Runs a command that must fail for this reason.
     #[track_caller]
-    pub fn refuses(&self, words: &[&str], reason: Reason) -> Ran {
+    pub fn refuses(&self, words: &[&str], reason: Reason) -> Finished {
         self.run_json(words).fails_with(reason)
     }
 
@@ -197,7 +197,7 @@ impl Rig {
     }
 
     /// Runs `up` with a config file that has this text.
-    pub fn configure(&self, config: &str) -> Ran {
+    pub fn configure(&self, config: &str) -> Finished {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(&file, config).expect("written");
         self.up(&["--config", &file.path().to_string_lossy()])
@@ -208,11 +208,11 @@ impl Rig {
     }
 
     /// Runs `up` without saving a golden snapshot, so that tests that do not need one do not wait for it.
-    pub fn up(&self, flags: &[&str]) -> Ran {
+    pub fn up(&self, flags: &[&str]) -> Finished {
         self.up_with_golden(&[&["--no-golden"], flags].concat())
     }
 
-    pub fn up_with_golden(&self, flags: &[&str]) -> Ran {
+    pub fn up_with_golden(&self, flags: &[&str]) -> Finished {
         let mut words = vec!["up"];
         words.extend(flags);
         words.extend(self.accel.iter().map(String::as_str));
@@ -221,7 +221,7 @@ impl Rig {
 
     /// An `up` that must find nothing to do.
     #[track_caller]
-    pub fn up_changes_nothing(&self, flags: &[&str]) -> Ran {
+    pub fn up_changes_nothing(&self, flags: &[&str]) -> Finished {
         let up = self.up(&[flags, &JSON[..]].concat()).exits(0);
         assert!(up.changed_nothing(), "{}", up.out);
         up
@@ -229,7 +229,7 @@ impl Rig {
 
     /// An `up` that must restore the golden snapshot.
     #[track_caller]
-    pub fn up_from_golden(&self, flags: &[&str]) -> Ran {
+    pub fn up_from_golden(&self, flags: &[&str]) -> Finished {
         let up = self.up_with_golden(&[flags, &JSON[..]].concat()).exits(0);
         assert_eq!(up.last_event()["golden"], "used", "{}", up.out);
         up
@@ -382,22 +382,22 @@ pub fn clocks_are_right(rig: &Rig, nodes: &[&str]) {
     }
 }
 
-pub fn program(words: &[&str]) -> Ran {
+pub fn program(words: &[&str]) -> Finished {
     command(env!("CARGO_BIN_EXE_ktcw-vm"), words)
 }
 
-pub fn command(program: &str, words: &[&str]) -> Ran {
+pub fn command(program: &str, words: &[&str]) -> Finished {
     command_with(program, words, &[])
 }
 
 /// Like `command`, with additional environment variables. The name `ktcw-vm` refers to the binary under test.
-pub fn command_with(program: &str, words: &[&str], environment: &[(&str, String)]) -> Ran {
+pub fn command_with(program: &str, words: &[&str], environment: &[(&str, String)]) -> Finished {
     let begin = Instant::now();
     let path = if program == "ktcw-vm" { env!("CARGO_BIN_EXE_ktcw-vm") } else { program };
     let mut command = Command::new(path);
     command.args(words).envs(environment.iter().map(|(name, value)| (name, value))).stdin(Stdio::null());
     let output = command.output().expect("the program starts");
-    Ran {
+    Finished {
         // As in a shell: 128 plus the number of the signal that ended the program.
         code: output.status.code().unwrap_or_else(|| 128 + output.status.signal().unwrap_or_default()),
         out: String::from_utf8_lossy(&output.stdout).into_owned(),
@@ -407,7 +407,7 @@ pub fn command_with(program: &str, words: &[&str], environment: &[(&str, String)
     }
 }
 
-pub fn virsh(words: &[&str]) -> Ran {
+pub fn virsh(words: &[&str]) -> Finished {
     let mut all = vec!["-q", "-c", "qemu:///system"];
     all.extend(words);
     command("virsh", &all)

@@ -211,7 +211,7 @@ fn perform(rig: &Rig, act: Act, model: &mut Model, draw: &mut StdRng) -> String 
 
 /// Resources that might grow: those of QEMU and libvirtd, and the size of the cluster's directory without reports.
 struct Sizes {
-    machines_mib: u64,
+    vms_mib: u64,
     daemon_mib: u64,
     /// The open files of QEMU and libvirtd.
     files: u64,
@@ -222,7 +222,7 @@ struct Sizes {
 struct Bounds {
     /// A guest touches its memory gradually and may use all of it. QEMU adds its own overhead, for which 256 MiB per VM is
     /// plenty, and under emulation up to 1 GiB of translated code.
-    machines_mib: u64,
+    vms_mib: u64,
     /// libvirtd's heap settles once each of its twenty workers has an arena of a few MiB. An hour-long leak would add either
     /// buffers, which take megabytes, or thousands of definitions of a few KiB each.
     daemon_mib: u64,
@@ -239,30 +239,30 @@ fn bounds(rig: &Rig) -> Bounds {
     let nodes = rig.plan()["nodes"].as_array().expect("nodes").clone();
     let memory: u64 = nodes.iter().map(|node| node["domain"]["memory_mib"].as_u64().expect("MiB")).sum();
     let own = if mode() == "tcg" { 256 + 1024 } else { 256 };
-    Bounds { machines_mib: memory + own * nodes.len() as u64, daemon_mib: 128, files: 24, state_kib_per_act: 128 }
+    Bounds { vms_mib: memory + own * nodes.len() as u64, daemon_mib: 128, files: 24, state_kib_per_act: 128 }
 }
 
 impl Sizes {
     fn now(rig: &Rig) -> Sizes {
-        let (machines, daemon) = (processes("qemu-system-x86"), processes("libvirtd"));
+        let (vms, daemon) = (processes("qemu-system-x86"), processes("libvirtd"));
         let mib = |all: &[Process]| all.iter().map(|one| one.rss_kib).sum::<u64>() >> 10;
-        let files = machines.iter().chain(&daemon).map(|one| one.files).sum();
+        let files = vms.iter().chain(&daemon).map(|one| one.files).sum();
         let message = command("du", &["-sk", "--exclude=reports", &rig.dir().display().to_string()]).exits(0).out;
         let state_kib = message.split_whitespace().next().and_then(|kib| kib.parse().ok()).expect("KiB");
-        assert!(!machines.is_empty() && !daemon.is_empty(), "found no QEMU or no libvirtd process");
-        Sizes { machines_mib: mib(&machines), daemon_mib: mib(&daemon), files, state_kib }
+        assert!(!vms.is_empty() && !daemon.is_empty(), "found no QEMU or no libvirtd process");
+        Sizes { vms_mib: mib(&vms), daemon_mib: mib(&daemon), files, state_kib }
     }
 
     fn json(&self) -> Value {
-        let Sizes { machines_mib, daemon_mib, files, state_kib } = self;
-        json!({ "machines_mib": machines_mib, "daemon_mib": daemon_mib, "files": files, "state_kib": state_kib })
+        let Sizes { vms_mib, daemon_mib, files, state_kib } = self;
+        json!({ "vms_mib": vms_mib, "daemon_mib": daemon_mib, "files": files, "state_kib": state_kib })
     }
 
     /// Describes each size that exceeds its limit after the given number of actions.
     fn beyond(&self, first: &Sizes, acts: u32, most: &Bounds) -> Vec<String> {
         let state_kib = first.state_kib + most.state_kib_per_act * u64::from(acts);
         let all = [
-            ("QEMU's memory, MiB", self.machines_mib, most.machines_mib),
+            ("QEMU's memory, MiB", self.vms_mib, most.vms_mib),
             ("the daemon's memory, MiB", self.daemon_mib, first.daemon_mib + most.daemon_mib),
             ("open files", self.files, first.files + most.files),
             ("the cluster's directory, KiB", self.state_kib, state_kib),
@@ -296,8 +296,8 @@ fn processes(name: &str) -> Vec<Process> {
 
 #[test]
 fn only_sizes_above_their_limits_are_reported() {
-    let most = Bounds { machines_mib: 5000, daemon_mib: 128, files: 24, state_kib_per_act: 128 };
-    let of = |machines_mib, daemon_mib, files, state_kib| Sizes { machines_mib, daemon_mib, files, state_kib };
+    let most = Bounds { vms_mib: 5000, daemon_mib: 128, files: 24, state_kib_per_act: 128 };
+    let of = |vms_mib, daemon_mib, files, state_kib| Sizes { vms_mib, daemon_mib, files, state_kib };
     let first = of(2000, 40, 200, 500);
     assert_eq!(of(4900, 90, 210, 500 + 100 * 100).beyond(&first, 100, &most), Vec::<String>::new());
     assert_eq!(of(5001, 169, 225, 500 + 100 * 129).beyond(&first, 100, &most).len(), 4);

@@ -2,7 +2,7 @@
 
 use crate::evidence::Remove;
 use crate::kernel_crashes::{Consoles, crashes_during, excuse, healthy};
-use crate::rig::{ALL_ADDONS, Ran, Rig, command, eventually, step, timeout_flag};
+use crate::rig::{ALL_ADDONS, Finished, Rig, command, eventually, step, timeout_flag};
 use jiff::Timestamp;
 use ktcw_engine::Reason;
 use ktcw_model::step::ClusterStep;
@@ -153,7 +153,7 @@ pub fn create(rig: &Rig, manifest: &str) {
 /// Runs kubectl, which must succeed, and repeats it if a connection was reset. An API server has a connection to etcd for each kind of
 /// object. After a power failure of the member, it may find one of them dead only when a request uses it.
 #[track_caller]
-pub fn kubectl(rig: &Rig, args: &[&str]) -> Ran {
+pub fn kubectl(rig: &Rig, args: &[&str]) -> Finished {
     let run = || rig.run(&[&["kubectl"], args].concat());
     let mut ran = run();
     eventually("kubectl gets no connection reset", Duration::from_secs(60), || {

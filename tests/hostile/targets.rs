@@ -3,7 +3,7 @@
 //! This module has no samples and no state.
 
 use ktcw_clients::libvirt::xml;
-use ktcw_clients::ssh::client::{SshGuests, Target};
+use ktcw_clients::ssh::client::{SshGuests, SshTarget};
 use ktcw_clients::ssh::{clock, keys};
 use ktcw_engine::lab_format::catalogue;
 use ktcw_engine::lab_format::templates::Placeholders;
@@ -68,10 +68,10 @@ fn config(bytes: &[u8]) {
         return;
     }
     let plan = plan(&spec, &samples::resolved(Accel::Tcg));
-    let mark = Owner { cluster: spec.name.clone(), instance: uuid::Uuid::nil(), state_dir: text.chars().take(200).collect() };
+    let owner = Owner { cluster: spec.name.clone(), instance: uuid::Uuid::nil(), state_dir: text.chars().take(200).collect() };
     let layout = xml::Layout { pool_dir: "/pool".into(), image_dir: "/images".into(), direct_io: true };
     for node in &plan.nodes {
-        let xml_text = xml::domain_xml(&node.domain, &plan.storage, &layout, &node.name, &mark).expect("renders");
+        let xml_text = xml::domain_xml(&node.domain, &plan.storage, &layout, &node.name, &owner).expect("renders");
         let parsed = xml::domain(&xml_text).expect("our own output parses");
         assert_eq!((parsed.name, parsed.uuid), (node.domain.name.clone(), node.domain.uuid));
         assert_eq!(parsed.node.as_ref(), Some(&node.name));
@@ -122,10 +122,10 @@ fn stored_plan(bytes: &[u8]) {
         Err(error) => return assert!(error.to_string().contains("plan.json"), "{error}"),
         Ok(stored) => stored,
     };
-    let mark = Owner { cluster: stored.cluster.clone(), instance: uuid::Uuid::nil(), state_dir: "/state".into() };
+    let owner = Owner { cluster: stored.cluster.clone(), instance: uuid::Uuid::nil(), state_dir: "/state".into() };
     let layout = xml::Layout { pool_dir: "/pool".into(), image_dir: "/images".into(), direct_io: true };
     for node in &stored.nodes {
-        if let Ok(text) = xml::domain_xml(&node.domain, &stored.storage, &layout, &node.name, &mark)
+        if let Ok(text) = xml::domain_xml(&node.domain, &stored.storage, &layout, &node.name, &owner)
             && let Ok(parsed) = xml::domain(&text)
         {
             assert_eq!((&parsed.name, parsed.uuid), (&node.domain.name, node.domain.uuid), "{text}");
@@ -292,7 +292,7 @@ fn names(bytes: &[u8]) {
 fn ssh_key(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let _ = keys::fingerprint(&text);
-    let target = |host_key: String| Target { node: NodeName::controller(0), addr: ([127, 0, 0, 1], 1).into(), host_key };
+    let target = |host_key: String| SshTarget { node: NodeName::controller(0), addr: ([127, 0, 0, 1], 1).into(), host_key };
     let error = SshGuests::new(vec![target(text.to_string())], "root", &Secret::new(text.to_string())).err();
     assert!(error.is_none_or(|error| !error.to_string().is_empty()));
 }

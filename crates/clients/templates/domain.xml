@@ -3,7 +3,7 @@
   <uuid>{{ plan.uuid }}</uuid>
   <genid/>
   <metadata>
-    <ktcw:cluster xmlns:ktcw='{{ namespace }}' name='{{ mark.cluster }}' instance='{{ mark.instance }}' node='{{ node }}' state-dir='{{ state_dir }}' plan='{{ digest }}'/>
+    <ktcw:cluster xmlns:ktcw='{{ namespace }}' name='{{ owner.cluster }}' instance='{{ owner.instance }}' node='{{ node }}' state-dir='{{ state_dir }}' plan='{{ digest }}'/>
   </metadata>
   <memory unit='MiB'>{{ plan.memory_mib }}</memory>
   <vcpu>{{ plan.cpus }}</vcpu>

@@ -2,7 +2,7 @@
   <name>{{ plan.name }}</name>
   <uuid>{{ plan.uuid }}</uuid>
   <metadata>
-    <ktcw:cluster xmlns:ktcw='{{ namespace }}' name='{{ mark.cluster }}' instance='{{ mark.instance }}' state-dir='{{ state_dir }}' plan='{{ digest }}'/>
+    <ktcw:cluster xmlns:ktcw='{{ namespace }}' name='{{ owner.cluster }}' instance='{{ owner.instance }}' state-dir='{{ state_dir }}' plan='{{ digest }}'/>
   </metadata>
 {%- if !plan.isolated && !plan.namespace %}
   <forward mode='nat'/>

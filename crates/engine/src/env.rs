@@ -13,7 +13,7 @@ use ktcw_clients::libvirt::client::LibvirtHost;
 use ktcw_clients::libvirt::fleet::Member;
 use ktcw_clients::libvirt::{Fleet, Host};
 use ktcw_clients::ssh::Guest;
-use ktcw_clients::ssh::client::{SshGuests, Target};
+use ktcw_clients::ssh::client::{SshGuests, SshTarget};
 use ktcw_model::host::HostError;
 use ktcw_model::plan::{Ca, PkiItem, Plan};
 use ktcw_model::secret::Secret;
@@ -27,7 +27,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// Becomes true when the user presses Ctrl-C. As long as a receiver exists the first Ctrl-C does not end the process, so that an operation
-/// can resume suspended machines.
+/// can resume suspended VMs.
 pub type Stop = watch::Receiver<bool>;
 
 /// How an operation communicates with the user.
@@ -146,7 +146,7 @@ impl Env {
         }
     }
 
-    /// Connects to the libvirt that has the cluster's machines, or to all of its hosts. Refuses another URI, because for example `down`
+    /// Connects to the libvirt that has the cluster's VMs, or to all of its hosts. Refuses another URI, because for example `down`
     /// would delete nothing there.
     pub fn connect_to(&self, dir: &ClusterDir) -> Result<Arc<dyn Host>, OpError> {
         if dir.spec().placement.is_some() {
@@ -171,7 +171,7 @@ impl Env {
 pub fn ssh(plan: &Plan, keys: &SshKeys) -> Result<Arc<SshGuests>, OpError> {
     let targets = plan.nodes.iter().chain(&plan.leaving).filter_map(|node| {
         let host_key = keys.hosts.get(&node.name)?.public.clone();
-        Some(Target { node: node.name.clone(), addr: SocketAddr::from((node.ip, 22)), host_key })
+        Some(SshTarget { node: node.name.clone(), addr: SocketAddr::from((node.ip, 22)), host_key })
     });
     let guests = SshGuests::new(targets.collect(), "root", &keys.client.private);
     Ok(Arc::new(guests.map_err(OpError::failed)?))

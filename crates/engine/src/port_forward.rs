@@ -25,7 +25,7 @@ pub fn listen_for_user(at: SocketAddr) -> io::Result<TcpListener> {
 
 /// Where connections are forwarded to.
 #[derive(Debug, Clone)]
-pub struct Target {
+pub struct ForwardTarget {
     pub address: Ipv4Addr,
     pub port: u16,
     /// Whether this host may reach it without a tunnel.
@@ -35,7 +35,7 @@ pub struct Target {
 }
 
 /// Forwards every connection until Ctrl-C.
-pub async fn forward_all(env: &Env, session: &Session, listener: TcpListener, target: Target) -> Result<(), OpError> {
+pub async fn forward_all(env: &Env, session: &Session, listener: TcpListener, target: ForwardTarget) -> Result<(), OpError> {
     let guests = session.guests()?;
     let mut stop = env.frontend.interrupted();
     loop {
@@ -62,8 +62,8 @@ pub fn first_request(at: SocketAddr, ca: &Path, us: u32, typed_by: Option<u32>) 
     format!("  sudo cat {ca} > ca.pem\n  curl --cacert ca.pem https://{at}/")
 }
 
-async fn forward(client: TcpStream, target: &Target, guests: &Arc<SshGuests>) -> Result<(), String> {
-    let Target { address, port, direct, via } = target;
+async fn forward(client: TcpStream, target: &ForwardTarget, guests: &Arc<SshGuests>) -> Result<(), String> {
+    let ForwardTarget { address, port, direct, via } = target;
     if *direct && let Ok(Ok(server)) = cluster_time::timeout(Duration::from_secs(3), TcpStream::connect((*address, *port))).await
     {
         return pump(client, server).await;

@@ -1,4 +1,4 @@
-//! Test helpers: an environment without a front end, and the directory of a planned cluster without machines.
+//! Test helpers: an environment without a front end, and the directory of a planned cluster without VMs.
 
 #![expect(clippy::expect_used, reason = "tests use it, and fail where it finds a fault")]
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Group {
-    Machines,
+    Vms,
     Etcd,
     Apiserver,
     LeaderElection,
@@ -23,7 +23,7 @@ pub enum Group {
 impl fmt::Display for Group {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            Group::Machines => "machines",
+            Group::Vms => "VMs",
             Group::Etcd => "etcd",
             Group::Apiserver => "apiserver",
             Group::LeaderElection => "leader election",

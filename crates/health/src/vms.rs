@@ -29,29 +29,29 @@ pub fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
         let name = Some(&node.name);
         let Some(node_seen) = seen.nodes.get(&node.name) else { continue };
         let (id, finding) = ssh_link(plan, node, node_seen);
-        checks.push(finding.into_check(Group::Machines, id, name));
+        checks.push(finding.into_check(Group::Vms, id, name));
         let probe = seen.probe(&node.name);
         let ssh = hint(plan, &format!("ssh {}", node.name));
         let unknown = |why: String| Finding::unknown(why).hint(ssh.clone());
         let units = node_seen.units.as_ref().map_err(Clone::clone);
         let boot = probe.clone().and_then(|probe| boot(plan, node, probe, units.clone()?));
-        checks.push(boot.unwrap_or_else(unknown).into_check(Group::Machines, "boot.finished", name));
+        checks.push(boot.unwrap_or_else(unknown).into_check(Group::Vms, "boot.finished", name));
         let failed = units.clone().and_then(|units| failed_units(plan, node, units));
-        checks.push(failed.unwrap_or_else(unknown).into_check(Group::Machines, "units.failed", name));
+        checks.push(failed.unwrap_or_else(unknown).into_check(Group::Vms, "units.failed", name));
         let stopped = units.clone().is_ok_and(time_daemon_stopped);
-        checks.push(clock(plan, node, &node_seen.clock, stopped).into_check(Group::Machines, "clock.offset", name));
+        checks.push(clock(plan, node, &node_seen.clock, stopped).into_check(Group::Vms, "clock.offset", name));
         if let Some(restored) = seen.restored {
             let ago_s = plan.resolved.dilation.to_cluster_s(node_seen.asked.duration_since(restored).as_secs_f64());
             let finding = probe.clone().and_then(|probe| reseeded(probe, ago_s));
             let finding = finding.unwrap_or_else(unknown).hint(hint(plan, "resume"));
-            checks.push(finding.into_check(Group::Machines, "random.reseeded", name));
+            checks.push(finding.into_check(Group::Vms, "random.reseeded", name));
         }
         let (present, private) = match probe.clone().and_then(|probe| parse_files(&probe.get("files")?.body)) {
             Ok(files) => (seed_files(plan, node, &files), secret_files(plan, node, &files)),
             Err(why) => (unknown(why.clone()), unknown(why)),
         };
-        checks.push(present.into_check(Group::Machines, "files.seed", name));
-        checks.push(private.into_check(Group::Machines, "files.secret", name));
+        checks.push(present.into_check(Group::Vms, "files.seed", name));
+        checks.push(private.into_check(Group::Vms, "files.secret", name));
         let units = units.and_then(|units| Ok((units, uptime(probe?)?)));
         for wanted in &node.units {
             let logs = hint(plan, &format!("logs {} {}", node.name, short_name(wanted)));
@@ -62,7 +62,7 @@ pub fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
                     Some(unit) => judge_unit(unit, *uptime, MinUptime::of(plan)),
                 },
             };
-            checks.push(finding.hint(logs).into_check(Group::Machines, format!("unit.{}", short_name(wanted)), name));
+            checks.push(finding.hint(logs).into_check(Group::Vms, format!("unit.{}", short_name(wanted)), name));
         }
     }
     checks

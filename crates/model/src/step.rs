@@ -39,7 +39,7 @@ words! {
         Clocks = "clocks",
         SuspendForSnapshot = "snapshot suspend",
         CaptureSnapshot = "snapshot capture",
-        RevertMachines = "snapshot revert",
+        RevertVms = "snapshot revert",
         ResumeAfterSnapshot = "snapshot wake",
         Restore = "restore",
         DownToGolden = "down to golden",

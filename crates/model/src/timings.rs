@@ -114,11 +114,11 @@ mod tests {
             (260, Event::StageStarted { stage: Stage::Network }),
             (700, step(Stage::Network, "pools", None, 400)),
             (700, stage(Stage::Network, 400)),
-            (2600, step(Stage::Machines, "start controller-0", Some(zero.clone()), 300)),
+            (2600, step(Stage::Vms, "start controller-0", Some(zero.clone()), 300)),
             (2650, step(Stage::Network, "base volume", None, 1900)),
             (2650, stage(Stage::Network, 1900)),
-            (17_640, step(Stage::Machines, "ssh controller-0", Some(zero.clone()), 15_000)),
-            (17_640, stage(Stage::Machines, 15_340)),
+            (17_640, step(Stage::Vms, "ssh controller-0", Some(zero.clone()), 15_000)),
+            (17_640, stage(Stage::Vms, 15_340)),
             (17_650, Event::Note { text: "keeping a golden snapshot".to_owned() }),
             (21_500, stage(Stage::Golden, 3_800)),
         ] {
@@ -134,7 +134,7 @@ mod tests {
         let expected = [
             (Stage::Preflight, 10, 240),
             (Stage::Network, 300, 2350),
-            (Stage::Machines, 2300, 15_340),
+            (Stage::Vms, 2300, 15_340),
             (Stage::Golden, 17_700, 3_800),
         ];
         assert_eq!(spans, expected);
@@ -164,7 +164,7 @@ mod tests {
         let began = serde_json::json!({ "secs": 2, "nanos": 640_000_000 });
         let took = serde_json::json!({ "secs": 15, "nanos": 0 });
         let row = serde_json::json!({
-            "stage": "machines", "node": "controller-0", "step": "ssh controller-0", "began": began, "took": took,
+            "stage": "VMs", "node": "controller-0", "step": "ssh controller-0", "began": began, "took": took,
         });
         assert_eq!(rows[3], row);
         let spans = serde_json::to_value(timings.stages()).expect("JSON");

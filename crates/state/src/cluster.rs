@@ -191,7 +191,7 @@ impl ClusterDir {
     }
 
     /// Owner mark on everything that `up` creates in libvirt.
-    pub fn mark(&self) -> Owner {
+    pub fn owner(&self) -> Owner {
         Owner { cluster: self.name().clone(), instance: self.instance(), state_dir: self.path().display().to_string() }
     }
     pub fn created(&self) -> Timestamp {
@@ -385,7 +385,7 @@ impl ClusterDir {
     }
 
     /// Deletes all keys and certificates of a removed node, including its pinned SSH host key: a later node with the same name is
-    /// another machine. Idempotent.
+    /// another VM. Idempotent.
     pub fn forget_node(&self, lock: &Lock, node: &NodeName) -> Result<(), StoreError> {
         self.check_lock(lock)?;
         let of_ssh = |name: &str| name == format!("host-{node}") || name == format!("host-{node}.pub");

@@ -80,28 +80,28 @@ mod armed {
     use std::sync::atomic::{AtomicU64, Ordering};
 
     #[derive(Debug, PartialEq, Eq)]
-    pub(super) enum Target {
+    pub(super) enum Trigger {
         Number(Class, u64),
         Name(Class, String),
     }
 
     struct Armed {
-        target: Option<Target>,
+        target: Option<Trigger>,
         count: Option<PathBuf>,
         look: Option<PathBuf>,
         passed: [AtomicU64; 3],
     }
 
-    pub(super) fn parse(text: &str) -> Option<Target> {
+    pub(super) fn parse(text: &str) -> Option<Trigger> {
         let named = [Class::Journal, Class::File, Class::Effect].into_iter().find_map(|class| {
             let rest = text.strip_prefix(class.word())?.strip_prefix(':')?;
             Some((class, rest))
         });
         let (class, rest) = named.unwrap_or((Class::Journal, text));
         match rest.parse() {
-            Ok(number) => Some(Target::Number(class, number)),
+            Ok(number) => Some(Trigger::Number(class, number)),
             Err(_) if rest.is_empty() => None,
-            Err(_) => Some(Target::Name(class, rest.to_owned())),
+            Err(_) => Some(Trigger::Name(class, rest.to_owned())),
         }
     }
 
@@ -144,8 +144,8 @@ mod armed {
             }
         }
         let hit = match &armed.target {
-            Some(Target::Number(of, at)) => *of == class && *at == number,
-            Some(Target::Name(of, at)) => *of == class && at == name,
+            Some(Trigger::Number(of, at)) => *of == class && *at == number,
+            Some(Trigger::Name(of, at)) => *of == class && at == name,
             None => false,
         };
         if hit {
@@ -160,19 +160,19 @@ mod armed {
 
 #[cfg(test)]
 mod tests {
-    use super::armed::{Target, parse};
+    use super::armed::{Trigger, parse};
     use super::*;
 
     #[test]
     fn a_failpoint_is_selected_by_class_and_by_number_or_name() {
-        assert_eq!(parse("17"), Some(Target::Number(Class::Journal, 17)));
-        assert_eq!(parse("file:3"), Some(Target::Number(Class::File, 3)));
+        assert_eq!(parse("17"), Some(Trigger::Number(Class::Journal, 17)));
+        assert_eq!(parse("file:3"), Some(Trigger::Number(Class::File, 3)));
         assert_eq!(
             parse("journal:begin start controller-0"),
-            Some(Target::Name(Class::Journal, "begin start controller-0".into()))
+            Some(Trigger::Name(Class::Journal, "begin start controller-0".into()))
         );
-        assert_eq!(parse("effect:2"), Some(Target::Number(Class::Effect, 2)));
-        assert_eq!(parse("file:a:b"), Some(Target::Name(Class::File, "a:b".into())));
+        assert_eq!(parse("effect:2"), Some(Trigger::Number(Class::Effect, 2)));
+        assert_eq!(parse("file:a:b"), Some(Trigger::Name(Class::File, "a:b".into())));
         assert_eq!(parse(""), None);
     }
 }

@@ -4,7 +4,7 @@ use crate::cli::args::{Format, Global, Pause, Resume, Stop};
 use crate::cli::{exit, render};
 use ktcw_commands::cluster::{pause as ops, stop as stopping};
 use ktcw_engine::OpError;
-use ktcw_engine::power::clocks::{clocks_lines, micros};
+use ktcw_engine::power::clocks::{clocks_lines, fractional_millis};
 use ktcw_engine::power::{Shift, StopMethod, Stopped};
 use ktcw_engine::snapshot::post_resume::clock_sync_hint;
 use ktcw_model::event::Verdict;
@@ -53,13 +53,13 @@ pub async fn pause(global: &Global, args: &Pause) -> Result<u8, OpError> {
     let (name, paused) = (&env.cluster, ops::pause(&env, args.node.as_ref(), args.force).await?);
     render::print_line(&match global.format {
         Format::Json => json!({
-            "cluster": name, "paused": paused.nodes, "was_paused": paused.was_paused, "skew_at_most_ms": micros(paused.skew),
+            "cluster": name, "paused": paused.nodes, "was_paused": paused.was_paused, "skew_at_most_ms": fractional_millis(paused.skew),
         })
         .to_string(),
         Format::Text => {
             let how = match paused.was_paused {
                 true => "already paused".to_owned(),
-                false => format!("paused within {:.1} ms", micros(paused.skew)),
+                false => format!("paused within {:.1} ms", fractional_millis(paused.skew)),
             };
             format!("cluster {name}: {} {how}; to continue: ktcw-vm resume -c {name}", counted(paused.nodes.len(), "VM"))
         }
@@ -70,7 +70,7 @@ pub async fn pause(global: &Global, args: &Pause) -> Result<u8, OpError> {
 pub async fn resume(global: &Global, args: &Resume) -> Result<u8, OpError> {
     let env = global.env()?;
     let resumed = ops::resume(&env, args.node.as_ref(), !args.no_verify).await?;
-    let (name, skew) = (&env.cluster, micros(resumed.skew));
+    let (name, skew) = (&env.cluster, fractional_millis(resumed.skew));
     let unset: Vec<&String> = resumed.clocks.iter().filter_map(|(_, shift)| shift.as_ref().err()).collect();
     match global.format {
         Format::Json => {
@@ -92,7 +92,7 @@ pub async fn resume(global: &Global, args: &Resume) -> Result<u8, OpError> {
                 0 => "clocks checked".to_owned(),
                 nodes => format!("{} resumed within {skew:.1} ms", counted(nodes, "VM")),
             };
-            render::print_line(&format!("cluster {name}: {what}; all VMs {}", resumed.machines));
+            render::print_line(&format!("cluster {name}: {what}; all VMs {}", resumed.vms));
         }
     }
     if !unset.is_empty() {

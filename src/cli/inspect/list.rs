@@ -27,8 +27,8 @@ pub fn run(global: &Global, output: &Output) -> Result<u8, OpError> {
 fn table(rows: Vec<Row>) -> comfy_table::Table {
     let mut table = render::table(["cluster", "nodes", "state", "API", "created"]);
     for row in rows {
-        let state = match (&row.machines, &row.unknown) {
-            (Some(machines), _) => machines.to_string(),
+        let state = match (&row.vms, &row.unknown) {
+            (Some(vms), _) => vms.to_string(),
             (None, Some(_)) => "unknown".to_owned(),
             // The cluster has no VMs yet, or its directory cannot be read.
             (None, None) => "-".to_owned(),

@@ -23,7 +23,7 @@ fn node_table(status: &Status) -> comfy_table::Table {
         false => render::table(["node", "role", "address", "VM", "etcd", "units"]),
     };
     for node in &status.nodes {
-        let machine = word(node.machine).to_owned();
+        let vm = word(node.vm).to_owned();
         let etcd = match &node.etcd {
             Some(etcd) if etcd.leader => format!("leader, term {}", etcd.term),
             Some(etcd) => format!("follower, term {}", etcd.term),
@@ -43,7 +43,7 @@ fn node_table(status: &Status) -> comfy_table::Table {
             None if node.role == WORKER && node.runs() => ", no answer from the API",
             _ => "",
         };
-        let mut row = vec![node.name.clone(), node.role.clone(), node.address.clone(), machine, etcd, format!("{units}{ready}")];
+        let mut row = vec![node.name.clone(), node.role.clone(), node.address.clone(), vm, etcd, format!("{units}{ready}")];
         row.splice(1..1, node.host.as_ref().map(ToString::to_string));
         table.add_row(row);
     }
@@ -53,9 +53,9 @@ fn node_table(status: &Status) -> comfy_table::Table {
 fn text(status: &Status) -> String {
     let holder = holder_name(status.vip_holder.as_deref(), "unknown, no node responded");
     let mut out = format!("cluster {}  {}  (VIP holder: {holder})\n", status.cluster, status.api);
-    let next_command = if status.golden_only { Some("up") } else { status.machines.command_to_run() };
+    let next_command = if status.golden_only { Some("up") } else { status.vms.command_to_run() };
     if let Some(verb) = next_command.filter(|_| status.unreachable_hosts.is_empty()) {
-        out.push_str(&format!("VMs: {}; to run the cluster: ktcw-vm {verb} -c {}\n", status.machines, status.cluster));
+        out.push_str(&format!("VMs: {}; to run the cluster: ktcw-vm {verb} -c {}\n", status.vms, status.cluster));
     }
     for node in &status.interrupted_stops {
         out.push_str(&format!("{node}: {INTERRUPTED_STOP}; ktcw-vm start -c {} --node {node}\n", status.cluster));
@@ -118,11 +118,11 @@ mod tests {
     #[test]
     fn a_missing_answer_is_not_shown_as_no_holder() {
         let plan = samples::plan("ktcw", 3, 1, Accel::Tcg);
-        let running = |node| NodeStatus { machine: Some(DomainState::Running), ..NodeStatus::of(node) };
+        let running = |node| NodeStatus { vm: Some(DomainState::Running), ..NodeStatus::of(node) };
         let mut status = Status {
             cluster: "ktcw".to_owned(),
             api: "https://192.168.77.10:6443".to_owned(),
-            machines: ClusterPower::Running,
+            vms: ClusterPower::Running,
             golden_only: false,
             vip_holder: None,
             nodes: plan.nodes.iter().map(running).collect(),

@@ -12,12 +12,12 @@ pub fn floor(rig: &Rig, round: usize) -> f64 {
     let plan = rig.plan();
     let nodes = plan["nodes"].as_array().expect("nodes");
     let place = tempfile::tempdir_in(artefacts().parent().expect("the target directory")).expect("a directory");
-    let mut machines = Vec::new();
+    let mut vms = Vec::new();
     for (at, node) in nodes.iter().enumerate() {
         let domain = node["domain"]["name"].as_str().expect("a name");
         let xml = virsh(&["dumpxml", domain]).exits(0).out;
         let named = |key: &str| node[key].as_str().expect("a field of the node").to_owned();
-        machines.push(Bare::of(&xml, &named("name"), &named("ip"), place.path(), &format!("kb{round}{at}")));
+        vms.push(Bare::of(&xml, &named("name"), &named("ip"), place.path(), &format!("kb{round}{at}")));
     }
     for node in nodes {
         virsh(&["destroy", node["domain"]["name"].as_str().expect("a name")]).exits(0);
@@ -25,15 +25,15 @@ pub fn floor(rig: &Rig, round: usize) -> f64 {
     let begin = Instant::now();
     // Each VM has its own polling thread, so that polling one does not delay the measurement of another.
     std::thread::scope(|scope| {
-        let watch = |machine| {
-            let mut running = Running::of(machine, rig);
+        let watch = |vm| {
+            let mut running = Running::of(vm, rig);
             scope.spawn(move || {
-                let what = "SSH answers on a bare machine";
+                let what = "SSH answers on a bare VM";
                 eventually(what, Duration::from_secs(600), || running.answers());
                 (begin.elapsed().as_secs_f64(), running)
             })
         };
-        let watched: Vec<_> = machines.iter().map(watch).collect();
+        let watched: Vec<_> = vms.iter().map(watch).collect();
         let done: Vec<_> = watched.into_iter().map(|thread| thread.join().expect("the VM answered")).collect();
         done.iter().map(|(seconds, _)| *seconds).fold(0.0, f64::max)
     })

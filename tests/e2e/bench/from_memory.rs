@@ -38,7 +38,7 @@ fn a_cold_up_and_a_fork() {
     };
     let figures = [
         ("until workers are Ready / old build", ratio("ready", "old_ready"), 0.6, ""),
-        ("machines until SSH / bare QEMU", ratio("ssh", "bare_qemu"), 0.4, ""),
+        ("VMs until SSH / bare QEMU", ratio("ssh", "bare_qemu"), 0.4, ""),
         ("verified fork / cold up", ratio("fork", "up"), 0.2, ""),
     ];
     judged("from-memory", json!({ "rounds_s": rounds }), &figures);

@@ -55,7 +55,7 @@ fn write_gap(figures: &Value) -> f64 {
 
 /// The longest gap of all kinds of probes through the virtual address.
 fn api_gap(figures: &Value) -> f64 {
-    let windows = figures["api"].as_array().expect("probes").iter().filter(|window| window["door"] == "vip");
+    let windows = figures["api"].as_array().expect("probes").iter().filter(|window| window["endpoint"] == "vip");
     windows.map(|window| seconds(&window["gap"])).reduce(f64::max).expect("probes of the virtual address")
 }
 

@@ -1,7 +1,7 @@
 //! What `up` creates, and that a second `up` changes nothing.
 
 use super::{Cluster, NODES, SIZE, ready};
-use crate::identities::{all_differ, lease_holders, of_machines};
+use crate::identities::{all_differ, lease_holders, of_vms};
 use crate::rig::{Rig, clocks_are_right, program, step};
 use ktcw_engine::Reason;
 use serde_json::Value;
@@ -26,7 +26,7 @@ fn vms_start_from_memory_and_share_no_identity() {
     let cluster = ready();
     let steps = cluster.creation().steps;
     assert!(NODES.iter().all(|node| steps.contains(&format!("load memory image {node}"))), "{steps:?}");
-    all_differ(of_machines(&cluster, &NODES));
+    all_differ(of_vms(&cluster, &NODES));
     all_differ(cluster.on_each(&NODES, "cat /sys/class/net/eth0/address"));
     all_differ(lease_holders(&cluster));
     clocks_are_right(&cluster, &NODES);

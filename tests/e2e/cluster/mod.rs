@@ -164,7 +164,7 @@ impl Cluster {
         self.shared.creation.clone().expect("the cluster was created")
     }
 
-    /// The disks of the cluster's machines.
+    /// The disks of the cluster's VMs.
     pub fn disks(&self) -> Vec<String> {
         let xml = virsh(&["pool-dumpxml", &format!("ktcw-{}", self.cluster)]).exits(0).out;
         let pool = xml.split("<path>").nth(1).and_then(|rest| rest.split("</path>").next()).expect("a path");
@@ -174,7 +174,7 @@ impl Cluster {
         disks
     }
 
-    /// Powers the machines off and restores their memory. This discards open labs, faults and other snapshots.
+    /// Powers the VMs off and restores their memory. This discards open labs, faults and other snapshots.
     fn restore(&mut self) {
         let begin = Instant::now();
         let down = || self.rig.run(&["down", "--yes", "--keep-golden"]);

@@ -16,11 +16,11 @@ fn resumed_vms_have_the_right_time() {
     assert_eq!(pause(), false);
     let begin = Instant::now();
     assert_eq!(pause(), true);
-    assert_eq!(cluster.status()["machines"], "paused");
+    assert_eq!(cluster.status()["vms"], "paused");
     let list = cluster.run_json(&["list"]).exits(0).json();
-    assert!(list.as_array().expect("rows").iter().any(|row| row["name"] == "ha3" && row["machines"] == "paused"), "{list}");
+    assert!(list.as_array().expect("rows").iter().any(|row| row["name"] == "ha3" && row["vms"] == "paused"), "{list}");
     cluster.run(&["kubectl", "version", "--client"]).exits(0).mentions("Client Version").mentions("ktcw-vm resume");
-    cluster.run_json(&["verify"]).exits(3).mentions("machine.running").mentions("ktcw-vm resume");
+    cluster.run_json(&["verify"]).exits(3).mentions("vm.running").mentions("ktcw-vm resume");
     // Longer than the leases of Kubernetes' control loops.
     eventually("20 seconds", Duration::from_secs(30), || begin.elapsed() >= Duration::from_secs(20));
     let resumed = cluster.run(&["resume", "--format", "json"]).exits(0);
@@ -39,13 +39,13 @@ fn resumed_vms_have_the_right_time() {
 }
 
 #[test]
-fn top_shows_a_paused_machine_and_does_not_wait_for_it() {
+fn top_shows_a_paused_vm_and_does_not_wait_for_it() {
     let cluster = ready();
     let of_nodes = |top: &Value, pointer: &str| -> Vec<Value> {
         top["nodes"].as_array().expect("nodes").iter().filter_map(|node| node.pointer(pointer).cloned()).collect()
     };
     let top = cluster.run_json(&["top"]).exits(0).json();
-    assert_eq!(of_nodes(&top, "/machine"), ["running"; 5]);
+    assert_eq!(of_nodes(&top, "/vm"), ["running"; 5]);
     assert!(of_nodes(&top, "/etcd/value/leads").contains(&json!(true)), "{top}");
     let ran = cluster.run(&["top", "--once"]).exits(0).mentions("controller-0");
     assert!(ran.out.lines().all(|line| line.chars().count() <= 80), "{}", ran.out);
@@ -53,7 +53,7 @@ fn top_shows_a_paused_machine_and_does_not_wait_for_it() {
     cluster.run(&["top"]).exits(2).mentions("--once");
     cluster.run(&["pause", "--node", "controller-2"]).exits(0);
     let paused = cluster.run_json(&["top"]).exits(0);
-    assert_eq!(of_nodes(&paused.json(), "/machine"), ["running", "running", "paused", "running", "running"]);
+    assert_eq!(of_nodes(&paused.json(), "/vm"), ["running", "running", "paused", "running", "running"]);
     assert!(paused.took < Duration::from_secs(20), "{:?}", paused.took);
     cluster.run(&["resume", "--node", "controller-2", "--no-verify"]).exits(0);
     cluster.put_back();

@@ -98,7 +98,7 @@ fn power_failure(cluster: &Rig, node: &str) -> Duration {
     let outage = answers_again(cluster, begin, longest_outage(), || true);
     step(&format!("{node} off (the address was on {holder}): the API answers after {:.1} s", outage.as_secs_f64()));
     let back = cluster.up(&[&SIZE[..], &["--timings"]].concat()).exits(0);
-    step(back.out.split("machines\n  pass").next().unwrap_or_default());
+    step(back.out.split("VMs\n  pass").next().unwrap_or_default());
     let cycles = cluster.on(node, "journalctl -b -q --grep 'ordering cycle' || true");
     assert_eq!(cycles, "", "{node}: systemd dropped jobs at boot");
     step(&format!("{node} is back and verified after {:.1} s", back.took.as_secs_f64()));

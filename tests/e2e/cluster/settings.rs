@@ -1,12 +1,12 @@
 //! An invalid setting changes nothing on a running cluster. `full::settings` applies valid ones.
 
 use super::{Cluster, ready};
-use crate::rig::Ran;
+use crate::rig::Finished;
 use ktcw_engine::Reason;
 use std::path::Path;
 
 /// Runs `up` with a config file in the directory `place`.
-pub fn up(cluster: &Cluster, place: &Path, config: &str) -> Ran {
+pub fn up(cluster: &Cluster, place: &Path, config: &str) -> Finished {
     let file = place.join("cluster.toml");
     std::fs::write(&file, config).expect("written");
     cluster.run_json(&["up", "--no-golden", "--config", &file.display().to_string()])

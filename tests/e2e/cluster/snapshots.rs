@@ -19,7 +19,7 @@ fn up_restores_the_golden_snapshot_after_down() {
     cluster.refuses(&["down", "--keep-golden"], Reason::NeedsTerminal).exits(2).mentions("later");
     cluster.run(&["down", "--yes", "--keep-golden"]).exits(0).mentions("later");
     assert_eq!(cluster.status()["golden_only"], true);
-    assert!(!virsh(&["list", "--name"]).exits(0).out.contains("ha3-"), "no machine runs");
+    assert!(!virsh(&["list", "--name"]).exits(0).out.contains("ha3-"), "no VM runs");
     assert!(!virsh(&["net-list", "--all", "--name"]).exits(0).out.contains("ktcw-ha3"), "no network is left");
     cluster.run(&["status"]).exits(0).mentions("ktcw-vm up -c ha3");
     step("up refuses another size that does not fit the host, and asks before it replaces the cluster");

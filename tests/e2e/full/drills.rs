@@ -108,7 +108,7 @@ fn the_watchdog_repairs_a_killed_drill() {
         RunningDrill::at(&rig, name, HOLDING, 1).end("KILL");
         let running = || virsh(&["list", "--state-running", "--name"]).exits(0).out.split_whitespace().count();
         assert_eq!(running(), 2, "the fault of {name} must be active");
-        let took = eventually("all machines run again", Duration::from_secs(240), || running() == 3);
+        let took = eventually("all VMs run again", Duration::from_secs(240), || running() == 3);
         step(&format!("{name}: repaired by the watchdog after {:.0} s", took.as_secs_f64()));
         healthy(&rig);
         // Once the VMs run again, the watchdog cleans up clocks and keys, and it holds the cluster's lock until it is done. The

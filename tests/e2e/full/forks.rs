@@ -1,7 +1,7 @@
 //! Forks beside their original and without it, many at once, and killed.
 
 use crate::evidence::Remove;
-use crate::identities::{all_differ, lease_holders, of_machines};
+use crate::identities::{all_differ, lease_holders, of_vms};
 use crate::kernel_crashes::healthy;
 use crate::random::{drawn_since_restore, have_nothing_in_common, start_drawing};
 use crate::rig::{Rig, command, eventually, libvirt_names, program, step, virsh};
@@ -29,7 +29,7 @@ fn a_fork_runs_beside_the_first_cluster() {
     put(&fork, "lab", "of the fork");
     put(rig, "lab", "of the first");
     assert_eq!((get(rig, "lab"), get(&fork, "lab")), ("of the first".into(), "of the fork".into()));
-    all_differ([of_machines(rig, &CONTROLLERS), of_machines(&fork, &CONTROLLERS)].concat());
+    all_differ([of_vms(rig, &CONTROLLERS), of_vms(&fork, &CONTROLLERS)].concat());
     let timeout = Duration::from_secs(120);
     let both = std::thread::scope(|scope| {
         let await_healthy = |rig| scope.spawn(move || eventually("verify is green", timeout, || Rig::not_passing(rig).0 == 0));
@@ -133,7 +133,7 @@ fn many_forks_are_independent_and_leave_nothing() {
     // Each new fork prints a line, so `json` would fail if the first one were created again.
     assert_eq!(class.run_json(&series).exits(0).mentions("student-1").json()["cluster"], "student-2");
     class.run(&["fork", "golden", "--as", "booted", "--boot"]).exits(0);
-    all_differ(clusters.iter().flat_map(|rig| of_machines(rig, &["controller-0"])).collect());
+    all_differ(clusters.iter().flat_map(|rig| of_vms(rig, &["controller-0"])).collect());
     all_differ([lease_holders(class), lease_holders(booted)].concat());
 
     let config = tempfile::NamedTempFile::new().expect("a file");

@@ -29,7 +29,7 @@ fn traces(rig: &Rig, node: &str) -> Vec<String> {
     found
 }
 
-/// Adds one worker to `workers` and removes it again; no other machine is restarted.
+/// Adds one worker to `workers` and removes it again; no other VM is restarted.
 fn a_worker_comes_and_goes(rig: &Rig, workers: u8) {
     let name = format!("worker-{workers}");
     let others = nodes(rig);
@@ -77,7 +77,7 @@ fn while_writing_to_the_api(rig: &Rig, config_map: &str, work: impl FnOnce()) {
 fn certificates_are_renewed_during_writes(rig: &Rig) {
     let before = serials(rig);
     let others = nodes(rig);
-    let machines = boots(rig, &others);
+    let vms = boots(rig, &others);
     rig.run(&["certs", "renew", "--within", "30"]).exits(0);
     assert_eq!(serials(rig), before, "no certificate expires within 30 days");
     let renew = || {
@@ -92,7 +92,7 @@ fn certificates_are_renewed_during_writes(rig: &Rig) {
     }
     rig.run(&["certs", "check"]).exits(0);
     rig.run(&["kubectl", "get", "--raw", "/readyz"]).exits(0);
-    assert_eq!(boots(rig, &others), machines, "no node may reboot");
+    assert_eq!(boots(rig, &others), vms, "no node may reboot");
     let ran = rig.run(&["doctor", "--running", "--format", "json"]);
     let lines = ran.json();
     let failed = lines.as_array().expect("lines").iter().filter(|line| line["state"] == "fail").count();
@@ -182,7 +182,7 @@ fn etcd_grows_to_five_and_shrinks_again() {
     let _guard = Remove(&rig);
     let size = ["--workers", "0", "--controller-mem", "1152"];
     rig.up(&[&["--etcd", "3"], &size[..]].concat()).exits(0);
-    let machines = boots(&rig, &controllers(3));
+    let vms = boots(&rig, &controllers(3));
     while_writing_to_etcd(&rig, "grown-", || {
         let four = rig.run(&["node", "add", "--role", "etcd"]).exits(0);
         step(&format!("the fourth member joined, all verified in {:.1} s", four.took.as_secs_f64()));
@@ -191,7 +191,7 @@ fn etcd_grows_to_five_and_shrinks_again() {
         step(&format!("up --etcd 5 added the fifth member in {:.1} s", five.took.as_secs_f64()));
     });
     assert_eq!(members(&rig), controllers(5));
-    assert_eq!(boots(&rig, &controllers(3)), machines, "no node may reboot");
+    assert_eq!(boots(&rig, &controllers(3)), vms, "no node may reboot");
     rig.up_changes_nothing(&[]);
     step("stop and start the whole cluster");
     rig.run(&["stop"]).exits(0);

@@ -52,13 +52,13 @@ fn a_killed_lab_start_or_reset_can_be_repeated() {
     step("lab start is killed while breaking the cluster, then while reverting to start over, then repeated");
     rig.killed_in(&["lab", "start", lab], NamedStep::Lab.of(lab));
     rig.refuses(&["lab", "start", "nospace"], Reason::LabOpen).exits(1);
-    rig.killed_in(&["lab", "start", lab], ClusterStep::RevertMachines);
+    rig.killed_in(&["lab", "start", lab], ClusterStep::RevertVms);
     rig.run(&["lab", "start", "nospace"]).exits(1);
     rig.run(&["lab", "start", lab]).exits(0);
     rig.run(&["lab", "check"]).exits(3);
 
     step("lab reset is killed while reverting, then repeated");
-    rig.killed_in(&["lab", "reset"], ClusterStep::RevertMachines);
+    rig.killed_in(&["lab", "reset"], ClusterStep::RevertVms);
     rig.refuses(&["lab", "check"], Reason::Unfinished).exits(1);
     assert_eq!(rig.run_json(&["lab", "reset"]).exits(0).json()["restored"], true);
     healthy(&rig);

@@ -3,7 +3,7 @@
 use crate::cluster::{NODES, SIZE, any_controller_may_lose_power};
 use crate::evidence::Remove;
 use crate::kernel_crashes::healthy;
-use crate::rig::{Ran, Rig, clocks_are_right, eventually, step, virsh};
+use crate::rig::{Finished, Rig, clocks_are_right, eventually, step, virsh};
 use crate::writer::{get, put};
 use ktcw_engine::Reason;
 use std::time::{Duration, Instant};
@@ -34,7 +34,7 @@ fn each_controller_loses_power_and_the_cluster_pauses_for_a_minute() {
 }
 
 /// Whether `stop` found that a node was already off.
-fn was_off(stop: &Ran, node: &str) -> bool {
+fn was_off(stop: &Finished, node: &str) -> bool {
     let result = stop.json();
     let row = result["nodes"].as_array().expect("nodes").iter().find(|row| row["node"] == node).expect("the node");
     row["how"] == "was-off"
@@ -63,7 +63,7 @@ fn stop_keeps_a_quorum_and_a_snapshot_is_restored_from_off() {
     assert!(was_off(&stopped, "controller-1") && !was_off(&stopped, "controller-0"), "{}", stopped.out);
     step(&format!("stopped in {:.1} s", stopped.took.as_secs_f64()));
     assert!(was_off(&rig.run_json(&["stop"]).exits(0), "controller-0"));
-    assert_eq!(rig.status()["machines"], "off");
+    assert_eq!(rig.status()["vms"], "off");
     rig.run(&["status"]).exits(0).mentions("ktcw-vm start");
     let running = virsh(&["list", "--name"]).exits(0).out;
     assert!(!running.contains("stopped-"), "{running}");

@@ -48,25 +48,25 @@ pub fn port(network: &NetworkPlan) -> u16 {
 }
 
 /// The functions of the script, with the names and numbers of this cluster.
-fn functions(shell: &Shell, mark: &Owner) -> String {
-    let bridge = identity::bridge(&mark.cluster);
+fn functions(shell: &Shell, owner: &Owner) -> String {
+    let bridge = identity::bridge(&owner.cluster);
     let id = bridge.trim_start_matches("kt");
     let vxlan = if *shell == Shell::Local { bridge.clone() } else { format!("kx{id}") };
-    let [a, b, c, ..] = *mark.instance.as_bytes();
+    let [a, b, c, ..] = *owner.instance.as_bytes();
     format!("vxlan={vxlan} tunnel=kg{id} vni={} vxlan_port={VXLAN_PORT}\n{SCRIPT}", u32::from_be_bytes([0, a, b, c]))
 }
 
 /// Configures every reachable peer, then proves with full-size packets that they reach each other. The hosts' bridges must exist.
-pub fn ensure(network: &NetworkPlan, overlay: &OverlayPlan, peers: &[Peer], mark: &Owner) -> Result<Done, HostError> {
+pub fn ensure(network: &NetworkPlan, overlay: &OverlayPlan, peers: &[Peer], owner: &Owner) -> Result<Done, HostError> {
     let reachable: Vec<&Peer> = peers.iter().filter(|peer| peer.reachable).collect();
     let keys = try_in_parallel(reachable.iter().copied().filter(|_| overlay.encrypt), |peer| {
         let (shell, mtu) = (&peer.endpoint.shell, overlay.mtu + VXLAN_OVERHEAD);
-        let script = format!("{}create_tunnel {}/28 {} {mtu}", functions(shell, mark), peer.tunnel_address(), port(network));
+        let script = format!("{}create_tunnel {}/28 {} {mtu}", functions(shell, owner), peer.tunnel_address(), port(network));
         Ok((peer, shell.run("set up WireGuard", &script)?.trim().to_owned()))
     })?;
     let outputs = try_in_parallel(reachable.iter().copied(), |own| {
         let shell = &own.endpoint.shell;
-        shell.run("join the cluster's network", &(functions(shell, mark) + &commands(network, overlay, own, peers, &keys)))
+        shell.run("join the cluster's network", &(functions(shell, owner) + &commands(network, overlay, own, peers, &keys)))
     })?;
     let inner = |peer: &&Peer| Endpoint { shell: peer.endpoint.shell.clone(), address: peer.inner_address };
     links::check(&reachable.iter().map(inner).collect::<Vec<_>>(), overlay.mtu, port(network))?;
@@ -97,6 +97,6 @@ fn commands(network: &NetworkPlan, overlay: &OverlayPlan, own: &Peer, peers: &[P
 }
 
 /// Deletes the cluster's devices and packet rules on one computer. Idempotent.
-pub fn remove(shell: &Shell, mark: &Owner) -> Result<(), HostError> {
-    shell.run("leave the cluster's network", &format!("{}disconnect", functions(shell, mark))).map(drop)
+pub fn remove(shell: &Shell, owner: &Owner) -> Result<(), HostError> {
+    shell.run("leave the cluster's network", &format!("{}disconnect", functions(shell, owner))).map(drop)
 }

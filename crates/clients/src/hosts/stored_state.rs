@@ -9,23 +9,23 @@ use ktcw_model::spec::ClusterName;
 
 const DIRECTORY: &str = "/var/lib/libvirt/ktcw-vm";
 
-fn path(mark: &Owner) -> String {
-    format!("{DIRECTORY}/{}.{}.age", mark.cluster, mark.instance)
+fn path(owner: &Owner) -> String {
+    format!("{DIRECTORY}/{}.{}.age", owner.cluster, owner.instance)
 }
 
 /// The script that prints how often the cluster had been adopted when its copy was written.
-fn print_adoptions(mark: &Owner) -> String {
-    format!("cat {}.adoptions 2>/dev/null || echo 0", path(mark))
+fn print_adoptions(owner: &Owner) -> String {
+    format!("cat {}.adoptions 2>/dev/null || echo 0", path(owner))
 }
 
 /// How often the cluster has been adopted, as far as this host knows.
-pub fn adoptions(shell: &Shell, mark: &Owner) -> Result<u32, HostError> {
-    Ok(shell.run("read the cluster's state", &print_adoptions(mark))?.trim().parse().unwrap_or(0))
+pub fn adoptions(shell: &Shell, owner: &Owner) -> Result<u32, HostError> {
+    Ok(shell.run("read the cluster's state", &print_adoptions(owner))?.trim().parse().unwrap_or(0))
 }
 
 /// Replaces the copy atomically. If the connection breaks, the old copy stays. So does one that has seen more `adoptions`.
-pub fn write(shell: &Shell, mark: &Owner, adoptions: u32, bytes: &[u8]) -> Result<(), HostError> {
-    let (path, length, known) = (path(mark), bytes.len(), print_adoptions(mark));
+pub fn write(shell: &Shell, owner: &Owner, adoptions: u32, bytes: &[u8]) -> Result<(), HostError> {
+    let (path, length, known) = (path(owner), bytes.len(), print_adoptions(owner));
     let script = format!(
         "if [ \"$({known})\" -gt {adoptions} ]; then echo 'another computer has adopted the cluster' >&2; exit 1; fi\n\
          umask 077; mkdir -p {DIRECTORY}; part={path}.$$; trap 'rm -f \"$part\"' EXIT\n\
@@ -42,7 +42,7 @@ pub fn read_all(shell: &Shell, cluster: &ClusterName) -> Result<Vec<Vec<u8>>, Ho
 }
 
 /// Idempotent. The directory goes with the last copy.
-pub fn remove(shell: &Shell, mark: &Owner) -> Result<(), HostError> {
-    let script = format!("rm -f {0} {0}.*; rmdir {DIRECTORY} 2>/dev/null || true", path(mark));
+pub fn remove(shell: &Shell, owner: &Owner) -> Result<(), HostError> {
+    let script = format!("rm -f {0} {0}.*; rmdir {DIRECTORY} 2>/dev/null || true", path(owner));
     shell.run("delete the cluster's state", &script).map(drop)
 }

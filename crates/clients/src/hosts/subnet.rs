@@ -31,7 +31,7 @@ pub fn choose_subnet(
     cluster: &ClusterName,
     reserved: &[Ipv4Net],
 ) -> Result<Ipv4Net, SubnetError> {
-    let own = networks.iter().find(|network| network.mark.as_ref().is_some_and(|mark| &mark.cluster == cluster));
+    let own = networks.iter().find(|network| network.owner.as_ref().is_some_and(|owner| &owner.cluster == cluster));
     let own_bridge = own.and_then(|network| network.bridge.as_deref());
     let holder = |candidate: Ipv4Net| -> Option<(Ipv4Net, String)> {
         let network = networks.iter().filter(|network| own.is_none_or(|own| own.uuid != network.uuid)).find_map(|network| {
@@ -145,7 +145,7 @@ mod tests {
             active: false,
             bridge: Some(bridge.to_owned()),
             subnets: vec![net(subnet)],
-            mark: owner.map(|name| Owner { cluster: cluster(name), instance: Uuid::nil(), state_dir: String::new() }),
+            owner: owner.map(|name| Owner { cluster: cluster(name), instance: Uuid::nil(), state_dir: String::new() }),
         }
     }
 

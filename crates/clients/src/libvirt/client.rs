@@ -68,7 +68,7 @@ impl LibvirtHost {
         Ok(LibvirtHost { connections: Connections::open(uri)?, pool_root: configured_pool_root(), abandoned: volumes::ABANDONED })
     }
 
-    /// Creates new pools in this directory on libvirt's machine, instead of `KTCW_POOL_DIR` or libvirt's default directory.
+    /// Creates new pools in this directory on libvirt's host, instead of `KTCW_POOL_DIR` or libvirt's default directory.
     /// Existing pools are not moved.
     pub fn with_pool_root(mut self, root: Option<PathBuf>) -> LibvirtHost {
         self.pool_root = root;
@@ -131,9 +131,9 @@ impl Host for LibvirtHost {
         })
     }
 
-    fn ensure_network(&self, plan: &NetworkPlan, mark: &Owner) -> Result<Done, HostError> {
-        let done = self.call("ensure network", |conn| networks::ensure(conn, plan, mark))?;
-        if let Some(namespace) = Namespace::of(plan, &mark.cluster, mark.instance) {
+    fn ensure_network(&self, plan: &NetworkPlan, owner: &Owner) -> Result<Done, HostError> {
+        let done = self.call("ensure network", |conn| networks::ensure(conn, plan, owner))?;
+        if let Some(namespace) = Namespace::of(plan, &owner.cluster, owner.instance) {
             let failed = |error: NetnsError| HostError::Libvirt {
                 action: "connect a network namespace to",
                 kind: "network",
@@ -145,16 +145,16 @@ impl Host for LibvirtHost {
         Ok(done)
     }
 
-    fn remove_network(&self, name: &str, mark: &Owner) -> Result<Done, HostError> {
-        self.call("remove network", |conn| networks::remove(conn, name, mark))
+    fn remove_network(&self, name: &str, owner: &Owner) -> Result<Done, HostError> {
+        self.call("remove network", |conn| networks::remove(conn, name, owner))
     }
 
-    fn ensure_pools(&self, plan: &StoragePlan, mark: &Owner) -> Result<Done, HostError> {
-        self.call("ensure pools", |conn| pools::ensure(conn, plan, mark, &self.pool_root()))
+    fn ensure_pools(&self, plan: &StoragePlan, owner: &Owner) -> Result<Done, HostError> {
+        self.call("ensure pools", |conn| pools::ensure(conn, plan, owner, &self.pool_root()))
     }
 
-    fn remove_pool(&self, name: &str, mark: &Owner) -> Result<Done, HostError> {
-        self.long_call("remove pool", |conn| pools::remove(conn, name, mark))
+    fn remove_pool(&self, name: &str, owner: &Owner) -> Result<Done, HostError> {
+        self.long_call("remove pool", |conn| pools::remove(conn, name, owner))
     }
 
     fn ensure_image_volume(
@@ -187,29 +187,29 @@ impl Host for LibvirtHost {
         volume: &str,
         base: &str,
         size_bytes: u64,
-        mark: &Owner,
+        owner: &Owner,
     ) -> Result<Done, HostError> {
-        self.call("ensure overlay", |conn| volumes::ensure_overlay(conn, plan, volume, base, size_bytes, mark))
+        self.call("ensure overlay", |conn| volumes::ensure_overlay(conn, plan, volume, base, size_bytes, owner))
     }
 
-    fn ensure_blank(&self, plan: &StoragePlan, volume: &str, size_bytes: u64, mark: &Owner) -> Result<Done, HostError> {
-        self.call("ensure blank", |conn| volumes::ensure_blank(conn, plan, volume, size_bytes, mark))
+    fn ensure_blank(&self, plan: &StoragePlan, volume: &str, size_bytes: u64, owner: &Owner) -> Result<Done, HostError> {
+        self.call("ensure blank", |conn| volumes::ensure_blank(conn, plan, volume, size_bytes, owner))
     }
 
-    fn grow_disk(&self, plan: &StoragePlan, volume: &str, size_bytes: u64, mark: &Owner) -> Result<Done, HostError> {
-        self.call("grow disk", |conn| volumes::grow(conn, plan, volume, size_bytes, mark))
+    fn grow_disk(&self, plan: &StoragePlan, volume: &str, size_bytes: u64, owner: &Owner) -> Result<Done, HostError> {
+        self.call("grow disk", |conn| volumes::grow(conn, plan, volume, size_bytes, owner))
     }
 
-    fn ensure_content(&self, plan: &StoragePlan, volume: &str, bytes: &[u8], mark: &Owner) -> Result<Done, HostError> {
-        self.call("ensure content", |conn| volumes::ensure_content(conn, plan, volume, bytes, mark))
+    fn ensure_content(&self, plan: &StoragePlan, volume: &str, bytes: &[u8], owner: &Owner) -> Result<Done, HostError> {
+        self.call("ensure content", |conn| volumes::ensure_content(conn, plan, volume, bytes, owner))
     }
 
-    fn upload_disk(&self, plan: &StoragePlan, volume: &str, file: &Path, mark: &Owner) -> Result<Done, HostError> {
-        self.long_call("upload disk", |conn| volumes::upload_disk(conn, plan, volume, file, mark))
+    fn upload_disk(&self, plan: &StoragePlan, volume: &str, file: &Path, owner: &Owner) -> Result<Done, HostError> {
+        self.long_call("upload disk", |conn| volumes::upload_disk(conn, plan, volume, file, owner))
     }
 
-    fn download_disk(&self, plan: &StoragePlan, volume: &str, to: &mut dyn Write, mark: &Owner) -> Result<(), HostError> {
-        self.long_call("download disk", |conn| volumes::download_disk(conn, plan, volume, to, mark))
+    fn download_disk(&self, plan: &StoragePlan, volume: &str, to: &mut dyn Write, owner: &Owner) -> Result<(), HostError> {
+        self.long_call("download disk", |conn| volumes::download_disk(conn, plan, volume, to, owner))
     }
 
     fn copy_snapshot(
@@ -218,76 +218,76 @@ impl Host for LibvirtHost {
         to: &StoragePlan,
         volume: &str,
         snapshot: &str,
-        mark: &Owner,
+        owner: &Owner,
     ) -> Result<Done, HostError> {
-        self.long_call("copy snapshot", |conn| copies::copy(conn, from, to, volume, &snapshots::full_name(snapshot), mark))
+        self.long_call("copy snapshot", |conn| copies::copy(conn, from, to, volume, &snapshots::full_name(snapshot), owner))
     }
 
     fn snapshot_size(&self, plan: &StoragePlan, volume: &str, snapshot: &str) -> Result<SnapshotSize, HostError> {
         self.call("snapshot size", |conn| copies::size(conn, plan, volume, &snapshots::full_name(snapshot)))
     }
 
-    fn discard_saved_memory(&self, plan: &StoragePlan, volume: &str, snapshot: &str, mark: &Owner) -> Result<Done, HostError> {
+    fn discard_saved_memory(&self, plan: &StoragePlan, volume: &str, snapshot: &str, owner: &Owner) -> Result<Done, HostError> {
         self.long_call("discard saved memory", |conn| {
-            copies::discard_memory(conn, plan, volume, &snapshots::full_name(snapshot), mark)
+            copies::discard_memory(conn, plan, volume, &snapshots::full_name(snapshot), owner)
         })
     }
 
-    fn remove_volume(&self, plan: &StoragePlan, volume: &str, mark: &Owner) -> Result<Done, HostError> {
-        self.call("remove volume", |conn| volumes::remove(conn, plan, volume, mark))
+    fn remove_volume(&self, plan: &StoragePlan, volume: &str, owner: &Owner) -> Result<Done, HostError> {
+        self.call("remove volume", |conn| volumes::remove(conn, plan, volume, owner))
     }
 
-    fn ensure_domain(&self, plan: &DomainPlan, storage: &StoragePlan, node: &NodeName, mark: &Owner) -> Result<Done, HostError> {
+    fn ensure_domain(&self, plan: &DomainPlan, storage: &StoragePlan, node: &NodeName, owner: &Owner) -> Result<Done, HostError> {
         self.call("ensure domain", |conn| {
             let (pool_dir, image_dir) = pools::directories(conn, storage)?;
             let layout = Layout { direct_io: !self.is_local() || pools::takes_direct_io(&pool_dir), pool_dir, image_dir };
-            let text = xml::domain_xml(plan, storage, &layout, node, mark)?;
-            domains::ensure(conn, plan, &text, mark)
+            let text = xml::domain_xml(plan, storage, &layout, node, owner)?;
+            domains::ensure(conn, plan, &text, owner)
         })
     }
 
-    fn ensure_running(&self, domain: &DomainPlan, mark: &Owner) -> Result<Done, HostError> {
-        self.call("ensure running", |conn| domains::ensure_running(conn, domain, mark)).inspect(|_| self.tune_qemu(domain))
+    fn ensure_running(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
+        self.call("ensure running", |conn| domains::ensure_running(conn, domain, owner)).inspect(|_| self.tune_qemu(domain))
     }
 
-    fn power_off(&self, domain: &DomainPlan, mark: &Owner) -> Result<Done, HostError> {
-        self.call("power off", |conn| domains::power_off(conn, domain, mark))
+    fn power_off(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
+        self.call("power off", |conn| domains::power_off(conn, domain, owner))
     }
 
-    fn shutdown(&self, domain: &DomainPlan, mark: &Owner) -> Result<Done, HostError> {
-        self.call("shutdown", |conn| domains::shutdown(conn, domain, mark))
+    fn shutdown(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
+        self.call("shutdown", |conn| domains::shutdown(conn, domain, owner))
     }
 
-    fn suspend(&self, domain: &DomainPlan, mark: &Owner) -> Result<Done, HostError> {
-        self.call("suspend", |conn| domains::suspend(conn, domain, mark))
+    fn suspend(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
+        self.call("suspend", |conn| domains::suspend(conn, domain, owner))
     }
 
-    fn resume(&self, domain: &DomainPlan, mark: &Owner) -> Result<Done, HostError> {
-        self.call("resume", |conn| domains::resume(conn, domain, mark))
+    fn resume(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
+        self.call("resume", |conn| domains::resume(conn, domain, owner))
     }
 
-    fn snapshots(&self, domain: &DomainPlan, mark: &Owner) -> Result<Vec<String>, HostError> {
-        self.call("snapshots", |conn| snapshots::list(conn, domain, mark))
+    fn snapshots(&self, domain: &DomainPlan, owner: &Owner) -> Result<Vec<String>, HostError> {
+        self.call("snapshots", |conn| snapshots::list(conn, domain, owner))
     }
 
-    fn ensure_snapshot(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
-        self.long_call("ensure snapshot", |conn| snapshots::ensure(conn, domain, name, mark))
+    fn ensure_snapshot(&self, domain: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
+        self.long_call("ensure snapshot", |conn| snapshots::ensure(conn, domain, name, owner))
     }
 
-    fn adopt_snapshot(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
-        self.call("adopt snapshot", |conn| snapshots::adopt(conn, domain, name, mark))
+    fn adopt_snapshot(&self, domain: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
+        self.call("adopt snapshot", |conn| snapshots::adopt(conn, domain, name, owner))
     }
 
-    fn revert(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
-        self.long_call("revert", |conn| snapshots::revert(conn, domain, name, mark)).inspect(|_| self.tune_qemu(domain))
+    fn revert(&self, domain: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
+        self.long_call("revert", |conn| snapshots::revert(conn, domain, name, owner)).inspect(|_| self.tune_qemu(domain))
     }
 
-    fn remove_snapshot(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
-        self.long_call("remove snapshot", |conn| snapshots::remove(conn, domain, name, mark))
+    fn remove_snapshot(&self, domain: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
+        self.long_call("remove snapshot", |conn| snapshots::remove(conn, domain, name, owner))
     }
 
-    fn remove_domain(&self, name: &str, uuid: Uuid, mark: &Owner) -> Result<Done, HostError> {
-        self.call("remove domain", |conn| domains::remove(conn, name, uuid, mark))
+    fn remove_domain(&self, name: &str, uuid: Uuid, owner: &Owner) -> Result<Done, HostError> {
+        self.call("remove domain", |conn| domains::remove(conn, name, uuid, owner))
     }
 
     fn resident_bytes(&self, domain: &DomainPlan) -> Result<u64, HostError> {
@@ -298,16 +298,16 @@ impl Host for LibvirtHost {
         self.call("console tail", |conn| console::tail(conn, storage, &domain.name, lines))
     }
 
-    fn definitions(&self, mark: &Owner) -> Result<Vec<(String, String)>, HostError> {
+    fn definitions(&self, owner: &Owner) -> Result<Vec<(String, String)>, HostError> {
         self.call("definitions", |conn| {
-            let mut all = domains::definitions(conn, mark)?;
-            all.extend(networks::definitions(conn, mark)?);
-            all.extend(pools::definitions(conn, mark)?);
+            let mut all = domains::definitions(conn, owner)?;
+            all.extend(networks::definitions(conn, owner)?);
+            all.extend(pools::definitions(conn, owner)?);
             Ok(all)
         })
     }
 
-    fn open_console(&self, domain: &DomainPlan, mark: &Owner) -> Result<Arc<dyn Console>, HostError> {
-        self.call("open console", |conn| console::open(conn, domain, mark))
+    fn open_console(&self, domain: &DomainPlan, owner: &Owner) -> Result<Arc<dyn Console>, HostError> {
+        self.call("open console", |conn| console::open(conn, domain, owner))
     }
 }

@@ -33,7 +33,7 @@ pub enum FailurePoint {
 struct FakeDomain {
     uuid: Uuid,
     state: DomainState,
-    mark: Option<Owner>,
+    owner: Option<Owner>,
     node: Option<NodeName>,
     /// `None`: not created by ktcw-vm.
     plan: Option<(DomainPlan, StoragePlan)>,
@@ -52,7 +52,7 @@ struct FakeNetwork {
 struct FakePool {
     uuid: Uuid,
     active: bool,
-    mark: Option<Owner>,
+    owner: Option<Owner>,
     volumes: BTreeMap<String, FakeVolume>,
 }
 
@@ -194,7 +194,7 @@ impl FakeHost {
         let domain = FakeDomain {
             uuid,
             state: DomainState::Running,
-            mark: None,
+            owner: None,
             node: None,
             plan: None,
             content: 0,
@@ -210,13 +210,13 @@ impl FakeHost {
             active: true,
             bridge: Some("virbr9".to_owned()),
             subnets: vec![subnet],
-            mark: None,
+            owner: None,
         };
         self.lock().networks.insert(name.to_owned(), FakeNetwork { seen, plan: None });
     }
 
     pub fn add_foreign_pool(&self, name: &str, uuid: Uuid) {
-        let pool = FakePool { uuid, active: true, mark: None, volumes: BTreeMap::new() };
+        let pool = FakePool { uuid, active: true, owner: None, volumes: BTreeMap::new() };
         self.lock().pools.insert(name.to_owned(), pool);
     }
 
@@ -328,15 +328,15 @@ impl World {
         }
     }
 
-    fn domain(&mut self, plan: &DomainPlan, mark: &Owner) -> Result<&mut FakeDomain, HostError> {
+    fn domain(&mut self, plan: &DomainPlan, owner: &Owner) -> Result<&mut FakeDomain, HostError> {
         let domain = self.domains.get_mut(&plan.name).ok_or_else(|| missing("domain", &plan.name))?;
-        check_owner("domain", &plan.name, domain.mark.as_ref(), mark)?;
+        check_owner("domain", &plan.name, domain.owner.as_ref(), owner)?;
         Ok(domain)
     }
 
-    fn own_pool(&mut self, plan: &StoragePlan, mark: &Owner) -> Result<&mut FakePool, HostError> {
+    fn own_pool(&mut self, plan: &StoragePlan, owner: &Owner) -> Result<&mut FakePool, HostError> {
         let pool = self.pools.get_mut(&plan.pool).ok_or_else(|| missing("storage pool", &plan.pool))?;
-        check_owner("storage pool", &plan.pool, pool.mark.as_ref(), mark)?;
+        check_owner("storage pool", &plan.pool, pool.owner.as_ref(), owner)?;
         pool.active.then_some(pool).ok_or_else(|| libvirt_error("use", "storage pool", &plan.pool, "it is not active"))
     }
 
@@ -348,11 +348,11 @@ impl World {
         pool.active.then_some(pool).ok_or_else(|| libvirt_error("use", "storage pool", &plan.image_pool, "it is not active"))
     }
 
-    fn ensure_pool(&mut self, name: &str, uuid: Uuid, mark: Option<&Owner>) -> Result<Done, HostError> {
+    fn ensure_pool(&mut self, name: &str, uuid: Uuid, owner: Option<&Owner>) -> Result<Done, HostError> {
         match self.pools.get_mut(name) {
             Some(pool) => {
-                match mark {
-                    Some(mark) => check_owner("storage pool", name, pool.mark.as_ref(), mark)?,
+                match owner {
+                    Some(owner) => check_owner("storage pool", name, pool.owner.as_ref(), owner)?,
                     None if pool.uuid != uuid => foreign_error("storage pool", name)?,
                     None => {}
                 }
@@ -360,7 +360,7 @@ impl World {
             }
             None => {
                 self.pools
-                    .insert(name.to_owned(), FakePool { uuid, active: true, mark: mark.cloned(), volumes: BTreeMap::new() });
+                    .insert(name.to_owned(), FakePool { uuid, active: true, owner: owner.cloned(), volumes: BTreeMap::new() });
                 Ok(Done::Changed)
             }
         }

@@ -26,7 +26,7 @@ use std::path::Path;
 use std::sync::Arc;
 use uuid::Uuid;
 
-/// Facts about the machine that runs libvirt.
+/// Facts about the host that runs libvirt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostFacts {
     pub uri: String,
@@ -49,12 +49,12 @@ pub struct HostFacts {
     pub members: BTreeMap<HostName, MemberFacts>,
 }
 
-/// The machine that runs libvirt. All calls block, so async code has to go through [`blocking`]. Every call is idempotent.
+/// The host that runs libvirt. All calls block, so async code has to go through [`blocking`]. Every call is idempotent.
 /// Every change first checks the ownership mark and fails with `NotOurs` if the resource belongs to another owner.
 pub trait Host: Send + Sync {
     /// The URI as resolved by libvirt.
     fn uri(&self) -> &str;
-    /// Whether libvirt runs on this machine, so that its files, routes and emulator can be read directly.
+    /// Whether libvirt runs on this host, so that its files, routes and emulator can be read directly.
     fn is_local(&self) -> bool {
         client::is_local(self.uri())
     }
@@ -72,14 +72,14 @@ pub trait Host: Send + Sync {
     fn observe(&self) -> Result<ObservedHost, HostError>;
 
     /// Defines and starts the network. It is not autostarted, so that a reboot of the host does not start half a cluster.
-    fn ensure_network(&self, plan: &NetworkPlan, mark: &Owner) -> Result<Done, HostError>;
-    fn remove_network(&self, name: &str, mark: &Owner) -> Result<Done, HostError>;
+    fn ensure_network(&self, plan: &NetworkPlan, owner: &Owner) -> Result<Done, HostError>;
+    fn remove_network(&self, name: &str, owner: &Owner) -> Result<Done, HostError>;
 
     /// Creates and starts the cluster's pool, which carries the mark, and the shared image pool.
-    fn ensure_pools(&self, plan: &StoragePlan, mark: &Owner) -> Result<Done, HostError>;
+    fn ensure_pools(&self, plan: &StoragePlan, owner: &Owner) -> Result<Done, HostError>;
     /// Deletes the cluster's pool, its volumes and its directory. If the pool contains other files (see `is_cluster_volume`),
     /// only the cluster's volumes are deleted; the pool and its mark are kept. The image pool is never deleted.
-    fn remove_pool(&self, name: &str, mark: &Owner) -> Result<Done, HostError>;
+    fn remove_pool(&self, name: &str, owner: &Owner) -> Result<Done, HostError>;
 
     /// Uploads a file to the image pool, under a volume name that contains the file's digest. Volumes of interrupted uploads are
     /// recognised as incomplete. If another process is uploading the same image, waits for it. All clusters share the pool, so
@@ -104,18 +104,18 @@ pub trait Host: Send + Sync {
         volume: &str,
         base: &str,
         size_bytes: u64,
-        mark: &Owner,
+        owner: &Owner,
     ) -> Result<Done, HostError>;
     /// Creates an empty qcow2 volume. Fails with `Differs` if it exists with another size.
-    fn ensure_blank(&self, plan: &StoragePlan, volume: &str, size_bytes: u64, mark: &Owner) -> Result<Done, HostError>;
+    fn ensure_blank(&self, plan: &StoragePlan, volume: &str, size_bytes: u64, owner: &Owner) -> Result<Done, HostError>;
     /// Enlarges a disk of a VM that is off. `Unchanged` if it has this size or is larger.
-    fn grow_disk(&self, plan: &StoragePlan, volume: &str, size_bytes: u64, mark: &Owner) -> Result<Done, HostError>;
+    fn grow_disk(&self, plan: &StoragePlan, volume: &str, size_bytes: u64, owner: &Owner) -> Result<Done, HostError>;
     /// Creates a raw volume with exactly these bytes. An existing volume with other content is replaced.
-    fn ensure_content(&self, plan: &StoragePlan, volume: &str, bytes: &[u8], mark: &Owner) -> Result<Done, HostError>;
+    fn ensure_content(&self, plan: &StoragePlan, volume: &str, bytes: &[u8], owner: &Owner) -> Result<Done, HostError>;
     /// Creates or replaces a disk with a local qcow2 file. Not atomic.
-    fn upload_disk(&self, plan: &StoragePlan, volume: &str, file: &Path, mark: &Owner) -> Result<Done, HostError>;
+    fn upload_disk(&self, plan: &StoragePlan, volume: &str, file: &Path, owner: &Owner) -> Result<Done, HostError>;
     /// Reads the qcow2 file of a VM that is off.
-    fn download_disk(&self, plan: &StoragePlan, volume: &str, to: &mut dyn Write, mark: &Owner) -> Result<(), HostError>;
+    fn download_disk(&self, plan: &StoragePlan, volume: &str, to: &mut dyn Write, owner: &Owner) -> Result<(), HostError>;
     /// Copies a disk of another cluster, which may be running, in its state at `snapshot`. The copy has that snapshot and no other.
     /// Not atomic. This and the next two calls open the files, so they require root and a local libvirt.
     fn copy_snapshot(
@@ -124,46 +124,46 @@ pub trait Host: Send + Sync {
         to: &StoragePlan,
         volume: &str,
         snapshot: &str,
-        mark: &Owner,
+        owner: &Owner,
     ) -> Result<Done, HostError>;
     fn snapshot_size(&self, plan: &StoragePlan, volume: &str, snapshot: &str) -> Result<SnapshotSize, HostError>;
     /// Frees the disk space of a snapshot's memory. The snapshot must be deleted next.
-    fn discard_saved_memory(&self, plan: &StoragePlan, volume: &str, snapshot: &str, mark: &Owner) -> Result<Done, HostError>;
+    fn discard_saved_memory(&self, plan: &StoragePlan, volume: &str, snapshot: &str, owner: &Owner) -> Result<Done, HostError>;
     /// Deletes a volume from the cluster's pool.
-    fn remove_volume(&self, plan: &StoragePlan, volume: &str, mark: &Owner) -> Result<Done, HostError>;
+    fn remove_volume(&self, plan: &StoragePlan, volume: &str, owner: &Owner) -> Result<Done, HostError>;
 
     /// Defines or redefines the domain. A running VM is not restarted and keeps its old definition until its next start.
-    fn ensure_domain(&self, plan: &DomainPlan, storage: &StoragePlan, node: &NodeName, mark: &Owner) -> Result<Done, HostError>;
+    fn ensure_domain(&self, plan: &DomainPlan, storage: &StoragePlan, node: &NodeName, owner: &Owner) -> Result<Done, HostError>;
     /// Starts the VM, or resumes it if it is paused.
-    fn ensure_running(&self, domain: &DomainPlan, mark: &Owner) -> Result<Done, HostError>;
+    fn ensure_running(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError>;
     /// Powers the VM off immediately, without a shutdown.
-    fn power_off(&self, domain: &DomainPlan, mark: &Owner) -> Result<Done, HostError>;
+    fn power_off(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError>;
     /// Sends an ACPI shutdown request. Does not wait until the VM is off.
-    fn shutdown(&self, domain: &DomainPlan, mark: &Owner) -> Result<Done, HostError>;
-    fn suspend(&self, domain: &DomainPlan, mark: &Owner) -> Result<Done, HostError>;
-    fn resume(&self, domain: &DomainPlan, mark: &Owner) -> Result<Done, HostError>;
+    fn shutdown(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError>;
+    fn suspend(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError>;
+    fn resume(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError>;
     /// Names of the VM's snapshots that ktcw-vm created.
-    fn snapshots(&self, domain: &DomainPlan, mark: &Owner) -> Result<Vec<String>, HostError>;
+    fn snapshots(&self, domain: &DomainPlan, owner: &Owner) -> Result<Vec<String>, HostError>;
     /// Saves memory and all writable disks of a paused VM. It stays paused. `Unchanged` if a snapshot of that name exists.
-    fn ensure_snapshot(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError>;
+    fn ensure_snapshot(&self, domain: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError>;
     /// Tells libvirt about a snapshot that came with the VM's disks.
-    fn adopt_snapshot(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError>;
+    fn adopt_snapshot(&self, domain: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError>;
     /// Restores a snapshot, whether the VM is running or off, and discards its current state. The VM is paused afterwards.
-    fn revert(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError>;
+    fn revert(&self, domain: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError>;
     /// Deletes one snapshot; later ones are kept. `Unchanged` if the snapshot or the VM does not exist.
-    fn remove_snapshot(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError>;
+    fn remove_snapshot(&self, domain: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError>;
     /// Powers the VM off and undefines it with its snapshots and saved memory. Takes the name and UUID from `observe`, because
     /// `down` has to work without a plan. The disks are deleted with the pool.
-    fn remove_domain(&self, name: &str, uuid: Uuid, mark: &Owner) -> Result<Done, HostError>;
+    fn remove_domain(&self, name: &str, uuid: Uuid, owner: &Owner) -> Result<Done, HostError>;
 
     /// Resident memory of the VM's QEMU process in bytes; 0 if it is off.
     fn resident_bytes(&self, domain: &DomainPlan) -> Result<u64, HostError>;
     /// The last lines of the serial console log; empty if the VM never ran. Also works with a remote libvirt.
     fn console_tail(&self, storage: &StoragePlan, domain: &DomainPlan, lines: usize) -> Result<String, HostError>;
     /// libvirt's XML of all resources of the cluster, by kind and name (`domain lab-worker-0`). Passwords are omitted.
-    fn definitions(&self, mark: &Owner) -> Result<Vec<(String, String)>, HostError>;
+    fn definitions(&self, owner: &Owner) -> Result<Vec<(String, String)>, HostError>;
     /// Opens the serial console of a running VM.
-    fn open_console(&self, domain: &DomainPlan, mark: &Owner) -> Result<Arc<dyn Console>, HostError>;
+    fn open_console(&self, domain: &DomainPlan, owner: &Owner) -> Result<Arc<dyn Console>, HostError>;
 }
 
 /// Upload progress callback: bytes sent, total bytes.
@@ -180,9 +180,9 @@ pub trait Console: Send + Sync {
 }
 
 /// Starts what VMs need before they can start. After a reboot of the host the pools and the network are inactive.
-pub fn ensure_pools_and_network(host: &dyn Host, plan: &Plan, mark: &Owner) -> Result<Done, HostError> {
-    host.ensure_pools(&plan.storage, mark)?;
-    host.ensure_network(&plan.network, mark)
+pub fn ensure_pools_and_network(host: &dyn Host, plan: &Plan, owner: &Owner) -> Result<Done, HostError> {
+    host.ensure_pools(&plan.storage, owner)?;
+    host.ensure_network(&plan.network, owner)
 }
 
 /// Creates the missing disks of a VM. Only the seed has content that a crash can truncate, so it is created first: if the others exist,
@@ -192,16 +192,16 @@ pub fn ensure_disks(
     storage: &StoragePlan,
     domain: &DomainPlan,
     seed: &[u8],
-    mark: &Owner,
+    owner: &Owner,
 ) -> Result<Done, HostError> {
     let mut done = Done::Unchanged;
     for disk in domain.disks.iter().filter(|disk| disk.kind == DiskKind::Seed).chain(domain.writable_disks()) {
         let one = match disk.kind {
             DiskKind::Root { size_gib } => {
-                host.ensure_overlay(storage, &disk.volume, &storage.base_volume, u64::from(size_gib) << 30, mark)
+                host.ensure_overlay(storage, &disk.volume, &storage.base_volume, u64::from(size_gib) << 30, owner)
             }
-            DiskKind::Etcd { size_gib } => host.ensure_blank(storage, &disk.volume, u64::from(size_gib) << 30, mark),
-            DiskKind::Seed => host.ensure_content(storage, &disk.volume, seed, mark),
+            DiskKind::Etcd { size_gib } => host.ensure_blank(storage, &disk.volume, u64::from(size_gib) << 30, owner),
+            DiskKind::Seed => host.ensure_content(storage, &disk.volume, seed, owner),
         };
         if one? == Done::Changed {
             done = Done::Changed;

@@ -11,11 +11,11 @@ pub const MARK_VOLUME: &str = "ktcw-mark.json";
 
 /// Whether a volume in the cluster's pool was created for the cluster, judged by its name: the mark, a node's disk, an unfinished
 /// copy of one, or a console log (also rotated by virtlogd). Users may have put other files into the pool.
-pub fn is_cluster_volume(volume: &str, mark: &Owner) -> bool {
+pub fn is_cluster_volume(volume: &str, owner: &Owner) -> bool {
     let being_copied = || volume.strip_prefix('.').and_then(|rest| rest.strip_suffix(".part"));
     let console = || {
         let (domain, suffix) = volume.split_once(".console.log")?;
-        let node = domain.strip_prefix(mark.cluster.as_str())?.strip_prefix('-')?;
+        let node = domain.strip_prefix(owner.cluster.as_str())?.strip_prefix('-')?;
         let rotated = suffix.strip_prefix('.').is_some_and(|number| number.parse::<u8>().is_ok());
         Some(NodeName::parse(node).is_ok() && (suffix.is_empty() || rotated))
     };
@@ -23,18 +23,18 @@ pub fn is_cluster_volume(volume: &str, mark: &Owner) -> bool {
 }
 
 /// Describes the owner of a resource for error messages.
-pub fn describe_owner(mark: Option<&Owner>) -> String {
-    match mark {
+pub fn describe_owner(owner: Option<&Owner>) -> String {
+    match owner {
         None => "it was not created by ktcw-vm".to_owned(),
-        Some(mark) if mark.state_dir.is_empty() => format!("it belongs to another cluster named {}", mark.cluster),
-        Some(mark) => format!("it belongs to cluster {} in state directory {}", mark.cluster, mark.state_dir),
+        Some(owner) if owner.state_dir.is_empty() => format!("it belongs to another cluster named {}", owner.cluster),
+        Some(owner) => format!("it belongs to cluster {} in state directory {}", owner.cluster, owner.state_dir),
     }
 }
 
 /// Fails with `NotOurs` unless the resource carries the cluster's mark. Call it only for resources that exist.
 pub fn check_owner(kind: &'static str, name: &str, found: Option<&Owner>, ours: &Owner) -> Result<(), HostError> {
     match found {
-        Some(mark) if ours.owns(mark) => Ok(()),
+        Some(owner) if ours.owns(owner) => Ok(()),
         other => Err(HostError::NotOurs { kind, name: name.to_owned(), whose: describe_owner(other) }),
     }
 }
@@ -45,7 +45,7 @@ mod tests {
     use ktcw_model::spec::ClusterName;
     use uuid::Uuid;
 
-    fn mark(cluster: &str, instance: u128, state_dir: &str) -> Owner {
+    fn owner(cluster: &str, instance: u128, state_dir: &str) -> Owner {
         Owner {
             cluster: ClusterName::parse(cluster).expect("name"),
             instance: Uuid::from_u128(instance),
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn cluster_volumes_are_recognised_by_name() {
-        let ours = mark("lab", 1, "/home/a/lab");
+        let ours = owner("lab", 1, "/home/a/lab");
         let console = crate::libvirt::xml::console_volume("lab-worker-12");
         for name in [
             MARK_VOLUME,
@@ -86,11 +86,11 @@ mod tests {
 
     #[test]
     fn only_the_same_instance_of_the_same_cluster_is_the_owner() {
-        let ours = mark("lab", 1, "/home/a/lab");
-        assert!(check_owner("domain", "lab-worker-0", Some(&mark("lab", 1, "/moved")), &ours).is_ok());
+        let ours = owner("lab", 1, "/home/a/lab");
+        assert!(check_owner("domain", "lab-worker-0", Some(&owner("lab", 1, "/moved")), &ours).is_ok());
         let mut messages = Vec::new();
         for found in
-            [None, Some(mark("lab", 2, "/home/b/lab")), Some(mark("other", 1, "/home/a/other")), Some(mark("lab", 2, ""))]
+            [None, Some(owner("lab", 2, "/home/b/lab")), Some(owner("other", 1, "/home/a/other")), Some(owner("lab", 2, ""))]
         {
             let error = check_owner("domain", "lab-worker-0", found.as_ref(), &ours).expect_err("foreign");
             assert!(matches!(error, HostError::NotOurs { .. }), "{error}");

@@ -6,7 +6,7 @@ use ktcw_model::plan::{Accel, DiskKind, DiskPlan, DomainPlan, NetworkPlan, Stora
 use ktcw_model::spec::{ClusterName, NodeName};
 use uuid::Uuid;
 
-pub fn mark_in(state_dir: &str) -> Owner {
+pub fn owner_in(state_dir: &str) -> Owner {
     Owner { cluster: ClusterName::parse("lab").expect("name"), instance: Uuid::from_u128(7), state_dir: state_dir.to_owned() }
 }
 

@@ -20,7 +20,7 @@ pub const NAMESPACE: &str = "https://ktcw-vm.invalid/ns/1";
 /// CPU model under TCG: the first with AES instructions, which make TLS ten times as fast. With `max`, guests boot no faster.
 const TCG_CPU: &str = "Westmere";
 
-/// Storage paths on libvirt's machine.
+/// Storage paths on libvirt's host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Layout {
     /// Directory of the cluster's pool.
@@ -71,7 +71,7 @@ struct DomainTemplate<'a> {
     namespace: &'static str,
     domain_type: &'static str,
     plan: &'a DomainPlan,
-    mark: &'a Owner,
+    owner: &'a Owner,
     node: &'a NodeName,
     state_dir: String,
     digest: &'a str,
@@ -90,7 +90,7 @@ struct DomainTemplate<'a> {
 struct NetworkTemplate<'a> {
     namespace: &'static str,
     plan: &'a NetworkPlan,
-    mark: &'a Owner,
+    owner: &'a Owner,
     state_dir: String,
     digest: &'a str,
 }
@@ -148,7 +148,7 @@ pub fn domain_xml(
     storage: &StoragePlan,
     layout: &Layout,
     node: &NodeName,
-    mark: &Owner,
+    owner: &Owner,
 ) -> Result<String, HostError> {
     with_digest(&plan.name, |digest| {
         let (domain_type, cpu) = match &plan.accel {
@@ -161,9 +161,9 @@ pub fn domain_xml(
             namespace: NAMESPACE,
             domain_type,
             plan,
-            mark,
+            owner,
             node,
-            state_dir: encode_attribute(&mark.state_dir),
+            state_dir: encode_attribute(&owner.state_dir),
             digest,
             kernel: format!("{}/{}", layout.image_dir, storage.kernel_volume),
             initrd: storage.initrd_volume.as_ref().map(|volume| format!("{}/{volume}", layout.image_dir)),
@@ -202,9 +202,9 @@ impl<'a> Disk<'a> {
 
 /// Renders a network, with NAT or isolated. Addresses are static, so there is no DHCP. With NAT, libvirt's dnsmasq is the VMs'
 /// DNS server.
-pub fn network_xml(plan: &NetworkPlan, mark: &Owner) -> Result<String, HostError> {
+pub fn network_xml(plan: &NetworkPlan, owner: &Owner) -> Result<String, HostError> {
     with_digest(&plan.name, |digest| {
-        NetworkTemplate { namespace: NAMESPACE, plan, mark, state_dir: encode_attribute(&mark.state_dir), digest }.render()
+        NetworkTemplate { namespace: NAMESPACE, plan, owner, state_dir: encode_attribute(&owner.state_dir), digest }.render()
     })
 }
 
@@ -215,12 +215,12 @@ pub fn pool_xml(name: &str, uuid: Uuid, path: &str) -> Result<String, HostError>
 
 /// Renders an internal snapshot of memory and disks. The seed is excluded because it is read-only. With `domain_xml`, it describes a snapshot
 /// that already exists.
-pub fn snapshot_xml(plan: &DomainPlan, name: &str, mark: &Owner, domain_xml: Option<&str>) -> Result<String, HostError> {
+pub fn snapshot_xml(plan: &DomainPlan, name: &str, owner: &Owner, domain_xml: Option<&str>) -> Result<String, HostError> {
     let disks = plan.disks.iter().map(|disk| SnapshotDisk {
         target: &disk.target,
         how: if matches!(disk.kind, DiskKind::Seed) { "no" } else { "internal" },
     });
-    let description = format!("Created by ktcw-vm for cluster {}, together with snapshots of its other VMs", mark.cluster);
+    let description = format!("Created by ktcw-vm for cluster {}, together with snapshots of its other VMs", owner.cluster);
     SnapshotTemplate { name, description, disks: disks.collect(), domain_xml }
         .render()
         .map_err(|error| render_error(name, &error))

@@ -15,7 +15,7 @@ pub const RECORD: &str = "/run/ktcw/reseeded";
 /// Bash command that prints `yes` if the kernel reseeds by itself when the VM generation ID changes, else `no`.
 pub const HAS_GENERATION_ID: &str = "if compgen -G '/sys/bus/*/drivers/vmgenid/*:*' >/dev/null; then echo yes; else echo no; fi";
 
-/// Adds 32 random bytes from this machine to the node's entropy pool and reseeds its generator (ioctl RNDRESEEDCRNG in
+/// Adds 32 random bytes from this host to the node's entropy pool and reseeds its generator (ioctl RNDRESEEDCRNG in
 /// `linux/random.h`). The inner error is the reason why that failed on the node.
 pub async fn reseed(guest: &dyn Guest, node: &NodeName, deadline: Duration) -> Result<Result<(), String>, GuestError> {
     let mut bytes = [0; 32];

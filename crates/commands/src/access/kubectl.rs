@@ -4,7 +4,7 @@ use ktcw_engine::cluster::routes;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::cluster::tools::{no_proxy_variables, pki_path, program, var};
 use ktcw_engine::error::OpError;
-use ktcw_engine::power::Machines;
+use ktcw_engine::power::Vms;
 use ktcw_engine::power::state::ClusterPower;
 use ktcw_model::plan::{Ca, PkiItem};
 use ktcw_model::{cluster_time, host_time};
@@ -58,7 +58,7 @@ pub async fn etcdctl(session: &Session, args: &[String]) -> Result<Command, OpEr
     Ok(command)
 }
 
-/// Warns if the machines are paused or off, because both programs would wait long without saying why. They run anyway: for example
+/// Warns if the VMs are paused or off, because both programs would wait long without saying why. They run anyway: for example
 /// `kubectl version --client` needs no cluster.
 async fn note_if_stopped(session: &Session) {
     let env = &session.env;
@@ -67,8 +67,8 @@ async fn note_if_stopped(session: &Session) {
         return routes::disconnected(&session.plan).iter().for_each(|message| env.status(message));
     }
     let Ok(host) = env.connect_to(&session.dir) else { return };
-    let machines = Machines { plan: session.plan.clone(), host, mark: session.mark() };
-    let Ok(Ok(power)) = host_time::timeout(LIBVIRT, machines.power()).await else { return };
+    let vms = Vms { plan: session.plan.clone(), host, owner: session.owner() };
+    let Ok(Ok(power)) = host_time::timeout(LIBVIRT, vms.power()).await else { return };
     if let (whole @ (ClusterPower::Paused | ClusterPower::Off), Some(verb)) = (power.summary(), power.summary().command_to_run())
     {
         let name = &session.plan.cluster;

@@ -5,7 +5,7 @@ use ktcw_engine::certs::stored::item;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
-use ktcw_engine::port_forward::{Target, first_request, forward_all, listen_for_user};
+use ktcw_engine::port_forward::{ForwardTarget, first_request, forward_all, listen_for_user};
 use ktcw_model::plan::{Ca, PkiItem};
 use ktcw_state::files;
 use std::net::SocketAddr;
@@ -38,5 +38,5 @@ pub fn bind(env: &Env, listen: SocketAddr) -> Result<Proxy, OpError> {
 pub async fn serve(env: &Env, proxy: Proxy) -> Result<(), OpError> {
     let Proxy { session, listener, .. } = proxy;
     let via = session.plan.control_planes().map(|node| node.name.clone()).collect();
-    forward_all(env, &session, listener, Target { address: session.plan.network.vip, port: 6443, direct: true, via }).await
+    forward_all(env, &session, listener, ForwardTarget { address: session.plan.network.vip, port: 6443, direct: true, via }).await
 }

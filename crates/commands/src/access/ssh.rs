@@ -41,8 +41,8 @@ fn ended(exit: Result<Exit, GuestError>) -> Result<Exit, OpError> {
 pub async fn console(env: &Env, node: &NodeName) -> Result<Arc<dyn Console>, OpError> {
     let session = Session::open(env)?;
     let domain = session.node(node)?.domain.clone();
-    let (host, mark) = (env.connect_to_reachable(&session.dir)?, session.mark());
-    Ok(tokio::task::spawn_blocking(move || host.open_console(&domain, &mark)).await.map_err(OpError::failed)??)
+    let (host, owner) = (env.connect_to_reachable(&session.dir)?, session.owner());
+    Ok(tokio::task::spawn_blocking(move || host.open_console(&domain, &owner)).await.map_err(OpError::failed)??)
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ pub async fn reset(env: &Env, name: &str) -> Result<Vec<String>, OpError> {
             OpError::usage(format!("cluster {} has no add-on {name:?}; it has {names}", plan.cluster)).reason(Reason::NotFound)
         );
     };
-    cluster.check_machines(command, &cluster.machines.power().await?)?;
+    cluster.check_vms(command, &cluster.vms.power().await?)?;
     let (vip, timeout, definitions) = (plan.network.vip, plan.timers.probe_deadline(), definitions(addon));
     let changes = retry_read(|| api.addon_changes(vip, addon, timeout)).await?;
     // Controllers may update the same objects.

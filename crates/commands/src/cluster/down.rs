@@ -84,7 +84,7 @@ pub async fn keep_golden(env: &Env) -> Result<u64, OpError> {
             format!("to save one: ktcw-vm up -c {name} without --no-golden; to delete the cluster: ktcw-vm down -c {name}"),
         ));
     };
-    golden::ensure_restorable(&opened.machines, &opened.host, &record).await?;
+    golden::ensure_restorable(&opened.vms, &opened.host, &record).await?;
     let taken = golden::taken(&record);
     let also_lost = golden::Discarded::of(&opened.session.dir)?;
     if env.frontend.assumes_yes() {
@@ -95,8 +95,8 @@ pub async fn keep_golden(env: &Env) -> Result<u64, OpError> {
     }
     let (journal, _) = opened.journal("down")?;
     let on_progress: &(dyn Fn(&str) + Sync) = &|text| env.status(text);
-    let (machines, dir, lock) = (&opened.machines, &opened.session.dir, &opened.lock);
-    let context = snapshot::SnapshotContext { machines, dir, lock, journal: &journal, on_progress };
+    let (vms, dir, lock) = (&opened.vms, &opened.session.dir, &opened.lock);
+    let context = snapshot::SnapshotContext { vms, dir, lock, journal: &journal, on_progress };
     golden::shut_down_to_snapshot(&context).await.map_err(|error| {
         let again = format!("to continue: ktcw-vm down -c {name} --keep-golden; to restore the cluster: ktcw-vm up -c {name}");
         error.left("Some VMs may still be running.").hint(again)
@@ -113,11 +113,12 @@ async fn orphans(env: &Env) -> Result<DownOutcome, OpError> {
     let observer = host.clone();
     let seen = blocking(move || observer.observe()).await?;
     let directory = parent.join(name.as_str()).display().to_string();
-    let marks = (seen.domains.iter().map(|d| &d.mark))
-        .chain(seen.networks.iter().map(|n| &n.mark))
-        .chain(seen.pools.iter().map(|p| &p.mark));
-    let mut orphans: Vec<&Owner> = marks.flatten().filter(|mark| mark.cluster == *name && mark.state_dir == directory).collect();
-    orphans.sort_by_key(|mark| mark.instance);
+    let owners = (seen.domains.iter().map(|d| &d.owner))
+        .chain(seen.networks.iter().map(|n| &n.owner))
+        .chain(seen.pools.iter().map(|p| &p.owner));
+    let mut orphans: Vec<&Owner> =
+        owners.flatten().filter(|owner| owner.cluster == *name && owner.state_dir == directory).collect();
+    orphans.sort_by_key(|owner| owner.instance);
     orphans.dedup();
     if orphans.is_empty() {
         return Ok(DownOutcome::Orphans { found: Vec::new(), libvirt_error: None });
@@ -129,9 +130,9 @@ async fn orphans(env: &Env) -> Result<DownOutcome, OpError> {
             .hint(format!("to delete it without a question: ktcw-vm down -c {name} --yes")));
     }
     let mut found = Vec::new();
-    for mark in orphans {
-        let removed = apply::remove(host.clone(), mark, |text| env.status(text)).await?;
-        fork_namespace::remove(env, None, mark)?;
+    for owner in orphans {
+        let removed = apply::remove(host.clone(), owner, |text| env.status(text)).await?;
+        fork_namespace::remove(env, None, owner)?;
         found.push(removed);
     }
     Ok(DownOutcome::Orphans { found, libvirt_error: None })

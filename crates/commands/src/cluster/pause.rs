@@ -31,9 +31,9 @@ pub struct Paused {
 pub async fn pause(env: &Env, node: Option<&NodeName>, force: bool) -> Result<Paused, OpError> {
     let check = |session: &Session| known(session, node).and_then(|()| preconditions::check(Command::Pause, &session.dir));
     let opened = LockedCluster::new(env, "pause", check)?;
-    let power = opened.machines.power().await?;
+    let power = opened.vms.power().await?;
     let name = &opened.session.plan.cluster;
-    let nodes = opened.machines.nodes(node);
+    let nodes = opened.vms.nodes(node);
     let is_paused = |state| matches!(state, Some(DomainState::Paused | DomainState::PausedIoError));
     if let Some(other) = nodes.iter().find(|node| !power.is_running(&node.name) && !is_paused(power.get(&node.name))) {
         let state = word(power.get(&other.name));
@@ -49,7 +49,7 @@ pub async fn pause(env: &Env, node: Option<&NodeName>, force: bool) -> Result<Pa
     let (journal, _) = opened.journal("pause")?;
     journal.begin(ClusterStep::Pause, node)?;
     let skew = opened
-        .machines
+        .vms
         .suspend(nodes.clone())
         .await
         .map_err(|error| OpError::from(error).left("Some VMs may be paused.").hint(format!("ktcw-vm resume -c {name}")))?;
@@ -66,7 +66,7 @@ pub struct Resumed {
     pub clocks: Vec<(NodeName, Result<Shift, String>)>,
     pub report: Option<Report>,
     /// The state of all VMs afterwards.
-    pub machines: ClusterPower,
+    pub vms: ClusterPower,
 }
 
 /// Resumes all paused VMs, or only that of `node`, and corrects their clocks.
@@ -76,14 +76,14 @@ pub async fn resume(env: &Env, node: Option<&NodeName>, verify: bool) -> Result<
     })?;
     let plan = opened.session.plan.clone();
     let name = &plan.cluster;
-    let power = opened.machines.power().await?;
+    let power = opened.vms.power().await?;
     let is_paused = |state| matches!(state, Some(DomainState::Paused | DomainState::PausedIoError));
-    let nodes: Vec<_> = opened.machines.nodes(node).into_iter().filter(|node| is_paused(power.get(&node.name))).collect();
+    let nodes: Vec<_> = opened.vms.nodes(node).into_iter().filter(|node| is_paused(power.get(&node.name))).collect();
     let (journal, history) = opened.journal("resume")?;
     // After an interrupted run, VMs may be running with clocks that are late by the length of the pause.
     let clocks_pending = !power::pending_clock_sync(&history).is_empty();
     if nodes.is_empty() {
-        opened.machines.ensure_reachable(node).await?;
+        opened.vms.ensure_reachable(node).await?;
         let state = node.map_or_else(|| power.summary().to_string(), |node| word(power.get(node)).to_owned());
         let what = node.map_or_else(|| format!("the VMs of cluster {name} are"), |node| format!("{node} is"));
         match state.as_str() {
@@ -97,12 +97,12 @@ pub async fn resume(env: &Env, node: Option<&NodeName>, verify: bool) -> Result<
     }
     journal.begin(ClusterStep::Resume, node)?;
     let (resumed, skew) =
-        opened.machines.resume(nodes).await.map_err(|error| {
+        opened.vms.resume(nodes).await.map_err(|error| {
             OpError::from(error).left("Some VMs may still be paused.").hint(format!("ktcw-vm resume -c {name}"))
         })?;
     let (guests, since) = (opened.session.guests()?, jiff::Timestamp::now());
     let left = "Some clocks may be late.";
-    let set = power::nodes_to_sync(clocks_pending || resumed.is_empty(), &resumed, &opened.machines.power().await?);
+    let set = power::nodes_to_sync(clocks_pending || resumed.is_empty(), &resumed, &opened.vms.power().await?);
     // The interrupted run may have been a restore.
     let memory = if clocks_pending { Memory::Restored } else { Memory::Kept };
     let clocks = or_interrupted(&opened.stop, left, power::sync_clocks(&plan, &*guests, jiff::Timestamp::now, &set, memory))
@@ -113,8 +113,8 @@ pub async fn resume(env: &Env, node: Option<&NodeName>, verify: bool) -> Result<
         power::mark_clocks_synced(&journal, &history)?;
     }
     let left = "VMs on that host may still be paused. Those on the other hosts are running.";
-    opened.machines.ensure_reachable(node).await.map_err(|error| OpError::from(error).left(left))?;
-    let state = opened.machines.power().await?.summary();
+    opened.vms.ensure_reachable(node).await.map_err(|error| OpError::from(error).left(left))?;
+    let state = opened.vms.power().await?.summary();
     let moved = clocks.iter().any(|(_, shift)| shift.as_ref().is_ok_and(|shift| shift.by_ms != 0));
     let report = if !verify || state != ClusterPower::Running || (resumed.is_empty() && !clocks_pending && !moved) {
         None
@@ -123,5 +123,5 @@ pub async fn resume(env: &Env, node: Option<&NodeName>, verify: bool) -> Result<
         let verifying = await_healthy(&plan, &opened.session.keyring, &*guests, Since::resumed(since), &no_events);
         Some(or_interrupted(&opened.stop, "The VMs are running but were not verified.", verifying).await??)
     };
-    Ok(Resumed { nodes: resumed, skew, clocks, report, machines: state })
+    Ok(Resumed { nodes: resumed, skew, clocks, report, vms: state })
 }

@@ -10,7 +10,7 @@ use ktcw_engine::converge::{ConvergeRequest, converge};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::faults::context::DrillContext;
-use ktcw_engine::power::Machines;
+use ktcw_engine::power::Vms;
 use ktcw_engine::preflight::memory::Measured;
 use ktcw_engine::preflight::{self, network, refuse, resolve};
 use ktcw_model::event::Events;
@@ -24,18 +24,18 @@ pub async fn start(env: &Env, node: Option<&NodeName>, verify: bool, events: &Ev
     let (opened, lock) = Session::open(env)?.lock("start", check)?;
     let (dir, plan): (ClusterDir, _) = (opened.dir.clone(), opened.plan.clone());
     let host = env.connect_to_reachable(&dir)?;
-    let (observer, mark) = (host.clone(), dir.mark());
+    let (observer, owner) = (host.clone(), dir.owner());
     let (facts, seen) = blocking(move || Ok((observer.facts()?, observer.observe()?))).await?;
     // Without any host there is nothing to start, and no facts to check.
     if let Some(outage) = seen.outages().next().filter(|_| seen.members.is_empty()) {
         return Err(outage.into());
     }
     if node.is_some() {
-        Machines { plan: plan.clone(), host: host.clone(), mark: mark.clone() }.ensure_reachable(node).await?;
+        Vms { plan: plan.clone(), host: host.clone(), owner: owner.clone() }.ensure_reachable(node).await?;
     }
     let only = node.map(|node| opened.node(node)).transpose()?;
     let measured = Measured::at_stop(&dir.history()?);
-    let mut refusals = preflight::judge_start(&plan, &facts, &seen, Some(&mark), &measured, only);
+    let mut refusals = preflight::judge_start(&plan, &facts, &seen, Some(&owner), &measured, only);
     refusals.extend(network::refusals(&host, &facts, &seen.networks, &plan, true, events).await?);
     refuse(&refusals)?;
     resolve::dilation::estimate_start(plan.resolved.dilation, events);

@@ -19,10 +19,10 @@ pub async fn stop(env: &Env, node: Option<&NodeName>, force: bool) -> Result<Vec
     })?;
     let plan = opened.session.plan.clone();
     if node.is_some() {
-        opened.machines.ensure_reachable(node).await?;
+        opened.vms.ensure_reachable(node).await?;
     }
     let guests: Arc<dyn Guest> = opened.session.guests()?;
-    let power = opened.machines.power().await?;
+    let power = opened.vms.power().await?;
     let off = |state: Option<DomainState>| matches!(state, None | Some(DomainState::ShutOff | DomainState::Crashed));
     if !power.0.iter().all(|(name, state)| off(*state) || node.is_some_and(|node| node != name)) {
         // Repair now: after a reboot the VMs no longer have the state that the recorded fault describes.
@@ -34,7 +34,7 @@ pub async fn stop(env: &Env, node: Option<&NodeName>, force: bool) -> Result<Vec
     }
     let (journal, history) = opened.journal("stop")?;
     let on_progress = |text: &str| env.status(text);
-    let stopping = power::stop(&opened.machines, &*guests, (&journal, &history), node, &on_progress);
+    let stopping = power::stop(&opened.vms, &*guests, (&journal, &history), node, &on_progress);
     let (left, only) = match node {
         None => ("Some VMs may still be running or shutting down.".to_owned(), String::new()),
         Some(node) => (format!("{node} shuts down as soon as its pods have ended."), format!(" --node {node}")),
@@ -46,6 +46,6 @@ pub async fn stop(env: &Env, node: Option<&NodeName>, force: bool) -> Result<Vec
         ))
     })??;
     let left = "Its VMs may still be running. The VMs on the other hosts are off.";
-    opened.machines.ensure_reachable(node).await.map_err(|error| OpError::from(error).left(left))?;
+    opened.vms.ensure_reachable(node).await.map_err(|error| OpError::from(error).left(left))?;
     Ok(stopped)
 }

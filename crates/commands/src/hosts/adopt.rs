@@ -60,7 +60,7 @@ pub async fn adopt(env: &Env, key_file: &Path) -> Result<Adopted, OpError> {
     Ok(Adopted { stored: copy.stored, added_hosts: added.into_iter().map(|entry| entry.name).collect() })
 }
 
-/// Refuses a name that means another machine on this computer: `start` would create the cluster's VMs a second time there.
+/// Refuses a name that means another host on this computer: `start` would create the cluster's VMs a second time there.
 fn ensure_same_host(env: &Env, known: Option<&HostEntry>, theirs: &HostEntry) -> Result<(), OpError> {
     let Some(known) = known.filter(|known| (&known.host_key, known.address) != (&theirs.host_key, theirs.address)) else {
         return Ok(());
@@ -105,9 +105,9 @@ fn newest(env: &Env, identity: &Identity, hosts: &[HostEntry]) -> Result<StateCo
 /// The hosts then accept the packets of this computer instead of the previous one's.
 async fn connect(env: &Env) -> Result<(), OpError> {
     let (session, _lock) = Session::open(env)?.lock("adopt", |_| Ok(()))?;
-    let (host, plan, mark) = (env.connect_to_reachable(&session.dir)?, session.plan.clone(), session.mark());
+    let (host, plan, owner) = (env.connect_to_reachable(&session.dir)?, session.plan.clone(), session.owner());
     let encrypt = plan.network.overlay.as_ref().is_some_and(|overlay| overlay.encrypt);
     preflight::refuse(preflight::hosts::own_programs(encrypt).as_slice())?;
-    blocking(move || host.ensure_network(&plan.network, &mark)).await?;
+    blocking(move || host.ensure_network(&plan.network, &owner)).await?;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `ktcw-vm list`: all clusters of the state directory, with the state of their machines.
+//! `ktcw-vm list`: all clusters of the state directory, with the state of their VMs.
 //! Also works without libvirt; then the state is unknown.
 
 use ktcw_engine::cluster::preconditions::is_interrupted_fork;
@@ -24,11 +24,11 @@ pub struct Row {
     /// A fork that is being created, or whose creation was interrupted.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub incomplete: bool,
-    /// Running machines, when libvirt answers.
+    /// Running VMs, when libvirt answers.
     pub running: Option<usize>,
     /// The state of all VMs in one word, if libvirt answers.
-    pub machines: Option<ClusterPower>,
-    /// Why the state of the machines is not known.
+    pub vms: Option<ClusterPower>,
+    /// Why the state of the VMs is not known.
     pub unknown: Option<String>,
     pub created: Option<String>,
     /// Why the cluster's directory cannot be read.
@@ -80,7 +80,7 @@ fn row(listed: Listed, ask: &mut dyn FnMut(&ClusterDir) -> Answer) -> Row {
         incomplete: dir.history().is_ok_and(|history| is_interrupted_fork(&history)),
         api: plan.map(|plan| format!("https://{}:6443", plan.network.vip)),
         running: power.as_ref().map(running),
-        machines: power.map(|power| power.summary()),
+        vms: power.map(|power| power.summary()),
         unknown,
         created: Some(dir.created().strftime("%Y-%m-%d %H:%M").to_string()),
         problem: None,

@@ -35,7 +35,7 @@ pub async fn verify(env: &Env) -> Result<Report, OpError> {
     let mut checks: Vec<Check> = interrupted_restore_check(&session)?.into_iter().collect();
     checks.extend(interrupted_stop_checks(&session.dir.history()?, cluster));
     match collect_answers(env, &session).await? {
-        Answers::Machines(mut report, power) => {
+        Answers::Vms(mut report, power) => {
             if let Some(power) = power {
                 checks.extend(unreachable_host_checks(&session.plan, &power));
                 explain_unreachable(&mut report, &session.plan, &power.states());
@@ -87,30 +87,30 @@ fn notices(id: &str, warnings: Vec<addon_warnings::Warning>) -> impl Iterator<It
     warnings.into_iter().map(check).map(|check| Check { group: Group::Workers, verdict: Verdict::Pass, ..check })
 }
 
-/// Answers of the machines, or only libvirt's if no machine runs.
+/// Answers of the VMs, or only libvirt's if no VM runs.
 enum Answers {
-    Machines(Report, Option<Power>),
+    Vms(Report, Option<Power>),
     NoneRunning(Power),
 }
 
-/// Asks libvirt and the machines in parallel. Stops waiting for the machines if none of them runs.
+/// Asks libvirt and the VMs in parallel. Stops waiting for the VMs if none of them runs.
 async fn collect_answers(env: &Env, session: &Session) -> Result<Answers, OpError> {
     let (guests, no_events) = (session.guests()?, Events::discard());
     let since = Since { leases: None, restored: last_restore(&session.dir.history()?) };
-    let machines = pin!(run_checks_since(&session.plan, &session.keyring, &*guests, since, &no_events));
+    let vms = pin!(run_checks_since(&session.plan, &session.keyring, &*guests, since, &no_events));
     let libvirt = pin!(power(env, session));
-    let (power, rest) = match select(libvirt, machines).await {
-        Either::Left((power, machines)) => (power, Either::Left(machines)),
+    let (power, rest) = match select(libvirt, vms).await {
+        Either::Left((power, vms)) => (power, Either::Left(vms)),
         Either::Right((report, libvirt)) => (libvirt.await, Either::Right(report)),
     };
     Ok(match (power, rest) {
         (Some(power), _) if !power.runs() && !power.has_unknown() => Answers::NoneRunning(power),
-        (power, Either::Left(machines)) => Answers::Machines(machines.await, power),
-        (power, Either::Right(report)) => Answers::Machines(report, power),
+        (power, Either::Left(vms)) => Answers::Vms(vms.await, power),
+        (power, Either::Right(report)) => Answers::Vms(report, power),
     })
 }
 
-/// State of the machines; `None` if libvirt does not answer.
+/// State of the VMs; `None` if libvirt does not answer.
 async fn power(env: &Env, session: &Session) -> Option<Power> {
     let host = env.connect_to_reachable(&session.dir).ok()?;
     let seen = blocking(move || host.observe()).await.ok()?;
@@ -129,15 +129,7 @@ fn files_as_planned(node: NodeName, edited: &BTreeSet<String>, cluster: &Cluster
             (Verdict::Fail, format!("edited on the node: {}", all.join(", ")), Some(hint))
         }
     };
-    Check {
-        id: "files.planned".to_owned(),
-        group: Group::Machines,
-        node: Some(node),
-        verdict,
-        summary,
-        evidence: String::new(),
-        hint,
-    }
+    Check { id: "files.planned".to_owned(), group: Group::Vms, node: Some(node), verdict, summary, evidence: String::new(), hint }
 }
 
 /// A failed check for routes that bypass the cluster's bridge.
@@ -154,15 +146,7 @@ fn unreachable_host_checks(plan: &Plan, power: &Power) -> Vec<Check> {
 }
 
 fn host_check(id: &str, summary: String, hint: Option<String>) -> Check {
-    Check {
-        id: id.to_owned(),
-        group: Group::Machines,
-        node: None,
-        verdict: Verdict::Fail,
-        summary,
-        evidence: String::new(),
-        hint,
-    }
+    Check { id: id.to_owned(), group: Group::Vms, node: None, verdict: Verdict::Fail, summary, evidence: String::new(), hint }
 }
 
 /// A failed check for an interrupted restore.
@@ -170,7 +154,7 @@ fn interrupted_restore_check(session: &Session) -> Result<Option<Check>, OpError
     let Some(open) = open_restore(&session.dir.history()?) else { return Ok(None) };
     Ok(Some(Check {
         id: "snapshot.restore".to_owned(),
-        group: Group::Machines,
+        group: Group::Vms,
         node: None,
         verdict: Verdict::Fail,
         summary: open.to_string(),
@@ -182,8 +166,8 @@ fn interrupted_restore_check(session: &Session) -> Result<Option<Check>, OpError
 /// A failed check for each node whose `stop` was interrupted, because that explains its other failures.
 fn interrupted_stop_checks(history: &History, cluster: &ClusterName) -> Vec<Check> {
     let check = |node: NodeName| Check {
-        id: "machine.stopping".to_owned(),
-        group: Group::Machines,
+        id: "vm.stopping".to_owned(),
+        group: Group::Vms,
         verdict: Verdict::Fail,
         summary: INTERRUPTED_STOP.to_owned(),
         evidence: String::new(),

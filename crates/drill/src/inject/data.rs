@@ -2,7 +2,7 @@
 //!
 //! Keys and snapshots are sent through stdin, and their files on the node are private from the start.
 
-use super::{Machines, shell};
+use super::{Vms, shell};
 use crate::model::drill::Process;
 use crate::model::restore_limits::restore_timeout;
 use crate::model::script_actions::RESTART_ELECTIONS;
@@ -20,7 +20,7 @@ use std::time::Duration;
 /// Temporary path of the snapshot on a node. etcd's disk has enough room for it.
 const SNAPSHOT: &str = "/var/lib/etcd/ktcw-drill.db";
 
-impl Machines {
+impl Vms {
     /// The planned server certificate of a member, and its path without extension.
     pub(super) fn server_cert(&self, node: &NodeName) -> Result<(&CertPlan, &str), String> {
         let stem = "/etc/etcd/pki/server";
@@ -78,7 +78,7 @@ impl Machines {
 
     /// Restores all members from one snapshot. Does nothing if all members have their own data.
     ///
-    /// Deletes any data that members have created since they were wiped, which happens when a machine boots. Member IDs derive
+    /// Deletes any data that members have created since they were wiped, which happens when a VM boots. Member IDs derive
     /// from the cluster token, so each call uses a new token: members of an earlier or interrupted restore cannot join this
     /// cluster.
     pub(super) async fn restore(&self, nodes: &[NodeName], snapshot: &str) -> Result<(), String> {

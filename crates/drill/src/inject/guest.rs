@@ -1,7 +1,7 @@
 //! Acts performed inside a guest, and the guest's clock.
 
 use super::probe::clock_limit_s;
-use super::{Machines, shell};
+use super::{Vms, shell};
 use crate::model::drill::Ports;
 use crate::model::packets::{networks_of, ruleset, ruleset_for_all_ports};
 use crate::model::script_actions::{Act, Rule};
@@ -10,7 +10,7 @@ use ktcw_model::plan::NodePlan;
 use ktcw_model::spec::NodeName;
 use std::collections::BTreeSet;
 
-impl Machines {
+impl Vms {
     pub(super) async fn in_guest(&self, act: &Act) -> Result<(), String> {
         let (node, script) = match act {
             Act::Down { node, process, graceful } => (node, shell::down(*process, *graceful)),

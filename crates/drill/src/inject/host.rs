@@ -1,6 +1,6 @@
 //! Acts on a whole host: its power, with the user's own commands or by switching off its VMs.
 
-use super::Machines;
+use super::Vms;
 use crate::model::hosts::HostView;
 use crate::model::injector::Proof;
 use crate::model::script_actions::Act;
@@ -20,7 +20,7 @@ const OFF_TIMEOUT: Duration = Duration::from_secs(120);
 /// Servers test their memory for minutes.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(600);
 
-impl Machines {
+impl Vms {
     pub(super) fn host_views(&self) -> Vec<HostView> {
         let Some(placement) = &self.plan.spec.placement else { return Vec::new() };
         let view = |name: &HostName| HostView {
@@ -34,7 +34,7 @@ impl Machines {
     pub(super) async fn power_off_host(&self, host: &HostName, nodes: &[NodeName], for_real: bool) -> Result<(), String> {
         if !for_real {
             let acts: Vec<Act> = nodes.iter().map(|node| Act::PowerOff { node: node.clone() }).collect();
-            return join_all(acts.iter().map(|act| self.machine(act))).await.into_iter().collect();
+            return join_all(acts.iter().map(|act| self.vm(act))).await.into_iter().collect();
         }
         let member = self.member(host)?;
         run_command("run the power-off command", member.entry.power_off.as_deref()).await?;

@@ -28,26 +28,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// The machines of a cluster, as targets of faults.
-pub struct Machines {
+/// The VMs of a cluster, as targets of faults.
+pub struct Vms {
     pub plan: Arc<Plan>,
     pub host: Arc<dyn Host>,
     pub guest: Arc<dyn Guest>,
-    pub mark: Owner,
+    pub owner: Owner,
     pub keyring: Arc<Keyring>,
     /// Clock of the host. Guest clocks are set to it.
     pub clock: fn() -> Timestamp,
     /// End of each member's log when the run began, as a journal cursor.
     pub logs_from: Mutex<BTreeMap<NodeName, String>>,
-    /// Machines that were powered on and whose clocks are not set yet. Hardware clocks only provide whole seconds.
+    /// VMs that were powered on and whose clocks are not set yet. Hardware clocks only provide whole seconds.
     pub switched_on: Mutex<BTreeSet<NodeName>>,
-    /// Allows one libvirt call per machine at a time.
+    /// Allows one libvirt call per VM at a time.
     pub domain_locks: Mutex<BTreeMap<NodeName, Arc<tokio::sync::Mutex<()>>>>,
     /// Cut the power of hosts with the user's own commands.
     pub for_real: bool,
 }
 
-impl Machines {
+impl Vms {
     fn node(&self, name: &NodeName) -> Result<&NodePlan, String> {
         self.plan.node(name).ok_or_else(|| format!("the cluster has no node {name}"))
     }
@@ -78,7 +78,7 @@ impl Machines {
 
     async fn act(&self, act: &Act) -> Result<(), String> {
         match act {
-            Act::Suspend { .. } | Act::Resume { .. } | Act::PowerOff { .. } | Act::PowerOn { .. } => self.machine(act).await,
+            Act::Suspend { .. } | Act::Resume { .. } | Act::PowerOff { .. } | Act::PowerOn { .. } => self.vm(act).await,
             Act::PowerOffHost { host, nodes, for_real } => self.power_off_host(host, nodes, *for_real).await,
             Act::PowerOnHost { host, .. } => self.power_on_host(host).await,
             Act::SkewClock { .. } | Act::SetClock { .. } => self.set_clock(act).await,
@@ -90,7 +90,7 @@ impl Machines {
     }
 }
 
-impl Injector for Machines {
+impl Injector for Vms {
     fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), InjectError>> {
         let failed = |reason: String| InjectError::Act { act: act.to_string(), reason };
         async move { self.act(act).await.map_err(failed) }.boxed()

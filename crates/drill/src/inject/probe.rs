@@ -1,8 +1,8 @@
-//! Checks on machines: whether a claim is true, and what faults have left behind.
+//! Checks on VMs: whether a claim is true, and what faults have left behind.
 //!
-//! Waits for machines that are booting, because stopped services may still start by themselves.
+//! Waits for VMs that are booting, because stopped services may still start by themselves.
 
-use super::{Machines, shell};
+use super::{Vms, shell};
 use crate::model::drill::Process;
 use crate::model::injector::{Leftover, Proof};
 use crate::model::packets::{TABLE, dropped};
@@ -25,7 +25,7 @@ pub(super) fn clock_limit_s() -> f64 {
     0.75 + cluster_time::dilation().wall_clock_error_s()
 }
 
-/// How many failed attempts to reach a machine there are between two checks of its libvirt state.
+/// How many failed attempts to reach a VM there are between two checks of its libvirt state.
 const STATE_CHECK_INTERVAL: u32 = 6;
 
 /// Limit for the growth of the response timeout, as a multiple of the first one.
@@ -142,7 +142,7 @@ fn parse_leftovers(node: &NodeName, text: &str, cert: Option<&str>) -> Result<Ve
 }
 
 /// The leftover for a VM that is not running, or `None` if it runs. `state` is `None` for a VM missing in libvirt.
-fn machine_leftover(node: &NodeName, state: Option<DomainState>) -> Option<Leftover> {
+fn vm_leftover(node: &NodeName, state: Option<DomainState>) -> Option<Leftover> {
     let (what, undo) = match state {
         Some(DomainState::Running) => return None,
         // Not caused by a drill, but nothing else can be repaired on this node before it runs again.
@@ -177,14 +177,14 @@ fn clock_problem(seen: ClockOffset, booted: bool) -> Option<ClockProblem> {
     (booted && !right).then_some(ClockProblem::NotSet)
 }
 
-impl Machines {
+impl Vms {
     /// Checks the VM states first, because guests that are not running cannot respond.
     pub(super) async fn all_leftovers(&self) -> Result<Vec<Leftover>, String> {
         let states = self.states().await?;
         let mut all = Vec::new();
         let mut running = Vec::new();
         for node in &self.plan.nodes {
-            match machine_leftover(&node.name, states.get(&node.name).copied()) {
+            match vm_leftover(&node.name, states.get(&node.name).copied()) {
                 None => running.push(node),
                 Some(left) => all.push(left),
             }
@@ -211,9 +211,9 @@ impl Machines {
                 },
                 Err(error) => {
                     self.guest.forget(&node.name).await;
-                    // The machine may have stopped since its state was checked.
+                    // The VM may have stopped since its state was checked.
                     let due = failures.fetch_add(1, Ordering::Relaxed).is_multiple_of(STATE_CHECK_INTERVAL);
-                    let left = if due { self.stopped_machine(&node.name).await } else { None };
+                    let left = if due { self.stopped_vm(&node.name).await } else { None };
                     left.map_or_else(|| Readiness::NotYet(error.to_string()), |left| Readiness::Ready(Err(left)))
                 }
             }
@@ -236,8 +236,8 @@ impl Machines {
     }
 
     /// The leftover for a VM that has stopped running. `None` if it runs or its state is unknown.
-    async fn stopped_machine(&self, node: &NodeName) -> Option<Leftover> {
-        machine_leftover(node, self.states().await.ok()?.get(node).copied())
+    async fn stopped_vm(&self, node: &NodeName) -> Option<Leftover> {
+        vm_leftover(node, self.states().await.ok()?.get(node).copied())
     }
 
     pub(super) async fn check_claim(&self, claim: &Claim) -> Result<Proof, String> {

@@ -15,7 +15,7 @@ pub const STATE_DIR: &str = "/run/ktcw-drill";
 pub const ETCD_DIR: &str = "/var/lib/etcd";
 /// etcd's data directory. If it is missing, etcd starts with an empty database.
 pub const DATA_DIR: &str = "/var/lib/etcd/data";
-/// Marks data that must not be used. Exists from the wipe until the member has restored data, because a machine that boots in
+/// Marks data that must not be used. Exists from the wipe until the member has restored data, because a VM that boots in
 /// between starts etcd, which creates an empty database.
 pub const WIPED_MARKER: &str = "/var/lib/etcd/ktcw-wiped";
 /// Whether the member has valid data.

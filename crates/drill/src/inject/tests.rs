@@ -1,10 +1,10 @@
-//! Tests of `Machines` with a fake host and fake guests.
+//! Tests of `Vms` with a fake host and fake guests.
 
 mod killed;
 mod overtaken;
 mod restored;
 
-use super::Machines;
+use super::Vms;
 use crate::model::drill::Process;
 use crate::model::injector::{Environment, FaultLog, Injector, Leftover, MemoryLog, Pending};
 use crate::model::script_actions::{Act, Claim};
@@ -32,22 +32,22 @@ fn now() -> Timestamp {
     Timestamp::from_second(1_800_000_000).expect("a time")
 }
 
-/// The machines of a cluster, all running, with correct clocks. `guests` defines the other replies.
-fn machines(guests: FakeGuests) -> (Machines, Arc<FakeHost>) {
+/// The VMs of a cluster, all running, with correct clocks. `guests` defines the other replies.
+fn vms(guests: FakeGuests) -> (Vms, Arc<FakeHost>) {
     let plan = Arc::new(ha3());
-    let mark = Owner { cluster: plan.cluster.clone(), instance: uuid::Uuid::from_u128(7), state_dir: "/state".to_owned() };
+    let owner = Owner { cluster: plan.cluster.clone(), instance: uuid::Uuid::from_u128(7), state_dir: "/state".to_owned() };
     let host = Arc::new(FakeHost::new());
-    host.ensure_pools(&plan.storage, &mark).expect("pools");
-    host.ensure_network(&plan.network, &mark).expect("network");
+    host.ensure_pools(&plan.storage, &owner).expect("pools");
+    host.ensure_network(&plan.network, &owner).expect("network");
     let file = tempfile::NamedTempFile::new().expect("file");
     for image in std::iter::once(&plan.storage.kernel_volume).chain(&plan.storage.initrd_volume) {
         host.ensure_image_volume(&plan.storage, image, VolumeFormat::Raw, file.path(), &mut |_, _| ()).expect("uploaded");
     }
     for node in &plan.nodes {
         for disk in &node.domain.disks {
-            host.ensure_blank(&plan.storage, &disk.volume, 1 << 20, &mark).expect("disk");
+            host.ensure_blank(&plan.storage, &disk.volume, 1 << 20, &owner).expect("disk");
         }
-        host.ensure_domain(&node.domain, &plan.storage, &node.name, &mark).expect("defined");
+        host.ensure_domain(&node.domain, &plan.storage, &node.name, &owner).expect("defined");
         host.set_state(&node.domain.name, DomainState::Running).expect("running");
     }
     static KEYS: OnceLock<Arc<Keyring>> = OnceLock::new();
@@ -57,11 +57,11 @@ fn machines(guests: FakeGuests) -> (Machines, Arc<FakeHost>) {
         Arc::new(made.expect("keys").0)
     });
     let guests = guests.on(TIME_COMMAND, "1800000000.000000000\n");
-    let machines = Machines {
+    let vms = Vms {
         plan,
         host: host.clone(),
         guest: Arc::new(guests),
-        mark,
+        owner,
         keyring: keys.clone(),
         clock: now,
         logs_from: Mutex::default(),
@@ -69,7 +69,7 @@ fn machines(guests: FakeGuests) -> (Machines, Arc<FakeHost>) {
         domain_locks: Mutex::default(),
         for_real: false,
     };
-    (machines, host)
+    (vms, host)
 }
 
 fn etcd_cluster(plan: &Plan) -> EtcdCluster {
@@ -114,10 +114,10 @@ fn broken_guests(node: NodeName) -> (FakeGuests, Arc<Mutex<Vec<String>>>) {
 async fn a_repair_undoes_all_leftovers_and_a_second_one_does_nothing() {
     let broken = NodeName::controller(1);
     let (guests, left) = broken_guests(broken.clone());
-    let (machines, host) = machines(guests);
-    let domain = |name: &NodeName| machines.plan.node(name).expect("planned").domain.name.clone();
+    let (vms, host) = vms(guests);
+    let domain = |name: &NodeName| vms.plan.node(name).expect("planned").domain.name.clone();
     host.set_state(&domain(&NodeName::controller(0)), DomainState::Paused).expect("paused");
-    let found = machines.leftovers().await.expect("a look");
+    let found = vms.leftovers().await.expect("a look");
     let expected = [
         Act::Resume { node: NodeName::controller(0) },
         Act::Uncut { node: broken.clone() },
@@ -125,33 +125,33 @@ async fn a_repair_undoes_all_leftovers_and_a_second_one_does_nothing() {
     ];
     assert_eq!(undos(&found), expected);
 
-    let done = repair(&etcd_cluster(&machines.plan), &machines, &MemoryLog::default()).await.expect("repaired");
+    let done = repair(&etcd_cluster(&vms.plan), &vms, &MemoryLog::default()).await.expect("repaired");
     assert_eq!(done, found.iter().map(ToString::to_string).collect::<Vec<_>>());
     insta::assert_snapshot!(done.join("\n"));
     assert!(left.lock().expect("left").is_empty());
     let seen = host.observe().expect("seen");
     assert!(seen.domains.iter().all(|domain| domain.state == DomainState::Running));
     assert_eq!(
-        repair(&etcd_cluster(&machines.plan), &machines, &MemoryLog::default()).await.expect("repaired again"),
+        repair(&etcd_cluster(&vms.plan), &vms, &MemoryLog::default()).await.expect("repaired again"),
         Vec::<String>::new()
     );
 }
 
 /// QEMU pauses a VM when the host cannot write its disk. The description must tell this apart from a suspended VM.
 #[tokio::test]
-async fn a_machine_paused_after_a_disk_error_is_not_called_suspended() {
+async fn a_vm_paused_after_a_disk_error_is_not_called_suspended() {
     let guests = FakeGuests::new().on("echo end", "end\n").on(TIME_COMMAND, "1800000000.000000000\n").on("", "");
-    let (machines, host) = machines(guests);
-    let full = &machines.plan.node(&NodeName::controller(0)).expect("planned").domain.name;
+    let (vms, host) = vms(guests);
+    let full = &vms.plan.node(&NodeName::controller(0)).expect("planned").domain.name;
     host.set_state(full, DomainState::PausedIoError).expect("paused");
-    let found = machines.leftovers().await.expect("a look");
+    let found = vms.leftovers().await.expect("a look");
     assert_eq!(undos(&found), [Act::Resume { node: NodeName::controller(0) }]);
     insta::assert_snapshot!(found[0].to_string());
 }
 
-/// After a power-on, the clock is only accurate to a second. The repair that starts the machine must also set its clock.
+/// After a power-on, the clock is only accurate to a second. The repair that starts the VM must also set its clock.
 #[tokio::test]
-async fn a_powered_off_machine_is_started_and_its_clock_set() {
+async fn a_powered_off_vm_is_started_and_its_clock_set() {
     let ahead_ms = Arc::new(Mutex::new(400));
     let (read, set) = (ahead_ms.clone(), ahead_ms.clone());
     let guests = FakeGuests::new()
@@ -165,10 +165,10 @@ async fn a_powered_off_machine_is_started_and_its_clock_set() {
             Reply::ok(format!("1800000000.{ahead:03}000000\n"))
         })
         .on("", "");
-    let (machines, host) = machines(guests);
-    let domain = &machines.plan.node(&NodeName::worker(1)).expect("planned").domain.name;
+    let (vms, host) = vms(guests);
+    let domain = &vms.plan.node(&NodeName::worker(1)).expect("planned").domain.name;
     host.set_state(domain, DomainState::ShutOff).expect("off");
-    let done = repair(&etcd_cluster(&machines.plan), &machines, &MemoryLog::default()).await.expect("repaired");
+    let done = repair(&etcd_cluster(&vms.plan), &vms, &MemoryLog::default()).await.expect("repaired");
     // The clocks of the others are also 0.4 s ahead, but within the normal tolerance.
     assert!(done.len() == 2 && done.iter().all(|what| what.contains("worker-1")), "{done:?}");
     insta::assert_snapshot!(done.join("\n"));
@@ -178,26 +178,26 @@ async fn a_powered_off_machine_is_started_and_its_clock_set() {
 #[tokio::test]
 async fn a_failed_undo_is_an_error_that_names_the_leftover() {
     let stubborn = FakeGuests::new().on("echo end", "rules\nend\n").on("nft", "").on("systemctl", "");
-    let (machines, _) = machines(stubborn);
-    let error = repair(&etcd_cluster(&machines.plan), &machines, &MemoryLog::default()).await.expect_err("still there");
+    let (vms, _) = vms(stubborn);
+    let error = repair(&etcd_cluster(&vms.plan), &vms, &MemoryLog::default()).await.expect_err("still there");
     assert!(matches!(&error, RunError::NotRepaired { why, .. } if why.contains("controller-0")), "{error}");
     insta::assert_snapshot!(error.to_string());
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unreachable_machine_is_an_error_that_names_it() {
+async fn an_unreachable_vm_is_an_error_that_names_it() {
     let silent = NodeName::worker(1);
     let guests = FakeGuests::new().on_node(&silent, "", Reply::unreachable(&silent)).on("echo end", "end\n");
-    let (machines, _) = machines(guests);
-    let error = machines.leftovers().await.expect_err("unknown").to_string();
+    let (vms, _) = vms(guests);
+    let error = vms.leftovers().await.expect_err("unknown").to_string();
     assert!(error.contains("worker-1") && error.contains("Connection refused"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn incomplete_output_is_retried() {
     let cut = [Reply::ok(""), Reply::exit(143, "unit kubelet act", "Terminated")];
-    let (machines, _) = machines(FakeGuests::new().then("echo end", cut).on("echo end", "end\n"));
-    assert_eq!(machines.leftovers().await.expect("a look"), []);
+    let (vms, _) = vms(FakeGuests::new().then("echo end", cut).on("echo end", "end\n"));
+    assert_eq!(vms.leftovers().await.expect("a look"), []);
 }
 
 #[tokio::test]
@@ -208,18 +208,18 @@ async fn arm_starts_timers_on_the_nodes_that_can_undo_the_fault_themselves() {
         noted.lock().expect("armed").push(node.clone());
         Reply::ok("")
     });
-    let (machines, _) = machines(guests);
+    let (vms, _) = vms(guests);
     let undo = [
         Act::Uncut { node: NodeName::controller(2) },
         Act::Start { node: NodeName::worker(0), process: Process::Kubelet },
         Act::PowerOn { node: NodeName::controller(1) },
     ];
-    machines.arm(&undo, Duration::from_secs(40)).await.expect("armed");
+    vms.arm(&undo, Duration::from_secs(40)).await.expect("armed");
     assert_eq!(*armed.lock().expect("armed"), [NodeName::controller(2), NodeName::worker(0)]);
     // If a timer cannot be started, the fault must not be injected.
     let node = NodeName::controller(2);
-    let (machines, _) = self::machines(FakeGuests::new().on("", Reply::unreachable(&node)));
-    assert!(machines.arm(&undo, Duration::from_secs(40)).await.is_err());
+    let (vms, _) = self::vms(FakeGuests::new().on("", Reply::unreachable(&node)));
+    assert!(vms.arm(&undo, Duration::from_secs(40)).await.is_err());
 }
 
 /// Member IDs derive from the cluster token: it must be the same for all members of a restore, and new for each restore.
@@ -232,15 +232,15 @@ async fn every_restore_creates_a_new_cluster() {
         noted.lock().expect("scripts").push((node.clone(), script));
         Reply::ok("")
     });
-    let (machines, _) = machines(guests);
+    let (vms, _) = vms(guests);
     let dir = tempfile::tempdir().expect("dir");
     let snapshot = dir.path().join("snapshot.db");
     std::fs::write(&snapshot, "a store").expect("written");
-    let nodes: Vec<NodeName> = machines.plan.controllers().map(|node| node.name.clone()).collect();
+    let nodes: Vec<NodeName> = vms.plan.controllers().map(|node| node.name.clone()).collect();
     let act = Act::RestoreData { nodes: nodes.clone(), snapshot: snapshot.display().to_string() };
     let mut tokens = Vec::new();
     for _ in 0..2 {
-        machines.perform(&act).await.expect("restored");
+        vms.perform(&act).await.expect("restored");
         let done = std::mem::take(&mut *scripts.lock().expect("scripts"));
         let wiped = done.iter().rposition(|(_, script)| script.contains("rm -rf /var/lib/etcd/data\n")).expect("wiped");
         let restored: Vec<usize> = (0..done.len()).filter(|i| done[*i].1.contains("snapshot restore")).collect();
@@ -267,7 +267,7 @@ async fn every_restore_creates_a_new_cluster() {
     assert_ne!(tokens[0], tokens[1]);
 }
 
-/// Guests that only respond while their machine runs. `rules` has packet rules until they are deleted or the machine is off.
+/// Guests that only respond while their VM runs. `rules` has packet rules until they are deleted or the VM is off.
 fn guests_of(states: Arc<Mutex<Option<Arc<FakeHost>>>>, plan: Plan, rules: NodeName) -> FakeGuests {
     let cut = Arc::new(Mutex::new(true));
     FakeGuests::new().with("", move |node, cmd| {
@@ -296,41 +296,41 @@ fn pending(run: &str, repair: Vec<Act>) -> Pending {
     Pending { run: run.to_owned(), drill: "isolate-leader".to_owned(), repair, tidy: vec![] }
 }
 
-/// The drill was killed, and then the machines went off: the repair script needs SSH, so the machines must be started first.
+/// The drill was killed, and then the VMs went off: the repair script needs SSH, so the VMs must be started first.
 #[tokio::test(start_paused = true)]
-async fn machines_are_started_before_the_repair_script_needs_ssh() {
+async fn vms_are_started_before_the_repair_script_needs_ssh() {
     let hit = NodeName::controller(1);
     let (states, log) = (Arc::new(Mutex::new(None)), MemoryLog::default());
-    let (machines, host) = machines(guests_of(states.clone(), ha3(), hit.clone()));
+    let (vms, host) = vms(guests_of(states.clone(), ha3(), hit.clone()));
     *states.lock().expect("host") = Some(host.clone());
-    for node in &machines.plan.nodes {
+    for node in &vms.plan.nodes {
         host.set_state(&node.domain.name, DomainState::ShutOff).expect("off");
     }
     log.record(&pending("r", vec![Act::Uncut { node: hit.clone() }])).expect("recorded");
-    let found = machines.leftovers().await.expect("a look");
+    let found = vms.leftovers().await.expect("a look");
     let off = found.iter().find(|left| left.undo == Act::PowerOn { node: hit.clone() }).expect("it is off");
-    let done = repair(&etcd_cluster(&machines.plan), &machines, &log).await.expect("repaired");
+    let done = repair(&etcd_cluster(&vms.plan), &vms, &log).await.expect("repaired");
     assert!(done.contains(&off.to_string()), "{done:?}");
     insta::assert_snapshot!(done.last().expect("the fault itself"));
     assert!(log.pending().expect("a list").is_empty());
-    assert_eq!(machines.leftovers().await.expect("a look"), []);
-    // If a suspended machine has since been powered off, the repair must succeed although it cannot resume the machine.
-    host.set_state(&machines.plan.node(&hit).expect("planned").domain.name, DomainState::ShutOff).expect("off");
+    assert_eq!(vms.leftovers().await.expect("a look"), []);
+    // If a suspended VM has since been powered off, the repair must succeed although it cannot resume the VM.
+    host.set_state(&vms.plan.node(&hit).expect("planned").domain.name, DomainState::ShutOff).expect("off");
     log.record(&pending("s", vec![Act::Resume { node: hit.clone() }, Act::SetClock { node: hit }])).expect("recorded");
-    repair(&etcd_cluster(&machines.plan), &machines, &log).await.expect("repaired");
+    repair(&etcd_cluster(&vms.plan), &vms, &log).await.expect("repaired");
     assert!(log.pending().expect("a list").is_empty());
 }
 
-/// Otherwise one slow answer from that machine would keep the next drill of a series from starting.
+/// Otherwise one slow answer from that VM would keep the next drill of a series from starting.
 #[tokio::test(start_paused = true)]
 async fn a_clock_that_is_right_after_a_power_on_need_not_be_set() {
     let hit = NodeName::controller(1);
     let states = Arc::new(Mutex::new(None));
-    let (machines, host) = machines(guests_of(states.clone(), ha3(), hit.clone()));
+    let (vms, host) = vms(guests_of(states.clone(), ha3(), hit.clone()));
     *states.lock().expect("host") = Some(host);
-    machines.switched_on().insert(hit);
-    machines.leftovers().await.expect("a look");
-    assert!(machines.switched_on().is_empty());
+    vms.switched_on().insert(hit);
+    vms.leftovers().await.expect("a look");
+    assert!(vms.switched_on().is_empty());
 }
 
 /// After a reboot of the host the network is down, too, and libvirt may have lost a VM. The repair must restore both.
@@ -338,18 +338,18 @@ async fn a_clock_that_is_right_after_a_power_on_need_not_be_set() {
 async fn an_open_fault_is_repaired_after_a_reboot_of_the_host() {
     let hit = NodeName::controller(1);
     let (states, log) = (Arc::new(Mutex::new(None)), MemoryLog::default());
-    let (machines, host) = machines(guests_of(states.clone(), ha3(), hit.clone()));
+    let (vms, host) = vms(guests_of(states.clone(), ha3(), hit.clone()));
     *states.lock().expect("host") = Some(host.clone());
     log.record(&pending("r", vec![Act::Uncut { node: hit.clone() }])).expect("recorded");
     host.reboot();
-    let lost = &machines.plan.node(&NodeName::worker(0)).expect("planned").domain;
-    host.remove_domain(&lost.name, lost.uuid, &machines.mark).expect("undefined");
-    let done = repair(&etcd_cluster(&machines.plan), &machines, &log).await.expect("repaired");
+    let lost = &vms.plan.node(&NodeName::worker(0)).expect("planned").domain;
+    host.remove_domain(&lost.name, lost.uuid, &vms.owner).expect("undefined");
+    let done = repair(&etcd_cluster(&vms.plan), &vms, &log).await.expect("repaired");
     insta::assert_snapshot!(done.iter().find(|what| what.contains("worker-0")).expect("the lost VM"));
     assert!(log.pending().expect("a list").is_empty());
     let seen = host.observe().expect("seen");
     let running = seen.domains.iter().filter(|domain| domain.state == DomainState::Running).count();
-    assert_eq!(running, machines.plan.nodes.len());
+    assert_eq!(running, vms.plan.nodes.len());
 }
 
 /// The fault that cannot be undone stays in the log and is named in the error.
@@ -372,17 +372,17 @@ async fn a_fault_that_cannot_be_repaired_does_not_block_others() {
         })
         .on(TIME_COMMAND, "1800000000.000000000\n")
         .on("", "");
-    let (machines, _) = machines(guests);
+    let (vms, _) = vms(guests);
     let log = MemoryLog::default();
     log.record(&pending("bad", vec![Act::Uncut { node: stubborn }])).expect("recorded");
     log.record(&pending("good", vec![Act::Uncut { node: easy.clone() }])).expect("recorded");
-    let error = repair(&etcd_cluster(&machines.plan), &machines, &log).await.expect_err("one is left").to_string();
+    let error = repair(&etcd_cluster(&vms.plan), &vms, &log).await.expect_err("one is left").to_string();
     assert!(error.contains("controller-0") && error.contains("not permitted"), "{error}");
     assert!(!*present.lock().expect("free"), "the rules on {easy} are gone");
     assert!(log.pending().expect("a list").iter().any(|fault| fault.run == "bad"));
 }
 
-/// Tests every claim about machines with output that confirms it and output that does not.
+/// Tests every claim about VMs with output that confirms it and output that does not.
 #[tokio::test(start_paused = true)]
 async fn claims_need_evidence() {
     let node = || NodeName::controller(1);
@@ -421,41 +421,41 @@ async fn claims_need_evidence() {
         (&wiped, "data\n".into(), false),
     ];
     for (claim, answer, held) in cases {
-        let (machines, _) = machines(FakeGuests::new().on("", answer.as_str()));
-        let proof = machines.prove(claim).await.expect("a look");
+        let (vms, _) = vms(FakeGuests::new().on("", answer.as_str()));
+        let proof = vms.prove(claim).await.expect("a look");
         assert_eq!(proof.held, held, "{claim}: {answer:?} → {}", proof.evidence);
     }
-    let (dead, _) = machines(FakeGuests::new().on("", Reply::unreachable(&node())));
+    let (dead, _) = vms(FakeGuests::new().on("", Reply::unreachable(&node())));
     assert!(dead.prove(&down).await.is_err(), "no response, no evidence");
 }
 
 #[tokio::test(start_paused = true)]
-async fn claims_about_machines_clocks_and_certificates_need_evidence() {
+async fn claims_about_vms_clocks_and_certificates_need_evidence() {
     let node = NodeName::controller(1);
-    let (machines, host) = machines(FakeGuests::new().on("", ""));
-    let domain = machines.plan.node(&node).expect("planned").domain.name.clone();
+    let (vms, host) = vms(FakeGuests::new().on("", ""));
+    let domain = vms.plan.node(&node).expect("planned").domain.name.clone();
     let (suspended, off) = (Claim::Suspended { node: node.clone() }, Claim::PoweredOff { node: node.clone() });
     for (state, expected) in
         [(DomainState::Running, (false, false)), (DomainState::Paused, (true, false)), (DomainState::ShutOff, (false, true))]
     {
         host.set_state(&domain, state).expect("set");
-        let held = async |claim| machines.prove(claim).await.expect("a look").held;
+        let held = async |claim| vms.prove(claim).await.expect("a look").held;
         assert_eq!((held(&suspended).await, held(&off).await), expected, "{state:?}");
     }
 
     for (time, seconds, held) in [("1800000600.0", 600, true), ("1800000000.0", 600, false), ("1799999700.0", -300, true)] {
-        let (machines, _) = self::machines(FakeGuests::new().on(TIME_COMMAND, format!("{time}00000000\n").as_str()).on("", ""));
-        let proof = machines.prove(&Claim::ClockOff { node: node.clone(), seconds }).await.expect("a look");
+        let (vms, _) = self::vms(FakeGuests::new().on(TIME_COMMAND, format!("{time}00000000\n").as_str()).on("", ""));
+        let proof = vms.prove(&Claim::ClockOff { node: node.clone(), seconds }).await.expect("a look");
         assert_eq!(proof.held, held, "{time}: {}", proof.evidence);
     }
 
-    let (plan, _) = machines.server_cert(&node).expect("planned");
-    let pem = machines.keyring.identity(&plan.id).expect("made").cert;
+    let (plan, _) = vms.server_cert(&node).expect("planned");
+    let pem = vms.keyring.identity(&plan.id).expect("made").cert;
     let in_years: fn() -> Timestamp = || Timestamp::from_second(1_800_000_000 + 3 * 366 * 86_400).expect("a time");
     for (clock, held) in [(now as fn() -> Timestamp, false), (in_years, true)] {
         // Use the same keyring, because the certificate must match its CA.
-        let (other, _) = self::machines(FakeGuests::new().on("cat ", pem.as_str()));
-        let other = Machines { keyring: machines.keyring.clone(), clock, ..other };
+        let (other, _) = self::vms(FakeGuests::new().on("cat ", pem.as_str()));
+        let other = Vms { keyring: vms.keyring.clone(), clock, ..other };
         let proof = other.prove(&Claim::CertExpired { node: node.clone() }).await.expect("a look");
         assert_eq!(proof.held, held, "{}", proof.evidence);
     }
@@ -465,8 +465,8 @@ async fn claims_about_machines_clocks_and_certificates_need_evidence() {
 #[tokio::test(start_paused = true)]
 async fn unreadable_logs_are_an_error() {
     let logs = |answer: Reply| {
-        let (machines, _) = machines(FakeGuests::new().on("--show-cursor", "s=1;i=2\n").on("--after-cursor='s=1;i=2'", answer));
-        machines
+        let (vms, _) = vms(FakeGuests::new().on("--show-cursor", "s=1;i=2\n").on("--after-cursor='s=1;i=2'", answer));
+        vms
     };
     let quiet = logs(Reply::ok("read 12\n"));
     assert!(quiet.alarming_logs().await.is_err(), "the run has not begun");
@@ -480,10 +480,10 @@ async fn unreadable_logs_are_an_error() {
     assert_eq!(lines[0], "controller-0: panic: tocommit is out of range");
 
     for broken in [Reply::ok(""), Reply::ok("panic: tocommit\n"), Reply::exit(1, "read 0\n", "no journal files")] {
-        let machines = logs(broken);
-        machines.begin().await.expect("a cursor");
-        assert!(machines.alarming_logs().await.is_err());
+        let vms = logs(broken);
+        vms.begin().await.expect("a cursor");
+        assert!(vms.alarming_logs().await.is_err());
     }
-    let (empty, _) = machines(FakeGuests::new().on("--show-cursor", Reply::exit(1, "", "")));
+    let (empty, _) = vms(FakeGuests::new().on("--show-cursor", Reply::exit(1, "", "")));
     assert!(empty.begin().await.is_err(), "a journal without a line of etcd");
 }

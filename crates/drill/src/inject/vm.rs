@@ -1,6 +1,6 @@
 //! Acts performed through libvirt: suspend, resume, power off and power on.
 
-use super::Machines;
+use super::Vms;
 use crate::model::script_actions::Act;
 use ktcw_clients::libvirt::{CALL_TIMEOUT, Host, blocking, ensure_pools_and_network};
 use ktcw_model::host::HostError;
@@ -13,27 +13,27 @@ use std::sync::PoisonError;
 use tokio::sync::OwnedMutexGuard;
 
 /// Starts a VM. Defines it again, with its existing disks, if it is missing in libvirt.
-fn start_domain(host: &dyn Host, plan: &Plan, domain: &DomainPlan, node: &NodeName, mark: &Owner) -> Result<Done, HostError> {
-    ensure_pools_and_network(host, plan, mark)?;
-    match host.ensure_running(domain, mark) {
+fn start_domain(host: &dyn Host, plan: &Plan, domain: &DomainPlan, node: &NodeName, owner: &Owner) -> Result<Done, HostError> {
+    ensure_pools_and_network(host, plan, owner)?;
+    match host.ensure_running(domain, owner) {
         Err(HostError::Missing { .. }) => {
-            host.ensure_domain(domain, &plan.storage, node, mark)?;
-            host.ensure_running(domain, mark)
+            host.ensure_domain(domain, &plan.storage, node, owner)?;
+            host.ensure_running(domain, owner)
         }
         done => done,
     }
 }
 
-impl Machines {
-    pub(super) async fn machine(&self, act: &Act) -> Result<(), String> {
+impl Vms {
+    pub(super) async fn vm(&self, act: &Act) -> Result<(), String> {
         match act {
-            Act::Suspend { node } => self.with_domain(node, |host, domain, mark| host.suspend(domain, mark)).await,
+            Act::Suspend { node } => self.with_domain(node, |host, domain, owner| host.suspend(domain, owner)).await,
             Act::Resume { node } => {
-                self.with_domain(node, |host, domain, mark| host.resume(domain, mark)).await?;
+                self.with_domain(node, |host, domain, owner| host.resume(domain, owner)).await?;
                 self.set_clock(&Act::SetClock { node: node.clone() }).await
             }
             Act::PowerOff { node } => {
-                self.with_domain(node, |host, domain, mark| host.power_off(domain, mark)).await?;
+                self.with_domain(node, |host, domain, owner| host.power_off(domain, owner)).await?;
                 // An existing connection would only notice by a timeout.
                 self.guest.forget(node).await;
                 Ok(())
@@ -41,7 +41,7 @@ impl Machines {
             Act::PowerOn { node } => {
                 self.guest.forget(node).await;
                 let (plan, name) = (self.plan.clone(), node.clone());
-                self.with_domain(node, move |host, domain, mark| start_domain(host, &plan, domain, &name, mark)).await?;
+                self.with_domain(node, move |host, domain, owner| start_domain(host, &plan, domain, &name, owner)).await?;
                 self.switched_on().insert(node.clone());
                 Ok(())
             }
@@ -54,10 +54,10 @@ impl Machines {
         node: &NodeName,
         work: impl FnOnce(&dyn Host, &DomainPlan, &Owner) -> Result<T, HostError> + Send + 'static,
     ) -> Result<(), String> {
-        let (host, domain, mark) = (self.host.clone(), self.node(node)?.domain.clone(), self.mark.clone());
+        let (host, domain, owner) = (self.host.clone(), self.node(node)?.domain.clone(), self.owner.clone());
         let guard = self.lock_domain(node).await?;
         let done = blocking(move || {
-            let done = work(&*host, &domain, &mark);
+            let done = work(&*host, &domain, &owner);
             // Held until the call ends, even if the caller has stopped waiting.
             drop(guard);
             done
@@ -65,8 +65,8 @@ impl Machines {
         done.await.map(|_| ()).map_err(|error| error.to_string())
     }
 
-    /// Waits for the previous libvirt call about this machine. After Ctrl-C during a power-off, the call continues in the
-    /// background: without the lock, the repair would find the machine running, and it would go off afterwards.
+    /// Waits for the previous libvirt call about this VM. After Ctrl-C during a power-off, the call continues in the
+    /// background: without the lock, the repair would find the VM running, and it would go off afterwards.
     async fn lock_domain(&self, node: &NodeName) -> Result<OwnedMutexGuard<()>, String> {
         let lock = self.domain_locks.lock().unwrap_or_else(PoisonError::into_inner).entry(node.clone()).or_default().clone();
         let waited = host_time::timeout(CALL_TIMEOUT, lock.lock_owned()).await;

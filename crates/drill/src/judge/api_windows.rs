@@ -6,7 +6,7 @@ use crate::judge::limit::Limit;
 use crate::judge::quorum::without_quorum;
 use crate::judge::windows::{longest_gap, percentile};
 use crate::model::clock::{At, Gap, human, micros};
-use crate::model::drill::{PodExpectation, Target};
+use crate::model::drill::{FaultTarget, PodExpectation};
 use crate::model::kube::{ApiEndpoint, ApiProbe};
 use crate::model::record::{Marks, Record};
 use ktcw_model::event::Verdict;
@@ -21,7 +21,7 @@ use std::time::Duration;
 /// Availability of the API through one endpoint, for one kind of probe.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ApiWindow {
-    #[serde(rename = "door")]
+    #[serde(alias = "door")] // in older reports
     pub endpoint: ApiEndpoint,
     /// A new connection for each probe, or one that is kept open.
     pub fresh: bool,
@@ -134,7 +134,7 @@ fn api_server_remained(record: &Record) -> bool {
 /// restart, with a new identity, that is not a takeover.
 fn takeover(record: &Record, limit: &Limit) -> Check {
     let title = match record.drill.target {
-        Target::LoadBalancerHolder => "time until another worker answers at the service's address",
+        FaultTarget::LoadBalancerHolder => "time until another worker answers at the service's address",
         _ => "time until another node takes over the lease",
     };
     let unknown = |why: String| Check::new("takeover", title, Verdict::Unknown, why);

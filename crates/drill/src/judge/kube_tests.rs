@@ -3,7 +3,7 @@
 use crate::judge::DrillOutcome;
 use crate::judge::tests::{assert_outcome, judged, not_passed};
 use crate::model::clock::At;
-use crate::model::drill::{PodExpectation, Target};
+use crate::model::drill::{FaultTarget, PodExpectation};
 use crate::model::kube::{ApiEndpoint, ApiProbe, KubeRecord, KubeSample, Lease, ObservedPod};
 use crate::model::record::Record;
 use crate::model::target::WorkerView;
@@ -120,7 +120,7 @@ fn an_api_that_recovers_only_after_the_repair_fails_whatever_the_limit() {
 }
 
 pub(super) fn expect_all_of_the_api(r: &mut Record) {
-    r.drill.target = Target::SchedulerHolder;
+    r.drill.target = FaultTarget::SchedulerHolder;
     r.before.lease_holders = [("kube-scheduler".to_owned(), r.chosen.nodes[0].clone())].into();
     let bound = |text: &str| text.parse().ok();
     r.drill.expect.api_gap = bound("3 s");

@@ -2,7 +2,7 @@
 
 use crate::judge::{DrillOutcome, judge};
 use crate::model::clock::At;
-use crate::model::drill::Target;
+use crate::model::drill::FaultTarget;
 use crate::model::injector::ObservedProcess;
 use crate::model::record::Record;
 use crate::model::sample_record::leader_kill;
@@ -157,14 +157,14 @@ fn targets_must_still_match_the_rule_when_the_fault_begins() {
     not_proven(claim(), |r| r.samples.retain(|sample| sample.member != 0 || sample.sent < At(1_400_000)));
 
     let target = |target, i| move |r: &mut Record| (r.drill.target, r.chosen.nodes) = (target, vec![node(i)]);
-    proven(claim(), target(Target::Follower, 2));
-    not_proven(claim(), target(Target::Follower, 0));
-    not_proven(claim(), target(Target::Leader, 2));
-    proven(claim(), target(Target::AllMembers, 2));
+    proven(claim(), target(FaultTarget::Follower, 2));
+    not_proven(claim(), target(FaultTarget::Follower, 0));
+    not_proven(claim(), target(FaultTarget::Leader, 2));
+    proven(claim(), target(FaultTarget::AllMembers, 2));
     for holder in [Some(node(2)), Some(node(1)), None] {
         let matches = holder == Some(node(2));
         let with_holder = |r: &mut Record| {
-            target(Target::VipHolder, 2)(r);
+            target(FaultTarget::VipHolder, 2)(r);
             r.before.vip_holder = holder;
         };
         if matches { proven(claim(), with_holder) } else { not_proven(claim(), with_holder) }
@@ -189,7 +189,7 @@ fn a_new_boot_id_proves_a_reboot() {
         r.after.incarnations[0] = after.map(str::to_owned);
     };
     proven(claim(), |r| set(r, Some("boot-1 start-1"), Some("boot-2 start-2")));
-    // Only the process was restarted, not the machine.
+    // Only the process was restarted, not the VM.
     not_proven(claim(), |r| set(r, Some("boot-1 start-1"), Some("boot-1 start-2")));
     for (before, after) in [(None, Some("boot-2 start-2")), (Some("boot-1 start-1"), None), (Some(""), Some("boot-2 start-2"))] {
         not_proven(claim(), |r| set(r, before, after));
@@ -208,7 +208,7 @@ fn the_kubelet_proves_the_reboot_of_a_worker() {
     };
     let set = |r: &mut Record, before: &str, after: &str| {
         r.chosen.nodes.push(worker.clone());
-        r.drill.target = Target::Worker;
+        r.drill.target = FaultTarget::Worker;
         r.processes.as_mut().expect("seen").push(kubelet(before));
         r.after.processes.as_mut().expect("seen").push(kubelet(after));
     };

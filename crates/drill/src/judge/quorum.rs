@@ -62,7 +62,7 @@ mod tests {
     use crate::judge::invariants::i9_no_acks;
     use crate::model::catalogue::built_in;
     use crate::model::clock::{At, Gap};
-    use crate::model::drill::{Fault, NoAcks, Shape, Target};
+    use crate::model::drill::{Fault, FaultTarget, NoAcks, Shape};
     use crate::model::history::{Kind, Op, Outcome, Session};
     use crate::model::record::Record;
     use crate::model::sample_record::leader_kill;
@@ -150,9 +150,9 @@ mod tests {
         for drill in built_in().expect("parses") {
             for members in 3..=5 {
                 let failed = match drill.target {
-                    Target::Majority => failure_tolerance(members) + 1,
-                    Target::AllMembers | Target::Everything => members,
-                    Target::LeaderAndFollower | Target::TwoFollowers => 2,
+                    FaultTarget::Majority => failure_tolerance(members) + 1,
+                    FaultTarget::AllMembers | FaultTarget::Everything => members,
+                    FaultTarget::LeaderAndFollower | FaultTarget::TwoFollowers => 2,
                     _ => 1,
                 };
                 let failed: Vec<Member> = (0..failed).collect();

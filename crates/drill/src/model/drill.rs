@@ -22,7 +22,7 @@ pub struct Drill {
     /// What happens and what you can learn from it.
     pub story: String,
     pub fault: Fault,
-    pub target: Target,
+    pub target: FaultTarget,
     #[serde(default)]
     pub load: Load,
     /// How long the fault lasts after it is confirmed. At least half a second if it is confirmed by members that do not respond,
@@ -69,9 +69,9 @@ pub enum Fault {
     Stop { process: Process },
     /// Pauses the process (SIGSTOP): its connections stay open, but it does not respond.
     Pause { process: Process },
-    /// Suspends the machine, including its clock.
+    /// Suspends the VM, including its clock.
     Freeze {},
-    /// Switches the machine off without a shutdown. The repair switches it on.
+    /// Switches the VM off without a shutdown. The repair switches it on.
     PowerOff {},
     /// Asks the leader to hand over to a follower.
     MoveLeader {},
@@ -214,7 +214,7 @@ pub enum Ports {
 /// What the fault affects. The nodes are chosen when the drill starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum Target {
+pub enum FaultTarget {
     Leader,
     /// A random follower.
     Follower,
@@ -238,56 +238,56 @@ pub enum Target {
     BusiestWorker,
     /// The worker that holds the IP address of a service of type LoadBalancer. The drill creates this service.
     LoadBalancerHolder,
-    /// All machines of the cluster.
+    /// All VMs of the cluster.
     Everything,
-    /// All machines of a random physical host.
+    /// All VMs of a random physical host.
     Host,
-    /// All machines of the etcd leader's host.
+    /// All VMs of the etcd leader's host.
     HostOfLeader,
-    /// All machines of the host with the API's virtual address.
+    /// All VMs of the host with the API's virtual address.
     HostOfVip,
     /// The link between the etcd leader's host and a random other host with an etcd member.
     TwoHosts,
 }
 
-impl Target {
+impl FaultTarget {
     pub fn as_str(self) -> &'static str {
         match self {
-            Target::Leader => "leader",
-            Target::Follower => "follower",
-            Target::LeaderAndFollower => "leader-and-follower",
-            Target::TwoFollowers => "two-followers",
-            Target::Minority => "minority",
-            Target::Majority => "majority",
-            Target::AllMembers => "all-members",
-            Target::ControllerManagerHolder => "controller-manager-holder",
-            Target::SchedulerHolder => "scheduler-holder",
-            Target::VipHolder => "vip-holder",
-            Target::Worker => "worker",
-            Target::BusiestWorker => "busiest-worker",
-            Target::LoadBalancerHolder => "load-balancer-holder",
-            Target::Everything => "everything",
-            Target::Host => "host",
-            Target::HostOfLeader => "host-of-leader",
-            Target::HostOfVip => "host-of-vip",
-            Target::TwoHosts => "two-hosts",
+            FaultTarget::Leader => "leader",
+            FaultTarget::Follower => "follower",
+            FaultTarget::LeaderAndFollower => "leader-and-follower",
+            FaultTarget::TwoFollowers => "two-followers",
+            FaultTarget::Minority => "minority",
+            FaultTarget::Majority => "majority",
+            FaultTarget::AllMembers => "all-members",
+            FaultTarget::ControllerManagerHolder => "controller-manager-holder",
+            FaultTarget::SchedulerHolder => "scheduler-holder",
+            FaultTarget::VipHolder => "vip-holder",
+            FaultTarget::Worker => "worker",
+            FaultTarget::BusiestWorker => "busiest-worker",
+            FaultTarget::LoadBalancerHolder => "load-balancer-holder",
+            FaultTarget::Everything => "everything",
+            FaultTarget::Host => "host",
+            FaultTarget::HostOfLeader => "host-of-leader",
+            FaultTarget::HostOfVip => "host-of-vip",
+            FaultTarget::TwoHosts => "two-hosts",
         }
     }
 
     pub fn is_host(self) -> bool {
-        matches!(self, Target::Host | Target::HostOfLeader | Target::HostOfVip | Target::TwoHosts)
+        matches!(self, FaultTarget::Host | FaultTarget::HostOfLeader | FaultTarget::HostOfVip | FaultTarget::TwoHosts)
     }
 
     pub fn is_worker(self) -> bool {
-        matches!(self, Target::Worker | Target::BusiestWorker | Target::LoadBalancerHolder)
+        matches!(self, FaultTarget::Worker | FaultTarget::BusiestWorker | FaultTarget::LoadBalancerHolder)
     }
 
     /// The lease that the target holds, if it is chosen by a lease.
     pub fn lease(self) -> Option<&'static str> {
         match self {
-            Target::ControllerManagerHolder => Some("kube-controller-manager"),
-            Target::SchedulerHolder => Some("kube-scheduler"),
-            Target::LoadBalancerHolder => Some(LOAD_BALANCER),
+            FaultTarget::ControllerManagerHolder => Some("kube-controller-manager"),
+            FaultTarget::SchedulerHolder => Some("kube-scheduler"),
+            FaultTarget::LoadBalancerHolder => Some(LOAD_BALANCER),
             _ => None,
         }
     }
@@ -361,7 +361,7 @@ pub struct Expect {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename = "LeaderFate", rename_all = "kebab-case")]
+#[serde(rename_all = "kebab-case")]
 pub enum LeaderExpectation {
     /// Another member becomes leader before the repair.
     Changes,
@@ -381,7 +381,7 @@ pub enum NoAcks {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename = "Where", rename_all = "kebab-case")]
+#[serde(rename_all = "kebab-case")]
 pub enum MemberScope {
     /// On every member.
     Everywhere,
@@ -390,7 +390,7 @@ pub enum MemberScope {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename = "PodFate", rename_all = "kebab-case")]
+#[serde(rename_all = "kebab-case")]
 pub enum PodExpectation {
     /// They keep running.
     Stay,

@@ -1,6 +1,6 @@
 //! Drills whose targets are whole hosts: which nodes they affect, and their scripts.
 
-use crate::model::drill::{Drill, Fault, Ports, Shape, Target};
+use crate::model::drill::{Drill, Fault, FaultTarget, Ports, Shape};
 use crate::model::script::Script;
 use crate::model::script_actions::{Act, Claim, Direction, Rule};
 use ktcw_model::spec::{HostName, NodeName, Role, failure_tolerance};
@@ -51,7 +51,7 @@ pub fn choose(
     let first = candidates.choose(rng).filter(|_| hosts.len() > 1).ok_or(NoHost::TooFew)?;
     let mut nodes = first.nodes.clone();
     nodes.sort_by_key(|node| Some(node) != anchor);
-    if drill.target == Target::TwoHosts {
+    if drill.target == FaultTarget::TwoHosts {
         let others = hosts.iter().filter(|host| *host != first && host.members().next().is_some());
         let second = others.choose(rng).ok_or(NoHost::TooFew)?;
         return Ok(([nodes, second.nodes.clone()].concat(), format!("{} and {}", first.name, second.name)));

@@ -52,18 +52,17 @@ impl fmt::Display for Leftover {
 
 /// A process that must not restart during a drill, with its identity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename = "ProcessSeen")]
 pub struct ObservedProcess {
     #[schemars(with = "String")]
     pub node: NodeName,
     pub name: String,
-    /// Changes with every restart. For processes on machines, the first word is the boot ID.
+    /// Changes with every restart. For processes on VMs, the first word is the boot ID.
     pub incarnation: String,
 }
 
 /// Injects faults into a cluster and observes their effects.
 pub trait Injector: Send + Sync {
-    /// Performs an act on a machine or process. Acts that are requests to etcd are not passed to it.
+    /// Performs an act on a VM or process. Acts that are requests to etcd are not passed to it.
     fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), InjectError>>;
     /// Checks whether a claim is true now.
     fn prove<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Proof, InjectError>>;
@@ -95,7 +94,7 @@ pub trait Injector: Send + Sync {
     }
     /// Lines in etcd's logs since the start of the run that report panics, fatal errors or data loss.
     fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, InjectError>>;
-    /// Identity of the etcd process on a node, which changes with a restart. On machines: the boot ID, then the start time of the
+    /// Identity of the etcd process on a node, which changes with a restart. On VMs: the boot ID, then the start time of the
     /// unit.
     fn incarnation<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<String, InjectError>>;
 }

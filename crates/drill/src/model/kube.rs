@@ -28,7 +28,7 @@ pub enum ApiEndpoint {
 /// One probe of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ApiProbe {
-    #[serde(rename = "door")]
+    #[serde(alias = "door")] // in older reports
     pub endpoint: ApiEndpoint,
     /// Uses a new connection instead of an open one.
     pub fresh: bool,
@@ -62,7 +62,6 @@ pub struct Lease {
 
 /// The parts of a pod that invariant I11 checks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename = "PodSeen")]
 pub struct ObservedPod {
     pub uid: String,
     pub name: String,

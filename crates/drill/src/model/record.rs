@@ -135,7 +135,6 @@ pub struct Hashed {
 
 /// Readings after the load has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename = "After")]
 pub struct FinalState {
     /// Revision of `hashes`.
     pub hash_revision: i64,
@@ -233,7 +232,7 @@ impl Record {
         all.extend(self.chosen.nodes.iter().cloned());
         all
     }
-    /// Boot IDs of a machine before the fault and at the end of the run.
+    /// Boot IDs of a VM before the fault and at the end of the run.
     pub fn boots(&self, node: &NodeName) -> [Option<&str>; 2] {
         let member = self.members.iter().position(|member| member.node == *node);
         let before = boot(node, member, &self.incarnations, &self.processes);

@@ -270,14 +270,14 @@ mod tests {
         assert!(takes(&Fault::Kill { process: Process::Etcd }) < Duration::from_secs(10));
     }
 
-    /// libvirt only shows that a machine is off. A new boot ID proves that it lost its memory.
+    /// libvirt only shows that a VM is off. A new boot ID proves that it lost its memory.
     #[test]
     fn power_off_requires_a_reboot_as_proof() {
         let nodes = [NodeName::controller(0), NodeName::worker(1)];
         let off = script(&Fault::PowerOff {}, &nodes, &three(), &Timing::native(), "");
         let booted: Vec<&Claim> = off.claims.iter().filter(|claim| matches!(claim, Claim::Booted { .. })).collect();
         assert_eq!(booted, [&Claim::Booted { node: nodes[0].clone() }, &Claim::Booted { node: nodes[1].clone() }]);
-        // A suspended machine continues without a reboot.
+        // A suspended VM continues without a reboot.
         let frozen = script(&Fault::Freeze {}, &nodes[..1], &three(), &Timing::native(), "");
         assert!(!frozen.claims.iter().any(|claim| matches!(claim, Claim::Booted { .. })));
     }

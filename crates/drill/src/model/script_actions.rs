@@ -412,7 +412,7 @@ pub enum Claim {
         #[schemars(with = "String")]
         node: NodeName,
     },
-    /// The machine was rebooted.
+    /// The VM was rebooted.
     Booted {
         #[schemars(with = "String")]
         node: NodeName,

@@ -1,6 +1,6 @@
 //! Chooses the targets of a drill from the observed cluster. The same observation and random seed give the same targets.
 
-use crate::model::drill::{Drill, LOAD_BALANCER, Process, Target};
+use crate::model::drill::{Drill, FaultTarget, LOAD_BALANCER, Process};
 use crate::model::hosts::{self, HostView, NoHost};
 use crate::model::restore_limits::{InsufficientSpace, restorable};
 use ktcw_clients::etcd::{Id, current_leader};
@@ -132,20 +132,20 @@ pub fn choose(drill: &Drill, view: &ClusterView, seed: u64) -> Result<Chosen, No
     let vip_holder = || view.vip_holder.clone().ok_or_else(|| missing("the holder of the virtual address", unknown));
     let random = format!("chosen with seed {seed}");
     let (nodes, why) = match drill.target {
-        Target::Leader => (vec![leader()?], "the leader".to_owned()),
-        Target::Follower => {
+        FaultTarget::Leader => (vec![leader()?], "the leader".to_owned()),
+        FaultTarget::Follower => {
             if followers.is_empty() {
                 return Err(missing("a follower", "there is none"));
             }
             let one = followers.swap_remove(rng.random_range(0..followers.len()));
             (vec![one], format!("a follower, {random}"))
         }
-        Target::LeaderAndFollower => {
+        FaultTarget::LeaderAndFollower => {
             followers.shuffle(&mut rng);
             let one = followers.into_iter().next().ok_or_else(|| missing("a follower", "there is none"))?;
             (vec![leader()?, one], format!("the leader and a follower, {random}"))
         }
-        Target::TwoFollowers => {
+        FaultTarget::TwoFollowers => {
             followers.shuffle(&mut rng);
             followers.truncate(2);
             if followers.len() < 2 {
@@ -153,10 +153,10 @@ pub fn choose(drill: &Drill, view: &ClusterView, seed: u64) -> Result<Chosen, No
             }
             (followers, random)
         }
-        Target::Minority | Target::Majority => {
+        FaultTarget::Minority | FaultTarget::Majority => {
             // With an even number of members, losing half of them costs the quorum.
             let tolerated = failure_tolerance(members);
-            let count = if drill.target == Target::Majority { tolerated + 1 } else { tolerated };
+            let count = if drill.target == FaultTarget::Majority { tolerated + 1 } else { tolerated };
             if count == 0 {
                 return Err(missing(
                     "a minority of the members",
@@ -169,45 +169,45 @@ pub fn choose(drill: &Drill, view: &ClusterView, seed: u64) -> Result<Chosen, No
             all.sort();
             (all, format!("{count} of {members} members, {random}"))
         }
-        Target::AllMembers => (view.members.iter().map(|m| m.node.clone()).collect(), "all members".to_owned()),
-        Target::ControllerManagerHolder => {
+        FaultTarget::AllMembers => (view.members.iter().map(|m| m.node.clone()).collect(), "all members".to_owned()),
+        FaultTarget::ControllerManagerHolder => {
             (vec![holder("kube-controller-manager", "the active controller manager")?], "holds the lease".to_owned())
         }
-        Target::SchedulerHolder => (vec![holder("kube-scheduler", "the active scheduler")?], "holds the lease".to_owned()),
-        Target::LoadBalancerHolder => {
+        FaultTarget::SchedulerHolder => (vec![holder("kube-scheduler", "the active scheduler")?], "holds the lease".to_owned()),
+        FaultTarget::LoadBalancerHolder => {
             let node = view.lease_holders.get(LOAD_BALANCER).cloned();
             let node = node.ok_or_else(|| missing("the add-on load-balancer", "it is not installed or does not answer"))?;
             (vec![node], "holds the address of the service".to_owned())
         }
-        Target::VipHolder => (vec![vip_holder()?], "holds the virtual address".to_owned()),
-        Target::Host | Target::HostOfLeader | Target::HostOfVip | Target::TwoHosts => {
+        FaultTarget::VipHolder => (vec![vip_holder()?], "holds the virtual address".to_owned()),
+        FaultTarget::Host | FaultTarget::HostOfLeader | FaultTarget::HostOfVip | FaultTarget::TwoHosts => {
             let (anchor, why) = match drill.target {
-                Target::Host => (None, random),
-                Target::HostOfVip => (Some(vip_holder()?), "the host with the virtual address".to_owned()),
-                Target::TwoHosts => (Some(leader()?), format!("the leader's host and another, {random}")),
+                FaultTarget::Host => (None, random),
+                FaultTarget::HostOfVip => (Some(vip_holder()?), "the host with the virtual address".to_owned()),
+                FaultTarget::TwoHosts => (Some(leader()?), format!("the leader's host and another, {random}")),
                 _ => (Some(leader()?), "the leader's host".to_owned()),
             };
             let chosen = hosts::choose(drill, &view.hosts, anchor.as_ref(), &mut rng);
             let (nodes, names) = chosen.map_err(|why| NoTarget::NoHost { drill: drill.name.clone(), why })?;
             (nodes, format!("on {names}, {why}"))
         }
-        Target::Worker | Target::BusiestWorker => {
+        FaultTarget::Worker | FaultTarget::BusiestWorker => {
             let mut ready: Vec<&WorkerView> = view.workers.iter().filter(|w| w.ready).collect();
             ready.shuffle(&mut rng);
-            let one = if drill.target == Target::BusiestWorker {
+            let one = if drill.target == FaultTarget::BusiestWorker {
                 ready.iter().copied().max_by_key(|w| w.pods)
             } else {
                 ready.first().copied()
             };
             let one = one.ok_or_else(|| missing("a worker that is Ready", "there is none"))?;
-            let why = if drill.target == Target::BusiestWorker {
+            let why = if drill.target == FaultTarget::BusiestWorker {
                 format!("the worker with the most pods: {}", one.pods)
             } else {
                 random
             };
             (vec![one.node.clone()], why)
         }
-        Target::Everything => {
+        FaultTarget::Everything => {
             let members = view.members.iter().map(|m| m.node.clone());
             (members.chain(view.workers.iter().map(|w| w.node.clone())).collect(), "every VM".to_owned())
         }
@@ -327,7 +327,7 @@ mod tests {
     #[test]
     fn the_target_minority_never_costs_the_quorum() {
         let mut drill = find("follower-kill").expect("there");
-        (drill.target, drill.min_members) = (Target::Minority, 1);
+        (drill.target, drill.min_members) = (FaultTarget::Minority, 1);
         let of = |members, seed| choose(&drill, &view(members), seed).map(|chosen| chosen.nodes);
         for (members, gone) in [(3, 1), (4, 1), (5, 2), (7, 3)] {
             let picks: Vec<_> = (0..40).map(|seed| of(members, seed).expect("some")).collect();
@@ -362,15 +362,15 @@ mod tests {
             assert_eq!(error, NoTarget::ControlPlanes { drill: drill.to_owned(), needs: 2, has: 1 });
         }
         let mut kill = find("apiserver-kill").expect("there");
-        (kill.min_control_planes, kill.target) = (1, Target::Follower);
+        (kill.min_control_planes, kill.target) = (1, FaultTarget::Follower);
         for seed in 0..10 {
             let chosen = choose(&kill, &one, seed).expect("the follower that has one");
             assert_eq!(chosen.nodes, [NodeName::controller(0)]);
         }
-        kill.target = Target::Leader;
+        kill.target = FaultTarget::Leader;
         let elsewhere = choose(&kill, &one, 1).expect_err("the leader has none");
         assert!(matches!(&elsewhere, NoTarget::ProcessNotOnNode { node, .. } if *node == NodeName::controller(1)), "{elsewhere}");
-        kill.target = Target::AllMembers;
+        kill.target = FaultTarget::AllMembers;
         assert!(matches!(choose(&kill, &one, 1), Err(NoTarget::ProcessNotOnNode { .. })));
         let bare = ClusterView { control_planes: vec![], ..view(3) };
         kill.min_control_planes = 0;

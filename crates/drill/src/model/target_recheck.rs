@@ -2,7 +2,7 @@
 //! since the targets were chosen. Rules such as `majority` or `worker` cannot change and are not checked.
 
 use crate::model::clock::At;
-use crate::model::drill::Target;
+use crate::model::drill::FaultTarget;
 use crate::model::record::{Record, Sample};
 use crate::model::target::{ClusterView, EtcdProblem, MemberView};
 use ktcw_clients::etcd::Status;
@@ -22,21 +22,23 @@ pub enum TargetRole {
     Nothing,
 }
 
-pub fn target_role(target: Target) -> TargetRole {
+pub fn target_role(target: FaultTarget) -> TargetRole {
     match target {
-        Target::Leader | Target::Follower | Target::LeaderAndFollower | Target::TwoFollowers => TargetRole::Leadership,
-        Target::ControllerManagerHolder | Target::SchedulerHolder | Target::LoadBalancerHolder => {
+        FaultTarget::Leader | FaultTarget::Follower | FaultTarget::LeaderAndFollower | FaultTarget::TwoFollowers => {
+            TargetRole::Leadership
+        }
+        FaultTarget::ControllerManagerHolder | FaultTarget::SchedulerHolder | FaultTarget::LoadBalancerHolder => {
             target.lease().map_or(TargetRole::Nothing, TargetRole::Lease)
         }
-        Target::HostOfLeader | Target::TwoHosts => TargetRole::Leadership,
-        Target::VipHolder | Target::HostOfVip => TargetRole::VirtualAddress,
-        Target::Minority
-        | Target::Majority
-        | Target::AllMembers
-        | Target::Worker
-        | Target::BusiestWorker
-        | Target::Everything
-        | Target::Host => TargetRole::Nothing,
+        FaultTarget::HostOfLeader | FaultTarget::TwoHosts => TargetRole::Leadership,
+        FaultTarget::VipHolder | FaultTarget::HostOfVip => TargetRole::VirtualAddress,
+        FaultTarget::Minority
+        | FaultTarget::Majority
+        | FaultTarget::AllMembers
+        | FaultTarget::Worker
+        | FaultTarget::BusiestWorker
+        | FaultTarget::Everything
+        | FaultTarget::Host => TargetRole::Nothing,
     }
 }
 
@@ -62,12 +64,12 @@ fn successor(holder: Option<&NodeName>) -> String {
 }
 
 /// What has changed. `None`: the targets still match the rule.
-pub fn target_changed(target: Target, nodes: &[NodeName], view: &ClusterView) -> Option<TargetChange> {
+pub fn target_changed(target: FaultTarget, nodes: &[NodeName], view: &ClusterView) -> Option<TargetChange> {
     let displaced = |holder: Option<&NodeName>| nodes.first().filter(|chosen| Some(*chosen) != holder).cloned();
     match target_role(target) {
         TargetRole::Nothing => None,
         // The first node decided which host was chosen.
-        TargetRole::Leadership if target.is_host() => leadership(Target::Leader, nodes.get(..1)?, &view.members),
+        TargetRole::Leadership if target.is_host() => leadership(FaultTarget::Leader, nodes.get(..1)?, &view.members),
         TargetRole::Leadership => leadership(target, nodes, &view.members),
         TargetRole::Lease(lease) => {
             let holder = view.lease_holders.get(lease);
@@ -80,10 +82,10 @@ pub fn target_changed(target: Target, nodes: &[NodeName], view: &ClusterView) ->
     }
 }
 
-fn leadership(target: Target, nodes: &[NodeName], members: &[MemberView]) -> Option<TargetChange> {
+fn leadership(target: FaultTarget, nodes: &[NodeName], members: &[MemberView]) -> Option<TargetChange> {
     let count = match target {
-        Target::Leader => nodes.len(),
-        Target::LeaderAndFollower => 1,
+        FaultTarget::Leader => nodes.len(),
+        FaultTarget::LeaderAndFollower => 1,
         _ => 0,
     };
     let (leading, following) = nodes.split_at(count.min(nodes.len()));
@@ -157,13 +159,13 @@ mod tests {
 
     #[test]
     fn each_target_rule_checks_only_its_own_property() {
-        use Target::*;
+        use FaultTarget::*;
         let changed = |target, nodes: &[u8], view: &ClusterView| {
             let nodes: Vec<NodeName> = nodes.iter().map(|i| node(*i)).collect();
             target_changed(target, &nodes, view)
         };
         let led = view(&[1]);
-        let rows: [(Target, &[u8], Option<TargetChange>); 11] = [
+        let rows: [(FaultTarget, &[u8], Option<TargetChange>); 11] = [
             (Leader, &[1], None),
             (Leader, &[0], Some(TargetChange::NotLeader { node: node(0), leader: node(1) })),
             (Follower, &[0], None),

@@ -1,7 +1,7 @@
 //! An upgrade as a drill: the same load and checks, with the replacement of each node's programs as the fault.
 
 use crate::model::clock::{At, Gap};
-use crate::model::drill::{Drill, Expect, Fault, Load, Target};
+use crate::model::drill::{Drill, Expect, Fault, FaultTarget, Load};
 use crate::model::time_bounds::Bound;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -36,7 +36,7 @@ pub fn drill(name: &str, title: String) -> Drill {
         story: "The nodes change their versions one at a time. Meanwhile, test clients write to etcd and use the Kubernetes API."
             .to_owned(),
         fault: Fault::Upgrade {},
-        target: Target::Everything,
+        target: FaultTarget::Everything,
         // Much slower than in a drill, because this load competes with starting servers for minutes. The writers take turns, so
         // a cluster of three still gets ten writes a second.
         load: Load { interval_ms: 400, api: true, ..Load::default() },

@@ -2,8 +2,8 @@
 //! Reports all problems at once, each with the accepted values.
 
 use crate::model::drill::{
-    Drill, Fault, Keys, MAX_CERT_SECONDS, MAX_DELAY_MS, MAX_INTERVAL_MS, MAX_LOSS_PERCENT, MAX_NAME_LEN, MAX_ROOM_MIB,
-    MIN_INTERVAL_MS, Ports, Process, Shape, Target,
+    Drill, Fault, FaultTarget, Keys, MAX_CERT_SECONDS, MAX_DELAY_MS, MAX_INTERVAL_MS, MAX_LOSS_PERCENT, MAX_NAME_LEN,
+    MAX_ROOM_MIB, MIN_INTERVAL_MS, Ports, Process, Shape,
 };
 use crate::model::script::script;
 use crate::model::script_actions::{CLOCK_TOLERANCE_SECONDS, Claim};
@@ -149,16 +149,16 @@ pub fn ensure_fill_fits(name: &str, fault: &Fault, bytes: i64, quota_mib: u32) -
 
 /// Targets that a fault cannot have. For example, restoring only one member from a snapshot would create a second cluster.
 fn target_problems(drill: &Drill) -> Vec<String> {
-    use Target::*;
+    use FaultTarget::*;
     let mut problems = Vec::new();
     let on_worker = drill.target.is_worker();
-    let mut only = |fault: &str, accepted: &[Target]| {
+    let mut only = |fault: &str, accepted: &[FaultTarget]| {
         if !accepted.contains(&drill.target) {
             let accepted: Vec<&str> = accepted.iter().map(|target| target.as_str()).collect();
             problems.push(format!("target: {fault}; accepted: {}", accepted.join(", ")));
         }
     };
-    const MEMBERS: [Target; 10] = [
+    const MEMBERS: [FaultTarget; 10] = [
         Leader,
         Follower,
         LeaderAndFollower,
@@ -170,7 +170,7 @@ fn target_problems(drill: &Drill) -> Vec<String> {
         SchedulerHolder,
         VipHolder,
     ];
-    const ONE_HOST: [Target; 3] = [Host, HostOfLeader, HostOfVip];
+    const ONE_HOST: [FaultTarget; 3] = [Host, HostOfLeader, HostOfVip];
     match &drill.fault {
         Fault::Cut { shape: Shape::Isolate, ports: Ports::All } => only("this fault isolates one host", &ONE_HOST),
         Fault::Cut { shape: Shape::Bridge, ports: Ports::All } => only("this fault cuts the link between two hosts", &[TwoHosts]),
@@ -243,7 +243,7 @@ fn gate_problems(drill: &Drill) -> Vec<String> {
         problems
             .push("expect.not_ready: only workers are Kubernetes nodes; accepted with target worker, busiest-worker, load-balancer-holder".to_owned());
     }
-    if expect.pods.is_some() && !drill.target.is_worker() && drill.target != Target::Everything {
+    if expect.pods.is_some() && !drill.target.is_worker() && drill.target != FaultTarget::Everything {
         problems.push(
             "expect.pods: only workers run pods; accepted with target worker, busiest-worker, load-balancer-holder, everything"
                 .to_owned(),
@@ -285,7 +285,7 @@ mod tests {
 
     #[test]
     fn targets_that_do_not_fit_the_fault_are_refused() {
-        use Target::*;
+        use FaultTarget::*;
         let mut messages = Vec::new();
         for (name, target) in [
             ("disaster-restore", Leader),
@@ -445,7 +445,7 @@ mod tests {
             (&["expect.api_gap"], changed("leader-kill", |drill| drill.expect.api_gap = "1 ms".parse().ok())),
             (&["expect.takeover"], changed("lease-holder-kill", |drill| drill.load.api = false)),
             (&["expect.not_ready", "expect.pods"], changed("kubelet-stop", |drill| drill.load.api = false)),
-            (&["expect.takeover"], changed("lease-holder-kill", |drill| drill.target = Target::VipHolder)),
+            (&["expect.takeover"], changed("lease-holder-kill", |drill| drill.target = FaultTarget::VipHolder)),
             (&["expect.not_ready"], changed("apiserver-kill", |drill| drill.expect.not_ready = not_ready)),
         ];
         for (fields, message) in &rows {

@@ -25,7 +25,7 @@ pub struct Runs {
 
 /// The result of one run, or the reason why the drill cannot run on this cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename = "Ran", untagged)]
+#[serde(untagged)]
 pub enum RunSummary {
     Judged {
         drill: String,
@@ -41,7 +41,7 @@ pub enum RunSummary {
     Skipped {
         drill: String,
         /// What the cluster lacks for this drill.
-        #[serde(rename = "not_here")]
+        #[serde(rename = "skipped")]
         reason: String,
     },
 }

@@ -1,4 +1,4 @@
-//! Performs acts on etcd itself, such as moving the leader or replacing a member. Passes acts on machines and processes to the
+//! Performs acts on etcd itself, such as moving the leader or replacing a member. Passes acts on VMs and processes to the
 //! injector.
 
 use crate::model::drill::Process;

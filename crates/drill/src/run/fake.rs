@@ -1,4 +1,4 @@
-//! Fakes for tests of complete runs: gRPC servers that answer like etcd members, machines that record what is done to them, and
+//! Fakes for tests of complete runs: gRPC servers that answer like etcd members, VMs that record what is done to them, and
 //! an API server. They have no Raft and store nothing.
 
 use crate::model::injector::{Environment, InjectError, Injector, Leftover, Proof};
@@ -161,9 +161,9 @@ pub fn options(progress: impl Fn(Stage) + Send + Sync + 'static) -> Options {
     }
 }
 
-/// Machines without leftovers. Every claim about them is true.
+/// VMs without leftovers. Every claim about them is true.
 #[derive(Default)]
-pub struct Machines {
+pub struct Vms {
     silent: bool,
     /// Disk space for etcd's data on every member, in bytes.
     room: Option<u64>,
@@ -172,14 +172,14 @@ pub struct Machines {
     armed: Mutex<Option<Duration>>,
 }
 
-impl Machines {
-    /// Machines that do not respond.
-    pub fn silent() -> Machines {
-        Machines { silent: true, ..Machines::default() }
+impl Vms {
+    /// VMs that do not respond.
+    pub fn silent() -> Vms {
+        Vms { silent: true, ..Vms::default() }
     }
-    /// Machines with this many bytes for etcd's data.
-    pub fn with_room(bytes: u64) -> Machines {
-        Machines { room: Some(bytes), ..Machines::default() }
+    /// VMs with this many bytes for etcd's data.
+    pub fn with_room(bytes: u64) -> Vms {
+        Vms { room: Some(bytes), ..Vms::default() }
     }
     fn note(&self, what: String) {
         self.done.lock().expect("what was done").push(what);
@@ -192,7 +192,7 @@ impl Machines {
     }
 }
 
-impl Injector for Machines {
+impl Injector for Vms {
     fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), InjectError>> {
         self.note(act.to_string());
         async { Ok(()) }.boxed()

@@ -367,7 +367,7 @@ const MAX_INTERVAL: f64 = 0.2;
 
 /// A longer interval for an overloaded cluster. `None` if it is not overloaded, or if a longer interval could not detect outages.
 ///
-/// The latency of single writes is no guide: with three machines on two slow cores, one write takes 20 ms, but at a hundred per
+/// The latency of single writes is no guide: with three VMs on two slow cores, one write takes 20 ms, but at a hundred per
 /// second each takes 200 ms, and elections happen without a fault.
 pub fn slower_if_overloaded(interval: Duration, p99: Duration, election: Duration) -> Option<Duration> {
     slower(interval, election).filter(|_| p99 > election.mul_f64(MAX_P99))

@@ -36,7 +36,7 @@ pub async fn precheck(
     injector: &dyn Injector,
     options: &Options,
 ) -> Result<Prechecked, RunError> {
-    // This waits up to a boot timeout for machines that do not respond.
+    // This waits up to a boot timeout for VMs that do not respond.
     (options.progress)(Stage::Precheck, "checking for leftovers of earlier drills");
     if let Some(left) = injector.leftovers().await?.first() {
         return Err(RunError::Leftovers(left.to_string()));

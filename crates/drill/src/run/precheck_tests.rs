@@ -4,7 +4,7 @@ use crate::model::catalogue::find;
 use crate::model::injector::{FaultLog as _, MemoryLog};
 use crate::model::restore_limits::InsufficientSpace;
 use crate::model::target::NoTarget;
-use crate::run::fake::{Machines, Reply, etcd_cluster, member, message, number, options, unused_address};
+use crate::run::fake::{Reply, Vms, etcd_cluster, member, message, number, options, unused_address};
 use crate::run::options::{RunError, Stage};
 use crate::run::run;
 use std::net::SocketAddr;
@@ -45,14 +45,14 @@ async fn one(status: Status) -> SocketAddr {
 
 /// Runs a drill that must be refused, and returns the reason. Asserts that nothing was changed.
 async fn refused(drill: &str, members: &[SocketAddr]) -> RunError {
-    refused_on(Machines::default(), drill, members).await
+    refused_on(Vms::default(), drill, members).await
 }
 
-async fn refused_on(machines: Machines, drill: &str, members: &[SocketAddr]) -> RunError {
+async fn refused_on(vms: Vms, drill: &str, members: &[SocketAddr]) -> RunError {
     let log = MemoryLog::default();
     let drill = find(drill).expect("there");
-    let error = run(&drill, &etcd_cluster(members), &machines, &log, &options(|_| ())).await.expect_err("refused");
-    assert_eq!(machines.done(), Vec::<String>::new(), "{error}");
+    let error = run(&drill, &etcd_cluster(members), &vms, &log, &options(|_| ())).await.expect_err("refused");
+    assert_eq!(vms.done(), Vec::<String>::new(), "{error}");
     assert!(log.pending().expect("a list").is_empty(), "{error}");
     error
 }
@@ -103,17 +103,17 @@ async fn a_large_database_is_not_filled_beyond_its_disk() {
 /// The only copy of the data would be on the host, and no repair could restore it.
 #[tokio::test]
 async fn a_database_too_large_to_restore_is_not_wiped() {
-    let machines = Machines::with_room(1850 << 20);
-    let error = refused_on(machines, "disaster-restore", &[one(Status { held: 950 << 20, ..HEALTHY }).await]).await;
+    let vms = Vms::with_room(1850 << 20);
+    let error = refused_on(vms, "disaster-restore", &[one(Status { held: 950 << 20, ..HEALTHY }).await]).await;
     let RunError::NoTarget(NoTarget::NotRestorable { why, .. }) = &error else { panic!("{error}") };
     assert_eq!(*why, InsufficientSpace { database: 950, needed: 2092, available: 1850, max_database: 829 });
     insta::assert_snapshot!(error.to_string());
 }
 
-/// The precheck waits up to a boot timeout for a machine without SSH. It must report this and react to Ctrl-C.
+/// The precheck waits up to a boot timeout for a VM without SSH. It must report this and react to Ctrl-C.
 #[tokio::test]
-async fn ctrl_c_works_while_machines_do_not_respond() {
-    let (machines, log) = (Machines::silent(), MemoryLog::default());
+async fn ctrl_c_works_while_vms_do_not_respond() {
+    let (vms, log) = (Vms::silent(), MemoryLog::default());
     let heard = Arc::new(Mutex::new(Vec::new()));
     let stages = heard.clone();
     let options = options(move |stage| stages.lock().expect("stages").push(stage));
@@ -124,10 +124,10 @@ async fn ctrl_c_works_while_machines_do_not_respond() {
         }
         options.cancel.cancel();
     };
-    let both = async { tokio::join!(run(&drill, &etcd_cluster, &machines, &log, &options), interrupter).0 };
+    let both = async { tokio::join!(run(&drill, &etcd_cluster, &vms, &log, &options), interrupter).0 };
     let ended = tokio::time::timeout(Duration::from_secs(10), both).await.expect("heard in time");
     assert!(matches!(ended, Err(RunError::NotStarted)), "{:?}", ended.map(|_| ()));
     assert_eq!(*heard.lock().expect("stages"), [Stage::Precheck]);
-    assert_eq!(machines.done(), Vec::<String>::new());
+    assert_eq!(vms.done(), Vec::<String>::new());
     assert!(log.pending().expect("a list").is_empty());
 }

@@ -25,7 +25,7 @@ pub type BeforeAct<'a> = &'a (dyn Fn(&Act) + Send + Sync);
 
 /// Undoes everything that drills have left behind, and returns descriptions of what was undone.
 ///
-/// First undoes leftovers that are not in the journal (a machine must be on before anything else can be undone in it), then runs
+/// First undoes leftovers that are not in the journal (a VM must be on before anything else can be undone in it), then runs
 /// the repair scripts from the journal, then undoes what is still found. The error names what is left.
 pub async fn repair(etcd_cluster: &EtcdCluster, injector: &dyn Injector, log: &dyn FaultLog) -> Result<Vec<String>, RunError> {
     let pending = log.pending()?;
@@ -161,7 +161,7 @@ pub async fn undo_leftovers(
     done: &mut Vec<String>,
 ) -> Result<(), InjectError> {
     let mut last: Option<InjectError> = None;
-    // Undoing one leftover can reveal another: the clock of a machine is only visible when it is on.
+    // Undoing one leftover can reveal another: the clock of a VM is only visible when it is on.
     for _ in 0..ROUNDS {
         let found = leftovers(injector, later).await?;
         if found.is_empty() {

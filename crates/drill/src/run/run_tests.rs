@@ -8,7 +8,7 @@ use crate::model::injector::{FaultLog, FaultLogError, MemoryLog, Pending};
 use crate::model::script_actions::{Act, Claim};
 use crate::model::target_recheck::TargetChange;
 use crate::run::etcd::EtcdCluster;
-use crate::run::fake::{Handler, Machines, Reply, etcd_cluster, first_field, member, message, number, options};
+use crate::run::fake::{Handler, Reply, Vms, etcd_cluster, first_field, member, message, number, options};
 use crate::run::options::{RunError, Stage};
 use crate::run::{dead_man_timeout, run};
 use ktcw_model::spec::NodeName;
@@ -101,7 +101,7 @@ fn not_leader(node: u8, leader: u8) -> String {
 /// On a busy host, leadership can move between the choice of the target and the fault.
 #[tokio::test]
 async fn the_fault_hits_the_leader_of_that_moment() {
-    let (cluster, machines, log) = (Cluster::new(Some(PUT)), Machines::default(), Arc::new(MemoryLog::default()));
+    let (cluster, vms, log) = (Cluster::new(Some(PUT)), Vms::default(), Arc::new(MemoryLog::default()));
     let etcd_cluster = cluster.etcd_cluster().await;
     let written = Arc::new(Mutex::new(Vec::new()));
     let (moved, journal, seen) = (cluster.clone(), log.clone(), written.clone());
@@ -113,10 +113,10 @@ async fn the_fault_hits_the_leader_of_that_moment() {
         }
         _ => (),
     });
-    let record = run(&leader_kill(), &etcd_cluster, &machines, &*log, &options).await.expect("a record");
+    let record = run(&leader_kill(), &etcd_cluster, &vms, &*log, &options).await.expect("a record");
     assert_eq!((record.aborted.as_deref(), &record.chosen.nodes[..]), (None, &[NodeName::controller(1)][..]));
     let kill = Act::Down { node: NodeName::controller(1), process: Process::Etcd, graceful: false };
-    assert_eq!(machines.done(), ["arm", kill.to_string().as_str(), start(1).to_string().as_str(), "disarm"]);
+    assert_eq!(vms.done(), ["arm", kill.to_string().as_str(), start(1).to_string().as_str(), "disarm"]);
     assert_eq!(*written.lock().expect("free"), [start(1)], "the repair script is in the journal before the fault");
     assert!(log.pending().expect("a list").is_empty());
     let note = record.notes.iter().find(|note| note.text.contains(&not_leader(0, 1)));
@@ -131,7 +131,7 @@ async fn the_fault_hits_the_leader_of_that_moment() {
 
 #[tokio::test]
 async fn no_fault_is_injected_if_the_leader_keeps_changing() {
-    let (cluster, machines, log) = (Cluster::new(Some(PUT)), Machines::default(), MemoryLog::default());
+    let (cluster, vms, log) = (Cluster::new(Some(PUT)), Vms::default(), MemoryLog::default());
     let etcd_cluster = cluster.etcd_cluster().await;
     let moved = cluster.clone();
     let options = options(move |stage| {
@@ -139,24 +139,24 @@ async fn no_fault_is_injected_if_the_leader_keeps_changing() {
             moved.elect();
         }
     });
-    let record = run(&leader_kill(), &etcd_cluster, &machines, &log, &options).await.expect("a record");
+    let record = run(&leader_kill(), &etcd_cluster, &vms, &log, &options).await.expect("a record");
     let why = record.aborted.expect("it ended early");
     assert!(why.contains(&not_leader(2, 0)), "{why}");
     insta::assert_snapshot!(why);
     assert_eq!(record.marks.inject, At::ZERO);
-    assert_eq!(machines.done(), [start(2).to_string().as_str(), "disarm"], "no timer was armed and no process killed");
+    assert_eq!(vms.done(), [start(2).to_string().as_str(), "disarm"], "no timer was armed and no process killed");
     assert!(log.pending().expect("a list").is_empty());
 }
 
 /// A leader elected within the limit must be elected before the repair, even if writes are slow.
 #[tokio::test]
 async fn a_fault_is_held_as_long_as_the_limits_of_its_checks() {
-    let (cluster, machines, log) = (Cluster::new(Some(Duration::from_millis(30))), Machines::default(), MemoryLog::default());
+    let (cluster, vms, log) = (Cluster::new(Some(Duration::from_millis(30))), Vms::default(), MemoryLog::default());
     let heard = Arc::new(Mutex::new(Vec::new()));
     let stages = heard.clone();
     let options = options(move |stage| stages.lock().expect("free").push(stage));
     let etcd_cluster = cluster.etcd_cluster().await;
-    let record = run(&leader_kill(), &etcd_cluster, &machines, &log, &options).await.expect("a record");
+    let record = run(&leader_kill(), &etcd_cluster, &vms, &log, &options).await.expect("a record");
     let timing = &record.environment.timing;
     assert!(timing.latency_ms >= 30 && timing.latency_ms > etcd_cluster.environment.timing.latency_ms, "{timing:?}");
     let hold = record.drill.hold.of(timing);
@@ -165,7 +165,7 @@ async fn a_fault_is_held_as_long_as_the_limits_of_its_checks() {
     assert_eq!(reported, [Stage::Hold(hold)]);
     assert!(record.marks.repair.since(record.marks.proven) >= hold);
     // The timers are only for a run that has died. They must not fire during a normal run.
-    let armed = machines.armed().expect("armed");
+    let armed = vms.armed().expect("armed");
     assert_eq!(armed, dead_man_timeout(&record.drill, &record.script, timing));
     assert!(armed > record.marks.repair.since(record.marks.inject) && armed >= hold + Duration::from_secs(30), "{armed:?}");
 }
@@ -187,9 +187,9 @@ impl FaultLog for Full {
 
 #[tokio::test]
 async fn the_record_survives_a_fault_log_that_cannot_be_cleared() {
-    let (cluster, machines, log) = (Cluster::new(Some(PUT)), Machines::default(), Full(MemoryLog::default()));
+    let (cluster, vms, log) = (Cluster::new(Some(PUT)), Vms::default(), Full(MemoryLog::default()));
     let (etcd_cluster, options) = (cluster.etcd_cluster().await, options(|_| ()));
-    let ended = run(&leader_kill(), &etcd_cluster, &machines, &log, &options).await.map(|_| ());
+    let ended = run(&leader_kill(), &etcd_cluster, &vms, &log, &options).await.map(|_| ());
     let Err(RunError::NotCleared { record: Some(record), .. }) = &ended else { panic!("{ended:?}") };
     assert!(record.marks.repaired > record.marks.inject && !record.ops.is_empty());
     assert_eq!(log.pending().expect("a list").len(), 1);
@@ -198,7 +198,7 @@ async fn the_record_survives_a_fault_log_that_cannot_be_cleared() {
 /// The load has not started yet, but keys have already been written.
 #[tokio::test]
 async fn a_run_interrupted_before_the_load_leaves_no_keys() {
-    let (cluster, machines, log) = (Cluster::new(None), Machines::default(), MemoryLog::default());
+    let (cluster, vms, log) = (Cluster::new(None), Vms::default(), MemoryLog::default());
     let (etcd_cluster, options) = (cluster.etcd_cluster().await, options(|_| ()));
     let asked = || cluster.asked.lock().expect("free").clone();
     let interrupter = async {
@@ -208,7 +208,7 @@ async fn a_run_interrupted_before_the_load_leaves_no_keys() {
         options.cancel.cancel();
     };
     let drill = leader_kill();
-    let (ended, ()) = tokio::join!(run(&drill, &etcd_cluster, &machines, &log, &options), interrupter);
+    let (ended, ()) = tokio::join!(run(&drill, &etcd_cluster, &vms, &log, &options), interrupter);
     assert!(matches!(ended, Err(RunError::Interrupted)), "{:?}", ended.map(|_| ()));
     assert_eq!(asked(), ["put /ktcw/warm/a-run", "delete /ktcw/probe/a-run/", "delete /ktcw/warm/a-run"]);
     assert!(log.pending().expect("a list").is_empty());

@@ -79,18 +79,16 @@ pub enum Action {
     /// Update files on a running node. `restarts`: the restarts and reloads that make them effective.
     PutFiles {
         paths: Vec<String>,
-        #[serde(rename = "owed")]
         restarts: Vec<String>,
     },
     /// Restart and reload units after file changes, the API server first.
     Roll {
-        #[serde(rename = "owed")]
         restarts: Vec<String>,
     },
     /// Update the cloud-init seed, which is used if the node is recreated.
     Seed,
     /// Delete the VM, disks and seed of a node that is being removed.
-    RemoveMachine,
+    RemoveVm,
     /// Delete the API's node object.
     Unregister,
 }
@@ -129,7 +127,7 @@ impl Action {
             Action::PutFiles { .. } => "updating files",
             Action::Roll { .. } => "restarting services",
             Action::Seed => "updating the cloud-init seed",
-            Action::RemoveMachine => "deleting the VM and its disks",
+            Action::RemoveVm => "deleting the VM and its disks",
             Action::Unregister => "deleting the node object",
         }
     }

@@ -129,9 +129,9 @@ pub fn steps_before_change(plan: &Plan, seen: &Inventory, steps: &[Step]) -> Opt
     if !down {
         return None;
     }
-    let machines = |step: &Step| matches!(step.stage, Stage::Network | Stage::Machines);
+    let vms = |step: &Step| matches!(step.stage, Stage::Network | Stage::Vms);
     let membership_changes = plan.spec.membership.is_changing();
-    let stays = |step: &&Step| step.node.as_ref().is_none_or(|node| !is_changing(node)) && (membership_changes || machines(step));
+    let stays = |step: &&Step| step.node.as_ref().is_none_or(|node| !is_changing(node)) && (membership_changes || vms(step));
     Some(steps.iter().filter(stays).cloned().collect())
 }
 
@@ -161,7 +161,7 @@ pub(super) fn leaving_steps(plan: &Plan, seen: &Inventory, rolled: &[StepId], li
         );
     }
     if observed.domain.is_some() || !observed.volumes.is_empty() {
-        add(NodeStep::Remove, Action::RemoveMachine, vec![NodeStep::Drain.of(name), NodeStep::Leave.of(name)]);
+        add(NodeStep::Remove, Action::RemoveVm, vec![NodeStep::Drain.of(name), NodeStep::Leave.of(name)]);
     }
     if node.has_kubelet() && observed.registered {
         add(NodeStep::Unregister, Action::Unregister, vec![NodeStep::Remove.of(name), ClusterStep::VirtualAddress.into()]);
@@ -268,7 +268,7 @@ mod tests {
         seen.nodes.get_mut(&NodeName::controller(1)).expect("there").ssh = false;
         let first = steps_before_change(&plan, &seen, &steps(&plan, &seen)).expect("one is down");
         assert!(first.iter().any(|step| step.id.to_string() == "ssh controller-1"), "{first:?}");
-        assert!(first.iter().all(|step| matches!(step.stage, Stage::Network | Stage::Machines)), "{first:?}");
+        assert!(first.iter().all(|step| matches!(step.stage, Stage::Network | Stage::Vms)), "{first:?}");
     }
 
     #[test]
@@ -341,7 +341,7 @@ mod tests {
                 active,
                 volumes,
                 available: None,
-                mark: None,
+                owner: None,
             }],
             ..ObservedHost::default()
         };

@@ -23,8 +23,8 @@ pub(super) async fn perform(plan: &Arc<Plan>, step: &Step, world: &Arc<World>, e
     let leaving = plan.leaving.as_ref().filter(|leaving| step.node.as_ref() == Some(&leaving.name));
     let node = leaving.or(step.node.as_ref().and_then(|name| plan.node(name)));
     match (&step.action, node) {
-        (Action::Network, _) => on_host(world, plan, |world, plan| world.host.ensure_network(&plan.network, &world.mark)).await,
-        (Action::Pools, _) => on_host(world, plan, |world, plan| world.host.ensure_pools(&plan.storage, &world.mark)).await,
+        (Action::Network, _) => on_host(world, plan, |world, plan| world.host.ensure_network(&plan.network, &world.owner)).await,
+        (Action::Pools, _) => on_host(world, plan, |world, plan| world.host.ensure_pools(&plan.storage, &world.owner)).await,
         (Action::BaseVolume, _) => {
             let mut on_progress = upload_progress(step, events);
             on_host(world, plan, move |world, plan| {
@@ -74,13 +74,13 @@ async fn on_node(
         Action::Define => {
             let node = node.clone();
             on_host(world, plan, move |world, plan| {
-                world.host.ensure_domain(&node.domain, &plan.storage, &node.name, &world.mark)
+                world.host.ensure_domain(&node.domain, &plan.storage, &node.name, &world.owner)
             })
             .await
         }
         Action::Start => {
             let node = node.clone();
-            on_host(world, plan, move |world, _| world.host.ensure_running(&node.domain, &world.mark)).await
+            on_host(world, plan, move |world, _| world.host.ensure_running(&node.domain, &world.owner)).await
         }
         Action::AwaitSsh => {
             let deadline = timers.boot_deadline();
@@ -131,9 +131,9 @@ async fn on_node(
         Action::Drain { awaited, force, pods } => {
             rollout_effects::drain(plan, node, (*awaited, *force, *pods), step, world, events).await
         }
-        Action::RemoveMachine => {
+        Action::RemoveVm => {
             let node = node.clone();
-            on_host(world, plan, move |world, plan| rollout_effects::remove_machine(world, plan, &node)).await
+            on_host(world, plan, move |world, plan| rollout_effects::remove_vm(world, plan, &node)).await
         }
         Action::AddMember => etcd_member::add(plan, node, world).await,
         Action::PromoteMember => {
@@ -167,7 +167,7 @@ async fn on_node(
             on_host(world, plan, move |world, plan| {
                 let volume = node.domain.disks.iter().find(|disk| disk.kind == DiskKind::Seed);
                 volume.map_or(Ok(Done::Unchanged), |disk| {
-                    world.host.ensure_content(&plan.storage, &disk.volume, &seed, &world.mark)
+                    world.host.ensure_content(&plan.storage, &disk.volume, &seed, &world.owner)
                 })
             })
             .await
@@ -219,10 +219,10 @@ fn kernel_volumes(world: &World, plan: &Plan, on_progress: &mut Progress<'_>) ->
 async fn disks(plan: &Arc<Plan>, node: &NodePlan, world: &Arc<World>) -> Result<bool, StepError> {
     let seed = world.seed(plan, node)?;
     let node = node.clone();
-    on_host(world, plan, move |world, plan| ensure_disks(&*world.host, &plan.storage, &node.domain, &seed, &world.mark)).await
+    on_host(world, plan, move |world, plan| ensure_disks(&*world.host, &plan.storage, &node.domain, &seed, &world.owner)).await
 }
 
-/// Detects another machine at a node's address by its SSH host key. A booting VM may have a temporary key for a moment, so the
+/// Detects another VM at a node's address by its SSH host key. A booting VM may have a temporary key for a moment, so the
 /// error counts only after `TEMPORARY_KEY`.
 #[derive(Default)]
 struct WrongHostKey(Mutex<Option<(cluster_time::Instant, Option<GuestError>)>>);

@@ -35,12 +35,12 @@ impl Removed {
     }
 }
 
-/// Deletes everything that has this `mark`. Idempotent. If a host of a fleet is unreachable, cleans up the others before it fails.
-pub async fn remove(host: Arc<dyn Host>, mark: &Owner, mut on_progress: impl FnMut(&str)) -> Result<Removed, HostError> {
-    let Some(fleet) = host.fleet() else { return remove_from_libvirt(host, mark, on_progress).await };
+/// Deletes everything that has this `owner`. Idempotent. If a host of a fleet is unreachable, cleans up the others before it fails.
+pub async fn remove(host: Arc<dyn Host>, owner: &Owner, mut on_progress: impl FnMut(&str)) -> Result<Removed, HostError> {
+    let Some(fleet) = host.fleet() else { return remove_from_libvirt(host, owner, on_progress).await };
     let on_progress = Mutex::new(&mut on_progress);
     let on_progress = |text: &str| on_progress.lock().unwrap_or_else(PoisonError::into_inner)(text);
-    let results = join_all(fleet.members().iter().map(|member| remove_from_member(member.clone(), mark, &on_progress))).await;
+    let results = join_all(fleet.members().iter().map(|member| remove_from_member(member.clone(), owner, &on_progress))).await;
     let mut all = Removed::default();
     for removed in results {
         let Removed { domains, networks, pools, volumes, kept } = removed?;
@@ -50,16 +50,16 @@ pub async fn remove(host: Arc<dyn Host>, mark: &Owner, mut on_progress: impl FnM
         all.volumes += volumes;
         all.kept.extend(kept);
     }
-    let mark = mark.clone();
-    blocking(move || overlay::remove(&Shell::Local, &mark)).await?;
+    let owner = owner.clone();
+    blocking(move || overlay::remove(&Shell::Local, &owner)).await?;
     Ok(all)
 }
 
 /// Deletes everything that a cluster has on another host: also its connection to the cluster's network, and the copy of its state.
-pub async fn remove_from_member(member: Arc<Member>, mark: &Owner, on_progress: &impl Fn(&str)) -> Result<Removed, HostError> {
-    let (name, connecting, own) = (member.name().clone(), member.clone(), mark.clone());
+pub async fn remove_from_member(member: Arc<Member>, owner: &Owner, on_progress: &impl Fn(&str)) -> Result<Removed, HostError> {
+    let (name, connecting, own) = (member.name().clone(), member.clone(), owner.clone());
     let libvirt = blocking(move || connecting.libvirt()).await?;
-    let removed = remove_from_libvirt(libvirt, mark, |text| on_progress(&format!("{name}: {text}"))).await;
+    let removed = remove_from_libvirt(libvirt, owner, |text| on_progress(&format!("{name}: {text}"))).await;
     let removed = removed.map_err(|error| error.on_host(&name))?;
     blocking(move || {
         overlay::remove(&member.shell, &own)?;
@@ -70,36 +70,40 @@ pub async fn remove_from_member(member: Arc<Member>, mark: &Owner, on_progress: 
     Ok(removed)
 }
 
-async fn remove_from_libvirt(host: Arc<dyn Host>, mark: &Owner, mut on_progress: impl FnMut(&str)) -> Result<Removed, HostError> {
+async fn remove_from_libvirt(
+    host: Arc<dyn Host>,
+    owner: &Owner,
+    mut on_progress: impl FnMut(&str),
+) -> Result<Removed, HostError> {
     let observer = host.clone();
     let seen: ObservedHost = blocking(move || observer.observe()).await?;
-    let ours = |other: &Option<Owner>| other.as_ref().is_some_and(|other| mark.owns(other));
+    let ours = |other: &Option<Owner>| other.as_ref().is_some_and(|other| owner.owns(other));
     let mut removed = Removed::default();
     // In parallel, because libvirt waits a second or two for each QEMU to exit.
-    let removals = seen.domains.iter().filter(|domain| ours(&domain.mark)).map(|domain| {
+    let removals = seen.domains.iter().filter(|domain| ours(&domain.owner)).map(|domain| {
         on_progress(&format!("deleting VM {}", domain.name));
-        let (host, name, uuid, mark) = (host.clone(), domain.name.clone(), domain.uuid, mark.clone());
-        blocking(move || host.remove_domain(&name, uuid, &mark).map(|_| name))
+        let (host, name, uuid, owner) = (host.clone(), domain.name.clone(), domain.uuid, owner.clone());
+        blocking(move || host.remove_domain(&name, uuid, &owner).map(|_| name))
     });
     removed.domains = join_all(removals).await.into_iter().collect::<Result<_, _>>()?;
-    for network in seen.networks.iter().filter(|network| ours(&network.mark)) {
+    for network in seen.networks.iter().filter(|network| ours(&network.owner)) {
         on_progress(&format!("deleting network {}", network.name));
-        let (host, name, mark) = (host.clone(), network.name.clone(), mark.clone());
-        blocking(move || host.remove_network(&name, &mark)).await?;
+        let (host, name, owner) = (host.clone(), network.name.clone(), owner.clone());
+        blocking(move || host.remove_network(&name, &owner)).await?;
         removed.networks.push(network.name.clone());
     }
-    for pool in seen.pools.iter().filter(|pool| ours(&pool.mark)) {
-        let volumes = pool.volumes.iter().filter(|volume| is_cluster_volume(&volume.name, mark)).count();
+    for pool in seen.pools.iter().filter(|pool| ours(&pool.owner)) {
+        let volumes = pool.volumes.iter().filter(|volume| is_cluster_volume(&volume.name, owner)).count();
         on_progress(&format!("deleting pool {} with {volumes} volumes", pool.name));
-        let (host, name, mark) = (host.clone(), pool.name.clone(), mark.clone());
-        blocking(move || host.remove_pool(&name, &mark)).await?;
+        let (host, name, owner) = (host.clone(), pool.name.clone(), owner.clone());
+        blocking(move || host.remove_pool(&name, &owner)).await?;
         removed.volumes += volumes;
         removed.pools.push(pool.name.clone());
     }
     let observer = host.clone();
     let left = blocking(move || observer.observe()).await?;
-    for pool in left.pools.iter().filter(|pool| ours(&pool.mark)) {
-        let theirs = pool.volumes.iter().filter(|volume| !is_cluster_volume(&volume.name, mark));
+    for pool in left.pools.iter().filter(|pool| ours(&pool.owner)) {
+        let theirs = pool.volumes.iter().filter(|volume| !is_cluster_volume(&volume.name, owner));
         removed.kept.push(Kept { pool: pool.name.clone(), paths: theirs.map(|volume| volume.path.clone()).collect() });
         removed.pools.retain(|name| *name != pool.name);
     }
@@ -120,6 +124,6 @@ async fn remove_from_libvirt(host: Arc<dyn Host>, mark: &Owner, mut on_progress:
 /// Whether this libvirt has another cluster. One that is just being created counts, because its pool is created before the
 /// images.
 fn in_use(seen: &ObservedHost) -> bool {
-    seen.pools.iter().any(|pool| pool.name != IMAGE_POOL && (pool.mark.is_some() || pool.name.starts_with(POOL_PREFIX)))
-        || seen.domains.iter().any(|domain| domain.mark.is_some())
+    seen.pools.iter().any(|pool| pool.name != IMAGE_POOL && (pool.owner.is_some() || pool.name.starts_with(POOL_PREFIX)))
+        || seen.domains.iter().any(|domain| domain.owner.is_some())
 }

@@ -121,13 +121,13 @@ pub async fn ensure_registered(plan: &Plan, node: &NodePlan, api: &dyn ApiServer
 }
 
 /// Deletes the VM first, because its disks are in use until then.
-pub(super) fn remove_machine(world: &World, plan: &Plan, node: &NodePlan) -> Result<Done, HostError> {
-    let mut done = world.host.remove_domain(&node.domain.name, node.domain.uuid, &world.mark)?;
+pub(super) fn remove_vm(world: &World, plan: &Plan, node: &NodePlan) -> Result<Done, HostError> {
+    let mut done = world.host.remove_domain(&node.domain.name, node.domain.uuid, &world.owner)?;
     // The pool also contains the console log and its versions rotated by virtlogd.
     let console = console_volume(&node.domain.name);
     let logs = ["", ".0", ".1", ".2"].map(|end| format!("{console}{end}"));
     for volume in node.domain.disks.iter().map(|disk| &disk.volume).chain(&logs) {
-        if world.host.remove_volume(&plan.storage, volume, &world.mark)? == Done::Changed {
+        if world.host.remove_volume(&plan.storage, volume, &world.owner)? == Done::Changed {
             done = Done::Changed;
         }
     }

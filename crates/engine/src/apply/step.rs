@@ -16,7 +16,7 @@ pub fn steps(plan: &Plan, seen: &Inventory) -> Vec<Step> {
     let mut list = Vec::new();
     host_steps(plan, seen, &mut list);
     for node in &plan.nodes {
-        machine_steps(plan, node, seen, &mut list);
+        vm_steps(plan, node, seen, &mut list);
     }
     etcd_steps(plan, seen, &mut list);
     control_plane_steps(plan, seen, &mut list);
@@ -44,7 +44,7 @@ fn skip_unreachable_hosts(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) {
     list.retain(|step| match &step.node {
         Some(node) if seen.is_unknown(node) => false,
         _ if step.action == Action::AwaitWorkloads => false,
-        _ => has_api || matches!(step.stage, Stage::Network | Stage::Machines),
+        _ => has_api || matches!(step.stage, Stage::Network | Stage::Vms),
     });
 }
 
@@ -54,7 +54,7 @@ pub fn only(plan: &Plan, seen: &Inventory, steps: Vec<Step>, node: &NodeName) ->
     let running = |name: &NodeName| name == node || seen.node(name).domain == Some(DomainState::Running);
     let has_quorum = plan.controllers().filter(|member| running(&member.name)).count() >= quorum(plan.controllers().count());
     let wanted = |step: &Step| match &step.node {
-        Some(of) => of == node && (has_quorum || matches!(step.stage, Stage::Network | Stage::Machines)),
+        Some(of) => of == node && (has_quorum || matches!(step.stage, Stage::Network | Stage::Vms)),
         None => step.stage == Stage::Network,
     };
     steps.into_iter().filter(wanted).collect()
@@ -81,7 +81,7 @@ fn host_steps(plan: &Plan, seen: &Inventory, list: &mut Vec<Step>) {
     }
 }
 
-fn machine_steps(plan: &Plan, node: &NodePlan, seen: &Inventory, list: &mut Vec<Step>) {
+fn vm_steps(plan: &Plan, node: &NodePlan, seen: &Inventory, list: &mut Vec<Step>) {
     let name = &node.name;
     let mut add = |step: NodeStep, action, stage, after: Vec<StepId>| {
         list.push(Step { id: step.of(name), stage, node: Some(name.clone()), action, after });
@@ -95,7 +95,7 @@ fn machine_steps(plan: &Plan, node: &NodePlan, seen: &Inventory, list: &mut Vec<
     }
     if observed.domain.is_none() {
         let after = vec![ClusterStep::Network.into(), ClusterStep::Kernel.into(), NodeStep::Disks.of(name)];
-        add(NodeStep::Define, Action::Define, Stage::Machines, after);
+        add(NodeStep::Define, Action::Define, Stage::Vms, after);
     }
     if observed.domain != Some(DomainState::Running) {
         let after = vec![
@@ -105,28 +105,23 @@ fn machine_steps(plan: &Plan, node: &NodePlan, seen: &Inventory, list: &mut Vec<
             NodeStep::Seed.of(name),
             NodeStep::Define.of(name),
         ];
-        add(NodeStep::Start, Action::Start, Stage::Machines, after);
+        add(NodeStep::Start, Action::Start, Stage::Vms, after);
     }
     if !observed.ssh {
-        add(NodeStep::Ssh, Action::AwaitSsh, Stage::Machines, vec![NodeStep::Start.of(name)]);
+        add(NodeStep::Ssh, Action::AwaitSsh, Stage::Vms, vec![NodeStep::Start.of(name)]);
     }
     if observed.clock_off || node.units.iter().any(|unit| !observed.active_units.contains(unit)) {
         if plan.releases_of(name) != plan.resolved.image.releases() {
-            add(NodeStep::Releases, Action::InstallReleases, Stage::Machines, vec![NodeStep::Ssh.of(name)]);
+            add(NodeStep::Releases, Action::InstallReleases, Stage::Vms, vec![NodeStep::Ssh.of(name)]);
         }
         // All units start after this step.
-        add(NodeStep::Clock, Action::SetClock, Stage::Machines, vec![NodeStep::Ssh.of(name), NodeStep::Releases.of(name)]);
+        add(NodeStep::Clock, Action::SetClock, Stage::Vms, vec![NodeStep::Ssh.of(name), NodeStep::Releases.of(name)]);
     }
     if !observed.booted {
-        add(NodeStep::Boot, Action::AwaitBoot, Stage::Machines, vec![NodeStep::Ssh.of(name)]);
+        add(NodeStep::Boot, Action::AwaitBoot, Stage::Vms, vec![NodeStep::Ssh.of(name)]);
     }
     if !plan.spec.settings.debian.is_empty() && !observed.has_packages {
-        add(
-            NodeStep::Packages,
-            Action::InstallPackages,
-            Stage::Machines,
-            vec![NodeStep::Boot.of(name), NodeStep::Clock.of(name)],
-        );
+        add(NodeStep::Packages, Action::InstallPackages, Stage::Vms, vec![NodeStep::Boot.of(name), NodeStep::Clock.of(name)]);
     }
 }
 
@@ -357,7 +352,7 @@ mod tests {
             list.iter().map(|step| step.stage).max()
         };
         assert_eq!(steps_without(&["b"]), Some(Stage::Workers));
-        assert_eq!(steps_without(&["a", "b"]), Some(Stage::Machines), "etcd has no quorum");
+        assert_eq!(steps_without(&["a", "b"]), Some(Stage::Vms), "etcd has no quorum");
     }
 
     #[test]

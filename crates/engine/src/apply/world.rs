@@ -28,7 +28,7 @@ pub struct World {
     pub api: Arc<dyn ApiServers>,
     pub keyring: Keyring,
     pub ssh: SshKeys,
-    pub mark: Owner,
+    pub owner: Owner,
     /// This host's clock.
     pub clock: Arc<dyn Fn() -> jiff::Timestamp + Send + Sync>,
     /// Container images that the user has loaded, and the directory of their archives.

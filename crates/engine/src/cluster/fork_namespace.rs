@@ -26,7 +26,7 @@ pub async fn run_inside<T: Send + 'static>(
     joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// Enters the network namespace of a fork, for commands that connect to its machines. Does nothing for other clusters, and for those that
+/// Enters the network namespace of a fork, for commands that connect to its VMs. Does nothing for other clusters, and for those that
 /// cannot be opened: the command itself reports that.
 pub fn enter(env: &Env) -> Result<(), OpError> {
     let name = &env.cluster;
@@ -61,11 +61,11 @@ pub fn check_entered(entered: &Env, wanted: &Env) -> Result<(), OpError> {
 }
 
 /// Deletes the network namespace of a fork; without a plan, looks for it by name. Keeps a namespace that is not ours.
-pub fn remove(env: &Env, plan: Option<&Plan>, mark: &Owner) -> Result<(), OpError> {
+pub fn remove(env: &Env, plan: Option<&Plan>, owner: &Owner) -> Result<(), OpError> {
     if plan.is_some_and(|plan| !plan.network.namespace) {
         return Ok(());
     }
-    match NamespaceNames::of(&mark.cluster, mark.instance).remove() {
+    match NamespaceNames::of(&owner.cluster, owner.instance).remove() {
         Err(error @ NetnsError::NotOurs { .. }) => {
             env.status(&format!("{error}; it is kept"));
             Ok(())

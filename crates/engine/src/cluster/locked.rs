@@ -1,10 +1,10 @@
-//! A locked cluster with its libvirt connection and its machines, for operations on all machines.
+//! A locked cluster with its libvirt connection and its VMs, for operations on all VMs.
 
 use crate::cluster::preconditions::{self, Command};
 use crate::cluster::session::Session;
 use crate::env::{Env, Stop};
 use crate::error::{Kind, OpError};
-use crate::power::Machines;
+use crate::power::Vms;
 use crate::power::state::Power;
 use crate::records::adoptions::ensure_not_adopted;
 use ktcw_clients::libvirt::Host;
@@ -19,7 +19,7 @@ pub struct LockedCluster {
     pub session: Session,
     pub lock: Lock,
     pub host: Arc<dyn Host>,
-    pub machines: Machines,
+    pub vms: Vms,
     pub stop: Stop,
 }
 
@@ -67,8 +67,8 @@ impl LockedCluster {
         let (session, lock) = Session::open(env)?.lock(verb, wrong)?;
         let host = connect(env, &session.dir)?;
         ensure_not_adopted(&session.dir, &*host)?;
-        let machines = Machines { plan: session.plan.clone(), host: host.clone(), mark: session.mark() };
-        Ok(LockedCluster { session, lock, host, machines, stop: env.frontend.interrupted() })
+        let vms = Vms { plan: session.plan.clone(), host: host.clone(), owner: session.owner() };
+        Ok(LockedCluster { session, lock, host, vms, stop: env.frontend.interrupted() })
     }
 
     /// Opens the journal for this run. Also returns the earlier records.
@@ -76,9 +76,9 @@ impl LockedCluster {
         Ok(self.session.dir.journal(&self.lock, ktcw_state::random_id(), verb)?)
     }
 
-    /// Refuses a command that needs the machines in another state.
-    pub fn check_machines(&self, command: Command, power: &Power) -> Result<(), OpError> {
-        preconditions::check_machines(command, power, self.session.plan.cluster.as_str())
+    /// Refuses a command that needs the VMs in another state.
+    pub fn check_vms(&self, command: Command, power: &Power) -> Result<(), OpError> {
+        preconditions::check_vms(command, power, self.session.plan.cluster.as_str())
     }
 }
 

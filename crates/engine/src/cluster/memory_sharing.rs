@@ -18,7 +18,7 @@ pub fn begin(env: &Env) {
 
 /// Asks libvirt, which also knows the forks of other state directories: only their networks have no address on the host.
 pub fn end_if_unused(env: &Env, host: &dyn Host) {
-    let is_of_fork = |network: &ObservedNetwork| network.mark.is_some() && network.subnets.is_empty();
+    let is_of_fork = |network: &ObservedNetwork| network.owner.is_some() && network.subnets.is_empty();
     if !host.networks().is_ok_and(|networks| !networks.iter().any(is_of_fork)) {
         return;
     }

@@ -50,8 +50,8 @@ impl Session {
         Ok((session, lock))
     }
 
-    pub fn mark(&self) -> Owner {
-        self.dir.mark()
+    pub fn owner(&self) -> Owner {
+        self.dir.owner()
     }
 
     pub fn guests(&self) -> Result<Arc<SshGuests>, OpError> {

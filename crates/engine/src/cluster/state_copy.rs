@@ -149,8 +149,8 @@ fn try_store(env: &Env, dir: &ClusterDir, fleet: &Fleet) -> Result<Vec<String>, 
     if files::read_text(&record).is_ok_and(|stored| stored == digest) {
         return Ok(Vec::new());
     }
-    let (encrypted, mark) = (copy.encrypt(&recipient).map_err(OpError::failed)?, dir.mark());
-    let results = in_parallel(fleet.members(), |member| stored_state::write(&member.shell, &mark, copy.adoptions(), &encrypted));
+    let (encrypted, owner) = (copy.encrypt(&recipient).map_err(OpError::failed)?, dir.owner());
+    let results = in_parallel(fleet.members(), |member| stored_state::write(&member.shell, &owner, copy.adoptions(), &encrypted));
     let failures: Vec<String> = results.into_iter().filter_map(|result| Some(result.err()?.to_string())).collect();
     if failures.is_empty() {
         files::write_atomic(&record, digest.as_bytes(), SECRET).map_err(StoreError::from)?;

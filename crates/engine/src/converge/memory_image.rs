@@ -60,7 +60,7 @@ impl MemoryImage {
         directory.lock().map_err(failed)?;
         let saved = vm.node.domain.writable_disks().try_for_each(|disk| {
             let mut file = File::create(&temporary).map_err(failed)?;
-            vm.host.download_disk(vm.storage, &disk.volume, &mut file, vm.mark)?;
+            vm.host.download_disk(vm.storage, &disk.volume, &mut file, vm.owner)?;
             file.sync_all().and_then(|()| fs::rename(&temporary, self.file(disk))).map_err(failed)
         });
         // The disk may be full, and the VMs need the space to boot.
@@ -92,7 +92,7 @@ impl MemoryStart<'_> {
     /// Deletes the VMs and disks that an interrupted run was creating here. They have never run as nodes.
     pub async fn discard_unfinished(&self, history: &History) -> Result<(), OpError> {
         for node in self.plan.nodes.iter().filter(|node| history.is_unfinished(&NodeStep::Memory.of(&node.name))) {
-            self.on_vm(node, |vm| vm.host.ensure_pools(vm.storage, vm.mark).and_then(|_| vm.discard())).await?;
+            self.on_vm(node, |vm| vm.host.ensure_pools(vm.storage, vm.owner).and_then(|_| vm.discard())).await?;
             self.journal.done(NodeStep::Memory.of(&node.name), Some(&node.name))?;
         }
         Ok(())
@@ -144,7 +144,7 @@ impl MemoryStart<'_> {
         what: &str,
         work: impl Future<Output = Result<(), OpError>>,
     ) -> Result<bool, OpError> {
-        let (name, stage, began) = (&node.name, Stage::Machines, host_time::now());
+        let (name, stage, began) = (&node.name, Stage::Vms, host_time::now());
         self.journal.begin(NodeStep::Memory.of(name), Some(name))?;
         let result = work.await;
         let step = match &result {
@@ -192,58 +192,58 @@ impl MemoryStart<'_> {
         call: impl FnOnce(&Vm<'_>) -> Result<T, HostError> + Send + 'static,
     ) -> Result<T, HostError> {
         let (world, plan, node) = (self.world.clone(), self.plan.clone(), node.clone());
-        blocking(move || call(&Vm { host: &*world.host, mark: &world.mark, storage: &plan.storage, node: &node })).await
+        blocking(move || call(&Vm { host: &*world.host, owner: &world.owner, storage: &plan.storage, node: &node })).await
     }
 }
 
 /// The blocking libvirt calls for one node.
 struct Vm<'a> {
     host: &'a dyn Host,
-    mark: &'a Owner,
+    owner: &'a Owner,
     storage: &'a StoragePlan,
     node: &'a NodePlan,
 }
 
 impl Vm<'_> {
     fn boot_for_capture(&self) -> Result<Done, HostError> {
-        let Vm { host, mark, storage, node } = *self;
+        let Vm { host, owner, storage, node } = *self;
         // An earlier VM of this name may have left its console log.
         self.discard()?;
-        ktcw_clients::libvirt::ensure_disks(host, storage, &node.domain, &vec![0; BLANK_SEED_BYTES], mark)?;
+        ktcw_clients::libvirt::ensure_disks(host, storage, &node.domain, &vec![0; BLANK_SEED_BYTES], owner)?;
         let domain = DomainPlan { cmdline: format!("{} init={INIT}", node.domain.cmdline), ..node.domain.clone() };
-        host.ensure_domain(&domain, storage, &node.name, mark)?;
-        host.ensure_running(&domain, mark)
+        host.ensure_domain(&domain, storage, &node.name, owner)?;
+        host.ensure_running(&domain, owner)
     }
 
     fn capture(&self, image: &MemoryImage) -> Result<(), HostError> {
-        let Vm { host, mark, node, .. } = *self;
-        host.suspend(&node.domain, mark)?;
-        host.ensure_snapshot(&node.domain, SNAPSHOT, mark)?;
-        host.power_off(&node.domain, mark)?;
+        let Vm { host, owner, node, .. } = *self;
+        host.suspend(&node.domain, owner)?;
+        host.ensure_snapshot(&node.domain, SNAPSHOT, owner)?;
+        host.power_off(&node.domain, owner)?;
         image.save(self)?;
         self.discard()
     }
 
     fn load(&self, image: &MemoryImage, seed: &[u8]) -> Result<(), HostError> {
-        let Vm { host, mark, storage, node } = *self;
+        let Vm { host, owner, storage, node } = *self;
         for disk in &node.domain.disks {
             match disk.kind {
-                DiskKind::Seed => host.ensure_content(storage, &disk.volume, seed, mark),
-                _ => host.upload_disk(storage, &disk.volume, &image.file(disk), mark),
+                DiskKind::Seed => host.ensure_content(storage, &disk.volume, seed, owner),
+                _ => host.upload_disk(storage, &disk.volume, &image.file(disk), owner),
             }?;
         }
-        host.ensure_domain(&node.domain, storage, &node.name, mark)?;
-        host.adopt_snapshot(&node.domain, SNAPSHOT, mark)?;
-        host.revert(&node.domain, SNAPSHOT, mark)?;
-        host.remove_snapshot(&node.domain, SNAPSHOT, mark).map(drop)
+        host.ensure_domain(&node.domain, storage, &node.name, owner)?;
+        host.adopt_snapshot(&node.domain, SNAPSHOT, owner)?;
+        host.revert(&node.domain, SNAPSHOT, owner)?;
+        host.remove_snapshot(&node.domain, SNAPSHOT, owner).map(drop)
     }
 
     fn discard(&self) -> Result<(), HostError> {
-        let Vm { host, mark, storage, node } = *self;
-        host.remove_domain(&node.domain.name, node.domain.uuid, mark)?;
+        let Vm { host, owner, storage, node } = *self;
+        host.remove_domain(&node.domain.name, node.domain.uuid, owner)?;
         let mut volumes =
             node.domain.disks.iter().map(|disk| disk.volume.clone()).chain([xml::console_volume(&node.domain.name)]);
-        volumes.try_for_each(|volume| host.remove_volume(storage, &volume, mark).map(drop))
+        volumes.try_for_each(|volume| host.remove_volume(storage, &volume, owner).map(drop))
     }
 }
 

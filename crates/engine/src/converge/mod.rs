@@ -15,7 +15,7 @@ use crate::env::Env;
 use crate::error::OpError;
 use crate::observe::health::await_healthy;
 use crate::power::state::ClusterPower;
-use crate::power::{self, Machines};
+use crate::power::{self, Vms};
 use crate::preflight::resolve;
 use crate::records::lab::blame_open_lab;
 use crate::records::snapshot::Record;
@@ -77,22 +77,17 @@ pub async fn converge(env: &Env, request: ConvergeRequest, events: &Events) -> R
         }
     }
     if let Some(plan) = &stored {
-        let machines = Machines { plan: plan.clone(), host: host.clone(), mark: dir.mark() };
+        let vms = Vms { plan: plan.clone(), host: host.clone(), owner: dir.owner() };
         let on_progress = |text: &str| events.send(Event::Note { text: text.to_owned() });
         if needs_cleanup && outage.is_none() && !has_lost_host(&dir) {
-            let context = snapshot::SnapshotContext {
-                machines: &machines,
-                dir: &dir,
-                lock: &lock,
-                journal: &journal,
-                on_progress: &on_progress,
-            };
+            let context =
+                snapshot::SnapshotContext { vms: &vms, dir: &dir, lock: &lock, journal: &journal, on_progress: &on_progress };
             snapshot::remove_incomplete(&context).await?;
         }
         if !power::interrupted_stops(&history).is_empty() {
             let names: Vec<NodeName> = plan.nodes.iter().map(|node| node.name.clone()).collect();
             let guests = env.systems.nodes(plan, &dir.ssh(&names)?)?;
-            power::finish_stops(&machines, &*guests, (&journal, &history), only.as_ref(), &on_progress).await?;
+            power::finish_stops(&vms, &*guests, (&journal, &history), only.as_ref(), &on_progress).await?;
         }
     }
     let goal = plans.last();
@@ -172,9 +167,9 @@ pub async fn converge(env: &Env, request: ConvergeRequest, events: &Events) -> R
         power::mark_clocks_synced(&run.journal, &history)?;
     }
     let Run { host, only, stop, applied, journal, .. } = run;
-    let machines = Machines { plan: plan.clone(), host: host.clone(), mark: dir.mark() };
+    let vms = Vms { plan: plan.clone(), host: host.clone(), owner: dir.owner() };
     // With `--node`, the other VMs may be off, and verification would fail.
-    let power = machines.power().await?;
+    let power = vms.power().await?;
     let partial = only.is_some() && power.summary() != ClusterPower::Running;
     if partial {
         events.send(Event::Note { text: format!("skipping verification: not all VMs are running ({})", power.summary()) });
@@ -195,13 +190,8 @@ pub async fn converge(env: &Env, request: ConvergeRequest, events: &Events) -> R
         let began = host_time::now();
         let stage = StageTimer::begin(events, Stage::Golden);
         let on_progress = |text: &str| events.send(Event::Note { text: text.to_owned() });
-        let context = snapshot::SnapshotContext {
-            machines: &machines,
-            dir: &dir,
-            lock: &lock,
-            journal: &journal,
-            on_progress: &on_progress,
-        };
+        let context =
+            snapshot::SnapshotContext { vms: &vms, dir: &dir, lock: &lock, journal: &journal, on_progress: &on_progress };
         let outcome = golden::keep(&context, &world.keyring, &*world.guest, &host, events).await?;
         stage.done(matches!(outcome, SaveOutcome::Attempted { saved: Some(_), .. }));
         if let SaveOutcome::Attempted { saved: record, healthy } = outcome {

@@ -4,7 +4,7 @@ use super::run::Run;
 use crate::apply::{self, Action, Step, World};
 use crate::error::OpError;
 use crate::observe::health::members;
-use crate::power::{self, Machines};
+use crate::power::{self, Vms};
 use crate::preflight::memory::resident_mib;
 use crate::preflight::{Refusal, Subject, hosts};
 use crate::records::unfinished;
@@ -99,7 +99,7 @@ impl Run {
                         "resizing {name} to {}, {} MiB of memory and a root disk of {} GiB",
                         counted(node.domain.cpus.into(), "CPU"),
                         node.domain.memory_mib,
-                        plan.spec.machines.root_disk_gib
+                        plan.spec.vms.root_disk_gib
                     ),
                 });
                 self.resize(dir, plan, node, world, events).await?;
@@ -141,17 +141,17 @@ impl Run {
                 return Err(OpError { left: Some(left), hint: Some(hint), ..error });
             }
         }
-        let machines = Machines { plan: plan.clone(), host: self.host.clone(), mark: world.mark.clone() };
+        let vms = Vms { plan: plan.clone(), host: self.host.clone(), owner: world.owner.clone() };
         let on_progress = |text: &str| events.send(Event::Note { text: text.to_owned() });
-        power::stop(&machines, &*world.guest, (&self.journal, &dir.history()?), Some(name), &on_progress).await?;
-        let (host, mark, storage, own) = (self.host.clone(), world.mark.clone(), plan.storage.clone(), node.clone());
+        power::stop(&vms, &*world.guest, (&self.journal, &dir.history()?), Some(name), &on_progress).await?;
+        let (host, owner, storage, own) = (self.host.clone(), world.owner.clone(), plan.storage.clone(), node.clone());
         blocking(move || {
             for disk in &own.domain.disks {
                 if let DiskKind::Root { size_gib } = disk.kind {
-                    host.grow_disk(&storage, &disk.volume, u64::from(size_gib) << 30, &mark)?;
+                    host.grow_disk(&storage, &disk.volume, u64::from(size_gib) << 30, &owner)?;
                 }
             }
-            host.ensure_domain(&own.domain, &storage, &own.name, &mark)
+            host.ensure_domain(&own.domain, &storage, &own.name, &owner)
         })
         .await?;
         let inventory = self.observe(plan, world).await?;

@@ -1,4 +1,4 @@
-//! Everything that drills need of a locked cluster: machines, etcd members, API and the log of faults. All repairing goes through it.
+//! Everything that drills need of a locked cluster: VMs, etcd members, API and the log of faults. All repairing goes through it.
 
 use crate::cluster::preconditions::{self, ClusterState, Command};
 use crate::cluster::session::Session;
@@ -12,7 +12,7 @@ use ktcw_clients::ssh::Guest;
 use ktcw_drill::inject::etcd_cluster::etcd_cluster;
 use ktcw_drill::inject::kube::ApiProbes;
 use ktcw_drill::inject::log::JournalLog;
-use ktcw_drill::inject::{self, Machines};
+use ktcw_drill::inject::{self, Vms};
 use ktcw_drill::model::hosts::NoHost;
 use ktcw_drill::model::injector::FaultLog as _;
 use ktcw_drill::model::kube::Kube as _;
@@ -31,7 +31,7 @@ pub struct DrillContext {
     pub env: Env,
     pub dir: ClusterDir,
     pub plan: Arc<Plan>,
-    pub machines: Machines,
+    pub vms: Vms,
     pub etcd_cluster: EtcdCluster,
     pub log: JournalLog,
     pub kube: Arc<ApiProbes>,
@@ -39,7 +39,7 @@ pub struct DrillContext {
 
 impl DrillContext {
     pub fn new(session: Session, lock: &Lock, host: Arc<dyn Host>, verb: &str) -> Result<DrillContext, OpError> {
-        // After an interrupted restore machines must not run, not even to repair them.
+        // After an interrupted restore VMs must not run, not even to repair them.
         preconditions::check(Command::Start, &session.dir)?;
         DrillContext::with(session, lock, host, verb)
     }
@@ -51,7 +51,7 @@ impl DrillContext {
 
     fn with(session: Session, lock: &Lock, host: Arc<dyn Host>, verb: &str) -> Result<DrillContext, OpError> {
         let guest: Arc<dyn Guest> = session.guests()?;
-        let (plan, mark) = (session.plan.clone(), session.mark());
+        let (plan, owner) = (session.plan.clone(), session.owner());
         let (kept, fresh) = (session.api()?, env::unpooled_api(&plan, &session.keyring)?);
         let (load, cpus) = host_load_and_cpus();
         let etcd_cluster = etcd_cluster(&plan, &session.keyring, load, cpus).ok_or_else(|| {
@@ -61,11 +61,11 @@ impl DrillContext {
         let (journal, _) = session.dir.journal(lock, ktcw_state::random_id(), verb)?;
         let log = JournalLog { journal: Arc::new(journal), path: session.dir.journal_path() };
         let clock = Timestamp::now;
-        let machines = Machines {
+        let vms = Vms {
             plan: plan.clone(),
             host,
             guest: guest.clone(),
-            mark,
+            owner,
             keyring: Arc::new(session.keyring),
             clock,
             logs_from: std::sync::Mutex::default(),
@@ -74,7 +74,7 @@ impl DrillContext {
             for_real: false,
         };
         let kube = Arc::new(ApiProbes { plan: plan.clone(), kept, fresh, guest, clock, load_balancer: None, only_vip: false });
-        Ok(DrillContext { env: session.env, dir: session.dir, plan, machines, etcd_cluster, log, kube })
+        Ok(DrillContext { env: session.env, dir: session.dir, plan, vms, etcd_cluster, log, kube })
     }
 
     /// For other commands: repairs the fault of an interrupted drill. If the journal has none, does nothing else.
@@ -95,7 +95,7 @@ impl DrillContext {
     /// Removes the faults and files that drills left behind. Returns what was repaired.
     pub async fn repair(&self) -> Result<Vec<String>, OpError> {
         let open = !self.log.pending().map_err(OpError::failed)?.is_empty();
-        let done = repair(&self.etcd_cluster, &self.machines, &self.log).await.map_err(|error| explain(&self.plan, error))?;
+        let done = repair(&self.etcd_cluster, &self.vms, &self.log).await.map_err(|error| explain(&self.plan, error))?;
         self.forget_snapshot()?;
         self.forget_probes(open).await;
         Ok(done)
@@ -153,13 +153,13 @@ impl DrillContext {
         if !self.log.pending().map_err(OpError::failed)?.is_empty() {
             return Ok(());
         }
-        let host = self.machines.host.clone();
+        let host = self.vms.host.clone();
         let seen = blocking(move || host.observe()).await?;
         if let Some(outage) = seen.outages().next() {
             return Err(outage.into());
         }
         let (power, cluster) = (Power::of(&self.plan, &seen), self.plan.cluster.as_str());
-        preconditions::check_machines(Command::RepairDrill, &power, cluster)?;
+        preconditions::check_vms(Command::RepairDrill, &power, cluster)?;
         let stopped = ClusterState::stopped_nodes(&power, &self.dir.history()?, &self.plan);
         preconditions::allowed(Command::RepairDrill, &stopped, cluster)
     }

@@ -1,12 +1,12 @@
-//! Calculates the score of a lab: each machine that passes a check gives its share of the points.
-//! The lab is solved when every check passes on every machine.
+//! Calculates the score of a lab: each VM that passes a check gives its share of the points.
+//! The lab is solved when every check passes on every VM.
 
 use crate::lab_format::catalogue::{Check, Lab};
 use ktcw_model::event::Verdict;
 use ktcw_model::spec::NodeName;
 use serde::Serialize;
 
-/// Result of one check on one machine.
+/// Result of one check on one VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Outcome {
     /// `None`: the host.
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn each_machine_earns_a_share_of_the_points_and_all_must_pass() {
+    fn each_vm_earns_a_share_of_the_points_and_all_must_pass() {
         use Verdict::{Fail, Pass, Unknown};
         let of = |first: &[Verdict], second: &[Verdict]| {
             let score = score(&lab(), vec![outcomes(first), outcomes(second)]);

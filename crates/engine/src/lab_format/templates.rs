@@ -1,4 +1,4 @@
-//! Applies a lab to a particular cluster: selects machines, and fills names and addresses into scripts, hints and solutions.
+//! Applies a lab to a particular cluster: selects VMs, and fills names and addresses into scripts, hints and solutions.
 
 use crate::lab_format::catalogue::{RunOn, Solved};
 use jiff::Timestamp;
@@ -14,8 +14,8 @@ pub struct Placeholders<'a> {
 }
 
 impl<'a> Placeholders<'a> {
-    /// The machines that `on` selects, in the plan's order; none for `Here`.
-    pub fn machines(&self, on: RunOn) -> Vec<&'a NodePlan> {
+    /// The VMs that `on` selects, in the plan's order; none for `Here`.
+    pub fn vms(&self, on: RunOn) -> Vec<&'a NodePlan> {
         let hit = |node: &&NodePlan| self.hit.contains(&node.name);
         match on {
             RunOn::Here => vec![],
@@ -54,7 +54,7 @@ impl<'a> Placeholders<'a> {
             ("CONTROL_PLANES", "CONTROL_PLANES_IP", RunOn::ControlPlanes),
             ("WORKERS", "WORKERS_IP", RunOn::Workers),
         ] {
-            let nodes = self.machines(on);
+            let nodes = self.vms(on);
             variables.push((stem, nodes.iter().map(|node| name(node)).collect::<Vec<_>>().join(" ")));
             variables.push((stem_ip, nodes.iter().map(|node| ip(node)).collect::<Vec<_>>().join(" ")));
         }
@@ -71,12 +71,12 @@ impl<'a> Placeholders<'a> {
         text
     }
 
-    /// The commands of a solution step, repeated for each of its machines.
+    /// The commands of a solution step, repeated for each of its VMs.
     pub fn commands(&self, step: &Solved) -> Vec<String> {
         let all = |node: Option<&NodePlan>| step.run.iter().map(move |line| self.command(line, node)).collect::<Vec<_>>();
         match step.each {
             None => all(None),
-            Some(on) => self.machines(on).into_iter().flat_map(|node| all(Some(node))).collect(),
+            Some(on) => self.vms(on).into_iter().flat_map(|node| all(Some(node))).collect(),
         }
     }
 
@@ -87,7 +87,7 @@ impl<'a> Placeholders<'a> {
             .replace("{cluster}", self.plan.cluster.as_str())
             .replace("{vip}", &self.plan.network.vip.to_string())
             .replace("{initial_cluster}", &members.join(","));
-        let first = |on| self.machines(on).into_iter().next();
+        let first = |on| self.vms(on).into_iter().next();
         for (word, node) in
             [("node", node), ("hit", first(RunOn::Hit)), ("first", first(RunOn::First)), ("other", first(RunOn::Others))]
         {
@@ -113,11 +113,11 @@ mod tests {
     }
 
     #[test]
-    fn each_rule_selects_the_right_machines() {
+    fn each_rule_selects_the_right_vms() {
         let plan = samples::plan("ktcw", 3, 1, Accel::Tcg);
         let hit = [NodeName::controller(2), NodeName::controller(1)];
         let placeholders = Placeholders { plan: &plan, hit: &hit };
-        let names = |on| placeholders.machines(on).iter().map(|node| node.name.to_string()).collect::<Vec<_>>();
+        let names = |on| placeholders.vms(on).iter().map(|node| node.name.to_string()).collect::<Vec<_>>();
         assert_eq!(names(RunOn::Hit), ["controller-1", "controller-2"]);
         assert_eq!(names(RunOn::First), ["controller-1"]);
         assert_eq!(names(RunOn::Others), ["controller-0"]);
@@ -174,7 +174,7 @@ mod tests {
         let plan = samples::plan("ktcw", 3, 1, Accel::Tcg);
         for lab in labs(None).expect("built in") {
             let hit = match lab.hit {
-                ktcw_drill::model::drill::Target::Worker => vec![NodeName::worker(0)],
+                ktcw_drill::model::drill::FaultTarget::Worker => vec![NodeName::worker(0)],
                 _ => vec![NodeName::controller(1)],
             };
             let placeholders = Placeholders { plan: &plan, hit: &hit };

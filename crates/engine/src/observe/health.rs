@@ -18,13 +18,13 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A failed check for each machine, none of which is running.
+/// A failed check for each VM, none of which is running.
 pub fn not_running_checks(power: &Power, golden_only: bool, cluster: &ClusterName) -> Vec<Check> {
     let next_command = if golden_only { Some("up") } else { power.summary().command_to_run() };
     let next_command = next_command.map(|verb| format!("ktcw-vm {verb} -c {cluster}"));
     let check = |(node, word): (&NodeName, &'static str)| Check {
-        id: "machine.running".to_owned(),
-        group: Group::Machines,
+        id: "vm.running".to_owned(),
+        group: Group::Vms,
         node: Some(node.clone()),
         verdict: Verdict::Fail,
         summary: format!("the VM is {word}"),

@@ -144,6 +144,6 @@ pub fn clocks_lines(clocks: &[(NodeName, Result<Shift, String>)]) -> Vec<String>
 }
 
 /// Milliseconds with three decimal places.
-pub fn micros(time: Duration) -> f64 {
+pub fn fractional_millis(time: Duration) -> f64 {
     f64::from(u32::try_from(time.as_micros()).unwrap_or(u32::MAX)) / 1000.0
 }

@@ -10,14 +10,15 @@ pub mod stopped_by_user;
 pub mod vms;
 
 pub use clocks::{
-    Shift, clocks_lines, mark_clocks_synced, micros, nodes_to_sync, pending_clock_sync, sync_clocks, sync_clocks_after_boot,
+    Shift, clocks_lines, fractional_millis, mark_clocks_synced, nodes_to_sync, pending_clock_sync, sync_clocks,
+    sync_clocks_after_boot,
 };
 pub use error::PowerError;
 pub use stop::{
     ShutdownPhase, StopMethod, Stopped, check_quorum_without, finish_stops, interrupted_stops, shutdown_phases, stop,
 };
 pub use stopped_by_user::stopped_or_paused;
-pub use vms::{Machines, Span, window};
+pub use vms::{Span, Vms, window};
 
 #[cfg(test)]
 mod tests;

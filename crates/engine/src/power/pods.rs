@@ -1,7 +1,7 @@
 //! Shuts down workers so that their pods end gracefully and run again after the next start.
 //! The kubelet ends the pods, with the grace periods of cloud-init/kubelet.yaml.
 
-use crate::power::vms::Machines;
+use crate::power::vms::Vms;
 use futures::future::{Either, select};
 use ktcw_clients::ssh::{Cmd, Guest};
 use ktcw_model::cluster_time::Instant;
@@ -51,7 +51,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Waits until no pod runs on a worker that is shutting down, its VM is off, or it has not answered for `MAX_SILENCE`. Reports
 /// the remaining pods to `on_progress`.
-pub async fn wait_until_pods_ended(machines: &Machines, guest: &dyn Guest, node: &NodeName, on_progress: &(dyn Fn(&str) + Sync)) {
+pub async fn wait_until_pods_ended(vms: &Vms, guest: &dyn Guest, node: &NodeName, on_progress: &(dyn Fn(&str) + Sync)) {
     // The last answer and its time.
     let last = Mutex::new((String::new(), Instant::now()));
     let report = |pods: &str| {
@@ -61,7 +61,7 @@ pub async fn wait_until_pods_ended(machines: &Machines, guest: &dyn Guest, node:
     };
     let waited = until("the pods to end", MAX_POD_SHUTDOWN, Duration::from_secs(1), report, || async {
         let answer = match select(
-            pin!(wait_until_off(machines, node, QUERY_TIMEOUT * 2)),
+            pin!(wait_until_off(vms, node, QUERY_TIMEOUT * 2)),
             pin!(guest.run(node, Cmd::new(list_running_pods(), QUERY_TIMEOUT))),
         )
         .await
@@ -83,14 +83,14 @@ pub async fn wait_until_pods_ended(machines: &Machines, guest: &dyn Guest, node:
 }
 
 /// Waits until a VM is off.
-pub(super) async fn wait_until_off(machines: &Machines, node: &NodeName, within: Duration) -> Result<(), TimedOut> {
+pub(super) async fn wait_until_off(vms: &Vms, node: &NodeName, within: Duration) -> Result<(), TimedOut> {
     until(
         format!("{node} to power off"),
         within,
         Duration::from_millis(200),
         |_| (),
         || async {
-            match machines.power().await {
+            match vms.power().await {
                 Ok(power) if matches!(power.get(node), None | Some(DomainState::ShutOff | DomainState::Crashed)) => {
                     Readiness::Ready(())
                 }

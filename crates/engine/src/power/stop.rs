@@ -3,7 +3,7 @@
 
 use crate::power::error::PowerError;
 use crate::power::pods::{self, wait_until_off};
-use crate::power::vms::Machines;
+use crate::power::vms::Vms;
 use futures::future::join_all;
 use ktcw_clients::ssh::{Cmd, Guest, GuestError, Output};
 use ktcw_model::cluster_time::{self, Instant};
@@ -84,7 +84,7 @@ pub fn check_quorum_without(plan: &Plan, answers: impl Fn(&NodeName) -> bool, no
 /// Shuts down all VMs, or only that of `only`. Resumes paused VMs first, because a paused guest cannot shut down. On success
 /// every VM on a reachable host is off.
 pub async fn stop(
-    machines: &Machines,
+    vms: &Vms,
     guest: &dyn Guest,
     (journal, history): (&Journal, &History),
     only: Option<&NodeName>,
@@ -92,11 +92,11 @@ pub async fn stop(
 ) -> Result<Vec<Stopped>, PowerError> {
     let mut all = Vec::new();
     let begun = interrupted_stops(history);
-    for phase in shutdown_phases(&machines.plan, only) {
+    for phase in shutdown_phases(&vms.plan, only) {
         match phase {
-            ShutdownPhase::StopUnits(nodes) => stop_units(machines, guest, &nodes, on_progress).await?,
+            ShutdownPhase::StopUnits(nodes) => stop_units(vms, guest, &nodes, on_progress).await?,
             ShutdownPhase::PowerOff(nodes) => {
-                let stopped = power_off(machines, guest, journal, &nodes, on_progress).await?;
+                let stopped = power_off(vms, guest, journal, &nodes, on_progress).await?;
                 // These VMs went off after an earlier `stop` was interrupted: complete its journal entry.
                 for one in stopped.iter().filter(|one| one.how == StopMethod::WasOff && begun.contains(&one.node)) {
                     journal.done(NodeStep::Stop.of(&one.node), Some(&one.node))?;
@@ -109,12 +109,12 @@ pub async fn stop(
 }
 
 async fn stop_units(
-    machines: &Machines,
+    vms: &Vms,
     guest: &dyn Guest,
     nodes: &[NodeName],
     on_progress: &(dyn Fn(&str) + Sync),
 ) -> Result<(), PowerError> {
-    let power = machines.power().await?;
+    let power = vms.power().await?;
     let running: Vec<&NodeName> = nodes.iter().filter(|node| power.is_running(node)).collect();
     if running.is_empty() {
         return Ok(());
@@ -137,13 +137,13 @@ async fn stop_units(
 }
 
 async fn power_off(
-    machines: &Machines,
+    vms: &Vms,
     guest: &dyn Guest,
     journal: &Journal,
     names: &[NodeName],
     on_progress: &(dyn Fn(&str) + Sync),
 ) -> Result<Vec<Stopped>, PowerError> {
-    let power = machines.power().await?;
+    let power = vms.power().await?;
     let up = |node: &NodeName| !matches!(power.get(node), None | Some(DomainState::ShutOff | DomainState::Crashed));
     let is_known = |node: &&NodeName| power.get(node) != Some(DomainState::Unknown);
     let (on, off): (Vec<NodeName>, Vec<NodeName>) = names.iter().filter(is_known).cloned().partition(up);
@@ -152,18 +152,18 @@ async fn power_off(
     if on.is_empty() {
         return Ok(all);
     }
-    let paused = machines.plan.nodes.iter().filter(|node| {
+    let paused = vms.plan.nodes.iter().filter(|node| {
         on.contains(&node.name) && matches!(power.get(&node.name), Some(DomainState::Paused | DomainState::PausedIoError))
     });
-    machines.resume(paused.cloned().collect()).await?;
+    vms.resume(paused.cloned().collect()).await?;
     on_progress(&format!("shutting down {}", on.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")));
-    let running = machines.plan.nodes.iter().filter(|node| on.contains(&node.name)).cloned().collect();
-    for (node, bytes) in machines.resident_bytes(running).await? {
+    let running = vms.plan.nodes.iter().filter(|node| on.contains(&node.name)).cloned().collect();
+    for (node, bytes) in vms.resident_bytes(running).await? {
         // The next start checks that the host has this much memory.
         journal.begin_with(NodeStep::Stop.of(&node), Some(&node), serde_json::json!({ "resident_mib": bytes >> 20 }))?;
     }
     let begin = Instant::now();
-    let has_pods = |node: &NodeName| machines.plan.spec.runs(node, Component::Kubelet);
+    let has_pods = |node: &NodeName| vms.plan.spec.runs(node, Component::Kubelet);
     let mut requested: BTreeMap<NodeName, (StopMethod, Option<String>)> = BTreeMap::new();
     for (node, refused) in
         join_all(on.iter().map(|node| async move { (node, request_shutdown(guest, node, has_pods(node)).await) })).await
@@ -172,22 +172,22 @@ async fn power_off(
             None => (StopMethod::Clean, None),
             Some(why) => {
                 on_progress(&format!("{node}: {why}; pressing the ACPI power button"));
-                machines.each(machines.nodes(Some(node)), |host, domain, mark| host.shutdown(domain, mark)).await?;
+                vms.each(vms.nodes(Some(node)), |host, domain, owner| host.shutdown(domain, owner)).await?;
                 (StopMethod::Acpi, Some(why))
             }
         };
         requested.insert(node.clone(), how);
     }
     let workers = on.iter().filter(|node| has_pods(node));
-    join_all(workers.map(|node| pods::wait_until_pods_ended(machines, guest, node, on_progress))).await;
+    join_all(workers.map(|node| pods::wait_until_pods_ended(vms, guest, node, on_progress))).await;
     let ended = Instant::now();
     for node in &on {
         let (mut how, mut why) = requested.remove(node).unwrap_or((StopMethod::Acpi, None));
         // Always leave two seconds, so that a slow VM does not use up the time of the others.
         let left = SHUTDOWN_TIMEOUT.saturating_sub(ended.elapsed()).max(Duration::from_secs(2));
-        if let Err(late) = wait_until_off(machines, node, left).await {
+        if let Err(late) = wait_until_off(vms, node, left).await {
             on_progress(&format!("{late}; cutting its power"));
-            machines.each(machines.nodes(Some(node)), |host, domain, mark| host.power_off(domain, mark)).await?;
+            vms.each(vms.nodes(Some(node)), |host, domain, owner| host.power_off(domain, owner)).await?;
             why = Some(late.to_string());
             how = StopMethod::PowerCut;
         }
@@ -212,15 +212,15 @@ pub fn interrupted_stops(history: &History) -> Vec<NodeName> {
 /// Waits for VMs that are still shutting down after an interrupted `stop`; libvirt shows them as running. `only`: wait for this
 /// node alone. Does not stop VMs that are not shutting down.
 pub async fn finish_stops(
-    machines: &Machines,
+    vms: &Vms,
     guest: &dyn Guest,
     (journal, history): (&Journal, &History),
     only: Option<&NodeName>,
     on_progress: &(dyn Fn(&str) + Sync),
 ) -> Result<(), PowerError> {
     let begun = interrupted_stops(history);
-    let names = machines.nodes(only).into_iter().map(|node| node.name).filter(|node| begun.contains(node));
-    let power = machines.power().await?;
+    let names = vms.nodes(only).into_iter().map(|node| node.name).filter(|node| begun.contains(node));
+    let power = vms.power().await?;
     let running: Vec<NodeName> = names.filter(|node| power.is_running(node)).collect();
     let queries = running.iter().map(|node| guest.run(node, Cmd::new(pods::SHUTTING_DOWN, REQUEST_TIMEOUT)));
     let answers = join_all(queries).await;
@@ -228,7 +228,7 @@ pub async fn finish_stops(
     let shutting_down: Vec<NodeName> = shutting_down.map(|(node, _)| node.clone()).collect();
     if !shutting_down.is_empty() {
         on_progress("finishing an interrupted `stop` first");
-        power_off(machines, guest, journal, &shutting_down, on_progress).await?;
+        power_off(vms, guest, journal, &shutting_down, on_progress).await?;
     }
     Ok(())
 }

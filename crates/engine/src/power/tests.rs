@@ -16,7 +16,7 @@ use uuid::Uuid;
 
 struct Lab {
     host: Arc<FakeHost>,
-    machines: Machines,
+    vms: Vms,
     dir: tempfile::TempDir,
 }
 
@@ -27,21 +27,21 @@ fn sample(etcd: u64, workers: u64) -> Arc<Plan> {
 /// All VMs defined and running.
 fn lab(etcd: u64, workers: u64) -> Lab {
     let (plan, host) = (sample(etcd, workers), Arc::new(FakeHost::new()));
-    let mark = Owner { cluster: plan.cluster.clone(), instance: Uuid::from_u128(7), state_dir: "/state/lab".into() };
-    host.ensure_pools(&plan.storage, &mark).expect("pools");
+    let owner = Owner { cluster: plan.cluster.clone(), instance: Uuid::from_u128(7), state_dir: "/state/lab".into() };
+    host.ensure_pools(&plan.storage, &owner).expect("pools");
     for node in &plan.nodes {
-        host.ensure_domain(&node.domain, &plan.storage, &node.name, &mark).expect("defined");
+        host.ensure_domain(&node.domain, &plan.storage, &node.name, &owner).expect("defined");
         host.set_state(&node.domain.name, DomainState::Running).expect("running");
     }
-    let machines = Machines { plan, host: host.clone(), mark };
-    Lab { host, machines, dir: tempfile::tempdir().expect("dir") }
+    let vms = Vms { plan, host: host.clone(), owner };
+    Lab { host, vms, dir: tempfile::tempdir().expect("dir") }
 }
 
 impl Lab {
     /// Nodes that shut down on `systemctl poweroff`, except `unreachable`, which do not answer. Returns the commands they
     /// received.
     fn guests(&self, unreachable: Vec<NodeName>) -> (FakeGuests, Arc<Mutex<Vec<String>>>) {
-        let (host, plan, commands) = (self.host.clone(), self.machines.plan.clone(), Arc::new(Mutex::new(Vec::new())));
+        let (host, plan, commands) = (self.host.clone(), self.vms.plan.clone(), Arc::new(Mutex::new(Vec::new())));
         let received = commands.clone();
         let guests = FakeGuests::new().with("", move |name, cmd| {
             if unreachable.contains(name) {
@@ -62,11 +62,11 @@ impl Lab {
     async fn stop(&self, guests: &FakeGuests, only: Option<&NodeName>) -> Result<Vec<Stopped>, PowerError> {
         let (journal, history) =
             Journal::open(&self.dir.path().join("journal.jsonl"), Uuid::from_u128(1), "stop").expect("opens");
-        stop(&self.machines, guests, (&journal, &history), only, &|_| ()).await
+        stop(&self.vms, guests, (&journal, &history), only, &|_| ()).await
     }
 
     fn summary(&self) -> ClusterPower {
-        Power::of(&self.machines.plan, &self.host.observe().expect("observed")).summary()
+        Power::of(&self.vms.plan, &self.host.observe().expect("observed")).summary()
     }
 
     fn pending(&self) -> usize {
@@ -146,7 +146,7 @@ async fn stop_falls_back_to_acpi_and_then_cuts_the_power() {
 #[tokio::test(start_paused = true)]
 async fn the_run_after_an_interrupted_stop_waits_for_pods() {
     let lab = lab(1, 1);
-    let (host, domain) = (lab.host.clone(), lab.machines.plan.node(&NodeName::worker(0)).expect("there").domain.name.clone());
+    let (host, domain) = (lab.host.clone(), lab.vms.plan.node(&NodeName::worker(0)).expect("there").domain.name.clone());
     let looks = Arc::new(Mutex::new(0));
     let (node, messages) = (NodeName::worker(0), Mutex::new(Vec::new()));
     let pods = move |_: &NodeName, _: &Cmd| {
@@ -166,13 +166,13 @@ async fn the_run_after_an_interrupted_stop_waits_for_pods() {
     let journal = || Journal::open(&lab.dir.path().join("journal.jsonl"), Uuid::from_u128(1), "stop").expect("opens");
     let (first, history) = journal();
     let on_progress = |text: &str| messages.lock().expect("free").push(text.to_owned());
-    let stopping = stop(&lab.machines, &guests, (&first, &history), Some(&node), &on_progress);
+    let stopping = stop(&lab.vms, &guests, (&first, &history), Some(&node), &on_progress);
     tokio::time::timeout(std::time::Duration::from_secs(5), stopping).await.expect_err("its pod still runs");
     assert_eq!(lab.pending(), 1);
     drop(first);
 
     let (second, history) = journal();
-    finish_stops(&lab.machines, &guests, (&second, &history), None, &on_progress).await.expect("waited for");
+    finish_stops(&lab.vms, &guests, (&second, &history), None, &on_progress).await.expect("waited for");
     assert_eq!(lab.pending(), 0);
     // Remove duplicates, so that the number of polls does not matter.
     let mut messages = messages.lock().expect("free").clone();
@@ -194,7 +194,7 @@ async fn the_reason_for_an_unclean_shutdown_is_short_and_without_control_charact
 #[tokio::test(start_paused = true)]
 async fn stop_resumes_paused_vms_so_that_they_can_shut_down() {
     let lab = lab(3, 0);
-    lab.machines.suspend(lab.machines.nodes(None)).await.expect("suspended");
+    lab.vms.suspend(lab.vms.nodes(None)).await.expect("suspended");
     assert_eq!(lab.summary(), ClusterPower::Paused);
     let (guests, _) = lab.guests(Vec::new());
     let stopped = lab.stop(&guests, None).await.expect("stopped");
@@ -221,14 +221,14 @@ async fn a_failed_stop_is_completed_by_the_next_one() {
 async fn suspend_and_resume_affect_all_vms_except_those_that_are_off() {
     let lab = lab(3, 1);
     lab.host.set_state("lab-worker-0", DomainState::ShutOff).expect("there");
-    lab.machines.suspend(lab.machines.nodes(None)).await.expect_err("one is off");
-    let paused = Power::of(&lab.machines.plan, &lab.host.observe().expect("observed"));
+    lab.vms.suspend(lab.vms.nodes(None)).await.expect_err("one is off");
+    let paused = Power::of(&lab.vms.plan, &lab.host.observe().expect("observed"));
     assert!(matches!(paused.summary(), ClusterPower::Mixed(_)), "{}", paused.summary());
     assert_eq!(paused.not_running().count(), 4);
-    let controllers: Vec<_> = lab.machines.plan.controllers().cloned().collect();
-    let (resumed, _) = lab.machines.resume(controllers.clone()).await.expect("resumed");
+    let controllers: Vec<_> = lab.vms.plan.controllers().cloned().collect();
+    let (resumed, _) = lab.vms.resume(controllers.clone()).await.expect("resumed");
     assert_eq!(resumed, [0, 1, 2].map(NodeName::controller));
-    assert_eq!(lab.machines.resume(controllers).await.expect("resumed").0, [], "they are already running");
+    assert_eq!(lab.vms.resume(controllers).await.expect("resumed").0, [], "they are already running");
     insta::assert_snapshot!(format!("{}\n{}", paused.summary(), lab.summary()));
 }
 

@@ -16,10 +16,10 @@ use std::time::{Duration, Instant};
 
 /// The VMs of one cluster.
 #[derive(Clone)]
-pub struct Machines {
+pub struct Vms {
     pub plan: Arc<Plan>,
     pub host: Arc<dyn Host>,
-    pub mark: Owner,
+    pub owner: Owner,
 }
 
 /// When a call to libvirt began and returned. Its effect happened in between.
@@ -38,7 +38,7 @@ pub fn window<'a>(spans: impl IntoIterator<Item = &'a Span>) -> Duration {
     }
 }
 
-impl Machines {
+impl Vms {
     /// VMs on an unreachable host have the state `Unknown`.
     pub async fn power(&self) -> Result<Power, HostError> {
         let host = fleet::reachable(&self.host);
@@ -77,11 +77,11 @@ impl Machines {
         F: Fn(&dyn Host, &DomainPlan, &Owner) -> Result<T, HostError> + Clone + Send + 'static,
     {
         let calls = nodes.into_iter().map(|node| {
-            let (host, mark, call) = (self.host.clone(), self.mark.clone(), call.clone());
+            let (host, owner, call) = (self.host.clone(), self.owner.clone(), call.clone());
             async move {
                 let result = blocking(move || {
                     let began = host_time::now();
-                    let done = call(&*host, &node.domain, &mark)?;
+                    let done = call(&*host, &node.domain, &owner)?;
                     Ok((node.name, done, Span { began, ended: host_time::now() }))
                 });
                 result.await
@@ -110,22 +110,22 @@ impl Machines {
 
     /// Suspends VMs at the same moment. Returns an upper bound for the time between any two.
     pub async fn suspend(&self, nodes: Vec<NodePlan>) -> Result<Duration, PowerError> {
-        let done = self.each(nodes, |host, domain, mark| host.suspend(domain, mark)).await?;
+        let done = self.each(nodes, |host, domain, owner| host.suspend(domain, owner)).await?;
         Ok(window(done.values().map(|(_, span)| span)))
     }
 
     /// Activates the network and pools, then starts or resumes every VM. Returns the nodes that were not running.
     pub async fn ensure_running(&self) -> Result<Vec<NodeName>, PowerError> {
-        let (host, mark, plan) = (self.host.clone(), self.mark.clone(), self.plan.clone());
-        blocking(move || ensure_pools_and_network(&*host, &plan, &mark)).await?;
-        let done = self.each(self.nodes(None), |host, domain, mark| host.ensure_running(domain, mark)).await?;
+        let (host, owner, plan) = (self.host.clone(), self.owner.clone(), self.plan.clone());
+        blocking(move || ensure_pools_and_network(&*host, &plan, &owner)).await?;
+        let done = self.each(self.nodes(None), |host, domain, owner| host.ensure_running(domain, owner)).await?;
         Ok(done.into_iter().filter(|(_, (done, _))| *done == Done::Changed).map(|(node, _)| node).collect())
     }
 
     /// Resumes paused VMs at the same moment; VMs that are off stay off. Returns the resumed nodes and an upper bound for the
     /// time between any two.
     pub async fn resume(&self, nodes: Vec<NodePlan>) -> Result<(Vec<NodeName>, Duration), PowerError> {
-        let done = self.each(nodes, |host, domain, mark| host.resume(domain, mark)).await?;
+        let done = self.each(nodes, |host, domain, owner| host.resume(domain, owner)).await?;
         let window = window(done.values().map(|(_, span)| span));
         Ok((done.into_iter().filter(|(_, (done, _))| *done == Done::Changed).map(|(node, _)| node).collect(), window))
     }

@@ -72,16 +72,16 @@ pub fn refusal(
     plan: &Plan,
     facts: &HostFacts,
     seen: &ObservedHost,
-    mark: Option<&Owner>,
+    owner: Option<&Owner>,
     measured: &Measured,
     only: Option<&NodePlan>,
 ) -> Option<Refusal> {
     if !facts.members.is_empty() {
         let of_host =
-            |plan: &Plan, member: &MemberFacts, seen: &ObservedHost| refusal(plan, &member.libvirt, seen, mark, measured, only);
+            |plan: &Plan, member: &MemberFacts, seen: &ObservedHost| refusal(plan, &member.libvirt, seen, owner, measured, only);
         return hosts::on_each(plan, facts, seen, of_host).into_iter().next();
     }
-    let ours = |domain: &ObservedDomain| owned(mark, domain.mark.as_ref());
+    let ours = |domain: &ObservedDomain| owned(owner, domain.owner.as_ref());
     // A paused VM still occupies its memory.
     let has_memory = |state| !matches!(state, DomainState::ShutOff | DomainState::Crashed);
     let runs = |name: &str| seen.domains.iter().any(|d| d.name == name && has_memory(d.state) && ours(d));

@@ -34,18 +34,18 @@ pub fn judge(
     plan: &Plan,
     facts: &HostFacts,
     seen: &ObservedHost,
-    mark: Option<&Owner>,
+    owner: Option<&Owner>,
     measured: &Measured,
     base_mib: u64,
     free_disk_mib: Option<u64>,
 ) -> Vec<Refusal> {
     if !facts.members.is_empty() {
         return hosts::on_each(plan, facts, seen, |plan, member, seen| {
-            let capacity = judge(plan, &member.libvirt, seen, mark, measured, base_mib, member.system.free_disk_mib);
+            let capacity = judge(plan, &member.libvirt, seen, owner, measured, base_mib, member.system.free_disk_mib);
             [hosts::refusals(plan, member), capacity].concat()
         });
     }
-    all_refusals(plan, facts, seen, mark, measured, None, disk(plan, seen, mark, base_mib, free_disk_mib))
+    all_refusals(plan, facts, seen, owner, measured, None, disk(plan, seen, owner, base_mib, free_disk_mib))
 }
 
 /// Like `judge`, without the disk space check, for VMs that already have disks. `only`: the node to start; `None`: all VMs that
@@ -54,23 +54,23 @@ pub fn judge_start(
     plan: &Plan,
     facts: &HostFacts,
     seen: &ObservedHost,
-    mark: Option<&Owner>,
+    owner: Option<&Owner>,
     measured: &Measured,
     only: Option<&NodePlan>,
 ) -> Vec<Refusal> {
     if !facts.members.is_empty() {
         return hosts::on_each(plan, facts, seen, |plan, member, seen| {
-            judge_start(plan, &member.libvirt, seen, mark, measured, only)
+            judge_start(plan, &member.libvirt, seen, owner, measured, only)
         });
     }
-    all_refusals(plan, facts, seen, mark, measured, only, None)
+    all_refusals(plan, facts, seen, owner, measured, only, None)
 }
 
 fn all_refusals(
     plan: &Plan,
     facts: &HostFacts,
     seen: &ObservedHost,
-    mark: Option<&Owner>,
+    owner: Option<&Owner>,
     measured: &Measured,
     only: Option<&NodePlan>,
     disk: Option<Refusal>,
@@ -79,9 +79,9 @@ fn all_refusals(
     refusals.extend(remote_libvirt(facts).filter(|_| plan.spec.placement.is_none()));
     refusals.extend(no_bridges(facts));
     refusals.extend(no_faketime(facts).filter(|_| plan.nodes.iter().any(|node| !node.domain.dilation.is_none())));
-    refusals.extend(memory::refusal(plan, facts, seen, mark, measured, only));
+    refusals.extend(memory::refusal(plan, facts, seen, owner, measured, only));
     refusals.extend(disk);
-    refusals.extend(names(plan, seen, mark));
+    refusals.extend(names(plan, seen, owner));
     refusals.extend(ranges(plan, seen));
     refusals
 }
@@ -121,16 +121,16 @@ pub fn no_faketime(facts: &HostFacts) -> Option<Refusal> {
 pub fn golden(
     plan: &Plan,
     seen: &ObservedHost,
-    mark: Option<&Owner>,
+    owner: Option<&Owner>,
     base_mib: u64,
     free_disk_mib: Option<u64>,
 ) -> Option<String> {
     if !seen.members.is_empty() {
         // The free space of a host is known here once it has a pool.
-        let of_host = |(host, seen)| Some(format!("host {host}: {}", golden(&plan.on_host(host), seen, mark, base_mib, None)?));
+        let of_host = |(host, seen)| Some(format!("host {host}: {}", golden(&plan.on_host(host), seen, owner, base_mib, None)?));
         return seen.members.iter().find_map(of_host);
     }
-    let Disks { need, free, .. } = disks(plan, seen, mark, base_mib, free_disk_mib)?;
+    let Disks { need, free, .. } = disks(plan, seen, owner, base_mib, free_disk_mib)?;
     let SpaceEstimate { memory_mib, growth_mib } = at_most(plan);
     let all = need + memory_mib + growth_mib;
     (need <= free && all > free).then(|| {
@@ -144,14 +144,14 @@ pub fn golden(
 /// Maximum size of the disks that still have to be created, in MiB.
 struct Disks {
     base: u64,
-    machines: u64,
+    vms: u64,
     /// Both, and the reserve. 0 if no disk has to be created.
     need: u64,
     free: u64,
 }
 
 /// `None`: the free space is unknown.
-fn disks(plan: &Plan, seen: &ObservedHost, mark: Option<&Owner>, base_mib: u64, free_disk_mib: Option<u64>) -> Option<Disks> {
+fn disks(plan: &Plan, seen: &ObservedHost, owner: Option<&Owner>, base_mib: u64, free_disk_mib: Option<u64>) -> Option<Disks> {
     let pool = |name: &str| seen.pools.iter().find(|pool| pool.name == name);
     let (own, images) = (pool(&plan.storage.pool), pool(&plan.storage.image_pool));
     let has = |pool: Option<&ObservedPool>, volume: &str| pool.is_some_and(|p| p.volumes.iter().any(|v| v.name == volume));
@@ -159,15 +159,15 @@ fn disks(plan: &Plan, seen: &ObservedHost, mark: Option<&Owner>, base_mib: u64, 
     // the base image exist, because they are created first.
     let is_inactive = |pool: Option<&ObservedPool>| pool.is_some_and(|pool| !pool.active);
     let defined = |node: &NodePlan| {
-        let mut domains = seen.domains.iter().filter(|domain| owned(mark, domain.mark.as_ref()));
+        let mut domains = seen.domains.iter().filter(|domain| owned(owner, domain.owner.as_ref()));
         domains.any(|domain| domain.name == node.domain.name)
     };
     let free = own.or(images).and_then(|p| p.available).map(|bytes| bytes >> 20).or(free_disk_mib)?;
     let base_exists = has(images, &plan.storage.base_volume) || (is_inactive(images) && plan.nodes.iter().any(defined));
     let base = if base_exists { 0 } else { base_mib };
-    let hidden = is_inactive(own) && own.is_some_and(|own| owned(mark, own.mark.as_ref()));
+    let hidden = is_inactive(own) && own.is_some_and(|own| owned(owner, own.owner.as_ref()));
     let new = plan.nodes.iter().filter(|node| !(hidden && defined(node))).flat_map(|node| &node.domain.disks);
-    let machines: u64 = new
+    let vms: u64 = new
         .filter(|disk| !has(own, &disk.volume))
         .map(|disk| match disk.kind {
             DiskKind::Root { .. } => ROOT_GROWTH_MIB,
@@ -175,16 +175,16 @@ fn disks(plan: &Plan, seen: &ObservedHost, mark: Option<&Owner>, base_mib: u64, 
             DiskKind::Seed => 1,
         })
         .sum();
-    let total = base + machines;
-    Some(Disks { base, machines, need: if total == 0 { 0 } else { total + DISK_RESERVE_MIB }, free })
+    let total = base + vms;
+    Some(Disks { base, vms, need: if total == 0 { 0 } else { total + DISK_RESERVE_MIB }, free })
 }
 
-fn disk(plan: &Plan, seen: &ObservedHost, mark: Option<&Owner>, base_mib: u64, free_disk_mib: Option<u64>) -> Option<Refusal> {
-    let Disks { base, machines, need, free } = disks(plan, seen, mark, base_mib, free_disk_mib)?;
+fn disk(plan: &Plan, seen: &ObservedHost, owner: Option<&Owner>, base_mib: u64, free_disk_mib: Option<u64>) -> Option<Refusal> {
+    let Disks { base, vms, need, free } = disks(plan, seen, owner, base_mib, free_disk_mib)?;
     (need > free).then(|| Refusal {
         about: Subject::Disk,
         message: format!(
-            "the disks need up to {need} MiB (image {base}, VMs {machines}, reserve {DISK_RESERVE_MIB}), but the pool has only {free} MiB \
+            "the disks need up to {need} MiB (image {base}, VMs {vms}, reserve {DISK_RESERVE_MIB}), but the pool has only {free} MiB \
              free"
         ),
         hint: "free some disk space, run `ktcw-vm image prune`, or use a smaller --etcd-disk".to_owned(),
@@ -192,10 +192,10 @@ fn disk(plan: &Plan, seen: &ObservedHost, mark: Option<&Owner>, base_mib: u64, f
 }
 
 /// Domains, networks and pools with this cluster's names that belong to another state directory or were not created by ktcw-vm.
-fn names(plan: &Plan, seen: &ObservedHost, mark: Option<&Owner>) -> Vec<Refusal> {
+fn names(plan: &Plan, seen: &ObservedHost, owner: Option<&Owner>) -> Vec<Refusal> {
     let mut refusals = Vec::new();
     let mut check = |kind: &'static str, name: &str, theirs: &Option<Owner>| {
-        let ours = theirs.as_ref().is_some_and(|theirs| mark.is_some_and(|m| m.instance == theirs.instance));
+        let ours = theirs.as_ref().is_some_and(|theirs| owner.is_some_and(|m| m.instance == theirs.instance));
         if ours {
             return;
         }
@@ -218,14 +218,14 @@ fn names(plan: &Plan, seen: &ObservedHost, mark: Option<&Owner>) -> Vec<Refusal>
     };
     for domain in &seen.domains {
         if plan.nodes.iter().any(|node| node.domain.name == domain.name || node.uuid == domain.uuid) {
-            check("VM", &domain.name, &domain.mark);
+            check("VM", &domain.name, &domain.owner);
         }
     }
     for network in seen.networks.iter().filter(|n| n.name == plan.network.name || n.uuid == plan.network.uuid) {
-        check("network", &network.name, &network.mark);
+        check("network", &network.name, &network.owner);
     }
     for pool in seen.pools.iter().filter(|p| p.name == plan.storage.pool || p.uuid == plan.storage.pool_uuid) {
-        check("pool", &pool.name, &pool.mark);
+        check("pool", &pool.name, &pool.owner);
     }
     // All clusters share the image pool, so it has no ownership mark. It is ours only if both its name and its UUID match.
     let (name, uuid) = (&plan.storage.image_pool, plan.storage.image_pool_uuid);

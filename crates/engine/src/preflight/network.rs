@@ -69,7 +69,7 @@ fn obstacles_of_hosts(facts: &HostFacts, networks: &[ObservedNetwork], plan: &Pl
 fn wireguard_conflict(networks: &[ObservedNetwork], plan: &Plan) -> Option<Refusal> {
     plan.network.overlay.as_ref().filter(|overlay| overlay.encrypt)?;
     let third = |subnet: &Ipv4Net| subnet.network().octets()[2];
-    let mut others = networks.iter().filter(|network| network.mark.is_some() && network.name != plan.network.name);
+    let mut others = networks.iter().filter(|network| network.owner.is_some() && network.name != plan.network.name);
     let other = others.find(|network| network.subnets.iter().any(|subnet| third(subnet) == third(&plan.network.subnet)))?;
     Some(Refusal {
         about: Subject::Subnet,
@@ -122,8 +122,8 @@ mod tests {
             let plan = plan(&spec, &resolved(kvm()));
             let subnet = Ipv4Net::new_assert([10, 1, plan.network.subnet.network().octets()[2] + offset, 0].into(), 24);
             let (name, uuid) = ("ktcw-other".to_owned(), uuid::Uuid::nil());
-            let mark = Some(Owner { cluster: spec.name, instance: uuid, state_dir: String::new() });
-            wireguard_conflict(&[ObservedNetwork { name, uuid, active: true, bridge: None, subnets: vec![subnet], mark }], &plan)
+            let owner = Some(Owner { cluster: spec.name, instance: uuid, state_dir: String::new() });
+            wireguard_conflict(&[ObservedNetwork { name, uuid, active: true, bridge: None, subnets: vec![subnet], owner }], &plan)
                 .is_some()
         };
         assert!(conflicts(true, 0) && !conflicts(true, 1) && !conflicts(false, 0));

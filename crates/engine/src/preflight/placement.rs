@@ -122,7 +122,7 @@ pub fn join(env: &Env, dir: &ClusterDir, placement: &mut Placement, name: &HostN
         Err(OpError::host(format!("host {name} cannot join cluster {}: {why}", dir.name())).reason(Reason::HostUnfit).hint(hint))
     };
     // Old VMs would have the same names and addresses as their replacements.
-    if has_parts_of(&seen, &dir.mark()) {
+    if has_parts_of(&seen, &dir.owner()) {
         return unfit(
             "it still has old VMs or disks of that cluster".to_owned(),
             format!("to delete them: ktcw-vm host add {name}"),
@@ -178,7 +178,7 @@ fn for_new_cluster(env: &Env, raw: &RawSpec, spec: &ClusterSpec) -> Result<Place
 fn roomiest(env: &Env, candidates: &Fleet, spec: &ClusterSpec) -> Result<HostName, OpError> {
     let reachable = candidates.reachable();
     let (facts, unallocated) = (reachable.facts()?, unallocated(env, &reachable)?);
-    let memory = |role| u64::from(spec.machines.memory_mib(role)) * spec.nodes_of(role).len() as u64;
+    let memory = |role| u64::from(spec.vms.memory_mib(role)) * spec.nodes_of(role).len() as u64;
     let need = memory(Role::Controller) + memory(Role::Worker);
     // `max_by_key` returns the last of equal items.
     let best =
@@ -204,20 +204,21 @@ pub fn unallocated(env: &Env, fleet: &Fleet) -> Result<Unallocated, OpError> {
 
 /// Counts running VMs, stopped ones of ktcw-vm, which will come back, and those that another `up` is about to create.
 fn allocated_mib(host: &HostName, seen: &ObservedHost, clusters: &[ClusterSpec]) -> u64 {
-    let counts = |domain: &&ObservedDomain| domain.mark.is_some() || domain.state != DomainState::ShutOff;
+    let counts = |domain: &&ObservedDomain| domain.owner.is_some() || domain.state != DomainState::ShutOff;
     let defined: u64 = seen.domains.iter().filter(counts).map(|domain| domain.memory_mib).sum();
     let planned = clusters.iter().flat_map(|spec| {
         let nodes = spec.placement.iter().flat_map(|placement| placement.nodes_on(host));
         let missing = nodes.filter(|node| seen.domains.iter().all(|domain| domain.name != format!("{}-{node}", spec.name)));
-        missing.map(|node| u64::from(spec.machines.memory_mib(node.role())))
+        missing.map(|node| u64::from(spec.vms.memory_mib(node.role())))
     });
     defined + planned.sum::<u64>()
 }
 
 /// Whether a host has VMs, a network or a pool of the cluster.
-pub fn has_parts_of(seen: &ObservedHost, mark: &Owner) -> bool {
-    let (domains, networks) = (seen.domains.iter().map(|domain| &domain.mark), seen.networks.iter().map(|network| &network.mark));
-    domains.chain(networks).chain(seen.pools.iter().map(|pool| &pool.mark)).flatten().any(|theirs| mark.owns(theirs))
+pub fn has_parts_of(seen: &ObservedHost, owner: &Owner) -> bool {
+    let (domains, networks) =
+        (seen.domains.iter().map(|domain| &domain.owner), seen.networks.iter().map(|network| &network.owner));
+    domains.chain(networks).chain(seen.pools.iter().map(|pool| &pool.owner)).flatten().any(|theirs| owner.owns(theirs))
 }
 
 #[cfg(test)]

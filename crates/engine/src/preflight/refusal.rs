@@ -55,9 +55,9 @@ impl fmt::Display for Refusal {
     }
 }
 
-/// Whether an object in libvirt with the mark `theirs` belongs to the cluster. A cluster that does not exist yet has no `mark`.
-pub(super) fn owned(mark: Option<&Owner>, theirs: Option<&Owner>) -> bool {
-    mark.is_some_and(|mark| theirs.is_some_and(|theirs| mark.owns(theirs)))
+/// Whether an object in libvirt with the mark `theirs` belongs to the cluster. A cluster that does not exist yet has no `owner`.
+pub(super) fn owned(owner: Option<&Owner>, theirs: Option<&Owner>) -> bool {
+    owner.is_some_and(|owner| theirs.is_some_and(|theirs| owner.owns(theirs)))
 }
 
 #[derive(Debug, Serialize)]

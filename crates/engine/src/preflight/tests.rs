@@ -15,19 +15,19 @@ fn judge(
     plan: &Plan,
     facts: &HostFacts,
     seen: &ObservedHost,
-    mark: Option<&Owner>,
+    owner: Option<&Owner>,
     base: u64,
     disk: Option<u64>,
 ) -> Vec<Refusal> {
-    super::judge(plan, facts, seen, mark, &Measured::default(), base, disk)
+    super::judge(plan, facts, seen, owner, &Measured::default(), base, disk)
 }
 
 /// Defines network, pools and VMs, without disks.
-fn define(host: &FakeHost, plan: &Plan, mark: &Owner) {
-    host.ensure_network(&plan.network, mark).expect("made");
-    host.ensure_pools(&plan.storage, mark).expect("made");
+fn define(host: &FakeHost, plan: &Plan, owner: &Owner) {
+    host.ensure_network(&plan.network, owner).expect("made");
+    host.ensure_pools(&plan.storage, owner).expect("made");
     for node in &plan.nodes {
-        host.ensure_domain(&node.domain, &plan.storage, &node.name, mark).expect("made");
+        host.ensure_domain(&node.domain, &plan.storage, &node.name, owner).expect("made");
     }
 }
 
@@ -35,7 +35,7 @@ fn sample(etcd: u64, workers: u64) -> Plan {
     samples::plan("ktcw", etcd, workers, samples::kvm())
 }
 
-fn mark(instance: u128, state_dir: &str) -> Owner {
+fn owner(instance: u128, state_dir: &str) -> Owner {
     let cluster = ClusterName::parse("ktcw").expect("a name");
     Owner { cluster, instance: Uuid::from_u128(instance), state_dir: state_dir.to_owned() }
 }
@@ -53,9 +53,9 @@ fn transcript(refusals: &[Refusal]) -> String {
 }
 
 /// The space that the base image and the VMs still need, in MiB, with an image of 700 MiB.
-fn to_create(plan: &Plan, seen: &ObservedHost, mark: &Owner) -> (u64, u64) {
-    let Disks { base, machines, .. } = disks(plan, seen, Some(mark), 700, PLENTY).expect("the free space is known");
-    (base, machines)
+fn to_create(plan: &Plan, seen: &ObservedHost, owner: &Owner) -> (u64, u64) {
+    let Disks { base, vms, .. } = disks(plan, seen, Some(owner), 700, PLENTY).expect("the free space is known");
+    (base, vms)
 }
 
 #[test]
@@ -98,12 +98,12 @@ fn one_mebibyte_too_little_memory_is_refused_with_the_numbers() {
 
 #[test]
 fn only_vms_that_are_not_running_need_memory() {
-    let (host, plan, mark) = (FakeHost::new(), sample(3, 2), mark(1, "/state/ktcw"));
-    define(&host, &plan, &mark);
+    let (host, plan, owner) = (FakeHost::new(), sample(3, 2), owner(1, "/state/ktcw"));
+    define(&host, &plan, &owner);
     for node in &plan.nodes {
         host.set_state(&node.domain.name, DomainState::Running).expect("there");
     }
-    let judged = |free| judge(&plan, &facts(&host, free), &host.observe().expect("observed"), Some(&mark), 0, PLENTY);
+    let judged = |free| judge(&plan, &facts(&host, free), &host.observe().expect("observed"), Some(&owner), 0, PLENTY);
     assert_eq!(judged(0), []);
     host.set_state("ktcw-worker-1", DomainState::ShutOff).expect("there");
     assert_eq!(about(&judged(1119)), [Subject::Memory]);
@@ -137,13 +137,13 @@ fn the_memory_at_the_last_stop_replaces_the_estimate_until_the_next_start() {
 /// `start --node worker-0` while two workers are off and there is memory for one.
 #[test]
 fn starting_one_node_needs_only_its_own_memory() {
-    let (host, plan, mark) = (FakeHost::new(), sample(3, 2), mark(1, "/state/ktcw"));
-    define(&host, &plan, &mark);
+    let (host, plan, owner) = (FakeHost::new(), sample(3, 2), owner(1, "/state/ktcw"));
+    define(&host, &plan, &owner);
     for node in plan.controllers() {
         host.set_state(&node.domain.name, DomainState::Running).expect("there");
     }
     let seen = host.observe().expect("observed");
-    let judged = |free, only| judge_start(&plan, &facts(&host, free), &seen, Some(&mark), &Measured::default(), only);
+    let judged = |free, only| judge_start(&plan, &facts(&host, free), &seen, Some(&owner), &Measured::default(), only);
     let worker = plan.workers().next();
     assert_eq!(judged(1120, worker), []);
     assert_eq!(about(&judged(1119, worker)), [Subject::Memory]);
@@ -156,12 +156,12 @@ fn starting_one_node_needs_only_its_own_memory() {
 fn too_little_disk_space_is_refused_with_the_sizes() {
     let (host, plan) = (FakeHost::new(), sample(3, 2));
     // Each root overlay needs 1024 MiB, each etcd disk its full size, and each seed 1 MiB. The reserve is 1024 MiB.
-    let machines = 5 * 1024 + 3 * 2048 + 5;
+    let vms = 5 * 1024 + 3 * 2048 + 5;
     let judged = |free| judge(&plan, &facts(&host, 8192), &host.observe().expect("observed"), None, 700, free);
-    let refusals = judged(Some(700 + machines + 1024 - 1));
+    let refusals = judged(Some(700 + vms + 1024 - 1));
     assert_eq!(about(&refusals), [Subject::Disk]);
     insta::assert_snapshot!(transcript(&refusals));
-    assert_eq!(judged(Some(700 + machines + 1024)), []);
+    assert_eq!(judged(Some(700 + vms + 1024)), []);
     assert_eq!(judged(None), [], "unknown: libvirt will report it");
 }
 
@@ -182,16 +182,16 @@ fn too_little_space_for_a_golden_snapshot_is_a_warning_and_no_refusal() {
 
 #[test]
 fn existing_volumes_need_no_further_space() {
-    let (host, plan, mark) = (FakeHost::new(), sample(1, 0), mark(1, "/state/ktcw"));
-    host.ensure_pools(&plan.storage, &mark).expect("made");
+    let (host, plan, owner) = (FakeHost::new(), sample(1, 0), owner(1, "/state/ktcw"));
+    host.ensure_pools(&plan.storage, &owner).expect("made");
     let storage = &plan.storage;
     let file = std::path::Path::new("Cargo.toml");
     host.ensure_image_volume(storage, &storage.base_volume, VolumeFormat::Qcow2, file, &mut |_, _| ()).expect("made");
     for disk in &plan.nodes[0].domain.disks {
-        host.ensure_blank(storage, &disk.volume, 1, &mark).expect("made");
+        host.ensure_blank(storage, &disk.volume, 1, &owner).expect("made");
     }
     let mut seen = host.observe().expect("observed");
-    let judged = |seen: &ObservedHost| judge(&plan, &facts(&host, 8192), seen, Some(&mark), 700, None);
+    let judged = |seen: &ObservedHost| judge(&plan, &facts(&host, 8192), seen, Some(&owner), 700, None);
     seen.pools.iter_mut().for_each(|pool| pool.available = Some(0));
     assert_eq!(judged(&seen), [], "nothing to create, so no free space is needed");
     // A missing volume needs its size and the reserve. The pool's own free space has precedence.
@@ -200,46 +200,46 @@ fn existing_volumes_need_no_further_space() {
     assert_eq!(judged(&seen), []);
     seen.pools.iter_mut().for_each(|pool| pool.available = Some((2048 << 20) - 1));
     assert_eq!(about(&judged(&seen)), [Subject::Disk]);
-    assert_eq!(to_create(&plan, &seen, &mark), (0, 1024));
+    assert_eq!(to_create(&plan, &seen, &owner), (0, 1024));
 }
 
 /// Pools are inactive after a host reboot, and libvirt does not list the volumes of an inactive pool.
 #[test]
 fn existing_disks_are_not_counted_as_new_after_a_host_reboot() {
-    let (host, plan, mark) = (FakeHost::new(), sample(3, 1), mark(1, "/state/ktcw"));
-    define(&host, &plan, &mark);
+    let (host, plan, owner) = (FakeHost::new(), sample(3, 1), owner(1, "/state/ktcw"));
+    define(&host, &plan, &owner);
     host.reboot();
     let seen = host.observe().expect("observed");
     let judged =
-        |plan: &Plan, mark: Option<&Owner>, seen: &ObservedHost| judge(plan, &facts(&host, 16384), seen, mark, 700, Some(1));
-    assert_eq!(judged(&plan, Some(&mark), &seen), []);
-    assert_eq!(about(&judged(&sample(3, 2), Some(&mark), &seen)), [Subject::Disk]);
-    assert_eq!(to_create(&sample(3, 2), &seen, &mark), (0, 1025), "a new node needs new disks");
+        |plan: &Plan, owner: Option<&Owner>, seen: &ObservedHost| judge(plan, &facts(&host, 16384), seen, owner, 700, Some(1));
+    assert_eq!(judged(&plan, Some(&owner), &seen), []);
+    assert_eq!(about(&judged(&sample(3, 2), Some(&owner), &seen)), [Subject::Disk]);
+    assert_eq!(to_create(&sample(3, 2), &seen, &owner), (0, 1025), "a new node needs new disks");
     assert_eq!(about(&judged(&plan, None, &seen))[0], Subject::Disk, "foreign VMs do not count");
     // An active pool lists its volumes, so defined VMs prove nothing.
     let mut empty = seen.clone();
     empty.pools.iter_mut().for_each(|pool| pool.active = true);
-    assert_eq!(about(&judged(&plan, Some(&mark), &empty)), [Subject::Disk]);
-    assert_eq!(to_create(&plan, &empty, &mark), (700, 10244));
+    assert_eq!(about(&judged(&plan, Some(&owner), &empty)), [Subject::Disk]);
+    assert_eq!(to_create(&plan, &empty, &owner), (700, 10244));
     // Without defined VMs there is no proof of disks.
     let begun = ObservedHost { domains: Vec::new(), ..seen };
-    assert_eq!(about(&judged(&plan, Some(&mark), &begun)), [Subject::Disk]);
+    assert_eq!(about(&judged(&plan, Some(&owner), &begun)), [Subject::Disk]);
 }
 
 #[test]
 fn a_cluster_of_the_same_name_in_another_state_directory_is_refused() {
-    let (host, plan, theirs) = (FakeHost::new(), sample(1, 0), mark(1, "/home/ann/clusters/ktcw"));
+    let (host, plan, theirs) = (FakeHost::new(), sample(1, 0), owner(1, "/home/ann/clusters/ktcw"));
     host.ensure_network(&plan.network, &theirs).expect("made");
     host.ensure_pools(&plan.storage, &theirs).expect("made");
     host.ensure_domain(&plan.nodes[0].domain, &plan.storage, &plan.nodes[0].name, &theirs).expect("made");
     let seen = host.observe().expect("observed");
-    let judged = |mark: Option<&Owner>| judge(&plan, &facts(&host, 8192), &seen, mark, 0, PLENTY);
+    let judged = |owner: Option<&Owner>| judge(&plan, &facts(&host, 8192), &seen, owner, 0, PLENTY);
     // A new cluster has no ownership mark yet; a recreated one has a new mark.
     let refusals = judged(None);
     assert_eq!(about(&refusals), [Subject::Name; 3]);
-    assert_eq!(judged(Some(&mark(2, "/home/bob/clusters/ktcw"))), refusals);
+    assert_eq!(judged(Some(&owner(2, "/home/bob/clusters/ktcw"))), refusals);
     insta::assert_snapshot!(transcript(&refusals));
-    assert_eq!(judged(Some(&mark(1, "/moved"))), [], "a moved directory still owns its cluster");
+    assert_eq!(judged(Some(&owner(1, "/moved"))), [], "a moved directory still owns its cluster");
 }
 
 #[test]

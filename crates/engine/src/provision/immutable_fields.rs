@@ -65,10 +65,10 @@ fn settings(old: &Plan, new: &Plan) -> Vec<String> {
     };
     let subnet = old.resolved.subnet;
     check(wanted.network.subnet.is_none_or(|wanted| wanted == subnet), "subnet", subnet.to_string());
-    let (pods, services, disk) = (current.network.pod_cidr, current.network.service_cidr, current.machines.etcd_disk_gib);
+    let (pods, services, disk) = (current.network.pod_cidr, current.network.service_cidr, current.vms.etcd_disk_gib);
     check(wanted.network.pod_cidr == pods, "pod-cidr", pods.to_string());
     check(wanted.network.service_cidr == services, "service-cidr", services.to_string());
-    check(wanted.machines.etcd_disk_gib == disk, "etcd-disk", format!("{disk} GiB"));
+    check(wanted.vms.etcd_disk_gib == disk, "etcd-disk", format!("{disk} GiB"));
     check(wanted.network.isolated == current.network.isolated, "isolated", current.network.isolated.to_string());
     check(wanted.network.cni == current.network.cni, "cni", format!("{:?}", current.network.cni).to_lowercase());
     check(wanted.accel == current.accel, "accel", format!("{:?}", current.accel).to_lowercase());
@@ -80,8 +80,8 @@ fn settings(old: &Plan, new: &Plan) -> Vec<String> {
     let shown = old.map_or_else(image, |kernel| kernel.path.display().to_string());
     check(new.map(files) == old.map(files), "kernel, --initrd", shown);
     check(new.and_then(args) == old.and_then(args), "kernel-args", old.and_then(args).unwrap_or_else(|| "empty".to_owned()));
-    if wanted.machines.root_disk_gib < current.machines.root_disk_gib {
-        problems.push(format!("--root-disk can only grow (currently {} GiB)", current.machines.root_disk_gib));
+    if wanted.vms.root_disk_gib < current.vms.root_disk_gib {
+        problems.push(format!("--root-disk can only grow (currently {} GiB)", current.vms.root_disk_gib));
     }
     problems
 }

@@ -11,7 +11,7 @@ use crate::faults::context::DrillContext;
 use crate::images::addons::build_missing;
 use crate::images::containers::LoadedArchive;
 use crate::images::{progress, versions};
-use crate::power::Machines;
+use crate::power::Vms;
 use crate::preflight::memory::Measured;
 use crate::preflight::settings::{self, SettingsFiles};
 use crate::preflight::{self, network, refuse, resolve};
@@ -89,7 +89,7 @@ pub async fn create_or_update(
     let stage = StageTimer::begin(events, Stage::Preflight);
     let observer = host.clone();
     let (facts, seen) = blocking(move || Ok((observer.facts()?, observer.observe()?))).await?;
-    let mark = existing.as_ref().map(ClusterDir::mark);
+    let owner = existing.as_ref().map(ClusterDir::owner);
     // Report every known problem before the image build, which takes minutes.
     let cache = ktcw_image::cache_dir();
     let found = match &old {
@@ -111,11 +111,11 @@ pub async fn create_or_update(
         let draft = if old.spec == *spec { old.clone() } else { draft };
         let record = golden_record::record(dir)?;
         let kernel = resolve::same_kernel(old, spec).err().map(|error| error.message);
-        let machines = Machines { plan: Arc::new(old.clone()), host: host.clone(), mark: dir.mark() };
-        let parts = snapshot::parts(&machines).await?;
+        let vms = Vms { plan: Arc::new(old.clone()), host: host.clone(), owner: dir.owner() };
+        let parts = snapshot::parts(&vms).await?;
         return match (kernel.or_else(|| golden::restore_obstacle(record.as_ref(), old, &draft, &facts, &parts)), record) {
             (None, Some(record)) => {
-                let mut refusals = preflight::judge_start(&draft, &facts, &seen, mark.as_ref(), &Measured::of(&record), None);
+                let mut refusals = preflight::judge_start(&draft, &facts, &seen, owner.as_ref(), &Measured::of(&record), None);
                 refusals.extend(network::refusals(&host, &facts, &seen.networks, &draft, true, events).await?);
                 refuse(&refusals)?;
                 stage.done(false);
@@ -125,15 +125,15 @@ pub async fn create_or_update(
             (why, _) => {
                 let why = why.unwrap_or_else(|| "the golden snapshot is missing".to_owned());
                 recreate::ensure_not_fork(old, &why)?;
-                let (mark, free_disk_mib) = (dir.mark(), host.free_disk_mib());
+                let (owner, free_disk_mib) = (dir.owner(), host.free_disk_mib());
                 let images = dir.load_images::<Vec<LoadedArchive>>()?.is_some_and(|archives| !archives.is_empty());
                 let stores = format!("{}{}", etcd_snapshot::count_suffix(dir), if images { ", loaded images" } else { "" });
                 let recreate = Recreate {
                     spec: spec.clone(),
                     stores,
                     facts,
-                    seen: recreate::without_cluster(seen, &mark),
-                    mark,
+                    seen: recreate::without_cluster(seen, &owner),
+                    owner,
                     free_disk_mib,
                 };
                 // Before the old cluster is deleted.
@@ -175,7 +175,7 @@ pub async fn create_or_update(
         }
     }
     let measured = existing.as_ref().map(Measured::of_cluster).transpose()?.unwrap_or_default();
-    refusals.extend(preflight::judge(&draft, &facts, &seen, mark.as_ref(), &measured, base_mib, host.free_disk_mib()));
+    refusals.extend(preflight::judge(&draft, &facts, &seen, owner.as_ref(), &measured, base_mib, host.free_disk_mib()));
     refusals.extend(old.as_ref().and_then(|old| resize::memory_refusal(old, &draft, &facts)));
     refusals.extend(network::refusals(&host, &facts, &seen.networks, &draft, old.is_some(), events).await?);
     // For an existing cluster, the image stage reports a damaged image if it needs one.
@@ -191,7 +191,7 @@ pub async fn create_or_update(
     }
     if request.golden
         && old.is_none()
-        && let Some(text) = preflight::golden(&draft, &seen, mark.as_ref(), base_mib, host.free_disk_mib())
+        && let Some(text) = preflight::golden(&draft, &seen, owner.as_ref(), base_mib, host.free_disk_mib())
     {
         events.send(Event::Note { text: format!("{text}; to skip it: --no-golden") });
     }
@@ -230,7 +230,7 @@ pub async fn create_or_update(
     }
     stage.done(false);
     let base_mib = image.map_or(0, |image| image.size_bytes >> 20);
-    refuse(&preflight::judge(&plan, &facts, &seen, mark.as_ref(), &measured, base_mib, host.free_disk_mib()))?;
+    refuse(&preflight::judge(&plan, &facts, &seen, owner.as_ref(), &measured, base_mib, host.free_disk_mib()))?;
 
     let checked = CheckedPlan { existing: existing.zip(lock), was_planned: old.is_some(), bootstrap_etcd, plan, host, files };
     apply_checked_plan(env, request, checked, events).await

@@ -25,7 +25,7 @@ pub struct Recreate {
     /// The host without the old cluster, from `without_cluster`.
     pub seen: ObservedHost,
     /// The old cluster's.
-    pub mark: Owner,
+    pub owner: Owner,
     pub free_disk_mib: Option<u64>,
 }
 
@@ -79,16 +79,16 @@ impl Recreate {
 
     fn refusals(&self, resolved: &Resolved, base_mib: u64) -> Vec<Refusal> {
         let plan = plan(&self.spec, resolved);
-        preflight::judge(&plan, &self.facts, &self.seen, Some(&self.mark), &Measured::default(), base_mib, self.free_disk_mib)
+        preflight::judge(&plan, &self.facts, &self.seen, Some(&self.owner), &Measured::default(), base_mib, self.free_disk_mib)
     }
 }
 
 /// The host as it will be without a cluster: its VMs and volumes are gone, and their disk space is free.
-pub fn without_cluster(mut seen: ObservedHost, mark: &Owner) -> ObservedHost {
-    let ours = |theirs: &Option<Owner>| theirs.as_ref().is_some_and(|theirs| mark.owns(theirs));
-    seen.members = std::mem::take(&mut seen.members).into_iter().map(|(host, own)| (host, without_cluster(own, mark))).collect();
-    seen.domains.retain(|domain| !ours(&domain.mark));
-    for pool in seen.pools.iter_mut().filter(|pool| ours(&pool.mark)) {
+pub fn without_cluster(mut seen: ObservedHost, owner: &Owner) -> ObservedHost {
+    let ours = |theirs: &Option<Owner>| theirs.as_ref().is_some_and(|theirs| owner.owns(theirs));
+    seen.members = std::mem::take(&mut seen.members).into_iter().map(|(host, own)| (host, without_cluster(own, owner))).collect();
+    seen.domains.retain(|domain| !ours(&domain.owner));
+    for pool in seen.pools.iter_mut().filter(|pool| ours(&pool.owner)) {
         let freed: u64 = std::mem::take(&mut pool.volumes).iter().map(|volume| volume.allocation).sum();
         pool.available = pool.available.map(|available| available.saturating_add(freed));
     }
@@ -117,18 +117,18 @@ mod tests {
     fn request_after(wanted: RawSpec, change: impl FnOnce(&FakeHost)) -> Recreate {
         let old = sample("ktcw", 1, 0, Accel::Tcg);
         let host = FakeHost::new();
-        let mark = Owner { cluster: old.spec.name.clone(), instance: uuid::Uuid::from_u128(7), state_dir: "/state".into() };
-        host.ensure_pools(&old.storage, &mark).expect("made");
+        let owner = Owner { cluster: old.spec.name.clone(), instance: uuid::Uuid::from_u128(7), state_dir: "/state".into() };
+        host.ensure_pools(&old.storage, &owner).expect("made");
         for disk in &old.nodes[0].domain.disks {
-            host.ensure_blank(&old.storage, &disk.volume, 3 << 30, &mark).expect("made");
+            host.ensure_blank(&old.storage, &disk.volume, 3 << 30, &owner).expect("made");
         }
         let node = &old.nodes[0];
-        host.ensure_domain(&node.domain, &old.storage, &node.name, &mark).expect("made");
+        host.ensure_domain(&node.domain, &old.storage, &node.name, &owner).expect("made");
         change(&host);
         let facts = host.facts().expect("facts");
-        let seen = without_cluster(host.observe().expect("observed"), &mark);
+        let seen = without_cluster(host.observe().expect("observed"), &owner);
         let spec = validate(&RawSpec { accel: Some(AccelChoice::Tcg), ..wanted }).expect("valid");
-        Recreate { spec, stores: String::new(), facts, seen, mark, free_disk_mib: None }
+        Recreate { spec, stores: String::new(), facts, seen, owner, free_disk_mib: None }
     }
 
     /// `yes`: `--yes` was given.
@@ -180,7 +180,7 @@ mod tests {
     #[test]
     fn the_space_of_the_old_disks_counts_as_free() {
         let new = request(RawSpec { etcd: Some(1), workers: Some(0), ..RawSpec::default() });
-        let own = new.seen.pools.iter().find(|pool| pool.mark.is_some()).expect("its pool");
+        let own = new.seen.pools.iter().find(|pool| pool.owner.is_some()).expect("its pool");
         assert!(own.volumes.is_empty());
         assert_eq!(own.available, Some((100 << 30) + 3 * (3 << 30)), "a root disk, a seed, a disk for etcd");
     }

@@ -58,17 +58,17 @@ pub async fn remove(
 ) -> Result<apply::Removed, OpError> {
     let name = dir.name().clone();
     let on_progress = |text: &str| env.status(text);
-    let mark = dir.mark();
+    let owner = dir.owner();
     // An unreadable plan must not block the deletion.
     let plan = dir.load_plan().ok().flatten();
     let journal = ignore_disk_full(env, begin_removal(&dir, &lock))?;
-    let removed = apply::remove(host, &mark, &on_progress).await.map_err(|error| {
+    let removed = apply::remove(host, &owner, &on_progress).await.map_err(|error| {
         let first = error.outage().and(error.hint()).map_or_else(String::new, |hint| format!("{hint}; "));
         OpError::from(error)
             .left(format!("Cluster {name} is partly deleted."))
             .hint(format!("{first}to continue: ktcw-vm down -c {name}"))
     })?;
-    fork_namespace::remove(env, plan.as_ref(), &mark)?;
+    fork_namespace::remove(env, plan.as_ref(), &owner)?;
     if let Some(journal) = journal {
         ignore_disk_full(env, journal.done(ClusterStep::RemoveCluster, None).map_err(StoreError::from))?;
     }

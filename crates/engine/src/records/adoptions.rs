@@ -22,8 +22,8 @@ pub(super) fn count(dir: &ClusterDir) -> u32 {
 /// computer.
 pub fn ensure_not_adopted(dir: &ClusterDir, host: &dyn Host) -> Result<(), OpError> {
     let Some(fleet) = host.fleet() else { return Ok(()) };
-    let (own, mark) = (count(dir), dir.mark());
-    let (known, _) = fleet.on_all(|member| stored_state::adoptions(&member.shell, &mark))?;
+    let (own, owner) = (count(dir), dir.owner());
+    let (known, _) = fleet.on_all(|member| stored_state::adoptions(&member.shell, &owner))?;
     if known.values().all(|adoptions| *adoptions <= own) {
         return Ok(());
     }

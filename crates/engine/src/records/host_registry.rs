@@ -37,7 +37,7 @@ pub struct Abandoned {
 
 impl Abandoned {
     pub fn new(dir: &ClusterDir, host: &HostEntry) -> Abandoned {
-        Abandoned { host_key: host.host_key.clone(), owner: dir.mark(), adoptions: adoptions::count(dir) }
+        Abandoned { host_key: host.host_key.clone(), owner: dir.owner(), adoptions: adoptions::count(dir) }
     }
 }
 

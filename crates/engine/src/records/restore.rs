@@ -10,7 +10,7 @@ use std::fmt;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenRestore {
     pub snapshot: String,
-    /// Only etcd's data is restored, not the machines.
+    /// Only etcd's data is restored, not the VMs.
     pub etcd_only: bool,
 }
 
@@ -41,7 +41,7 @@ pub fn open_restore(history: &History) -> Option<OpenRestore> {
     open
 }
 
-/// Time of the last restore of all machines. A restore of etcd's data alone does not count.
+/// Time of the last restore of all VMs. A restore of etcd's data alone does not count.
 pub fn last_restore(history: &History) -> Option<Timestamp> {
     let (mut last, mut etcd_only) = (None, false);
     for record in &history.records {

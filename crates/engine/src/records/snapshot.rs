@@ -1,5 +1,5 @@
 //! The record of a snapshot: name, parent, the cluster state it can be restored to, and the etcd members at that time.
-//! Does not know whether the machines still have the snapshot; see `parts`.
+//! Does not know whether the VMs still have the snapshot; see `parts`.
 
 use jiff::Timestamp;
 use ktcw_clients::libvirt::HostFacts;
@@ -66,7 +66,7 @@ pub enum State {
     Removing,
 }
 
-/// What must be the same for a restore, because saved machine memory works only with it.
+/// What must be the same for a restore, because saved VM memory works only with it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compatibility {
     pub plan_sha256: String,
@@ -160,7 +160,7 @@ pub struct Record {
     pub accepted: Vec<String>,
     /// Upper bound of the time between the first and the last suspend, in microseconds.
     pub skew_at_most_us: u64,
-    /// How long the machines were suspended, in milliseconds.
+    /// How long the VMs were suspended, in milliseconds.
     pub stood_ms: u64,
     /// By how much the disks grew, in bytes.
     pub bytes: u64,

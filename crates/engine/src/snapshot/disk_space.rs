@@ -1,4 +1,4 @@
-//! Checks before a save that the storage pool has room for the machines' memory: a full disk would stop every machine on it.
+//! Checks before a save that the storage pool has room for the VMs' memory: a full disk would stop every VM on it.
 
 use crate::preflight::snapshot_space::{RESERVE_MIB, SpaceEstimate, estimate};
 use ktcw_model::host::ObservedHost;

@@ -11,7 +11,7 @@ use ktcw_state::ClusterDir;
 use ktcw_state::journal::Journal;
 use std::time::Duration;
 
-/// What a failed save left behind. The snapshot is complete if only resuming the machines failed.
+/// What a failed save left behind. The snapshot is complete if only resuming the VMs failed.
 pub fn failed_save_leftovers(dir: &ClusterDir, name: &Name) -> String {
     match named(dir, name) {
         Ok(_) => format!("Snapshot {name} was saved"),
@@ -25,7 +25,7 @@ pub fn context<'a>(
     journal: &'a Journal,
     on_progress: &'a (dyn Fn(&str) + Sync),
 ) -> SnapshotContext<'a> {
-    SnapshotContext { machines: &opened.machines, dir: &opened.session.dir, lock: &opened.lock, journal, on_progress }
+    SnapshotContext { vms: &opened.vms, dir: &opened.session.dir, lock: &opened.lock, journal, on_progress }
 }
 
 /// The complete snapshot of that name, or an error that lists the existing ones or says why it cannot be read.

@@ -1,4 +1,4 @@
-//! Snapshots of a cluster: memory and disks of all machines at one point in time, or the data of etcd alone.
+//! Snapshots of a cluster: memory and disks of all VMs at one point in time, or the data of etcd alone.
 
 pub mod compare;
 pub mod disk_space;

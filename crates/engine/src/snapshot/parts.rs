@@ -1,18 +1,18 @@
-//! Asks libvirt which machine has which snapshot.
-//! Records cannot tell: a recreated machine has the same name, UUID and plan as the old one, but none of its snapshots.
+//! Asks libvirt which VM has which snapshot.
+//! Records cannot tell: a recreated VM has the same name, UUID and plan as the old one, but none of its snapshots.
 
-use crate::power::Machines;
+use crate::power::Vms;
 use crate::records::snapshot::Name;
 use crate::snapshot::error::SnapshotError;
 use ktcw_model::spec::NodeName;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Names of the snapshots that each machine has; none for a machine that does not exist.
+/// Names of the snapshots that each VM has; none for a VM that does not exist.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Parts(BTreeMap<NodeName, BTreeSet<String>>);
 
 impl Parts {
-    /// Nodes whose machines do not have that snapshot.
+    /// Nodes whose VMs do not have that snapshot.
     pub fn missing(&self, name: &Name) -> Vec<NodeName> {
         self.0.iter().filter(|(_, kept)| !kept.contains(name.as_str())).map(|(node, _)| node.clone()).collect()
     }
@@ -29,20 +29,20 @@ impl FromIterator<(NodeName, BTreeSet<String>)> for Parts {
     }
 }
 
-/// Lists the snapshots of all machines.
-pub async fn parts(machines: &Machines) -> Result<Parts, SnapshotError> {
-    let power = machines.power().await?;
-    let (defined, absent): (Vec<_>, Vec<_>) = machines.nodes(None).into_iter().partition(|node| power.get(&node.name).is_some());
-    let kept = machines.each(defined, |host, domain, mark| host.snapshots(domain, mark)).await?;
+/// Lists the snapshots of all VMs.
+pub async fn parts(vms: &Vms) -> Result<Parts, SnapshotError> {
+    let power = vms.power().await?;
+    let (defined, absent): (Vec<_>, Vec<_>) = vms.nodes(None).into_iter().partition(|node| power.get(&node.name).is_some());
+    let kept = vms.each(defined, |host, domain, owner| host.snapshots(domain, owner)).await?;
     let kept = kept.into_iter().map(|(node, (names, _))| (node, names.into_iter().collect()));
     Ok(kept.chain(absent.into_iter().map(|node| (node.name, BTreeSet::new()))).collect())
 }
 
-/// Refuses a snapshot that some machine does not have.
-pub async fn complete(machines: &Machines, name: &Name) -> Result<(), SnapshotError> {
-    let nodes = parts(machines).await?.missing(name);
+/// Refuses a snapshot that some VM does not have.
+pub async fn complete(vms: &Vms, name: &Name) -> Result<(), SnapshotError> {
+    let nodes = parts(vms).await?.missing(name);
     if nodes.is_empty() {
         return Ok(());
     }
-    Err(SnapshotError::MissingParts { cluster: machines.plan.cluster.clone(), name: name.clone(), nodes })
+    Err(SnapshotError::MissingParts { cluster: vms.plan.cluster.clone(), name: name.clone(), nodes })
 }

@@ -1,4 +1,4 @@
-//! After paused machines resume: syncs their clocks and compares the etcd members with those recorded before.
+//! After paused VMs resume: syncs their clocks and compares the etcd members with those recorded before.
 
 use crate::observe::health;
 use crate::power::clocks::{Memory, clocks_lines};
@@ -16,7 +16,7 @@ use ktcw_state::journal::Journal;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// State of clocks and etcd members after machines resumed.
+/// State of clocks and etcd members after VMs resumed.
 pub struct PostResumeState {
     pub clocks: Vec<(NodeName, Result<Shift, String>)>,
     pub compared: Vec<Compared>,

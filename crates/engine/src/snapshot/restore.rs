@@ -1,4 +1,4 @@
-//! Restores a snapshot of all machines, syncs their clocks, compares the etcd members and verifies.
+//! Restores a snapshot of all VMs, syncs their clocks, compares the etcd members and verifies.
 
 use crate::apply;
 use crate::cluster::locked::{LockedCluster, or_interrupted};
@@ -30,9 +30,9 @@ use std::time::Duration;
 pub struct Restored {
     pub plan: Arc<Plan>,
     pub record: Record,
-    /// Between the first machine that was resumed and the last.
+    /// Between the first VM that was resumed and the last.
     pub window: Duration,
-    /// Time until all machines ran again.
+    /// Time until all VMs ran again.
     pub back: Duration,
     pub after: PostResumeState,
     pub report: Option<ktcw_health::Report>,
@@ -46,9 +46,9 @@ pub async fn may_restore(opened: &LockedCluster, name: &Name) -> Result<Record, 
     let host = opened.host.clone();
     let (facts, seen) = blocking(move || Ok((host.facts()?, host.observe()?))).await?;
     ensure_compatible(&record, &Compatibility::of(&record.restored_plan(&plan), &facts), plan.cluster.as_str())?;
-    crate::snapshot::parts::complete(&opened.machines, name).await?;
-    let mark = opened.session.mark();
-    refuse(&judge_start(&plan, &facts, &seen, Some(&mark), &Measured::of(&record), None))?;
+    crate::snapshot::parts::complete(&opened.vms, name).await?;
+    let owner = opened.session.owner();
+    refuse(&judge_start(&plan, &facts, &seen, Some(&owner), &Measured::of(&record), None))?;
     Ok(record)
 }
 
@@ -94,7 +94,7 @@ pub async fn restore_record(opened: &LockedCluster, record: Record, verify: bool
     let window =
         vms::restore(&context(opened, &journal, &|text| env.status(text)), &record).await.map_err(|error| match error {
             SnapshotError::MissingParts { .. } => error.into(),
-            error => OpError::from(error).left("Machines are paused, and may be at different snapshot states.").hint(format!(
+            error => OpError::from(error).left("VMs are paused, and may be at different snapshot states.").hint(format!(
                 "retry: ktcw-vm snapshot restore {name} -c {cluster}; or delete the cluster: ktcw-vm down -c {cluster}"
             )),
         })?;

@@ -5,8 +5,8 @@ use crate::cluster::preconditions::{self, Command};
 use crate::error::reason::Reason;
 use crate::error::{Kind, OpError};
 use crate::observe::health::{await_healthy, members, run_checks};
-use crate::power::Machines;
-use crate::power::clocks::micros;
+use crate::power::Vms;
+use crate::power::clocks::fractional_millis;
 use crate::records::etcd_snapshot;
 use crate::records::snapshot::{Compatibility, Name, Record};
 use crate::snapshot::disk_space::check_disk_space;
@@ -63,8 +63,8 @@ pub async fn save_opened(opened: &LockedCluster, args: &SaveRequest) -> Result<S
             .reason(Reason::AlreadyExists)
             .hint(format!("choose another name, or ktcw-vm snapshot delete {name} -c {cluster}")));
     }
-    opened.check_machines(Command::SaveSnapshot, &opened.machines.power().await?)?;
-    let fits = Compatibility::of(&plan, &ensure_disk_space(&opened.machines, &opened.host).await?);
+    opened.check_vms(Command::SaveSnapshot, &opened.vms.power().await?)?;
+    let fits = Compatibility::of(&plan, &ensure_disk_space(&opened.vms, &opened.host).await?);
     let guests = opened.session.guests()?;
     let no_events = Events::discard();
     let (keyring, stop) = (&opened.session.keyring, &opened.stop);
@@ -102,7 +102,7 @@ pub async fn save_opened(opened: &LockedCluster, args: &SaveRequest) -> Result<S
             .left(format!("{}; VMs may be paused.", failed_save_leftovers(&opened.session.dir, name)))
             .hint(format!("ktcw-vm resume -c {cluster}"))
     })?;
-    // The clocks stopped while the machines were suspended.
+    // The clocks stopped while the VMs were suspended.
     let after = sync_and_compare(&journal, &plan, &opened.session.keyring, &*guests, &record.members).await;
     Ok(Saved { plan, record, after, took: begin.elapsed() })
 }
@@ -117,7 +117,7 @@ impl Saved {
             plan.cluster,
             counted(plan.nodes.len(), "VM"),
             seconds(record.stood_ms),
-            micros(Duration::from_micros(record.skew_at_most_us)),
+            fractional_millis(Duration::from_micros(record.skew_at_most_us)),
             record.bytes >> 20,
             took.as_secs_f64()
         )
@@ -125,13 +125,13 @@ impl Saved {
 }
 
 /// Facts about the host, or an error if it has no room for a snapshot.
-pub async fn ensure_disk_space(machines: &Machines, host: &Arc<dyn Host>) -> Result<HostFacts, OpError> {
-    let resident = machines.resident_bytes(machines.nodes(None)).await?;
+pub async fn ensure_disk_space(vms: &Vms, host: &Arc<dyn Host>) -> Result<HostFacts, OpError> {
+    let resident = vms.resident_bytes(vms.nodes(None)).await?;
     let free_disk_mib = host.free_disk_mib();
     let host = host.clone();
     let (facts, seen) = blocking(move || Ok((host.facts()?, host.observe()?))).await?;
-    let cluster = &machines.plan.cluster;
-    check_disk_space(&machines.plan, &seen, &resident, free_disk_mib).map_err(|message| {
+    let cluster = &vms.plan.cluster;
+    check_disk_space(&vms.plan, &seen, &resident, free_disk_mib).map_err(|message| {
         OpError::host(message)
             .left("No changes were made.")
             .hint(format!("free disk space, for example with ktcw-vm snapshot delete NAME -c {cluster} or ktcw-vm image prune"))
@@ -146,7 +146,7 @@ mod tests {
     use ktcw_state::ClusterDir;
     use std::collections::BTreeMap;
 
-    /// The record is marked complete before the first machine resumes.
+    /// The record is marked complete before the first VM resumes.
     #[test]
     fn if_only_resuming_fails_the_error_says_that_the_snapshot_was_saved() {
         let place = tempfile::tempdir().expect("a directory");

@@ -1,7 +1,7 @@
-//! Saves, restores and deletes snapshots of all machines. Every step is journaled first, so that a crash leaves either the old or the new
+//! Saves, restores and deletes snapshots of all VMs. Every step is journaled first, so that a crash leaves either the old or the new
 //! state complete. Does not check whether the cluster is healthy or whether a snapshot fits the host: callers do.
 
-use crate::power::Machines;
+use crate::power::Vms;
 use crate::power::error::PowerError;
 use crate::power::state::Power;
 use crate::records::restore::open_restore;
@@ -22,7 +22,7 @@ use std::time::Duration;
 
 /// What saving, restoring and deleting need.
 pub struct SnapshotContext<'a> {
-    pub machines: &'a Machines,
+    pub vms: &'a Vms,
     pub dir: &'a ClusterDir,
     pub lock: &'a Lock,
     pub journal: &'a Journal,
@@ -53,10 +53,10 @@ impl SnapshotContext<'_> {
         }
     }
 
-    /// Resumes paused machines, even if the journal cannot be written: a full disk must not leave them paused.
+    /// Resumes paused VMs, even if the journal cannot be written: a full disk must not leave them paused.
     async fn resume_paused(&self) -> Result<Duration, SnapshotError> {
         let begun = self.journal.begin(ClusterStep::ResumeAfterSnapshot, None);
-        match resume_paused(self.machines).await {
+        match resume_paused(self.vms).await {
             Ok(window) => {
                 begun.and_then(|_| self.journal.done(ClusterStep::ResumeAfterSnapshot, None))?;
                 Ok(window)
@@ -69,15 +69,15 @@ impl SnapshotContext<'_> {
     }
 
     async fn pool_bytes(&self) -> Result<u64, SnapshotError> {
-        let (host, pool) = (self.machines.host.clone(), self.machines.plan.storage.pool.clone());
+        let (host, pool) = (self.vms.host.clone(), self.vms.plan.storage.pool.clone());
         let seen = blocking(move || host.observe()).await?;
         let pool = seen.pools.iter().find(|found| found.name == pool);
         Ok(pool.map_or(0, |pool| pool.volumes.iter().map(|volume| volume.allocation).sum()))
     }
 }
 
-/// Suspends all machines, saves them and resumes them. All machines must run. Returns `record` with the measured values filled in.
-/// A failed save resumes the machines and deletes its parts; if only resuming fails, the snapshot is complete.
+/// Suspends all VMs, saves them and resumes them. All VMs must run. Returns `record` with the measured values filled in.
+/// A failed save resumes the VMs and deletes its parts; if only resuming fails, the snapshot is complete.
 pub async fn save(context: &SnapshotContext<'_>, record: Record) -> Result<Record, SnapshotError> {
     let step = save_step(&record.name);
     let before = context.pool_bytes().await?;
@@ -86,7 +86,7 @@ pub async fn save(context: &SnapshotContext<'_>, record: Record) -> Result<Recor
     context.save_record(&record)?;
     let mut guards = Vec::new();
     let captured = capture(context, &mut record, &mut guards).await;
-    // Also after an error: no machine may stay paused.
+    // Also after an error: no VM may stay paused.
     (context.on_progress)("resuming the VMs");
     let resumed = context.resume_paused().await;
     // Other hosts now resume whatever this computer could not.
@@ -101,7 +101,7 @@ pub async fn save(context: &SnapshotContext<'_>, record: Record) -> Result<Recor
             if let Err(also) = context.journal.failed(&step, None, &error.to_string()) {
                 (context.on_progress)(&also.to_string());
             } else if let Err(also) = remove_incomplete(context).await {
-                // `remove_incomplete` keeps a complete snapshot, whose machines only failed to resume.
+                // `remove_incomplete` keeps a complete snapshot, whose VMs only failed to resume.
                 (context.on_progress)(&also.to_string());
             }
             Err(error)
@@ -124,19 +124,19 @@ fn save_step(name: &Name) -> StepId {
     NamedStep::SaveSnapshot.of(name.as_str())
 }
 
-/// Suspends and saves all machines, then marks the record complete. The caller keeps `guards` until it has resumed the machines.
+/// Suspends and saves all VMs, then marks the record complete. The caller keeps `guards` until it has resumed the VMs.
 async fn capture(context: &SnapshotContext<'_>, record: &mut Record, guards: &mut Vec<ResumeGuard>) -> Result<(), SnapshotError> {
-    let machines = context.machines;
-    *guards = machines.arm_resume_guards().await?;
-    let sizes = machines.resident_bytes(machines.nodes(None)).await?;
+    let vms = context.vms;
+    *guards = vms.arm_resume_guards().await?;
+    let sizes = vms.resident_bytes(vms.nodes(None)).await?;
     record.resident_mib = sizes.into_iter().map(|(node, bytes)| (node, bytes >> 20)).collect();
     (context.on_progress)("suspending all VMs");
     let began = host_time::now();
-    let skew = context.step(ClusterStep::SuspendForSnapshot, machines.suspend(machines.nodes(None))).await?;
+    let skew = context.step(ClusterStep::SuspendForSnapshot, vms.suspend(vms.nodes(None))).await?;
     record.skew_at_most_us = u64::try_from(skew.as_micros()).unwrap_or(u64::MAX);
     (context.on_progress)("saving memory and disks of all VMs");
     let name = record.name.to_string();
-    let saving = machines.each(machines.nodes(None), move |host, domain, mark| host.ensure_snapshot(domain, &name, mark));
+    let saving = vms.each(vms.nodes(None), move |host, domain, owner| host.ensure_snapshot(domain, &name, owner));
     context.step(ClusterStep::CaptureSnapshot, saving).await?;
     // A VM that its host has resumed too early is ahead of the others.
     guards.iter().try_for_each(ResumeGuard::confirm_waiting)?;
@@ -145,39 +145,39 @@ async fn capture(context: &SnapshotContext<'_>, record: &mut Record, guards: &mu
     context.save_record(record)
 }
 
-/// Resumes all paused machines that it can reach, and fails if there are others. Returns the time between the first resume and the last.
-async fn resume_paused(machines: &Machines) -> Result<Duration, PowerError> {
-    let host = fleet::reachable(&machines.host);
+/// Resumes all paused VMs that it can reach, and fails if there are others. Returns the time between the first resume and the last.
+async fn resume_paused(vms: &Vms) -> Result<Duration, PowerError> {
+    let host = fleet::reachable(&vms.host);
     let seen = blocking(move || host.observe()).await?;
-    let power = Power::of(&machines.plan, &seen);
+    let power = Power::of(&vms.plan, &seen);
     let is_paused = |state| matches!(state, Some(DomainState::Paused | DomainState::PausedIoError));
-    let nodes = machines.nodes(None).into_iter().filter(|node| is_paused(power.get(&node.name))).collect();
-    let (_, window) = machines.resume(nodes).await?;
+    let nodes = vms.nodes(None).into_iter().filter(|node| is_paused(power.get(&node.name))).collect();
+    let (_, window) = vms.resume(nodes).await?;
     seen.outages().next().map_or(Ok(window), |outage| Err(outage.into()))
 }
 
-/// Reverts all machines, then resumes them together. None runs before the last is reverted, so that machines at different snapshot states
+/// Reverts all VMs, then resumes them together. None runs before the last is reverted, so that VMs at different snapshot states
 /// never talk to each other. Returns the time between the first resume and the last.
 pub async fn restore(context: &SnapshotContext<'_>, record: &Record) -> Result<Duration, SnapshotError> {
-    let machines = context.machines;
+    let vms = context.vms;
     // Before the journal entry: an unfinished restore blocks most other commands.
-    complete(machines, &record.name).await?;
+    complete(vms, &record.name).await?;
     context.journal.begin_with(ClusterStep::Restore, None, json!({ "snapshot": record.name }))?;
     let done = async {
-        let (storage, network) = (machines.plan.storage.clone(), machines.plan.network.clone());
-        let existing = host_call(machines, move |host, mark| {
-            host.ensure_pools(&storage, mark)?;
-            host.ensure_network(&network, mark)
+        let (storage, network) = (vms.plan.storage.clone(), vms.plan.network.clone());
+        let existing = host_call(vms, move |host, owner| {
+            host.ensure_pools(&storage, owner)?;
+            host.ensure_network(&network, owner)
         });
         context.step(ClusterStep::Network, existing).await?;
         (context.on_progress)("suspending all running VMs");
-        let power = machines.power().await?;
-        let running = machines.nodes(None).into_iter().filter(|node| power.is_running(&node.name)).collect();
-        context.step(ClusterStep::SuspendForSnapshot, machines.suspend(running)).await?;
+        let power = vms.power().await?;
+        let running = vms.nodes(None).into_iter().filter(|node| power.is_running(&node.name)).collect();
+        context.step(ClusterStep::SuspendForSnapshot, vms.suspend(running)).await?;
         (context.on_progress)("reverting all VMs");
         let name = record.name.to_string();
-        let reverting = machines.each(machines.nodes(None), move |host, domain, mark| host.revert(domain, &name, mark));
-        context.step(ClusterStep::RevertMachines, reverting).await?;
+        let reverting = vms.each(vms.nodes(None), move |host, domain, owner| host.revert(domain, &name, owner));
+        context.step(ClusterStep::RevertVms, reverting).await?;
         (context.on_progress)("resuming the VMs");
         let window = context.resume_paused().await?;
         context.dir.set_current_snapshot(context.lock, Some(record.name.as_str()))?;
@@ -197,11 +197,11 @@ pub async fn restore(context: &SnapshotContext<'_>, record: &Record) -> Result<D
 }
 
 async fn host_call<T: Send + 'static>(
-    machines: &Machines,
+    vms: &Vms,
     call: impl FnOnce(&dyn Host, &Owner) -> Result<T, HostError> + Send + 'static,
 ) -> Result<T, PowerError> {
-    let (host, mark) = (machines.host.clone(), machines.mark.clone());
-    Ok(blocking(move || call(&*host, &mark)).await?)
+    let (host, owner) = (vms.host.clone(), vms.owner.clone());
+    Ok(blocking(move || call(&*host, &owner)).await?)
 }
 
 /// Deletes a complete or partial snapshot. Its children get its parent.
@@ -214,10 +214,7 @@ pub async fn remove(context: &SnapshotContext<'_>, name: &Name) -> Result<(), Sn
         context.save_record(&Record { state: State::Removing, ..record.clone() })?;
     }
     let gone = name.to_string();
-    context
-        .machines
-        .each(context.machines.nodes(None), move |host, domain, mark| host.remove_snapshot(domain, &gone, mark))
-        .await?;
+    context.vms.each(context.vms.nodes(None), move |host, domain, owner| host.remove_snapshot(domain, &gone, owner)).await?;
     let parent = own.and_then(|record| record.parent.clone());
     for child in records.iter().filter(|record| record.parent.as_ref() == Some(name)) {
         context.save_record(&Record { parent: parent.clone(), ..child.clone() })?;
@@ -241,7 +238,7 @@ pub async fn remove_incomplete(context: &SnapshotContext<'_>) -> Result<Vec<Name
             halves.insert(record.name.clone());
         }
     }
-    for name in parts(context.machines).await?.names() {
+    for name in parts(context.vms).await?.names() {
         // An unreadable record may be of a complete snapshot, so keep that.
         if !listed.iter().any(|(file, _)| file == name)
             && let Ok(name) = Name::parse(name)
@@ -282,7 +279,7 @@ pub fn unfinished(history: &History) -> bool {
     history.pending().into_iter().any(|record| cleanup_step(record).is_some())
 }
 
-/// Closes the journal steps of interrupted runs after the cleanup. Leaves open that machines were resumed: their clocks may not be synced.
+/// Closes the journal steps of interrupted runs after the cleanup. Leaves open that VMs were resumed: their clocks may not be synced.
 fn close_steps(context: &SnapshotContext<'_>) -> Result<(), SnapshotError> {
     let history = context.dir.history()?;
     if open_restore(&history).is_some() {

@@ -1,7 +1,7 @@
 //! Single changes to a healthy cluster, each with all checks that no longer pass.
 
 mod cluster;
-mod machines;
+mod vms;
 
 use super::{Cluster, node};
 use ktcw_clients::ssh::GuestError;
@@ -12,7 +12,7 @@ type Change = fn(&mut Cluster);
 pub(super) type Row = (&'static str, Change, &'static [&'static str]);
 
 pub(super) fn all() -> impl Iterator<Item = &'static Row> {
-    cluster::CHANGES.iter().chain(machines::CHANGES)
+    cluster::CHANGES.iter().chain(vms::CHANGES)
 }
 
 pub(super) const MEMBER_2: &str = r#",{"ID":"10238857303342113634","name":"controller-2","peerURLs":["https://192.168.77.13:2380"],"clientURLs":["https://192.168.77.13:2379"]}"#;

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::vms::explain_unreachable;
-use ktcw_clients::ssh::client::{SshGuests, Target};
+use ktcw_clients::ssh::client::{SshGuests, SshTarget};
 use ktcw_clients::ssh::keys;
 use ktcw_model::host::DomainState;
 use ktcw_model::secret::Secret;
@@ -209,7 +209,8 @@ impl OverSsh {
         let field = |key: &str| server[key].as_str().expect("text").to_owned();
         let cluster = Cluster::healthy();
         let addr = field("addr").parse().expect("an address");
-        let targets = cluster.plan.nodes.iter().map(|node| Target { node: node.name.clone(), addr, host_key: field("host_key") });
+        let targets =
+            cluster.plan.nodes.iter().map(|node| SshTarget { node: node.name.clone(), addr, host_key: field("host_key") });
         let ssh = SshGuests::new(targets.collect(), "root", &Secret::new(field("client_key"))).expect("keys");
         OverSsh { cluster, ssh }
     }

@@ -35,7 +35,7 @@ pub struct ObservedDomain {
     pub memory_mib: u64,
     pub cpus: u32,
     /// `None`: not created by ktcw-vm.
-    pub mark: Option<Owner>,
+    pub owner: Option<Owner>,
     /// The node's name in the ownership mark.
     pub node: Option<NodeName>,
 }
@@ -48,7 +48,7 @@ pub struct ObservedNetwork {
     pub bridge: Option<String>,
     /// Its own subnets and the destinations of its static routes.
     pub subnets: Vec<ipnet::Ipv4Net>,
-    pub mark: Option<Owner>,
+    pub owner: Option<Owner>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,7 +60,7 @@ pub struct ObservedPool {
     pub volumes: Vec<ObservedVolume>,
     /// Free bytes on its file system at the pool's last refresh. `None`: the pool is not active.
     pub available: Option<u64>,
-    pub mark: Option<Owner>,
+    pub owner: Option<Owner>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

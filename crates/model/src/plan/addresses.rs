@@ -4,7 +4,7 @@ use crate::spec::{MAX_ETCD, MAX_WORKERS, NetworkSpec, NodeName, Role};
 use ipnet::Ipv4Net;
 use std::net::Ipv4Addr;
 
-/// Machine addresses: `.1` this computer, `.2` to `.9` other hosts, `.10` VIP, `.11` to `.17` controllers, `.101` to `.150` workers,
+/// VM addresses: `.1` this computer, `.2` to `.9` other hosts, `.10` VIP, `.11` to `.17` controllers, `.101` to `.150` workers,
 /// `.201` to `.250` services of type LoadBalancer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddressPlan {

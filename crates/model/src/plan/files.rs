@@ -2,7 +2,7 @@
 //! Secrets appear only by name.
 
 use super::{AddressPlan, Ca, CertPlan, Content, FilePlan, KubeconfigPlan, PkiItem, Timers, arguments};
-use crate::spec::{ClusterSpec, Component, HostName, MachineSpec, NodeName, PlacedHost, Role};
+use crate::spec::{ClusterSpec, Component, HostName, NodeName, PlacedHost, Role, VmSpec};
 use crate::version::Releases;
 use askama::Template;
 use ipnet::Ipv4Net;
@@ -209,8 +209,8 @@ fn list<'a>(comment: &str, items: impl IntoIterator<Item = &'a String>) -> Strin
 }
 
 /// etcd's default of 2 GiB, or 80 % of a disk too small for that, so that etcd raises its NOSPACE alarm before the disk is full.
-pub(super) fn etcd_quota_bytes(machines: &MachineSpec) -> u64 {
-    (u64::from(machines.etcd_disk_gib) << 30).min((5 << 30) / 2) / 5 * 4
+pub(super) fn etcd_quota_bytes(vms: &VmSpec) -> u64 {
+    (u64::from(vms.etcd_disk_gib) << 30).min((5 << 30) / 2) / 5 * 4
 }
 
 fn controller(facts: &Facts, node: &NodeName, ip: Ipv4Addr, control_plane: bool, files: &mut Vec<FilePlan>) {
@@ -223,7 +223,7 @@ fn controller(facts: &Facts, node: &NodeName, ip: Ipv4Addr, control_plane: bool,
         // etcd reads this and `initial_cluster` only while it has no data.
         state: if joined_later(spec, node) { "existing" } else { "new" },
         initial_cluster: join(members().map(|(ip, name)| format!("{name}=https://{ip}:2380"))),
-        quota_bytes: etcd_quota_bytes(&spec.machines),
+        quota_bytes: etcd_quota_bytes(&spec.vms),
         timers: facts.timers,
         versions: facts.versions(node),
     };

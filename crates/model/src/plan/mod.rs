@@ -1,4 +1,4 @@
-//! The plan of a cluster: its machines, addresses, disks, certificates, files and units.
+//! The plan of a cluster: its VMs, addresses, disks, certificates, files and units.
 //! `plan(spec, resolved)` is a pure function, and the plan contains no secrets.
 
 pub mod addons;
@@ -36,7 +36,7 @@ use uuid::Uuid;
 /// Decisions that depend on the host. Stored with the plan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resolved {
-    /// The machine network. It overlaps neither the host's routes nor other libvirt networks.
+    /// The VM network. It overlaps neither the host's routes nor other libvirt networks.
     pub subnet: ipnet::Ipv4Net,
     pub accel: Accel,
     #[serde(default, skip_serializing_if = "Dilation::is_none")]
@@ -44,7 +44,7 @@ pub struct Resolved {
     pub image: ImageRef,
     /// Set by `--kernel`.
     pub kernel: Option<KernelRef>,
-    /// The cluster that this one was forked from. Inside its machines, names and addresses are still those of that cluster.
+    /// The cluster that this one was forked from. Inside its VMs, names and addresses are still those of that cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fork_of: Option<ClusterName>,
 }
@@ -214,7 +214,7 @@ pub struct NetworkPlan {
     /// Virtual IP address (VIP) of the API, managed by keepalived.
     pub vip: Ipv4Addr,
     pub isolated: bool,
-    /// For forks: the host reaches the machines only through a network namespace with the same name as the network.
+    /// For forks: the host reaches the VMs only through a network namespace with the same name as the network.
     #[serde(default)]
     pub namespace: bool,
     pub pod_cidr: ipnet::Ipv4Net,
@@ -337,7 +337,7 @@ impl Plan {
     /// Storage quota of each etcd member, MiB.
     pub fn etcd_quota_mib(&self) -> u32 {
         let chosen = self.spec.settings.arg(Component::Etcd, "quota-backend-bytes").and_then(|bytes| bytes.parse().ok());
-        u32::try_from(chosen.filter(|bytes| *bytes > 0).unwrap_or(files::etcd_quota_bytes(&self.spec.machines)) >> 20)
+        u32::try_from(chosen.filter(|bytes| *bytes > 0).unwrap_or(files::etcd_quota_bytes(&self.spec.vms)) >> 20)
             .unwrap_or(u32::MAX)
     }
     /// Pod network and next hop for every possible node. None on a node where the user's network plugin sets the routes.
@@ -357,7 +357,7 @@ impl Plan {
 pub fn plan(spec: &ClusterSpec, resolved: &Resolved) -> Plan {
     let addresses = AddressPlan::new(resolved.subnet, &spec.network);
     let timers = units::timers();
-    // A fork's machines keep the names and certificates of the original cluster.
+    // A fork's VMs keep the names and certificates of the original cluster.
     let guest_spec = ClusterSpec { name: resolved.fork_of.as_ref().unwrap_or(&spec.name).clone(), ..spec.clone() };
     let (certs, kubeconfigs) = certs::expand(&guest_spec, &addresses);
     let facts = files::Facts {
@@ -405,7 +405,7 @@ fn network(spec: &ClusterSpec, resolved: &Resolved, addresses: &AddressPlan) -> 
     }
 }
 
-/// `cluster` is the name used in libvirt. A fork's machines use the name in `facts.spec` internally.
+/// `cluster` is the name used in libvirt. A fork's VMs use the name in `facts.spec` internally.
 fn node(facts: &files::Facts, resolved: &Resolved, cluster: &ClusterName, name: NodeName) -> NodePlan {
     let spec = facts.spec;
     let role = name.role();
@@ -414,7 +414,7 @@ fn node(facts: &files::Facts, resolved: &Resolved, cluster: &ClusterName, name: 
         DiskPlan {
             target: "vda".to_owned(),
             volume: format!("{name}-root.qcow2"),
-            kind: DiskKind::Root { size_gib: spec.machines.root_disk_gib },
+            kind: DiskKind::Root { size_gib: spec.vms.root_disk_gib },
         },
         DiskPlan { target: "vdb".to_owned(), volume: format!("{name}-seed.iso"), kind: DiskKind::Seed },
     ];
@@ -422,7 +422,7 @@ fn node(facts: &files::Facts, resolved: &Resolved, cluster: &ClusterName, name: 
         disks.push(DiskPlan {
             target: "vdc".to_owned(),
             volume: format!("{name}-etcd.qcow2"),
-            kind: DiskKind::Etcd { size_gib: spec.machines.etcd_disk_gib },
+            kind: DiskKind::Etcd { size_gib: spec.vms.etcd_disk_gib },
         });
     }
     let uuid = identity::uuid(cluster, &name.to_string());
@@ -436,8 +436,8 @@ fn node(facts: &files::Facts, resolved: &Resolved, cluster: &ClusterName, name: 
         domain: DomainPlan {
             name: format!("{cluster}-{name}"),
             uuid,
-            memory_mib: spec.machines.memory_mib(role),
-            cpus: spec.machines.cpus,
+            memory_mib: spec.vms.memory_mib(role),
+            cpus: spec.vms.cpus,
             accel: resolved.accel.clone(),
             dilation: resolved.dilation,
             translations_mib: translations_mib(&resolved.accel, control_plane),
@@ -454,7 +454,7 @@ fn node(facts: &files::Facts, resolved: &Resolved, cluster: &ClusterName, name: 
     }
 }
 
-/// The machine and disks of a node being removed.
+/// The VM and disks of a node being removed.
 fn leaving_node(facts: &files::Facts, resolved: &Resolved, cluster: &ClusterName, leaving: &Leaving) -> NodePlan {
     let planned = node(facts, resolved, cluster, leaving.node.clone());
     NodePlan { files: Vec::new(), units: Vec::new(), control_plane: leaving.control_plane, ..planned }

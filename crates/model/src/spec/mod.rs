@@ -48,7 +48,8 @@ pub struct ClusterSpec {
     /// Number of workers, 0–50.
     pub workers: u8,
     pub network: NetworkSpec,
-    pub machines: MachineSpec,
+    #[serde(rename = "machines")] // existing snapshots record a digest of the stored form
+    pub vms: VmSpec,
     pub accel: AccelChoice,
     /// For emulated VMs. `None`: choose one that suits the host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -72,7 +73,7 @@ pub struct ClusterSpec {
 /// Address ranges of the cluster. They never overlap.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkSpec {
-    /// Machine network, a /24. `None`: choose a free one.
+    /// VM network, a /24. `None`: choose a free one.
     pub subnet: Option<Ipv4Net>,
     /// No access to other networks, not even through NAT.
     pub isolated: bool,
@@ -100,12 +101,12 @@ impl Cni {
     }
 }
 
-/// Size of the machines.
+/// Size of the VMs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MachineSpec {
+pub struct VmSpec {
     pub controller_mem_mib: u32,
     pub worker_mem_mib: u32,
-    /// Virtual CPUs of every machine, 1–16.
+    /// Virtual CPUs of every VM, 1–16.
     pub cpus: u8,
     /// Virtual size of the etcd data disk.
     pub etcd_disk_gib: u16,
@@ -113,8 +114,8 @@ pub struct MachineSpec {
     pub root_disk_gib: u16,
 }
 
-impl MachineSpec {
-    /// Memory of a machine with this role, in MiB.
+impl VmSpec {
+    /// Memory of a VM with this role, in MiB.
     pub fn memory_mib(&self, role: Role) -> u32 {
         match role {
             Role::Controller => self.controller_mem_mib,

@@ -179,7 +179,7 @@ impl ClusterSpec {
         let Some(placement) = &mut spec.placement else { return Ok(spec) };
         for node in self.unplaced_nodes() {
             let host = placement.best_host(node.role(), &unallocated).ok_or(EvacuationError::NoOtherHost)?;
-            *unallocated.entry(host.clone()).or_default() -= i64::from(self.machines.memory_mib(node.role()));
+            *unallocated.entry(host.clone()).or_default() -= i64::from(self.vms.memory_mib(node.role()));
             placement.nodes.insert(node, host);
         }
         Ok(spec)

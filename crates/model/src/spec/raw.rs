@@ -25,9 +25,9 @@ pub struct RawSpec {
     pub kubernetes: Option<String>,
     /// etcd version, such as "3.6" or "3.7.4". Default: the newest tested one.
     pub etcd_version: Option<String>,
-    /// Machine network, an IPv4 /24. Default: a free one.
+    /// VM network, an IPv4 /24. Default: a free one.
     pub subnet: Option<String>,
-    /// Disable NAT: machines can reach only each other and the host. Default false.
+    /// Disable NAT: VMs can reach only each other and the host. Default false.
     pub isolated: Option<bool>,
     /// Pod addresses, an IPv4 /16. Default 10.244.0.0/16.
     pub pod_cidr: Option<String>,
@@ -41,7 +41,7 @@ pub struct RawSpec {
     pub controller_mem: Option<u64>,
     /// Memory of a worker in MiB, 512 to 65536.
     pub worker_mem: Option<u64>,
-    /// Virtual CPUs of each machine, 1 to 16. Default 1.
+    /// Virtual CPUs of each VM, 1 to 16. Default 1.
     pub cpus: Option<u64>,
     /// Virtual size of the etcd disk in GiB, 1 to 64. Default 2.
     pub etcd_disk: Option<u64>,
@@ -180,7 +180,7 @@ impl From<&ClusterSpec> for RawSpec {
             control_planes,
             workers,
             network,
-            machines,
+            vms,
             accel,
             time_dilation,
             kernel,
@@ -200,11 +200,11 @@ impl From<&ClusterSpec> for RawSpec {
             pod_cidr: Some(network.pod_cidr.to_string()),
             service_cidr: Some(network.service_cidr.to_string()),
             cni: Some(network.cni),
-            controller_mem: Some(machines.controller_mem_mib.into()),
-            worker_mem: Some(machines.worker_mem_mib.into()),
-            cpus: Some(machines.cpus.into()),
-            etcd_disk: Some(machines.etcd_disk_gib.into()),
-            root_disk: Some(machines.root_disk_gib.into()),
+            controller_mem: Some(vms.controller_mem_mib.into()),
+            worker_mem: Some(vms.worker_mem_mib.into()),
+            cpus: Some(vms.cpus.into()),
+            etcd_disk: Some(vms.etcd_disk_gib.into()),
+            root_disk: Some(vms.root_disk_gib.into()),
             accel: Some(*accel),
             time_dilation: time_dilation.map(|dilation| dilation.factor().into()),
             kernel: kernel.as_ref().map(|kernel| kernel.path.clone()),

@@ -3,8 +3,8 @@
 
 use super::settings::{self, Settings};
 use super::{
-    AccelChoice, BASE_DISK_GIB, ClusterName, ClusterSpec, Component, KernelSpec, MAX_ETCD, MAX_WORKERS, MachineSpec, Membership,
-    NetworkSpec, RawSpec,
+    AccelChoice, BASE_DISK_GIB, ClusterName, ClusterSpec, Component, KernelSpec, MAX_ETCD, MAX_WORKERS, Membership, NetworkSpec,
+    RawSpec, VmSpec,
 };
 use crate::dilation::Dilation;
 use ipnet::Ipv4Net;
@@ -149,7 +149,7 @@ pub fn validate_existing(raw: &RawSpec, existing: Option<&ClusterSpec>) -> Resul
             service_cidr,
             cni: raw.cni.unwrap_or_default(),
         },
-        machines: MachineSpec {
+        vms: VmSpec {
             controller_mem_mib: u32::try_from(controller_mem).unwrap_or(u32::MAX),
             worker_mem_mib: u32::try_from(worker_mem).unwrap_or(u32::MAX),
             cpus: small(cpus),

@@ -8,7 +8,7 @@ use crate::cli::{exit, render};
 use ktcw_commands::state::snapshot::delete::delete;
 use ktcw_commands::state::snapshot::restore::{self, of_etcd};
 use ktcw_commands::state::snapshot::{etcd_only, save};
-use ktcw_engine::power::clocks::micros;
+use ktcw_engine::power::clocks::fractional_millis;
 use ktcw_engine::records::etcd_snapshot::EtcdSnapshot;
 use ktcw_engine::snapshot::lookup::{millis, shown_time};
 use ktcw_engine::snapshot::restore::Restored;
@@ -72,8 +72,8 @@ pub fn print_restored(global: &Global, env: &Env, restored: &Restored) {
     match global.format {
         Format::Json => {
             let mut value = json!({
-                "cluster": env.cluster, "snapshot": record.name, "machines_back_ms": millis(*back),
-                "woken_within_ms": micros(*window), "clocks": after.shifts(), "members": after.compared, "elapsed_ms": millis(*took),
+                "cluster": env.cluster, "snapshot": record.name, "vms_back_ms": millis(*back),
+                "woken_within_ms": fractional_millis(*window), "clocks": after.shifts(), "members": after.compared, "elapsed_ms": millis(*took),
             });
             if let Some(report) = report {
                 value["verify"] = serde_json::to_value(report).unwrap_or_default();

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// All VMs lose power while a client writes. libvirt's network and pools are stopped too, as after a reboot of the host.
 #[test]
-fn a_power_failure_of_all_machines_loses_no_acknowledged_write() {
+fn a_power_failure_of_all_vms_loses_no_acknowledged_write() {
     let cluster = ready();
     let ((), acknowledged) = written_while(&cluster, "acked-", 0, || {
         // Each write starts the program, so on a busy host ten writes take a while.
@@ -65,22 +65,22 @@ fn a_snapshot_of_etcd_is_restored_into_members_without_data() {
 /// Killing the program while it saves the VMs leaves them paused. The incomplete snapshot is not listed, and is gone after
 /// `resume`.
 #[test]
-fn a_killed_save_leaves_the_machines_paused_and_no_snapshot() {
+fn a_killed_save_leaves_the_vms_paused_and_no_snapshot() {
     let cluster = ready();
     healthy(&cluster);
     let list = || cluster.snapshots().iter().map(|one| one["snapshot"]["name"].to_string()).collect::<Vec<_>>();
     let before = list();
     cluster.killed_in(&["snapshot", "save", "half"], ClusterStep::CaptureSnapshot);
     // libvirt completes the jobs that it has already started.
-    eventually("no machine is busy", Duration::from_secs(60), || {
+    eventually("no VM is busy", Duration::from_secs(60), || {
         NODES.iter().all(|node| virsh(&["domjobinfo", &format!("ha3-{node}")]).out.contains("None"))
     });
-    assert_eq!(cluster.status()["machines"], "paused");
+    assert_eq!(cluster.status()["vms"], "paused");
     cluster.run(&["status"]).exits(0).mentions("ktcw-vm resume");
     cluster.refuses(&["snapshot", "save", "more"], Reason::NotRunning).exits(1).mentions("ktcw-vm resume");
     assert_eq!(list(), before);
     cluster.run(&["resume", "--no-verify"]).exits(0);
-    assert_eq!(cluster.status()["machines"], "running");
+    assert_eq!(cluster.status()["vms"], "running");
     for node in NODES {
         let kept = virsh(&["snapshot-list", "--name", &format!("ha3-{node}")]).exits(0).out;
         assert_eq!(kept.split_whitespace().collect::<Vec<_>>(), ["ktcw.golden"], "{node}");

@@ -1,12 +1,12 @@
 //! The add-ons work: storage, load balancer, network policies and metrics.
 
 use super::{Cluster, ready};
-use crate::rig::{Ran, command, eventually, step, virsh};
+use crate::rig::{Finished, command, eventually, step, virsh};
 use ktcw_engine::Reason;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-fn apply(cluster: &Cluster, object: &Value) -> Ran {
+fn apply(cluster: &Cluster, object: &Value) -> Finished {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(file.path(), object.to_string()).expect("written");
     cluster.run(&["kubectl", "apply", "-f", &file.path().display().to_string()])

@@ -2,7 +2,7 @@
 
 use super::{NODES, ready};
 use crate::evidence::Remove;
-use crate::identities::{all_differ, of_machines};
+use crate::identities::{all_differ, of_vms};
 use crate::rig::{Rig, clocks_are_right, command, libvirt_names, step};
 use crate::writer::{get, put};
 
@@ -16,7 +16,7 @@ fn a_fork_continues_from_memory_with_its_own_identities() {
     let started = |rig: &Rig| rig.on("controller-0", "systemctl show --value --property InvocationID ktcw-memory");
     assert_eq!(started(&fork), started(&cluster), "the fork did not boot");
 
-    all_differ([of_machines(&cluster, &NODES), of_machines(&fork, &NODES)].concat());
+    all_differ([of_vms(&cluster, &NODES), of_vms(&fork, &NODES)].concat());
     clocks_are_right(&fork, &NODES);
     step("podman accepts the new boot ID");
     fork.on("worker-0", "systemctl restart kube-proxy && podman exec kube-proxy true");

@@ -5,7 +5,7 @@ use crate::rig::{Rig, command, eventually};
 use ktcw_engine::Reason;
 use std::time::Duration;
 
-/// How long a pod may take to start, or a worker's machine to come back.
+/// How long a pod may take to start, or a worker's VM to come back.
 const PATIENCE: Duration = Duration::from_secs(180);
 
 #[test]

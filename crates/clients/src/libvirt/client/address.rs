@@ -56,7 +56,7 @@ pub fn check(uri: &str) -> Result<(), HostError> {
         return Ok(());
     }
     let rest = rest.split(['?', '#']).next().unwrap_or_default();
-    // The path follows the host name, which is empty for the local machine.
+    // The path follows the host name, which is empty for the local host.
     let path = match rest.strip_prefix("//") {
         Some(rest) => rest.find('/').map_or("", |at| &rest[at..]),
         None => rest,

@@ -44,8 +44,8 @@ fn read_end(pool: &StoragePool, name: &str) -> Result<Vec<u8>, HostError> {
         .map_err(|error| libvirt_error("read", volumes::KIND, name, &error))
 }
 
-pub fn open(conn: &Connect, plan: &DomainPlan, mark: &Owner) -> Result<Arc<dyn Console>, HostError> {
-    let domain = domains::required(conn, plan, mark)?;
+pub fn open(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Arc<dyn Console>, HostError> {
+    let domain = domains::required(conn, plan, owner)?;
     let failed = |error| libvirt_error("open the console of", domains::KIND, &plan.name, &error);
     let stream = Stream::new(conn, 0).map_err(failed)?;
     // With SAFE a second client is rejected. Otherwise each client would get only part of the output.

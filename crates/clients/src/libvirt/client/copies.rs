@@ -29,15 +29,21 @@ pub fn copy(
     to: &StoragePlan,
     volume: &str,
     snapshot: &str,
-    mark: &Owner,
+    owner: &Owner,
 ) -> Result<Done, HostError> {
-    pools::own(conn, to, mark)?;
+    pools::own(conn, to, owner)?;
     let source = open(conn, from, volume, snapshot)?;
     with_path(conn, to, volume, |path| write_copy(&source, snapshot, path).map(|()| Done::Changed))
 }
 
-pub fn discard_memory(conn: &Connect, plan: &StoragePlan, volume: &str, snapshot: &str, mark: &Owner) -> Result<Done, HostError> {
-    pools::own(conn, plan, mark)?;
+pub fn discard_memory(
+    conn: &Connect,
+    plan: &StoragePlan,
+    volume: &str,
+    snapshot: &str,
+    owner: &Owner,
+) -> Result<Done, HostError> {
+    pools::own(conn, plan, owner)?;
     with_path(conn, plan, volume, |path| {
         Snapshot::find(File::options().read(true).write(true).open(path)?, snapshot)?.discard_memory().map(|()| Done::Changed)
     })

@@ -32,7 +32,7 @@ pub fn observe(conn: &Connect) -> Result<Vec<ObservedDomain>, HostError> {
                 state,
                 memory_mib: info.max_mem >> 10,
                 cpus: info.nr_virt_cpu,
-                mark: described.mark,
+                owner: described.owner,
                 node: described.node,
             });
         }
@@ -42,12 +42,12 @@ pub fn observe(conn: &Connect) -> Result<Vec<ObservedDomain>, HostError> {
 }
 
 /// The XML of the cluster's domains. Without `VIR_DOMAIN_XML_SECURE` libvirt omits passwords.
-pub fn definitions(conn: &Connect, mark: &Owner) -> Result<Vec<(String, String)>, HostError> {
+pub fn definitions(conn: &Connect, owner: &Owner) -> Result<Vec<(String, String)>, HostError> {
     let all = conn.list_all_domains(0).map_err(|error| libvirt_error("list", KIND, "(all)", &error))?;
     let mut found = Vec::new();
     for domain in all {
         let Some(described) = describe(&domain)? else { continue };
-        if described.mark.is_some_and(|theirs| mark.owns(&theirs))
+        if described.owner.is_some_and(|theirs| owner.owns(&theirs))
             && let Some(text) = if_exists(domain.xml_desc(0), KIND, &described.name)?
         {
             found.push((format!("{KIND} {}", described.name), text));
@@ -57,9 +57,9 @@ pub fn definitions(conn: &Connect, mark: &Owner) -> Result<Vec<(String, String)>
 }
 
 /// Defines the domain, unless it was already defined from the same XML.
-pub fn ensure(conn: &Connect, plan: &DomainPlan, text: &str, mark: &Owner) -> Result<Done, HostError> {
-    check_uuid_owner(conn, plan, mark)?;
-    if let Some((_, found)) = ours(conn, &plan.name, mark)? {
+pub fn ensure(conn: &Connect, plan: &DomainPlan, text: &str, owner: &Owner) -> Result<Done, HostError> {
+    check_uuid_owner(conn, plan, owner)?;
+    if let Some((_, found)) = ours(conn, &plan.name, owner)? {
         let wanted = xml::domain(text).map_err(|reason| invalid_xml(KIND, &plan.name, reason))?;
         if found.digest == wanted.digest && found.uuid == plan.uuid {
             return Ok(Done::Unchanged);
@@ -71,8 +71,8 @@ pub fn ensure(conn: &Connect, plan: &DomainPlan, text: &str, mark: &Owner) -> Re
 }
 
 /// Starts the VM, or resumes it if it is paused.
-pub fn ensure_running(conn: &Connect, plan: &DomainPlan, mark: &Owner) -> Result<Done, HostError> {
-    let domain = required(conn, plan, mark)?;
+pub fn ensure_running(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
+    let domain = required(conn, plan, owner)?;
     match wait_while_shutting_down(&domain, plan)? {
         DomainState::Running => Ok(Done::Unchanged),
         DomainState::Paused | DomainState::PausedIoError => {
@@ -88,13 +88,13 @@ pub fn ensure_running(conn: &Connect, plan: &DomainPlan, mark: &Owner) -> Result
     }
 }
 
-pub fn power_off(conn: &Connect, plan: &DomainPlan, mark: &Owner) -> Result<Done, HostError> {
-    let domain = required(conn, plan, mark)?;
+pub fn power_off(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
+    let domain = required(conn, plan, owner)?;
     destroy(&domain, &plan.name)
 }
 
-pub fn shutdown(conn: &Connect, plan: &DomainPlan, mark: &Owner) -> Result<Done, HostError> {
-    let domain = required(conn, plan, mark)?;
+pub fn shutdown(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
+    let domain = required(conn, plan, owner)?;
     if is_off(&domain, &plan.name)? {
         return Ok(Done::Unchanged);
     }
@@ -105,16 +105,16 @@ pub fn shutdown(conn: &Connect, plan: &DomainPlan, mark: &Owner) -> Result<Done,
     }
 }
 
-pub fn suspend(conn: &Connect, plan: &DomainPlan, mark: &Owner) -> Result<Done, HostError> {
-    let domain = required(conn, plan, mark)?;
+pub fn suspend(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
+    let domain = required(conn, plan, owner)?;
     match required_state(&domain, &plan.name)? {
         DomainState::Paused | DomainState::PausedIoError => Ok(Done::Unchanged),
         _ => domain.suspend().map(|()| Done::Changed).map_err(|error| libvirt_error("suspend", KIND, &plan.name, &error)),
     }
 }
 
-pub fn resume(conn: &Connect, plan: &DomainPlan, mark: &Owner) -> Result<Done, HostError> {
-    let domain = required(conn, plan, mark)?;
+pub fn resume(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
+    let domain = required(conn, plan, owner)?;
     match required_state(&domain, &plan.name)? {
         DomainState::Running => Ok(Done::Unchanged),
         _ => domain.resume().map(|()| Done::Changed).map_err(|error| libvirt_error("resume", KIND, &plan.name, &error)),
@@ -122,8 +122,8 @@ pub fn resume(conn: &Connect, plan: &DomainPlan, mark: &Owner) -> Result<Done, H
 }
 
 /// Powers the VM off and undefines it with its snapshots and saved memory.
-pub fn remove(conn: &Connect, name: &str, uuid: Uuid, mark: &Owner) -> Result<Done, HostError> {
-    let Some((domain, found)) = ours(conn, name, mark)? else { return Ok(Done::Unchanged) };
+pub fn remove(conn: &Connect, name: &str, uuid: Uuid, owner: &Owner) -> Result<Done, HostError> {
+    let Some((domain, found)) = ours(conn, name, owner)? else { return Ok(Done::Unchanged) };
     if found.uuid != uuid {
         // Another process has recreated the domain since the caller listed it.
         return Err(HostError::Differs {
@@ -158,26 +158,26 @@ pub fn resident_bytes(conn: &Connect, plan: &DomainPlan) -> Result<u64, HostErro
 }
 
 /// The cluster's domain; `Missing` if it does not exist.
-pub fn required(conn: &Connect, plan: &DomainPlan, mark: &Owner) -> Result<Domain, HostError> {
-    match ours(conn, &plan.name, mark)? {
+pub fn required(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Domain, HostError> {
+    match ours(conn, &plan.name, owner)? {
         Some((domain, _)) => Ok(domain),
         None => Err(HostError::Missing { kind: KIND, name: plan.name.clone() }),
     }
 }
 
 /// The cluster's domain, if it exists; `NotOurs` if the domain of that name belongs to another owner.
-fn ours(conn: &Connect, name: &str, mark: &Owner) -> Result<Option<(Domain, xml::DomainXml)>, HostError> {
+fn ours(conn: &Connect, name: &str, owner: &Owner) -> Result<Option<(Domain, xml::DomainXml)>, HostError> {
     let Some(domain) = if_exists(conn.lookup_domain_by_name(name), KIND, name)? else { return Ok(None) };
     let Some(found) = describe(&domain)? else { return Ok(None) };
-    check_owner(KIND, name, found.mark.as_ref(), mark)?;
+    check_owner(KIND, name, found.owner.as_ref(), owner)?;
     Ok(Some((domain, found)))
 }
 
 /// Fails with `NotOurs` if a domain with another name and another owner already uses the planned UUID.
-fn check_uuid_owner(conn: &Connect, plan: &DomainPlan, mark: &Owner) -> Result<(), HostError> {
+fn check_uuid_owner(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<(), HostError> {
     let Some(domain) = if_exists(conn.lookup_domain_by_uuid(plan.uuid), KIND, &plan.name)? else { return Ok(()) };
     match describe(&domain)? {
-        Some(found) if found.name != plan.name => check_owner(KIND, &found.name, found.mark.as_ref(), mark),
+        Some(found) if found.name != plan.name => check_owner(KIND, &found.name, found.owner.as_ref(), owner),
         _ => Ok(()),
     }
 }

@@ -1,4 +1,4 @@
-//! Collects facts about the machine that runs libvirt: versions, emulator, memory and CPUs.
+//! Collects facts about the host that runs libvirt: versions, emulator, memory and CPUs.
 
 use super::connection::{invalid_xml, is_local, libvirt_error};
 use crate::faketime;

@@ -20,8 +20,8 @@ pub fn observe(conn: &Connect) -> Result<Vec<ObservedNetwork>, HostError> {
     for network in all {
         let name = network.name().unwrap_or_default();
         if let (Some(found), Some(active)) = (describe(&network)?, if_exists(network.is_active(), KIND, &name)?) {
-            let (name, uuid, bridge, subnets, mark) = (found.name, found.uuid, found.bridge, found.subnets, found.mark);
-            seen.push(ObservedNetwork { name, uuid, active, bridge, subnets, mark });
+            let (name, uuid, bridge, subnets, owner) = (found.name, found.uuid, found.bridge, found.subnets, found.owner);
+            seen.push(ObservedNetwork { name, uuid, active, bridge, subnets, owner });
         }
     }
     seen.sort_by(|a, b| a.name.cmp(&b.name));
@@ -29,12 +29,12 @@ pub fn observe(conn: &Connect) -> Result<Vec<ObservedNetwork>, HostError> {
 }
 
 /// The XML of the cluster's networks.
-pub fn definitions(conn: &Connect, mark: &Owner) -> Result<Vec<(String, String)>, HostError> {
+pub fn definitions(conn: &Connect, owner: &Owner) -> Result<Vec<(String, String)>, HostError> {
     let all = conn.list_all_networks(0).map_err(|error| libvirt_error("list", KIND, "(all)", &error))?;
     let mut found = Vec::new();
     for network in all {
         let Some(described) = describe(&network)? else { continue };
-        if described.mark.is_some_and(|theirs| mark.owns(&theirs))
+        if described.owner.is_some_and(|theirs| owner.owns(&theirs))
             && let Some(text) = if_exists(network.xml_desc(0), KIND, &described.name)?
         {
             found.push((format!("{KIND} {}", described.name), text));
@@ -45,16 +45,16 @@ pub fn definitions(conn: &Connect, mark: &Owner) -> Result<Vec<(String, String)>
 
 /// Defines and starts the network. Fails with `Differs` if it is active with another subnet or bridge: a new definition would not
 /// take effect without a restart.
-pub fn ensure(conn: &Connect, plan: &NetworkPlan, mark: &Owner) -> Result<Done, HostError> {
+pub fn ensure(conn: &Connect, plan: &NetworkPlan, owner: &Owner) -> Result<Done, HostError> {
     if let Some(other) = if_exists(conn.lookup_network_by_uuid(plan.uuid), KIND, &plan.name)?
         && let Some(found) = describe(&other)?
         && found.name != plan.name
     {
-        check_owner(KIND, &found.name, found.mark.as_ref(), mark)?;
+        check_owner(KIND, &found.name, found.owner.as_ref(), owner)?;
     }
-    let text = xml::network_xml(plan, mark)?;
+    let text = xml::network_xml(plan, owner)?;
     let wanted = xml::network(&text).map_err(|reason| invalid_xml(KIND, &plan.name, reason))?;
-    let network = match ours(conn, &plan.name, mark)? {
+    let network = match ours(conn, &plan.name, owner)? {
         Some((network, found)) if found.digest == wanted.digest && found.uuid == plan.uuid => {
             if active(&network, &plan.name)? {
                 return Ok(Done::Unchanged);
@@ -82,8 +82,8 @@ pub fn ensure(conn: &Connect, plan: &NetworkPlan, mark: &Owner) -> Result<Done, 
     Ok(Done::Changed)
 }
 
-pub fn remove(conn: &Connect, name: &str, mark: &Owner) -> Result<Done, HostError> {
-    let Some((network, _)) = ours(conn, name, mark)? else { return Ok(Done::Unchanged) };
+pub fn remove(conn: &Connect, name: &str, owner: &Owner) -> Result<Done, HostError> {
+    let Some((network, _)) = ours(conn, name, owner)? else { return Ok(Done::Unchanged) };
     if active(&network, name)? {
         match network.destroy() {
             Ok(()) => {}
@@ -117,10 +117,10 @@ fn define_validated(conn: &Connect, text: &str) -> Result<Network, virt::error::
     }
 }
 
-fn ours(conn: &Connect, name: &str, mark: &Owner) -> Result<Option<(Network, xml::NetworkXml)>, HostError> {
+fn ours(conn: &Connect, name: &str, owner: &Owner) -> Result<Option<(Network, xml::NetworkXml)>, HostError> {
     let Some(network) = if_exists(conn.lookup_network_by_name(name), KIND, name)? else { return Ok(None) };
     let Some(found) = describe(&network)? else { return Ok(None) };
-    check_owner(KIND, name, found.mark.as_ref(), mark)?;
+    check_owner(KIND, name, found.owner.as_ref(), owner)?;
     Ok(Some((network, found)))
 }
 

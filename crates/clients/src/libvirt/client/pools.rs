@@ -65,7 +65,7 @@ pub fn observe(conn: &Connect) -> Result<Vec<ObservedPool>, HostError> {
             active,
             volumes: Vec::new(),
             available: None,
-            mark: owner(&found),
+            owner: owner_of(&found),
         };
         if active {
             if of_ours {
@@ -75,7 +75,7 @@ pub fn observe(conn: &Connect) -> Result<Vec<ObservedPool>, HostError> {
                 if images {
                     one.volumes = volumes::completed_images(one.volumes);
                 }
-                one.mark = one.mark.map(|mark| full_mark(&pool, mark));
+                one.owner = one.owner.map(|owner| full_owner(&pool, owner));
             }
             one.available = if_exists(pool.info(), KIND, &found.name)?.map(|info| info.available);
         }
@@ -86,12 +86,12 @@ pub fn observe(conn: &Connect) -> Result<Vec<ObservedPool>, HostError> {
 }
 
 /// The XML of the cluster's pool and of the image pool.
-pub fn definitions(conn: &Connect, mark: &Owner) -> Result<Vec<(String, String)>, HostError> {
+pub fn definitions(conn: &Connect, owner: &Owner) -> Result<Vec<(String, String)>, HostError> {
     let all = conn.list_all_storage_pools(0).map_err(|error| libvirt_error("list", KIND, "(all)", &error))?;
     let mut found = Vec::new();
     for pool in all {
         let Some(described) = describe(&pool)? else { continue };
-        let ours = owner(&described).is_some_and(|theirs| mark.owns(&theirs)) || described.name == IMAGE_POOL;
+        let ours = owner_of(&described).is_some_and(|theirs| owner.owns(&theirs)) || described.name == IMAGE_POOL;
         if ours && let Some(text) = if_exists(pool.xml_desc(0), KIND, &described.name)? {
             found.push((format!("{KIND} {}", described.name), text));
         }
@@ -100,26 +100,26 @@ pub fn definitions(conn: &Connect, mark: &Owner) -> Result<Vec<(String, String)>
 }
 
 /// Creates and starts both pools, and writes the ownership mark to the cluster's pool.
-pub fn ensure(conn: &Connect, plan: &StoragePlan, mark: &Owner, root: &Path) -> Result<Done, HostError> {
+pub fn ensure(conn: &Connect, plan: &StoragePlan, owner: &Owner, root: &Path) -> Result<Done, HostError> {
     let images = ensure_one(conn, &plan.image_pool, plan.image_pool_uuid, &root.join("images"), |_| Ok(()))?;
-    let own_dir = root.join(format!("{}.{}", mark.cluster, mark.instance));
+    let own_dir = root.join(format!("{}.{}", owner.cluster, owner.instance));
     let own = ensure_one(conn, &plan.pool, plan.pool_uuid, &own_dir, |found| {
-        check_owner(KIND, &found.name, owner(found).as_ref(), mark)
+        check_owner(KIND, &found.name, owner_of(found).as_ref(), owner)
     })?;
-    let marked = write_mark(conn, plan, mark)?;
+    let marked = write_mark(conn, plan, owner)?;
     Ok(if [images, own, marked].contains(&Done::Changed) { Done::Changed } else { Done::Unchanged })
 }
 
 /// Deletes the pool with its volumes and its directory. If it contains other files, only the cluster's volumes are deleted.
-pub fn remove(conn: &Connect, name: &str, mark: &Owner) -> Result<Done, HostError> {
+pub fn remove(conn: &Connect, name: &str, owner: &Owner) -> Result<Done, HostError> {
     let Some(pool) = if_exists(conn.lookup_storage_pool_by_name(name), KIND, name)? else { return Ok(Done::Unchanged) };
     let Some(found) = describe(&pool)? else { return Ok(Done::Unchanged) };
-    check_owner(KIND, name, owner(&found).as_ref(), mark)?;
+    check_owner(KIND, name, owner_of(&found).as_ref(), owner)?;
     // An inactive pool lists no volumes. If it cannot be started, its directory is gone and the volumes with it.
     if active(&pool, name)? || pool.create(0).is_ok() {
         when_idle(|| pool.refresh(0)).map_err(|error| libvirt_error("refresh", KIND, name, &error))?;
         let (ours, theirs): (Vec<_>, Vec<_>) =
-            volumes::observe(&pool)?.into_iter().partition(|volume| is_cluster_volume(&volume.name, mark));
+            volumes::observe(&pool)?.into_iter().partition(|volume| is_cluster_volume(&volume.name, owner));
         if !theirs.is_empty() {
             // The pool remains, so keep its mark.
             let ours: Vec<_> = ours.into_iter().filter(|volume| volume.name != MARK_VOLUME).collect();
@@ -181,10 +181,10 @@ pub fn directories(conn: &Connect, plan: &StoragePlan) -> Result<(String, String
 }
 
 /// The cluster's pool, after an ownership check.
-pub fn own(conn: &Connect, plan: &StoragePlan, mark: &Owner) -> Result<StoragePool, HostError> {
+pub fn own(conn: &Connect, plan: &StoragePlan, owner: &Owner) -> Result<StoragePool, HostError> {
     let pool = lookup_unchecked(conn, &plan.pool, plan.pool_uuid)?;
     let found = describe(&pool)?.ok_or_else(|| missing(&plan.pool))?;
-    check_owner(KIND, &plan.pool, owner(&found).as_ref(), mark)?;
+    check_owner(KIND, &plan.pool, owner_of(&found).as_ref(), owner)?;
     Ok(pool)
 }
 
@@ -199,7 +199,7 @@ pub fn lookup_unchecked(conn: &Connect, name: &str, uuid: Uuid) -> Result<Storag
     match describe(&pool)? {
         Some(found) if found.uuid == uuid => Ok(pool),
         Some(found) => {
-            Err(HostError::NotOurs { kind: KIND, name: name.to_owned(), whose: describe_owner(owner(&found).as_ref()) })
+            Err(HostError::NotOurs { kind: KIND, name: name.to_owned(), whose: describe_owner(owner_of(&found).as_ref()) })
         }
         None => Err(missing(name)),
     }
@@ -229,7 +229,11 @@ fn ensure_one(
         && let Some(found) = describe(&other)?
         && found.name != name
     {
-        return Err(HostError::NotOurs { kind: KIND, name: found.name.clone(), whose: describe_owner(owner(&found).as_ref()) });
+        return Err(HostError::NotOurs {
+            kind: KIND,
+            name: found.name.clone(),
+            whose: describe_owner(owner_of(&found).as_ref()),
+        });
     }
     let (pool, defined) = match if_exists(conn.lookup_storage_pool_by_name(name), KIND, name)? {
         Some(_) => {
@@ -247,7 +251,7 @@ fn ensure_one(
     if active(&pool, name)? {
         return Ok(if defined { Done::Changed } else { Done::Unchanged });
     }
-    // `build` creates the directory on libvirt's machine, unless it exists.
+    // `build` creates the directory on libvirt's host, unless it exists.
     let built =
         pool.build(sys::VIR_STORAGE_POOL_BUILD_NEW).map_err(|error| libvirt_error("create the directory of", KIND, name, &error));
     match built.and_then(|_| pool.create(0).map_err(|error| libvirt_error("start", KIND, name, &error))) {
@@ -259,7 +263,7 @@ fn ensure_one(
 }
 
 /// The pool's owner, from its path and name. Works for inactive pools too.
-fn owner(found: &xml::PoolXml) -> Option<Owner> {
+fn owner_of(found: &xml::PoolXml) -> Option<Owner> {
     let (cluster, instance) = Path::new(found.path.as_deref()?).file_name()?.to_str()?.split_once('.')?;
     let cluster = ClusterName::parse(cluster).ok()?;
     let instance = Uuid::parse_str(instance).ok()?;
@@ -267,19 +271,19 @@ fn owner(found: &xml::PoolXml) -> Option<Owner> {
 }
 
 /// Adds the state directory to the mark, if the mark volume can be read.
-fn full_mark(pool: &StoragePool, mark: Owner) -> Owner {
+fn full_owner(pool: &StoragePool, owner: Owner) -> Owner {
     let read = || {
         let volume = pool.lookup_storage_vol_by_name(MARK_VOLUME).ok()?;
         let bytes = transfer::download(pool, &volume, 0, transfer::MAX_IN_MEMORY_BYTES).ok()?;
         serde_json::from_slice::<Owner>(&bytes).ok()
     };
-    read().filter(|written| mark.owns(written)).unwrap_or(mark)
+    read().filter(|written| owner.owns(written)).unwrap_or(owner)
 }
 
 /// Writes the mark volume. Drivers that cannot upload (libvirt's `test:`) go without it, because it is informational.
-fn write_mark(conn: &Connect, plan: &StoragePlan, mark: &Owner) -> Result<Done, HostError> {
-    let json = serde_json::to_vec(mark).map_err(|error| invalid_xml(KIND, &plan.pool, error.to_string()))?;
-    match volumes::ensure_content(conn, plan, MARK_VOLUME, &json, mark) {
+fn write_mark(conn: &Connect, plan: &StoragePlan, owner: &Owner) -> Result<Done, HostError> {
+    let json = serde_json::to_vec(owner).map_err(|error| invalid_xml(KIND, &plan.pool, error.to_string()))?;
+    match volumes::ensure_content(conn, plan, MARK_VOLUME, &json, owner) {
         Err(HostError::Libvirt { reason, .. }) if reason.contains("not supported by the connection driver") => {
             Ok(Done::Unchanged)
         }
@@ -311,8 +315,8 @@ mod tests {
     fn the_owner_of_a_pool_follows_from_its_path_and_name() {
         let instance = Uuid::from_u128(7);
         let pool = |name: &str, path: &str| xml::PoolXml { name: name.into(), uuid: Uuid::nil(), path: Some(path.to_owned()) };
-        let mark = owner(&pool("ktcw-lab-2", &format!("/x/lab-2.{instance}"))).expect("ours");
-        assert_eq!((mark.cluster.as_str(), mark.instance), ("lab-2", instance));
+        let owner = owner_of(&pool("ktcw-lab-2", &format!("/x/lab-2.{instance}"))).expect("ours");
+        assert_eq!((owner.cluster.as_str(), owner.instance), ("lab-2", instance));
         for (name, path) in [
             ("ktcw-lab", format!("/x/other.{instance}")),
             ("lab", format!("/x/lab.{instance}")),
@@ -320,7 +324,7 @@ mod tests {
             ("ktcw.images", "/x/images".to_owned()),
             ("ktcw-lab", "/x/lab.not-a-uuid".to_owned()),
         ] {
-            assert_eq!(owner(&pool(name, &path)), None, "{name} {path}");
+            assert_eq!(owner_of(&pool(name, &path)), None, "{name} {path}");
         }
     }
 

@@ -19,8 +19,8 @@ pub fn full_name(name: &str) -> String {
     format!("{PREFIX}{name}")
 }
 
-pub fn list(conn: &Connect, plan: &DomainPlan, mark: &Owner) -> Result<Vec<String>, HostError> {
-    let domain = domains::required(conn, plan, mark)?;
+pub fn list(conn: &Connect, plan: &DomainPlan, owner: &Owner) -> Result<Vec<String>, HostError> {
+    let domain = domains::required(conn, plan, owner)?;
     let all = domain.list_all_snapshots(0).map_err(|error| libvirt_error("list the snapshots of", KIND, &plan.name, &error))?;
     let mut names: Vec<String> =
         all.iter().filter_map(|snapshot| Some(snapshot.name().ok()?.strip_prefix(PREFIX)?.to_owned())).collect();
@@ -29,8 +29,8 @@ pub fn list(conn: &Connect, plan: &DomainPlan, mark: &Owner) -> Result<Vec<Strin
 }
 
 /// Saves memory and all writable disks, inside the qcow2 files. The VM must be paused and stays paused.
-pub fn ensure(conn: &Connect, plan: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
-    let domain = domains::required(conn, plan, mark)?;
+pub fn ensure(conn: &Connect, plan: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
+    let domain = domains::required(conn, plan, owner)?;
     if find(&domain, plan, name)?.is_some() {
         return Ok(Done::Unchanged);
     }
@@ -38,23 +38,23 @@ pub fn ensure(conn: &Connect, plan: &DomainPlan, name: &str, mark: &Owner) -> Re
     if state != DomainState::Paused {
         return Err(not_paused("snapshot", &plan.name, state));
     }
-    let text = xml::snapshot_xml(plan, &full_name(name), mark, None)?;
+    let text = xml::snapshot_xml(plan, &full_name(name), owner, None)?;
     let made = retry_schema_load(|| domain.create_snapshot_xml(&text, sys::VIR_DOMAIN_SNAPSHOT_CREATE_VALIDATE));
     made.map(|_| Done::Changed).map_err(|error| libvirt_error("snapshot", KIND, &plan.name, &error))
 }
 
 /// Creates libvirt's metadata for a snapshot that is already in the disks, as if this VM had saved it.
-pub fn adopt(conn: &Connect, plan: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
-    let domain = domains::required(conn, plan, mark)?;
+pub fn adopt(conn: &Connect, plan: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
+    let domain = domains::required(conn, plan, owner)?;
     let failed = |error| libvirt_error("define a snapshot of", KIND, &plan.name, &error);
     let definition = domain.xml_desc(sys::VIR_DOMAIN_XML_INACTIVE).map_err(failed)?;
-    let text = xml::snapshot_xml(plan, &full_name(name), mark, Some(&definition))?;
+    let text = xml::snapshot_xml(plan, &full_name(name), owner, Some(&definition))?;
     domain.create_snapshot_xml(&text, sys::VIR_DOMAIN_SNAPSHOT_CREATE_REDEFINE).map(|_| Done::Changed).map_err(failed)
 }
 
 /// Restores the snapshot. The VM is paused afterwards, also if it was off.
-pub fn revert(conn: &Connect, plan: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
-    let domain = domains::required(conn, plan, mark)?;
+pub fn revert(conn: &Connect, plan: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
+    let domain = domains::required(conn, plan, owner)?;
     let Some(snapshot) = find(&domain, plan, name)? else {
         return Err(HostError::Missing { kind: "snapshot", name: format!("{name} of {}", plan.name) });
     };
@@ -64,7 +64,7 @@ pub fn revert(conn: &Connect, plan: &DomainPlan, name: &str, mark: &Owner) -> Re
         domain.managed_save_remove(0).map_err(|error| libvirt_error("delete the saved memory of", KIND, &plan.name, &error))?;
     }
     // libvirt generates a new VM generation ID only for a VM that it starts, not for one that is running.
-    domains::power_off(conn, plan, mark)?;
+    domains::power_off(conn, plan, owner)?;
     snapshot.revert(sys::VIR_DOMAIN_SNAPSHOT_REVERT_PAUSED).map_err(|error| libvirt_error("revert", KIND, &plan.name, &error))?;
     match domains::required_state(&domain, &plan.name)? {
         DomainState::Paused => Ok(Done::Changed),
@@ -73,8 +73,8 @@ pub fn revert(conn: &Connect, plan: &DomainPlan, name: &str, mark: &Owner) -> Re
 }
 
 /// Deletes one snapshot; later ones are kept.
-pub fn remove(conn: &Connect, plan: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
-    let domain = match domains::required(conn, plan, mark) {
+pub fn remove(conn: &Connect, plan: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
+    let domain = match domains::required(conn, plan, owner) {
         Err(HostError::Missing { .. }) => return Ok(Done::Unchanged),
         found => found?,
     };

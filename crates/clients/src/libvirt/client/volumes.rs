@@ -111,8 +111,8 @@ pub fn ensure_image(
         return Err(HostError::Libvirt { action: "upload", kind: KIND, name: name.to_owned(), reason });
     }
     verified.map_err(failed)?;
-    let mark = completion_marker(name);
-    match create(&pool, &NewVolume { name: &mark, capacity: 0, format: VolumeFormat::Raw, backing: None, public: true }) {
+    let owner = completion_marker(name);
+    match create(&pool, &NewVolume { name: &owner, capacity: 0, format: VolumeFormat::Raw, backing: None, public: true }) {
         Ok(_) => Ok(Done::Changed),
         // The process that took over has finished too.
         Err(_) if is_complete(&pool, name, length)? => Ok(Done::Changed),
@@ -227,9 +227,9 @@ pub fn ensure_overlay(
     name: &str,
     base: &str,
     size_bytes: u64,
-    mark: &Owner,
+    owner: &Owner,
 ) -> Result<Done, HostError> {
-    let pool = pools::own(conn, plan, mark)?;
+    let pool = pools::own(conn, plan, owner)?;
     let images = pools::images(conn, plan)?;
     let found = describe(&images, base)?.ok_or_else(|| missing(base))?;
     if if_exists(images.lookup_storage_vol_by_name(&completion_marker(base)), KIND, base)?.is_none() {
@@ -246,13 +246,13 @@ pub fn ensure_overlay(
     )
 }
 
-pub fn ensure_blank(conn: &Connect, plan: &StoragePlan, name: &str, size_bytes: u64, mark: &Owner) -> Result<Done, HostError> {
-    let pool = pools::own(conn, plan, mark)?;
+pub fn ensure_blank(conn: &Connect, plan: &StoragePlan, name: &str, size_bytes: u64, owner: &Owner) -> Result<Done, HostError> {
+    let pool = pools::own(conn, plan, owner)?;
     ensure_disk(&pool, &NewVolume { name, capacity: size_bytes, format: VolumeFormat::Qcow2, backing: None, public: false })
 }
 
-pub fn grow(conn: &Connect, plan: &StoragePlan, name: &str, size_bytes: u64, mark: &Owner) -> Result<Done, HostError> {
-    let pool = pools::own(conn, plan, mark)?;
+pub fn grow(conn: &Connect, plan: &StoragePlan, name: &str, size_bytes: u64, owner: &Owner) -> Result<Done, HostError> {
+    let pool = pools::own(conn, plan, owner)?;
     let volume = if_exists(pool.lookup_storage_vol_by_name(name), KIND, name)?.ok_or_else(|| missing(name))?;
     let failed = |error| libvirt_error("resize", KIND, name, &error);
     if volume.info().map_err(failed)?.capacity >= size_bytes {
@@ -262,8 +262,8 @@ pub fn grow(conn: &Connect, plan: &StoragePlan, name: &str, size_bytes: u64, mar
     Ok(Done::Changed)
 }
 
-pub fn ensure_content(conn: &Connect, plan: &StoragePlan, name: &str, bytes: &[u8], mark: &Owner) -> Result<Done, HostError> {
-    let pool = pools::own(conn, plan, mark)?;
+pub fn ensure_content(conn: &Connect, plan: &StoragePlan, name: &str, bytes: &[u8], owner: &Owner) -> Result<Done, HostError> {
+    let pool = pools::own(conn, plan, owner)?;
     let length = bytes.len() as u64;
     if let Some(volume) = if_exists(pool.lookup_storage_vol_by_name(name), KIND, name)? {
         let same_size = volume.info().is_ok_and(|info| info.capacity == length);
@@ -278,8 +278,8 @@ pub fn ensure_content(conn: &Connect, plan: &StoragePlan, name: &str, bytes: &[u
     }
 }
 
-pub fn upload_disk(conn: &Connect, plan: &StoragePlan, name: &str, file: &Path, mark: &Owner) -> Result<Done, HostError> {
-    let pool = pools::own(conn, plan, mark)?;
+pub fn upload_disk(conn: &Connect, plan: &StoragePlan, name: &str, file: &Path, owner: &Owner) -> Result<Done, HostError> {
+    let pool = pools::own(conn, plan, owner)?;
     let file_error = |source| HostError::File { path: file.display().to_string(), source };
     let mut source = File::open(file).map_err(file_error)?;
     let length = source.metadata().map_err(file_error)?.len();
@@ -289,8 +289,8 @@ pub fn upload_disk(conn: &Connect, plan: &StoragePlan, name: &str, file: &Path, 
     Ok(Done::Changed)
 }
 
-pub fn download_disk(conn: &Connect, plan: &StoragePlan, name: &str, to: &mut dyn Write, mark: &Owner) -> Result<(), HostError> {
-    let pool = pools::own(conn, plan, mark)?;
+pub fn download_disk(conn: &Connect, plan: &StoragePlan, name: &str, to: &mut dyn Write, owner: &Owner) -> Result<(), HostError> {
+    let pool = pools::own(conn, plan, owner)?;
     let volume = if_exists(pool.lookup_storage_vol_by_name(name), KIND, name)?.ok_or_else(|| missing(name))?;
     transfer::download_to(&pool, &volume, to).map_err(|error| HostError::Libvirt {
         action: "download",
@@ -300,8 +300,8 @@ pub fn download_disk(conn: &Connect, plan: &StoragePlan, name: &str, to: &mut dy
     })
 }
 
-pub fn remove(conn: &Connect, plan: &StoragePlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
-    let pool = pools::own(conn, plan, mark)?;
+pub fn remove(conn: &Connect, plan: &StoragePlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
+    let pool = pools::own(conn, plan, owner)?;
     // libvirt does not yet know files created without it, such as console logs, or files left over from a crash.
     pools::when_idle(|| pool.refresh(0)).map_err(|error| libvirt_error("refresh", pools::KIND, &plan.pool, &error))?;
     delete(&pool, name)
@@ -409,7 +409,7 @@ pub(in crate::libvirt) fn lock_for_upload(file: &File, name: &str) -> Result<(),
     }
 }
 
-/// Waits while another user or machine uploads the image. They have their own copy of the file, so the file lock does not help;
+/// Waits while another user or VM uploads the image. They have their own copy of the file, so the file lock does not help;
 /// instead this watches whether the volume grows. `true`: the image is complete. `false`: there is no volume, or the upload was
 /// abandoned.
 fn wait_for_other_upload(pool: &StoragePool, name: &str, length: u64, abandoned: Duration) -> Result<bool, HostError> {

@@ -35,7 +35,7 @@ impl Host for FakeHost {
                 state: domain.state,
                 memory_mib: domain.plan.as_ref().map_or(0, |(plan, _)| plan.memory_mib.into()),
                 cpus: domain.plan.as_ref().map_or(0, |(plan, _)| plan.cpus.into()),
-                mark: domain.mark.clone(),
+                owner: domain.owner.clone(),
                 node: domain.node.clone(),
             };
             let volume = |(name, volume): (&String, &FakeVolume)| ObservedVolume {
@@ -50,7 +50,7 @@ impl Host for FakeHost {
                 active: pool.active,
                 volumes: if pool.active { pool.volumes.iter().map(volume).collect() } else { Vec::new() },
                 available: pool.active.then_some(100 << 30),
-                mark: pool.mark.clone(),
+                owner: pool.owner.clone(),
             };
             Ok(ObservedHost {
                 domains: world.domains.iter().map(domain).collect(),
@@ -61,15 +61,15 @@ impl Host for FakeHost {
         })
     }
 
-    fn ensure_network(&self, plan: &NetworkPlan, mark: &Owner) -> Result<Done, HostError> {
+    fn ensure_network(&self, plan: &NetworkPlan, owner: &Owner) -> Result<Done, HostError> {
         self.change("ensure_network", &plan.name, |world| {
             if let Some(other) =
                 world.networks.values().find(|other| other.seen.uuid == plan.uuid && other.seen.name != plan.name)
             {
-                check_owner("network", &other.seen.name, other.seen.mark.as_ref(), mark)?;
+                check_owner("network", &other.seen.name, other.seen.owner.as_ref(), owner)?;
             }
             if let Some(found) = world.networks.get_mut(&plan.name) {
-                check_owner("network", &plan.name, found.seen.mark.as_ref(), mark)?;
+                check_owner("network", &plan.name, found.seen.owner.as_ref(), owner)?;
                 if found.plan.as_ref() == Some(plan) {
                     return Ok(if std::mem::replace(&mut found.seen.active, true) { Done::Unchanged } else { Done::Changed });
                 }
@@ -84,40 +84,40 @@ impl Host for FakeHost {
                 active: true,
                 bridge: Some(plan.bridge.clone()),
                 subnets: vec![plan.subnet],
-                mark: Some(mark.clone()),
+                owner: Some(owner.clone()),
             };
             world.networks.insert(plan.name.clone(), FakeNetwork { seen, plan: Some(plan.clone()) });
             Ok(Done::Changed)
         })
     }
 
-    fn remove_network(&self, name: &str, mark: &Owner) -> Result<Done, HostError> {
+    fn remove_network(&self, name: &str, owner: &Owner) -> Result<Done, HostError> {
         self.change("remove_network", name, |world| {
             let Some(found) = world.networks.get(name) else { return Ok(Done::Unchanged) };
-            check_owner("network", name, found.seen.mark.as_ref(), mark)?;
+            check_owner("network", name, found.seen.owner.as_ref(), owner)?;
             world.networks.remove(name);
             Ok(Done::Changed)
         })
     }
 
-    fn ensure_pools(&self, plan: &StoragePlan, mark: &Owner) -> Result<Done, HostError> {
+    fn ensure_pools(&self, plan: &StoragePlan, owner: &Owner) -> Result<Done, HostError> {
         self.change("ensure_pools", &plan.pool, |world| {
             let images = world.ensure_pool(&plan.image_pool, plan.image_pool_uuid, None)?;
-            let own = world.ensure_pool(&plan.pool, plan.pool_uuid, Some(mark))?;
+            let own = world.ensure_pool(&plan.pool, plan.pool_uuid, Some(owner))?;
             Ok(if [images, own].contains(&Done::Changed) { Done::Changed } else { Done::Unchanged })
         })
     }
 
-    fn remove_pool(&self, name: &str, mark: &Owner) -> Result<Done, HostError> {
+    fn remove_pool(&self, name: &str, owner: &Owner) -> Result<Done, HostError> {
         self.change("remove_pool", name, |world| {
             let Some(found) = world.pools.get_mut(name) else { return Ok(Done::Unchanged) };
-            check_owner("storage pool", name, found.mark.as_ref(), mark)?;
-            if found.volumes.keys().all(|volume| is_cluster_volume(volume, mark)) {
+            check_owner("storage pool", name, found.owner.as_ref(), owner)?;
+            if found.volumes.keys().all(|volume| is_cluster_volume(volume, owner)) {
                 world.pools.remove(name);
                 return Ok(Done::Changed);
             }
             let before = found.volumes.len();
-            found.volumes.retain(|volume, _| volume == MARK_VOLUME || !is_cluster_volume(volume, mark));
+            found.volumes.retain(|volume, _| volume == MARK_VOLUME || !is_cluster_volume(volume, owner));
             Ok(if found.volumes.len() == before { Done::Unchanged } else { Done::Changed })
         })
     }
@@ -170,24 +170,24 @@ impl Host for FakeHost {
         volume: &str,
         base: &str,
         size_bytes: u64,
-        mark: &Owner,
+        owner: &Owner,
     ) -> Result<Done, HostError> {
         self.change("ensure_overlay", volume, |world| {
             if !world.image_pool(plan)?.volumes.contains_key(base) {
                 return Err(missing("volume", base));
             }
-            ensure_disk(world.own_pool(plan, mark)?, volume, FakeVolume::Overlay { base: base.to_owned(), bytes: size_bytes })
+            ensure_disk(world.own_pool(plan, owner)?, volume, FakeVolume::Overlay { base: base.to_owned(), bytes: size_bytes })
         })
     }
 
-    fn ensure_blank(&self, plan: &StoragePlan, volume: &str, size_bytes: u64, mark: &Owner) -> Result<Done, HostError> {
+    fn ensure_blank(&self, plan: &StoragePlan, volume: &str, size_bytes: u64, owner: &Owner) -> Result<Done, HostError> {
         self.change("ensure_blank", volume, |world| {
-            ensure_disk(world.own_pool(plan, mark)?, volume, FakeVolume::Blank { bytes: size_bytes })
+            ensure_disk(world.own_pool(plan, owner)?, volume, FakeVolume::Blank { bytes: size_bytes })
         })
     }
 
-    fn grow_disk(&self, plan: &StoragePlan, volume: &str, size_bytes: u64, mark: &Owner) -> Result<Done, HostError> {
-        self.change("grow_disk", volume, |world| match world.own_pool(plan, mark)?.volumes.get_mut(volume) {
+    fn grow_disk(&self, plan: &StoragePlan, volume: &str, size_bytes: u64, owner: &Owner) -> Result<Done, HostError> {
+        self.change("grow_disk", volume, |world| match world.own_pool(plan, owner)?.volumes.get_mut(volume) {
             Some(FakeVolume::Overlay { bytes, .. } | FakeVolume::Blank { bytes }) if *bytes < size_bytes => {
                 *bytes = size_bytes;
                 Ok(Done::Changed)
@@ -197,25 +197,25 @@ impl Host for FakeHost {
         })
     }
 
-    fn ensure_content(&self, plan: &StoragePlan, volume: &str, bytes: &[u8], mark: &Owner) -> Result<Done, HostError> {
+    fn ensure_content(&self, plan: &StoragePlan, volume: &str, bytes: &[u8], owner: &Owner) -> Result<Done, HostError> {
         self.change("ensure_content", volume, |world| {
             let wanted = FakeVolume::Content { bytes: bytes.to_vec() };
-            let before = world.own_pool(plan, mark)?.volumes.insert(volume.to_owned(), wanted.clone());
+            let before = world.own_pool(plan, owner)?.volumes.insert(volume.to_owned(), wanted.clone());
             Ok(if before == Some(wanted) { Done::Unchanged } else { Done::Changed })
         })
     }
 
-    fn upload_disk(&self, plan: &StoragePlan, volume: &str, file: &Path, mark: &Owner) -> Result<Done, HostError> {
+    fn upload_disk(&self, plan: &StoragePlan, volume: &str, file: &Path, owner: &Owner) -> Result<Done, HostError> {
         self.change("upload_disk", volume, |world| {
             let disk = std::fs::read(file).ok().and_then(|json| serde_json::from_slice(&json).ok());
             let disk = disk.ok_or_else(|| libvirt_error("upload", "volume", volume, "the file is not a disk"))?;
-            world.own_pool(plan, mark)?.volumes.insert(volume.to_owned(), disk);
+            world.own_pool(plan, owner)?.volumes.insert(volume.to_owned(), disk);
             Ok(Done::Changed)
         })
     }
 
-    fn download_disk(&self, plan: &StoragePlan, volume: &str, to: &mut dyn Write, mark: &Owner) -> Result<(), HostError> {
-        let disk = self.lock().own_pool(plan, mark)?.volumes.get(volume).cloned().ok_or_else(|| missing("volume", volume))?;
+    fn download_disk(&self, plan: &StoragePlan, volume: &str, to: &mut dyn Write, owner: &Owner) -> Result<(), HostError> {
+        let disk = self.lock().own_pool(plan, owner)?.volumes.get(volume).cloned().ok_or_else(|| missing("volume", volume))?;
         serde_json::to_writer(to, &disk).map_err(|error| libvirt_error("download", "volume", volume, &error.to_string()))
     }
 
@@ -225,11 +225,11 @@ impl Host for FakeHost {
         to: &StoragePlan,
         volume: &str,
         _: &str,
-        mark: &Owner,
+        owner: &Owner,
     ) -> Result<Done, HostError> {
         self.change("copy_snapshot", volume, |world| {
             let source = world.pools.get(&from.pool).and_then(|pool| pool.volumes.get(volume)).cloned();
-            ensure_disk(world.own_pool(to, mark)?, volume, source.ok_or_else(|| missing("volume", volume))?)
+            ensure_disk(world.own_pool(to, owner)?, volume, source.ok_or_else(|| missing("volume", volume))?)
         })
     }
 
@@ -237,31 +237,31 @@ impl Host for FakeHost {
         self.read(|_| Ok(SnapshotSize { disk: 0, memory: RESIDENT_BYTES }))
     }
 
-    fn discard_saved_memory(&self, plan: &StoragePlan, volume: &str, _: &str, mark: &Owner) -> Result<Done, HostError> {
-        self.change("discard_saved_memory", volume, |world| world.own_pool(plan, mark).map(|_| Done::Changed))
+    fn discard_saved_memory(&self, plan: &StoragePlan, volume: &str, _: &str, owner: &Owner) -> Result<Done, HostError> {
+        self.change("discard_saved_memory", volume, |world| world.own_pool(plan, owner).map(|_| Done::Changed))
     }
 
-    fn remove_volume(&self, plan: &StoragePlan, volume: &str, mark: &Owner) -> Result<Done, HostError> {
-        self.change("remove_volume", volume, |world| match world.own_pool(plan, mark)?.volumes.remove(volume) {
+    fn remove_volume(&self, plan: &StoragePlan, volume: &str, owner: &Owner) -> Result<Done, HostError> {
+        self.change("remove_volume", volume, |world| match world.own_pool(plan, owner)?.volumes.remove(volume) {
             Some(_) => Ok(Done::Changed),
             None => Ok(Done::Unchanged),
         })
     }
 
-    fn ensure_domain(&self, plan: &DomainPlan, storage: &StoragePlan, node: &NodeName, mark: &Owner) -> Result<Done, HostError> {
+    fn ensure_domain(&self, plan: &DomainPlan, storage: &StoragePlan, node: &NodeName, owner: &Owner) -> Result<Done, HostError> {
         self.change("ensure_domain", &plan.name, |world| {
-            world.own_pool(storage, mark)?;
+            world.own_pool(storage, owner)?;
             world.image_pool(storage)?;
             if let Some((name, other)) = world.domains.iter().find(|(name, other)| other.uuid == plan.uuid && **name != plan.name)
             {
-                check_owner("domain", name, other.mark.as_ref(), mark)?;
+                check_owner("domain", name, other.owner.as_ref(), owner)?;
             }
             let defined = Some((plan.clone(), storage.clone()));
             let (mut content, mut snapshots) = (0, std::collections::BTreeMap::new());
             let state = match world.domains.get(&plan.name) {
                 Some(found) => {
                     (content, snapshots) = (found.content, found.snapshots.clone());
-                    check_owner("domain", &plan.name, found.mark.as_ref(), mark)?;
+                    check_owner("domain", &plan.name, found.owner.as_ref(), owner)?;
                     if found.plan == defined {
                         return Ok(Done::Unchanged);
                     }
@@ -269,17 +269,17 @@ impl Host for FakeHost {
                 }
                 None => DomainState::ShutOff,
             };
-            let (uuid, mark, node) = (plan.uuid, Some(mark.clone()), Some(node.clone()));
-            let domain = FakeDomain { uuid, state, mark, node, plan: defined, content, snapshots };
+            let (uuid, owner, node) = (plan.uuid, Some(owner.clone()), Some(node.clone()));
+            let domain = FakeDomain { uuid, state, owner, node, plan: defined, content, snapshots };
             world.domains.insert(plan.name.clone(), domain);
             Ok(Done::Changed)
         })
     }
 
-    fn ensure_running(&self, domain: &DomainPlan, mark: &Owner) -> Result<Done, HostError> {
+    fn ensure_running(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
         self.change("ensure_running", &domain.name, |world| {
             let (state, defined) = {
-                let found = world.domain(domain, mark)?;
+                let found = world.domain(domain, owner)?;
                 (found.state, found.plan.clone())
             };
             if state == DomainState::Running {
@@ -290,23 +290,23 @@ impl Host for FakeHost {
             {
                 world.check_startable(plan, storage)?;
             }
-            world.domain(domain, mark)?.state = DomainState::Running;
+            world.domain(domain, owner)?.state = DomainState::Running;
             Ok(Done::Changed)
         })
     }
 
-    fn power_off(&self, domain: &DomainPlan, mark: &Owner) -> Result<Done, HostError> {
+    fn power_off(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
         self.change("power_off", &domain.name, |world| {
-            let found = world.domain(domain, mark)?;
+            let found = world.domain(domain, owner)?;
             let before = std::mem::replace(&mut found.state, DomainState::ShutOff);
             Ok(if matches!(before, DomainState::ShutOff | DomainState::Crashed) { Done::Unchanged } else { Done::Changed })
         })
     }
 
     /// A running fake VM shuts down immediately.
-    fn shutdown(&self, domain: &DomainPlan, mark: &Owner) -> Result<Done, HostError> {
+    fn shutdown(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
         self.change("shutdown", &domain.name, |world| {
-            let found = world.domain(domain, mark)?;
+            let found = world.domain(domain, owner)?;
             match found.state {
                 DomainState::ShutOff | DomainState::Crashed => Ok(Done::Unchanged),
                 // A paused VM does not react.
@@ -319,9 +319,9 @@ impl Host for FakeHost {
         })
     }
 
-    fn suspend(&self, domain: &DomainPlan, mark: &Owner) -> Result<Done, HostError> {
+    fn suspend(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
         self.change("suspend", &domain.name, |world| {
-            let found = world.domain(domain, mark)?;
+            let found = world.domain(domain, owner)?;
             match found.state {
                 DomainState::Running => {
                     found.state = DomainState::Paused;
@@ -338,9 +338,9 @@ impl Host for FakeHost {
         })
     }
 
-    fn resume(&self, domain: &DomainPlan, mark: &Owner) -> Result<Done, HostError> {
+    fn resume(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
         self.change("resume", &domain.name, |world| {
-            let found = world.domain(domain, mark)?;
+            let found = world.domain(domain, owner)?;
             match found.state {
                 DomainState::Running => Ok(Done::Unchanged),
                 DomainState::Paused | DomainState::PausedIoError => {
@@ -357,15 +357,15 @@ impl Host for FakeHost {
         })
     }
 
-    fn snapshots(&self, domain: &DomainPlan, mark: &Owner) -> Result<Vec<String>, HostError> {
+    fn snapshots(&self, domain: &DomainPlan, owner: &Owner) -> Result<Vec<String>, HostError> {
         let mut world = self.lock();
         world.check_reachable()?;
-        Ok(world.domain(domain, mark)?.snapshots.keys().cloned().collect())
+        Ok(world.domain(domain, owner)?.snapshots.keys().cloned().collect())
     }
 
-    fn ensure_snapshot(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
+    fn ensure_snapshot(&self, domain: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
         self.change("ensure_snapshot", &domain.name, |world| {
-            let found = world.domain(domain, mark)?;
+            let found = world.domain(domain, owner)?;
             if found.snapshots.contains_key(name) {
                 return Ok(Done::Unchanged);
             }
@@ -377,39 +377,39 @@ impl Host for FakeHost {
         })
     }
 
-    fn adopt_snapshot(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
+    fn adopt_snapshot(&self, domain: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
         self.change("adopt_snapshot", &domain.name, |world| {
-            world.domain(domain, mark)?.snapshots.insert(name.to_owned(), 0);
+            world.domain(domain, owner)?.snapshots.insert(name.to_owned(), 0);
             Ok(Done::Changed)
         })
     }
 
-    fn revert(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
+    fn revert(&self, domain: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
         self.change("revert", &domain.name, |world| {
-            let found = world.domain(domain, mark)?;
+            let found = world.domain(domain, owner)?;
             let off = matches!(found.state, DomainState::ShutOff | DomainState::Crashed);
             let (defined, content) = (found.plan.clone(), found.snapshots.get(name).copied());
             let content = content.ok_or_else(|| missing("snapshot", &format!("{name} of {}", domain.name)))?;
             if let (true, Some((plan, storage))) = (off, &defined) {
                 world.check_startable(plan, storage)?;
             }
-            let found = world.domain(domain, mark)?;
+            let found = world.domain(domain, owner)?;
             (found.content, found.state) = (content, DomainState::Paused);
             Ok(Done::Changed)
         })
     }
 
-    fn remove_snapshot(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
-        self.change("remove_snapshot", &domain.name, |world| match world.domain(domain, mark) {
+    fn remove_snapshot(&self, domain: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
+        self.change("remove_snapshot", &domain.name, |world| match world.domain(domain, owner) {
             Err(HostError::Missing { .. }) => Ok(Done::Unchanged),
             found => Ok(if found?.snapshots.remove(name).is_some() { Done::Changed } else { Done::Unchanged }),
         })
     }
 
-    fn remove_domain(&self, name: &str, uuid: Uuid, mark: &Owner) -> Result<Done, HostError> {
+    fn remove_domain(&self, name: &str, uuid: Uuid, owner: &Owner) -> Result<Done, HostError> {
         self.change("remove_domain", name, |world| {
             let Some(found) = world.domains.get(name) else { return Ok(Done::Unchanged) };
-            check_owner("domain", name, found.mark.as_ref(), mark)?;
+            check_owner("domain", name, found.owner.as_ref(), owner)?;
             if found.uuid != uuid {
                 let what = format!("its UUID is {}, not {uuid}", found.uuid);
                 return Err(HostError::Differs { kind: "domain", name: name.to_owned(), what });
@@ -437,20 +437,20 @@ impl Host for FakeHost {
         })
     }
 
-    fn definitions(&self, mark: &Owner) -> Result<Vec<(String, String)>, HostError> {
+    fn definitions(&self, owner: &Owner) -> Result<Vec<(String, String)>, HostError> {
         self.read(|world| {
-            let ours = |found: &Option<Owner>| found.as_ref().is_some_and(|found| mark.owns(found));
-            let domains = world.domains.iter().filter(|(_, domain)| ours(&domain.mark));
+            let ours = |found: &Option<Owner>| found.as_ref().is_some_and(|found| owner.owns(found));
+            let domains = world.domains.iter().filter(|(_, domain)| ours(&domain.owner));
             Ok(domains
                 .map(|(name, domain)| (format!("domain {name}"), format!("<domain><uuid>{}</uuid></domain>", domain.uuid)))
                 .collect())
         })
     }
 
-    fn open_console(&self, domain: &DomainPlan, mark: &Owner) -> Result<Arc<dyn Console>, HostError> {
+    fn open_console(&self, domain: &DomainPlan, owner: &Owner) -> Result<Arc<dyn Console>, HostError> {
         let mut world = self.lock();
         world.check_reachable()?;
-        match world.domain(domain, mark)?.state {
+        match world.domain(domain, owner)?.state {
             DomainState::Running => Ok(Arc::new(Echo::default())),
             _ => Err(libvirt_error("open the console of", "domain", &domain.name, "it is not running")),
         }

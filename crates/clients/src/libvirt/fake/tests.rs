@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::libvirt::Host;
-use crate::libvirt::samples::{controller, mark_in, network, storage};
+use crate::libvirt::samples::{controller, network, owner_in, storage};
 use ktcw_model::host::{ObservedHost, VolumeFormat};
 use ktcw_model::plan::Accel;
 use std::path::Path;
@@ -11,33 +11,33 @@ const IMAGE: &str = "Cargo.toml";
 
 /// The calls that `up` makes for one VM.
 fn bring_up(host: &FakeHost) -> Result<(), HostError> {
-    let (mark, storage, domain, network) = (mark_in("/s"), storage(), controller(Accel::Tcg), network(false));
-    host.ensure_network(&network, &mark)?;
-    host.ensure_pools(&storage, &mark)?;
+    let (owner, storage, domain, network) = (owner_in("/s"), storage(), controller(Accel::Tcg), network(false));
+    host.ensure_network(&network, &owner)?;
+    host.ensure_pools(&storage, &owner)?;
     let volumes = [&storage.base_volume, &storage.kernel_volume].into_iter().chain(&storage.initrd_volume);
     for volume in volumes {
         host.ensure_image_volume(&storage, volume, VolumeFormat::Qcow2, Path::new(IMAGE), &mut |_, _| ())?;
     }
-    host.ensure_overlay(&storage, "controller-0-root.qcow2", &storage.base_volume, 10 << 30, &mark)?;
-    host.ensure_content(&storage, "controller-0-seed.iso", b"seed", &mark)?;
-    host.ensure_blank(&storage, "controller-0-etcd.qcow2", 2 << 30, &mark)?;
-    host.ensure_domain(&domain, &storage, &NodeName::controller(0), &mark)?;
-    host.ensure_running(&domain, &mark)?;
+    host.ensure_overlay(&storage, "controller-0-root.qcow2", &storage.base_volume, 10 << 30, &owner)?;
+    host.ensure_content(&storage, "controller-0-seed.iso", b"seed", &owner)?;
+    host.ensure_blank(&storage, "controller-0-etcd.qcow2", 2 << 30, &owner)?;
+    host.ensure_domain(&domain, &storage, &NodeName::controller(0), &owner)?;
+    host.ensure_running(&domain, &owner)?;
     Ok(())
 }
 
 /// The calls that `down` makes.
 fn take_down(host: &FakeHost) -> Result<(), HostError> {
-    let mark = mark_in("/s");
+    let owner = owner_in("/s");
     let seen = host.observe()?;
-    for domain in seen.domains.iter().filter(|domain| domain.mark.as_ref() == Some(&mark)) {
-        host.remove_domain(&domain.name, domain.uuid, &mark)?;
+    for domain in seen.domains.iter().filter(|domain| domain.owner.as_ref() == Some(&owner)) {
+        host.remove_domain(&domain.name, domain.uuid, &owner)?;
     }
-    for network in seen.networks.iter().filter(|network| network.mark.as_ref() == Some(&mark)) {
-        host.remove_network(&network.name, &mark)?;
+    for network in seen.networks.iter().filter(|network| network.owner.as_ref() == Some(&owner)) {
+        host.remove_network(&network.name, &owner)?;
     }
-    for pool in seen.pools.iter().filter(|pool| pool.mark.as_ref() == Some(&mark)) {
-        host.remove_pool(&pool.name, &mark)?;
+    for pool in seen.pools.iter().filter(|pool| pool.owner.as_ref() == Some(&owner)) {
+        host.remove_pool(&pool.name, &owner)?;
     }
     Ok(())
 }
@@ -52,9 +52,9 @@ fn up_and_down_are_idempotent_and_down_keeps_only_the_image_pool() {
     let host = FakeHost::new();
     bring_up(&host).expect("up");
     let first = host.observe().expect("observe");
-    let (mark, domain) = (mark_in("/elsewhere"), controller(Accel::Tcg));
+    let (owner, domain) = (owner_in("/elsewhere"), controller(Accel::Tcg));
     assert_eq!(
-        host.ensure_running(&domain, &mark).expect("running"),
+        host.ensure_running(&domain, &owner).expect("running"),
         Done::Unchanged,
         "a moved state directory is still the owner"
     );
@@ -93,7 +93,7 @@ fn up_resumes_and_down_cleans_up_after_a_failure_at_any_call() {
 
 #[test]
 fn foreign_resources_are_never_changed() {
-    let (mark, storage, domain, network) = (mark_in("/s"), storage(), controller(Accel::Tcg), network(false));
+    let (owner, storage, domain, network) = (owner_in("/s"), storage(), controller(Accel::Tcg), network(false));
     let host = FakeHost::new();
     host.add_foreign_domain(&domain.name, Uuid::from_u128(99));
     host.add_foreign_network(&network.name, Uuid::from_u128(98), network.subnet);
@@ -101,15 +101,15 @@ fn foreign_resources_are_never_changed() {
     let before = host.observe().expect("observe");
     let node = NodeName::controller(0);
     let results = [
-        host.ensure_network(&network, &mark),
-        host.remove_network(&network.name, &mark),
-        host.ensure_pools(&storage, &mark),
-        host.remove_pool(&storage.pool, &mark),
-        host.ensure_blank(&storage, "x", 1, &mark),
-        host.ensure_domain(&domain, &storage, &node, &mark),
-        host.ensure_running(&domain, &mark),
-        host.power_off(&domain, &mark),
-        host.remove_domain(&domain.name, Uuid::from_u128(99), &mark),
+        host.ensure_network(&network, &owner),
+        host.remove_network(&network.name, &owner),
+        host.ensure_pools(&storage, &owner),
+        host.remove_pool(&storage.pool, &owner),
+        host.ensure_blank(&storage, "x", 1, &owner),
+        host.ensure_domain(&domain, &storage, &node, &owner),
+        host.ensure_running(&domain, &owner),
+        host.power_off(&domain, &owner),
+        host.remove_domain(&domain.name, Uuid::from_u128(99), &owner),
     ];
     for result in results {
         let error = result.expect_err("foreign");
@@ -122,53 +122,53 @@ fn foreign_resources_are_never_changed() {
 
 #[test]
 fn a_uuid_used_by_another_domain_is_rejected() {
-    let (mark, domain) = (mark_in("/s"), controller(Accel::Tcg));
+    let (owner, domain) = (owner_in("/s"), controller(Accel::Tcg));
     let host = FakeHost::new();
     host.add_foreign_domain("somebody-elses", domain.uuid);
-    host.ensure_pools(&storage(), &mark).expect("pools");
-    let error = host.ensure_domain(&domain, &storage(), &NodeName::controller(0), &mark).expect_err("taken");
+    host.ensure_pools(&storage(), &owner).expect("pools");
+    let error = host.ensure_domain(&domain, &storage(), &NodeName::controller(0), &owner).expect_err("taken");
     assert!(matches!(&error, HostError::NotOurs { name, .. } if name == "somebody-elses"), "{error}");
 }
 
 #[test]
 fn resources_must_be_created_in_order() {
-    let (mark, storage, domain) = (mark_in("/s"), storage(), controller(Accel::Tcg));
+    let (owner, storage, domain) = (owner_in("/s"), storage(), controller(Accel::Tcg));
     let host = FakeHost::new();
-    let error = host.ensure_blank(&storage, "x", 1, &mark).expect_err("no pool yet");
+    let error = host.ensure_blank(&storage, "x", 1, &owner).expect_err("no pool yet");
     assert!(matches!(error, HostError::Missing { kind: "storage pool", .. }), "{error}");
-    host.ensure_pools(&storage, &mark).expect("pools");
-    let error = host.ensure_overlay(&storage, "x", &storage.base_volume, 1, &mark).expect_err("no base yet");
+    host.ensure_pools(&storage, &owner).expect("pools");
+    let error = host.ensure_overlay(&storage, "x", &storage.base_volume, 1, &owner).expect_err("no base yet");
     assert!(matches!(error, HostError::Missing { kind: "volume", .. }), "{error}");
-    host.ensure_domain(&domain, &storage, &NodeName::controller(0), &mark).expect("defined");
-    let error = host.ensure_running(&domain, &mark).expect_err("no network");
+    host.ensure_domain(&domain, &storage, &NodeName::controller(0), &owner).expect("defined");
+    let error = host.ensure_running(&domain, &owner).expect_err("no network");
     assert!(
         matches!(&error, HostError::Libvirt { reason, .. } if reason.contains(&format!("network '{}'", domain.network))),
         "{error}"
     );
-    host.ensure_network(&network(false), &mark).expect("network");
-    let error = host.ensure_running(&domain, &mark).expect_err("no kernel");
+    host.ensure_network(&network(false), &owner).expect("network");
+    let error = host.ensure_running(&domain, &owner).expect_err("no kernel");
     assert!(error.to_string().contains(&storage.kernel_volume), "{error}");
     bring_up(&host).expect("nothing is missing now");
 }
 
 #[test]
 fn vm_states_follow_calls_and_external_events() {
-    let (mark, domain) = (mark_in("/s"), controller(Accel::Tcg));
+    let (owner, domain) = (owner_in("/s"), controller(Accel::Tcg));
     let host = FakeHost::new();
     bring_up(&host).expect("up");
     let state = |host: &FakeHost| host.observe().expect("observe").domains[0].state;
-    assert_eq!(host.suspend(&domain, &mark).expect("suspend"), Done::Changed);
-    assert_eq!((state(&host), host.suspend(&domain, &mark).expect("again")), (DomainState::Paused, Done::Unchanged));
-    assert_eq!(host.resume(&domain, &mark).expect("resume"), Done::Changed);
-    assert_eq!(host.power_off(&domain, &mark).expect("off"), Done::Changed);
-    assert_eq!(host.power_off(&domain, &mark).expect("off"), Done::Unchanged);
-    assert!(host.suspend(&domain, &mark).is_err());
-    assert_eq!(host.ensure_running(&domain, &mark).expect("on"), Done::Changed);
+    assert_eq!(host.suspend(&domain, &owner).expect("suspend"), Done::Changed);
+    assert_eq!((state(&host), host.suspend(&domain, &owner).expect("again")), (DomainState::Paused, Done::Unchanged));
+    assert_eq!(host.resume(&domain, &owner).expect("resume"), Done::Changed);
+    assert_eq!(host.power_off(&domain, &owner).expect("off"), Done::Changed);
+    assert_eq!(host.power_off(&domain, &owner).expect("off"), Done::Unchanged);
+    assert!(host.suspend(&domain, &owner).is_err());
+    assert_eq!(host.ensure_running(&domain, &owner).expect("on"), Done::Changed);
     host.set_state(&domain.name, DomainState::PausedIoError).expect("state");
-    assert_eq!(host.ensure_running(&domain, &mark).expect("resumes"), Done::Changed);
+    assert_eq!(host.ensure_running(&domain, &owner).expect("resumes"), Done::Changed);
     host.reboot();
     assert_eq!(state(&host), DomainState::ShutOff);
-    assert!(host.ensure_running(&domain, &mark).is_err(), "the network is not started automatically");
+    assert!(host.ensure_running(&domain, &owner).is_err(), "the network is not started automatically");
     bring_up(&host).expect("after a reboot");
     host.set_unreachable(true);
     assert!(matches!(host.observe(), Err(HostError::Unreachable { .. })));
@@ -176,10 +176,10 @@ fn vm_states_follow_calls_and_external_events() {
 
 #[test]
 fn disks_with_data_are_never_recreated() {
-    let (mark, storage) = (mark_in("/s"), storage());
+    let (owner, storage) = (owner_in("/s"), storage());
     let host = FakeHost::new();
     bring_up(&host).expect("up");
-    let error = host.ensure_blank(&storage, "controller-0-etcd.qcow2", 4 << 30, &mark).expect_err("another size");
+    let error = host.ensure_blank(&storage, "controller-0-etcd.qcow2", 4 << 30, &owner).expect_err("another size");
     assert!(matches!(error, HostError::Differs { .. }), "{error}");
-    assert_eq!(host.ensure_content(&storage, "controller-0-seed.iso", b"new seed", &mark).expect("replaced"), Done::Changed);
+    assert_eq!(host.ensure_content(&storage, "controller-0-seed.iso", b"new seed", &owner).expect("replaced"), Done::Changed);
 }

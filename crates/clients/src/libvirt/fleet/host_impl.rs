@@ -84,15 +84,15 @@ impl Host for Fleet {
         tracked_call("observe", &self.label, CALL_TIMEOUT, observe).map(merge_observations)
     }
 
-    fn ensure_network(&self, plan: &NetworkPlan, mark: &Owner) -> Result<Done, HostError> {
+    fn ensure_network(&self, plan: &NetworkPlan, owner: &Owner) -> Result<Done, HostError> {
         let overlay =
             plan.overlay.as_ref().ok_or_else(|| HostError::Missing { kind: "the hosts of", name: plan.name.clone() })?;
         let own_endpoint = self.own_endpoint()?;
         // If this computer has become one of the hosts, its VXLAN device has the name that the bridge needs.
         if own_endpoint.is_none() {
-            overlay::remove(&Shell::Local, mark)?;
+            overlay::remove(&Shell::Local, owner)?;
         }
-        let ensure = || self.on_all(|member| member.call(|host| host.ensure_network(&plan.on_host(member.name()), mark)));
+        let ensure = || self.on_all(|member| member.call(|host| host.ensure_network(&plan.on_host(member.name()), owner)));
         let (bridges, _) = tracked_call("ensure network", &self.label, CALL_TIMEOUT, ensure)?;
         let hosts = self.members.iter().map(|member| Peer {
             endpoint: member.endpoint(),
@@ -101,22 +101,22 @@ impl Host for Fleet {
         });
         let own = |endpoint: Endpoint| Peer { endpoint, inner_address: plan.gateway, reachable: true };
         let peers: Vec<Peer> = hosts.chain(own_endpoint.map(own)).collect();
-        let connected = overlay::ensure(plan, overlay, &peers, mark)?;
+        let connected = overlay::ensure(plan, overlay, &peers, owner)?;
         Ok(any_changed(bridges.into_values().chain([connected])))
     }
 
-    fn remove_network(&self, name: &str, mark: &Owner) -> Result<Done, HostError> {
-        let done = self.change_all("remove network", |host| host.remove_network(name, mark))?;
-        self.on_all(|member| overlay::remove(&member.shell, mark))?;
-        overlay::remove(&Shell::Local, mark).map(|()| done)
+    fn remove_network(&self, name: &str, owner: &Owner) -> Result<Done, HostError> {
+        let done = self.change_all("remove network", |host| host.remove_network(name, owner))?;
+        self.on_all(|member| overlay::remove(&member.shell, owner))?;
+        overlay::remove(&Shell::Local, owner).map(|()| done)
     }
 
-    fn ensure_pools(&self, plan: &StoragePlan, mark: &Owner) -> Result<Done, HostError> {
-        self.change_all("ensure pools", |host| host.ensure_pools(plan, mark))
+    fn ensure_pools(&self, plan: &StoragePlan, owner: &Owner) -> Result<Done, HostError> {
+        self.change_all("ensure pools", |host| host.ensure_pools(plan, owner))
     }
 
-    fn remove_pool(&self, name: &str, mark: &Owner) -> Result<Done, HostError> {
-        self.change_all("remove pool", |host| host.remove_pool(name, mark))
+    fn remove_pool(&self, name: &str, owner: &Owner) -> Result<Done, HostError> {
+        self.change_all("remove pool", |host| host.remove_pool(name, owner))
     }
 
     /// Uploads to all hosts at once, and reports the progress of the slowest.
@@ -165,29 +165,29 @@ impl Host for Fleet {
         volume: &str,
         base: &str,
         size_bytes: u64,
-        mark: &Owner,
+        owner: &Owner,
     ) -> Result<Done, HostError> {
-        self.on_volume(plan, volume, |host| host.ensure_overlay(plan, volume, base, size_bytes, mark))
+        self.on_volume(plan, volume, |host| host.ensure_overlay(plan, volume, base, size_bytes, owner))
     }
 
-    fn ensure_blank(&self, plan: &StoragePlan, volume: &str, size_bytes: u64, mark: &Owner) -> Result<Done, HostError> {
-        self.on_volume(plan, volume, |host| host.ensure_blank(plan, volume, size_bytes, mark))
+    fn ensure_blank(&self, plan: &StoragePlan, volume: &str, size_bytes: u64, owner: &Owner) -> Result<Done, HostError> {
+        self.on_volume(plan, volume, |host| host.ensure_blank(plan, volume, size_bytes, owner))
     }
 
-    fn grow_disk(&self, plan: &StoragePlan, volume: &str, size_bytes: u64, mark: &Owner) -> Result<Done, HostError> {
-        self.on_volume(plan, volume, |host| host.grow_disk(plan, volume, size_bytes, mark))
+    fn grow_disk(&self, plan: &StoragePlan, volume: &str, size_bytes: u64, owner: &Owner) -> Result<Done, HostError> {
+        self.on_volume(plan, volume, |host| host.grow_disk(plan, volume, size_bytes, owner))
     }
 
-    fn ensure_content(&self, plan: &StoragePlan, volume: &str, bytes: &[u8], mark: &Owner) -> Result<Done, HostError> {
-        self.on_volume(plan, volume, |host| host.ensure_content(plan, volume, bytes, mark))
+    fn ensure_content(&self, plan: &StoragePlan, volume: &str, bytes: &[u8], owner: &Owner) -> Result<Done, HostError> {
+        self.on_volume(plan, volume, |host| host.ensure_content(plan, volume, bytes, owner))
     }
 
-    fn upload_disk(&self, plan: &StoragePlan, volume: &str, file: &Path, mark: &Owner) -> Result<Done, HostError> {
-        self.on_volume(plan, volume, |host| host.upload_disk(plan, volume, file, mark))
+    fn upload_disk(&self, plan: &StoragePlan, volume: &str, file: &Path, owner: &Owner) -> Result<Done, HostError> {
+        self.on_volume(plan, volume, |host| host.upload_disk(plan, volume, file, owner))
     }
 
-    fn download_disk(&self, plan: &StoragePlan, volume: &str, to: &mut dyn Write, mark: &Owner) -> Result<(), HostError> {
-        self.on_volume(plan, volume, |host| host.download_disk(plan, volume, to, mark))
+    fn download_disk(&self, plan: &StoragePlan, volume: &str, to: &mut dyn Write, owner: &Owner) -> Result<(), HostError> {
+        self.on_volume(plan, volume, |host| host.download_disk(plan, volume, to, owner))
     }
 
     fn copy_snapshot(&self, _: &StoragePlan, _: &StoragePlan, volume: &str, _: &str, _: &Owner) -> Result<Done, HostError> {
@@ -202,56 +202,56 @@ impl Host for Fleet {
         Err(needs_local_file(volume))
     }
 
-    fn remove_volume(&self, plan: &StoragePlan, volume: &str, mark: &Owner) -> Result<Done, HostError> {
-        self.on_volume(plan, volume, |host| host.remove_volume(plan, volume, mark))
+    fn remove_volume(&self, plan: &StoragePlan, volume: &str, owner: &Owner) -> Result<Done, HostError> {
+        self.on_volume(plan, volume, |host| host.remove_volume(plan, volume, owner))
     }
 
-    fn ensure_domain(&self, plan: &DomainPlan, storage: &StoragePlan, node: &NodeName, mark: &Owner) -> Result<Done, HostError> {
-        self.on_domain(plan, |host| host.ensure_domain(plan, storage, node, mark))
+    fn ensure_domain(&self, plan: &DomainPlan, storage: &StoragePlan, node: &NodeName, owner: &Owner) -> Result<Done, HostError> {
+        self.on_domain(plan, |host| host.ensure_domain(plan, storage, node, owner))
     }
 
-    fn ensure_running(&self, domain: &DomainPlan, mark: &Owner) -> Result<Done, HostError> {
-        self.on_domain(domain, |host| host.ensure_running(domain, mark))
+    fn ensure_running(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
+        self.on_domain(domain, |host| host.ensure_running(domain, owner))
     }
 
-    fn power_off(&self, domain: &DomainPlan, mark: &Owner) -> Result<Done, HostError> {
-        self.on_domain(domain, |host| host.power_off(domain, mark))
+    fn power_off(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
+        self.on_domain(domain, |host| host.power_off(domain, owner))
     }
 
-    fn shutdown(&self, domain: &DomainPlan, mark: &Owner) -> Result<Done, HostError> {
-        self.on_domain(domain, |host| host.shutdown(domain, mark))
+    fn shutdown(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
+        self.on_domain(domain, |host| host.shutdown(domain, owner))
     }
 
-    fn suspend(&self, domain: &DomainPlan, mark: &Owner) -> Result<Done, HostError> {
-        self.on_domain(domain, |host| host.suspend(domain, mark))
+    fn suspend(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
+        self.on_domain(domain, |host| host.suspend(domain, owner))
     }
 
-    fn resume(&self, domain: &DomainPlan, mark: &Owner) -> Result<Done, HostError> {
-        self.on_domain(domain, |host| host.resume(domain, mark))
+    fn resume(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError> {
+        self.on_domain(domain, |host| host.resume(domain, owner))
     }
 
-    fn snapshots(&self, domain: &DomainPlan, mark: &Owner) -> Result<Vec<String>, HostError> {
-        self.on_domain(domain, |host| host.snapshots(domain, mark))
+    fn snapshots(&self, domain: &DomainPlan, owner: &Owner) -> Result<Vec<String>, HostError> {
+        self.on_domain(domain, |host| host.snapshots(domain, owner))
     }
 
-    fn ensure_snapshot(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
-        self.on_domain(domain, |host| host.ensure_snapshot(domain, name, mark))
+    fn ensure_snapshot(&self, domain: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
+        self.on_domain(domain, |host| host.ensure_snapshot(domain, name, owner))
     }
 
-    fn adopt_snapshot(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
-        self.on_domain(domain, |host| host.adopt_snapshot(domain, name, mark))
+    fn adopt_snapshot(&self, domain: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
+        self.on_domain(domain, |host| host.adopt_snapshot(domain, name, owner))
     }
 
-    fn revert(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
-        self.on_domain(domain, |host| host.revert(domain, name, mark))
+    fn revert(&self, domain: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
+        self.on_domain(domain, |host| host.revert(domain, name, owner))
     }
 
-    fn remove_snapshot(&self, domain: &DomainPlan, name: &str, mark: &Owner) -> Result<Done, HostError> {
-        self.on_domain(domain, |host| host.remove_snapshot(domain, name, mark))
+    fn remove_snapshot(&self, domain: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
+        self.on_domain(domain, |host| host.remove_snapshot(domain, name, owner))
     }
 
-    fn remove_domain(&self, name: &str, uuid: Uuid, mark: &Owner) -> Result<Done, HostError> {
-        self.change_all("remove domain", |host| host.remove_domain(name, uuid, mark))
+    fn remove_domain(&self, name: &str, uuid: Uuid, owner: &Owner) -> Result<Done, HostError> {
+        self.change_all("remove domain", |host| host.remove_domain(name, uuid, owner))
     }
 
     fn resident_bytes(&self, domain: &DomainPlan) -> Result<u64, HostError> {
@@ -262,16 +262,16 @@ impl Host for Fleet {
         self.on_domain(domain, |host| host.console_tail(storage, domain, lines))
     }
 
-    fn definitions(&self, mark: &Owner) -> Result<Vec<(String, String)>, HostError> {
-        let (found, _) = self.on_all(|member| member.call(|host| host.definitions(mark)))?;
+    fn definitions(&self, owner: &Owner) -> Result<Vec<(String, String)>, HostError> {
+        let (found, _) = self.on_all(|member| member.call(|host| host.definitions(owner)))?;
         let named = |(host, all): (HostName, Vec<(String, String)>)| {
             all.into_iter().map(move |(name, xml)| (format!("{host} {name}"), xml))
         };
         Ok(found.into_iter().flat_map(named).collect())
     }
 
-    fn open_console(&self, domain: &DomainPlan, mark: &Owner) -> Result<Arc<dyn Console>, HostError> {
-        self.on_domain(domain, |host| host.open_console(domain, mark))
+    fn open_console(&self, domain: &DomainPlan, owner: &Owner) -> Result<Arc<dyn Console>, HostError> {
+        self.on_domain(domain, |host| host.open_console(domain, owner))
     }
 }
 

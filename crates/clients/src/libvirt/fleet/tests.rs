@@ -10,20 +10,22 @@ use ktcw_model::plan::{Plan, plan};
 /// A running 3 + 3 cluster on the hosts a, b and c.
 fn cluster() -> (Plan, Owner, Fleet, Vec<Arc<FakeHost>>) {
     let plan = plan(&samples::spread(3, 3, &["a", "b", "c"]), &samples::resolved(samples::kvm()));
-    let mark = Owner { cluster: plan.cluster.clone(), instance: uuid::Uuid::nil(), state_dir: String::new() };
+    let owner = Owner { cluster: plan.cluster.clone(), instance: uuid::Uuid::nil(), state_dir: String::new() };
     let (fleet, fakes) = fleet(&["a", "b", "c"]);
     let (storage, image) = (&plan.storage, tempfile::NamedTempFile::new().expect("a file"));
-    fleet.ensure_pools(storage, &mark).expect("pools");
+    fleet.ensure_pools(storage, &owner).expect("pools");
     for volume in [&storage.base_volume, &storage.kernel_volume].into_iter().chain(&storage.initrd_volume) {
         fleet.ensure_image_volume(storage, volume, VolumeFormat::Raw, image.path(), &mut |_, _| ()).expect("uploaded");
     }
-    fleet.on_all(|member| member.call(|host| host.ensure_network(&plan.network.on_host(member.name()), &mark))).expect("bridges");
+    fleet
+        .on_all(|member| member.call(|host| host.ensure_network(&plan.network.on_host(member.name()), &owner)))
+        .expect("bridges");
     for node in &plan.nodes {
-        ensure_disks(&fleet, storage, &node.domain, b"seed", &mark).expect("disks");
-        fleet.ensure_domain(&node.domain, storage, &node.name, &mark).expect("defined");
-        fleet.ensure_running(&node.domain, &mark).expect("started");
+        ensure_disks(&fleet, storage, &node.domain, b"seed", &owner).expect("disks");
+        fleet.ensure_domain(&node.domain, storage, &node.name, &owner).expect("defined");
+        fleet.ensure_running(&node.domain, &owner).expect("started");
     }
-    (plan, mark, fleet, fakes)
+    (plan, owner, fleet, fakes)
 }
 
 #[test]
@@ -43,22 +45,22 @@ fn each_host_gets_the_images_and_only_its_own_vms() {
 
 #[test]
 fn the_vms_of_an_unreachable_host_are_unknown_and_not_gone() {
-    let (plan, mark, fleet, fakes) = cluster();
+    let (plan, owner, fleet, fakes) = cluster();
     fakes[1].set_unreachable(true);
     let is_b = |error: HostError| matches!(error, HostError::HostUnreachable { host, .. } if host.as_str() == "b");
     assert!(is_b(fleet.observe().expect_err("strict")));
     let seen = fleet.reachable().observe().expect("tolerant");
     let states: Vec<_> = plan.controllers().map(|node| seen.state_of(&node.domain)).collect();
     assert_eq!(states, [DomainState::Running, DomainState::Unknown, DomainState::Running].map(Some));
-    assert!(is_b(fleet.reachable().power_off(&plan.nodes[1].domain, &mark).expect_err("its host is down")));
-    fleet.reachable().power_off(&plan.nodes[0].domain, &mark).expect("its host answers");
+    assert!(is_b(fleet.reachable().power_off(&plan.nodes[1].domain, &owner).expect_err("its host is down")));
+    fleet.reachable().power_off(&plan.nodes[0].domain, &owner).expect("its host answers");
 }
 
 #[test]
 fn errors_name_the_host() {
-    let (plan, mark, fleet, fakes) = cluster();
+    let (plan, owner, fleet, fakes) = cluster();
     fakes[2].fail_at(1, crate::libvirt::fake::FailurePoint::Before);
-    let error = fleet.suspend(&plan.nodes[2].domain, &mark).expect_err("injected");
+    let error = fleet.suspend(&plan.nodes[2].domain, &owner).expect_err("injected");
     assert!(
         matches!(&error, HostError::OnHost { host, .. } | HostError::HostUnreachable { host, .. } if host.as_str() == "c"),
         "{error}"

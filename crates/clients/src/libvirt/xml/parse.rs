@@ -13,7 +13,7 @@ use uuid::Uuid;
 pub struct DomainXml {
     pub name: String,
     pub uuid: Uuid,
-    pub mark: Option<Owner>,
+    pub owner: Option<Owner>,
     pub node: Option<NodeName>,
     /// Digest of the XML it was defined from.
     pub digest: Option<String>,
@@ -25,7 +25,7 @@ pub struct NetworkXml {
     pub uuid: Uuid,
     pub bridge: Option<String>,
     pub subnets: Vec<Ipv4Net>,
-    pub mark: Option<Owner>,
+    pub owner: Option<Owner>,
     pub digest: Option<String>,
 }
 
@@ -65,7 +65,7 @@ pub fn domain(xml: &str) -> Result<DomainXml, String> {
     Ok(DomainXml {
         name: required(root, "name")?,
         uuid: uuid_of(root)?,
-        mark: ours.and_then(mark_of),
+        owner: ours.and_then(owner_of),
         node: ours.and_then(|element| element.attribute("node")).and_then(|name| NodeName::parse(name).ok()),
         digest: ours.and_then(|element| element.attribute("plan")).map(str::to_owned),
     })
@@ -84,7 +84,7 @@ pub fn network(xml: &str) -> Result<NetworkXml, String> {
             .filter(|node| node.has_tag_name("ip") || node.has_tag_name("route"))
             .filter_map(subnet_of)
             .collect(),
-        mark: ours.and_then(mark_of),
+        owner: ours.and_then(owner_of),
         digest: ours.and_then(|element| element.attribute("plan")).map(str::to_owned),
     })
 }
@@ -163,7 +163,7 @@ fn our_element<'a, 'i>(root: Node<'a, 'i>) -> Option<Node<'a, 'i>> {
 }
 
 /// The ownership mark. An invalid one is treated as missing, so that the resource is not changed.
-fn mark_of(element: Node<'_, '_>) -> Option<Owner> {
+fn owner_of(element: Node<'_, '_>) -> Option<Owner> {
     Some(Owner {
         cluster: ClusterName::parse(element.attribute("name")?).ok()?,
         instance: Uuid::parse_str(element.attribute("instance")?).ok()?,

@@ -1,26 +1,26 @@
 //! Rendered XML matches the plan and escapes all text correctly.
 
 use super::*;
-use crate::libvirt::samples::{controller as plan, layout, mark_in as mark, network as network_plan, storage};
+use crate::libvirt::samples::{controller as plan, layout, network as network_plan, owner_in as owner, storage};
 use roxmltree::Document;
 
 /// Text that needs escaping: quotes, markup, an entity, a template, line ends, control characters and non-ASCII.
 const NASTY: &str = "/home/o'hara \"x\" <b>&amp;]]>{{ 7*7 }}\n\tü%41\u{1}%/\u{ffff}state";
 
-fn render(plan: &DomainPlan, layout: &Layout, mark: &Owner) -> String {
-    domain_xml(plan, &storage(), layout, &NodeName::controller(0), mark).expect("renders")
+fn render(plan: &DomainPlan, layout: &Layout, owner: &Owner) -> String {
+    domain_xml(plan, &storage(), layout, &NodeName::controller(0), owner).expect("renders")
 }
 
 #[test]
 fn controller_domain_xml() {
-    let xml = render(&plan(Accel::Kvm { cpu: CpuModel::HostPassthroughNoArchCapabilities }), &layout(), &mark("/state/lab"));
+    let xml = render(&plan(Accel::Kvm { cpu: CpuModel::HostPassthroughNoArchCapabilities }), &layout(), &owner("/state/lab"));
     insta::assert_snapshot!("domain_kvm", xml);
 }
 
 #[test]
 fn network_pool_and_volume_xml() {
-    insta::assert_snapshot!("network_nat", network_xml(&network_plan(false), &mark("/state/lab")).expect("renders"));
-    insta::assert_snapshot!("network_isolated", network_xml(&network_plan(true), &mark("/state/lab")).expect("renders"));
+    insta::assert_snapshot!("network_nat", network_xml(&network_plan(false), &owner("/state/lab")).expect("renders"));
+    insta::assert_snapshot!("network_isolated", network_xml(&network_plan(true), &owner("/state/lab")).expect("renders"));
     insta::assert_snapshot!("pool", pool_xml("ktcw-lab", Uuid::from_u128(1), "/pools/lab.7").expect("renders"));
     let overlay = NewVolume {
         name: "controller-0-root.qcow2",
@@ -40,7 +40,7 @@ fn acceleration_determines_domain_type_and_cpu() {
         (Accel::Kvm { cpu: CpuModel::HostPassthroughNoArchCapabilities }, "kvm", "host-passthrough", Some("feature")),
         (Accel::Kvm { cpu: CpuModel::Nehalem }, "kvm", "custom", Some("model")),
     ] {
-        let xml = render(&plan(accel.clone()), &layout(), &mark("/s"));
+        let xml = render(&plan(accel.clone()), &layout(), &owner("/s"));
         let document = Document::parse(&xml).expect("XML");
         let root = document.root_element();
         let cpu = root.children().find(|node| node.has_tag_name("cpu")).expect("cpu");
@@ -55,33 +55,33 @@ fn initrd_and_direct_io_are_optional() {
     bare.direct_io = false;
     let mut storage = storage();
     storage.initrd_volume = None;
-    let xml = domain_xml(&plan(Accel::Tcg), &storage, &bare, &NodeName::controller(0), &mark("/s")).expect("renders");
+    let xml = domain_xml(&plan(Accel::Tcg), &storage, &bare, &NodeName::controller(0), &owner("/s")).expect("renders");
     for absent in ["<initrd", "cache='none'", "unsafe"] {
         assert!(!xml.contains(absent), "{absent}");
     }
-    assert!(!render(&plan(Accel::Tcg), &layout(), &mark("/s")).contains("unsafe"));
+    assert!(!render(&plan(Accel::Tcg), &layout(), &owner("/s")).contains("unsafe"));
 }
 
 #[test]
 fn special_characters_are_escaped_and_decoded() {
     let mut plan = plan(Accel::Tcg);
     plan.cmdline = "a=\"<&>'\" b\nc\u{1}".into();
-    let xml = render(&plan, &layout(), &mark(NASTY));
+    let xml = render(&plan, &layout(), &owner(NASTY));
     let document = Document::parse(&xml).expect("well-formed XML");
     let cmdline = document.descendants().find(|node| node.has_tag_name("cmdline")).and_then(|node| node.text());
     assert_eq!(cmdline, Some("a=\"<&>'\" b c "));
-    assert_eq!(domain(&xml).expect("parses").mark, Some(mark(NASTY)));
+    assert_eq!(domain(&xml).expect("parses").owner, Some(owner(NASTY)));
 
     let mut network_plan = network_plan(false);
     network_plan.name = "a'b\"<c>&".into();
-    let parsed = network(&network_xml(&network_plan, &mark(NASTY)).expect("renders")).expect("parses");
-    assert_eq!((parsed.name.as_str(), parsed.mark), ("a'b\"<c>&", Some(mark(NASTY))));
+    let parsed = network(&network_xml(&network_plan, &owner(NASTY)).expect("renders")).expect("parses");
+    assert_eq!((parsed.name.as_str(), parsed.owner), ("a'b\"<c>&", Some(owner(NASTY))));
 }
 
 #[test]
 fn the_digest_changes_only_with_the_definition() {
     let digest =
-        |plan: &DomainPlan, layout: &Layout| domain(&render(plan, layout, &mark("/s"))).expect("parses").digest.expect("digest");
+        |plan: &DomainPlan, layout: &Layout| domain(&render(plan, layout, &owner("/s"))).expect("parses").digest.expect("digest");
     let first = digest(&plan(Accel::Tcg), &layout());
     assert_eq!(first, digest(&plan(Accel::Tcg), &layout()));
     let mut bigger = plan(Accel::Tcg);
@@ -96,14 +96,14 @@ fn the_digest_changes_only_with_the_definition() {
 fn xml_from_libvirt_is_parsed() {
     let theirs =
         domain("<domain type='kvm'><name>win</name><uuid>6b1ad7b2-5c0e-4b0e-9d42-0f4b4b4b4b4b</uuid></domain>").expect("parses");
-    assert_eq!((theirs.name.as_str(), theirs.mark, theirs.node), ("win", None, None));
+    assert_eq!((theirs.name.as_str(), theirs.owner, theirs.node), ("win", None, None));
     // libvirt may choose any namespace prefix. An invalid mark is ignored.
     let prefixed = "<domain><name>lab-worker-1</name><uuid>6b1ad7b2-5c0e-4b0e-9d42-0f4b4b4b4b4b</uuid><metadata>\
         <x:cluster xmlns:x='https://ktcw-vm.invalid/ns/1' name='lab' instance='INSTANCE' node='worker-1' state-dir='/s' plan='ab'/>\
         </metadata></domain>";
     let ours = domain(&prefixed.replace("INSTANCE", &Uuid::from_u128(7).to_string())).expect("parses");
-    assert_eq!((ours.mark, ours.node), (Some(mark("/s")), Some(NodeName::worker(1))));
-    assert_eq!(domain(prefixed).expect("parses").mark, None);
+    assert_eq!((ours.owner, ours.node), (Some(owner("/s")), Some(NodeName::worker(1))));
+    assert_eq!(domain(prefixed).expect("parses").owner, None);
 
     let net = network(
         "<network><name>default</name><uuid>6b1ad7b2-5c0e-4b0e-9d42-0f4b4b4b4b4b</uuid><bridge name='virbr0'/>\

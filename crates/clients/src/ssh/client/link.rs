@@ -208,7 +208,7 @@ impl Endpoint {
             inactivity_timeout: Some(keepalive * (self.timing.keepalive_max as u32 + 4)),
             nodelay: true,
             preferred: Preferred {
-                // Only the pinned key's algorithm is needed. With the others, another machine is reported with its fingerprint
+                // Only the pinned key's algorithm is needed. With the others, another VM is reported with its fingerprint
                 // instead of "no common algorithm".
                 key: Cow::Owned(host_key_algorithms(self.host_key.algorithm())),
                 // With emulated CPUs, compression is slower than the network.

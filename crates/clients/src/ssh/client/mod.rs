@@ -40,7 +40,7 @@ const SHELL: &str = "while IFS= read -r -d '' part; do eval \"$part\"; done";
 
 /// A node's address and host key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Target {
+pub struct SshTarget {
     pub node: NodeName,
     pub addr: SocketAddr,
     /// One line of OpenSSH public key text, as in `ssh_host_ed25519_key.pub`.
@@ -77,17 +77,17 @@ struct Current {
 
 impl SshGuests {
     /// Parses the keys. Does not connect yet. `client_key` is a private key in OpenSSH format.
-    pub fn new(targets: Vec<Target>, user: &str, client_key: &Secret) -> Result<Self, KeyError> {
+    pub fn new(targets: Vec<SshTarget>, user: &str, client_key: &Secret) -> Result<Self, KeyError> {
         Self::with_timing(targets, user, client_key, Timing::default())
     }
 
-    pub fn with_timing(targets: Vec<Target>, user: &str, client_key: &Secret, timing: Timing) -> Result<Self, KeyError> {
+    pub fn with_timing(targets: Vec<SshTarget>, user: &str, client_key: &Secret, timing: Timing) -> Result<Self, KeyError> {
         let unreadable =
             |key: String| move |error: russh::keys::ssh_key::Error| KeyError::Unreadable { key, reason: error.to_string() };
         let client_key = PrivateKey::from_openssh(client_key.expose()).map_err(unreadable("our SSH client key".to_owned()))?;
         let client_key = Arc::new(client_key);
         let mut slots = BTreeMap::new();
-        for Target { node, addr, host_key } in targets {
+        for SshTarget { node, addr, host_key } in targets {
             let host_key = PublicKey::from_openssh(&host_key).map_err(unreadable(format!("the SSH host key of {node}")))?;
             let client_key = Arc::clone(&client_key);
             let endpoint = Endpoint { node: node.clone(), addr, host_key, user: user.to_owned(), client_key, timing };

@@ -17,7 +17,7 @@ fn node() -> NodeName {
 impl Server {
     /// Our client, connected to this server as `node`.
     fn guests(&self) -> SshGuests {
-        let target = Target { node: node(), addr: self.addr, host_key: self.host_key.clone() };
+        let target = SshTarget { node: node(), addr: self.addr, host_key: self.host_key.clone() };
         SshGuests::with_timing(vec![target], "root", &self.client_key, Timing::default()).expect("keys")
     }
 }
@@ -36,7 +36,7 @@ fn resident_kib() -> usize {
 async fn a_different_host_key_is_rejected_with_both_fingerprints() {
     let server = Server::start().await;
     let (_, other) = keys::generate("other").expect("made");
-    let target = Target { node: node(), addr: server.addr, host_key: other.clone() };
+    let target = SshTarget { node: node(), addr: server.addr, host_key: other.clone() };
     let guests = SshGuests::with_timing(vec![target], "root", &server.client_key, Timing::default()).expect("keys");
     let error = guests.run(&node(), cmd("echo hi")).await.expect_err("refused");
     let GuestError::HostKey { seen, pinned, .. } = &error else { panic!("{error}") };
@@ -49,7 +49,7 @@ async fn a_different_host_key_is_rejected_with_both_fingerprints() {
 async fn a_rejected_client_key_is_named_by_its_fingerprint() {
     let server = Server::start().await;
     let (other, public) = keys::generate("other").expect("made");
-    let target = Target { node: node(), addr: server.addr, host_key: server.host_key.clone() };
+    let target = SshTarget { node: node(), addr: server.addr, host_key: server.host_key.clone() };
     let guests = SshGuests::with_timing(vec![target], "root", &other, Timing::default()).expect("keys");
     let error = guests.run(&node(), cmd("echo hi")).await.expect_err("refused");
     assert!(error.to_string().contains(&keys::fingerprint(&public).expect("readable")), "{error}");
@@ -198,7 +198,7 @@ async fn concurrent_commands_share_one_connection() {
 async fn all_waiting_commands_time_out_if_the_ssh_server_does_not_respond() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback");
     let (client_key, host_key) = keys::generate("any").expect("made");
-    let target = Target { node: node(), addr: listener.local_addr().expect("bound"), host_key };
+    let target = SshTarget { node: node(), addr: listener.local_addr().expect("bound"), host_key };
     let timing = Timing { connect: Duration::from_secs(1), ..Timing::default() };
     let guests = SshGuests::with_timing(vec![target], "root", &client_key, timing).expect("keys");
     let (start, name) = (Instant::now(), node());
@@ -229,13 +229,13 @@ async fn a_refused_connection_an_unknown_node_and_an_invalid_key_have_different_
     let addr = listener.local_addr().expect("bound");
     drop(listener);
     let (client_key, host_key) = keys::generate("any").expect("made");
-    let guests = SshGuests::new(vec![Target { node: node(), addr, host_key }], "root", &client_key).expect("keys");
+    let guests = SshGuests::new(vec![SshTarget { node: node(), addr, host_key }], "root", &client_key).expect("keys");
     let error = guests.run(&node(), cmd("true")).await.expect_err("refused");
     assert!(matches!(&error, GuestError::Connect { reason, .. } if reason.contains("refused")), "{error}");
     let error = guests.run(&NodeName::worker(9), cmd("true")).await.expect_err("unknown");
     assert!(matches!(error, GuestError::Connect { .. }), "{error}");
     insta::assert_snapshot!(error.to_string());
-    let broken = vec![Target { node: node(), addr, host_key: "ssh-ed25519 AAAA".to_owned() }];
+    let broken = vec![SshTarget { node: node(), addr, host_key: "ssh-ed25519 AAAA".to_owned() }];
     let error = SshGuests::new(broken, "root", &client_key).err().expect("unreadable");
     assert!(matches!(&error, KeyError::Unreadable { key, .. } if key.contains("controller-0")), "{error}");
 }
@@ -364,7 +364,7 @@ async fn relay(to: SocketAddr) -> (SocketAddr, Arc<tokio::sync::Notify>) {
 async fn keepalives_detect_an_unresponsive_node_and_the_client_reconnects() {
     let server = Server::start().await;
     let (addr, freeze) = relay(server.addr).await;
-    let target = Target { node: node(), addr, host_key: server.host_key.clone() };
+    let target = SshTarget { node: node(), addr, host_key: server.host_key.clone() };
     let timing = Timing { keepalive: Duration::from_secs(1), keepalive_max: 2, ..Timing::default() };
     let guests = SshGuests::with_timing(vec![target], "root", &server.client_key, timing).expect("keys");
     // An idle connection that answers keepalives stays open.

@@ -38,7 +38,7 @@ pub fn list(env: &Env) -> Result<Vec<LoadedArchive>, OpError> {
 async fn open(env: &Env) -> Result<LockedCluster, OpError> {
     let precheck = |session: &Session| preconditions::check(Command::LoadImage, &session.dir);
     let opened = LockedCluster::when_free(env, Command::LoadImage.words(), IMPORT_TIMEOUT, precheck).await?;
-    opened.check_machines(Command::LoadImage, &opened.machines.power().await?)?;
+    opened.check_vms(Command::LoadImage, &opened.vms.power().await?)?;
     Ok(opened)
 }
 

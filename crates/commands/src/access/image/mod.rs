@@ -52,7 +52,7 @@ pub fn export(
 /// Deletes images that neither this program nor any cluster uses.
 pub fn prune(env: &Env) -> Result<Pruned, OpError> {
     let mut used = users(&env.state_dir)?;
-    // Clusters in other state directories are found by the owner marks of their machines.
+    // Clusters in other state directories are found by the owner marks of their VMs.
     if let Some(seen) = env.connect().ok().and_then(|host| host.observe().ok()) {
         used.extend(users_in_other_state_dirs(&env.state_dir, &seen)?);
     }
@@ -78,12 +78,15 @@ pub fn users(parent: &Path) -> Result<Vec<User>, OpError> {
     Ok(users)
 }
 
-/// Clusters of other state directories with machines in this libvirt. Skips directories that are missing or belong to other users, who have
+/// Clusters of other state directories with VMs in this libvirt. Skips directories that are missing or belong to other users, who have
 /// their own image cache.
 fn users_in_other_state_dirs(parent: &Path, seen: &ObservedHost) -> Result<Vec<User>, OpError> {
-    let marks = (seen.domains.iter().map(|domain| &domain.mark)).chain(seen.pools.iter().map(|pool| &pool.mark));
-    let mut others: Vec<(&str, &ClusterName)> =
-        marks.flatten().map(|mark| (mark.state_dir.as_str(), &mark.cluster)).filter(|(dir, _)| Path::new(dir).is_dir()).collect();
+    let owners = (seen.domains.iter().map(|domain| &domain.owner)).chain(seen.pools.iter().map(|pool| &pool.owner));
+    let mut others: Vec<(&str, &ClusterName)> = owners
+        .flatten()
+        .map(|owner| (owner.state_dir.as_str(), &owner.cluster))
+        .filter(|(dir, _)| Path::new(dir).is_dir())
+        .collect();
     others.sort();
     others.dedup();
     let mut users = Vec::new();
@@ -145,14 +148,14 @@ mod tests {
     }
 
     #[test]
-    fn clusters_of_other_state_directories_are_found_by_their_machines() {
+    fn clusters_of_other_state_directories_are_found_by_their_vms() {
         let (here, there) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
         let host = FakeHost::new();
         for dir in [cluster(here.path(), "one"), cluster(there.path(), "two"), cluster(there.path(), "gone")] {
-            let (plan, mark) = (dir.load_plan().expect("readable").expect("a plan"), dir.mark());
-            host.ensure_pools(&plan.storage, &mark).expect("made");
+            let (plan, owner) = (dir.load_plan().expect("readable").expect("a plan"), dir.owner());
+            host.ensure_pools(&plan.storage, &owner).expect("made");
             let node = &plan.nodes[0];
-            host.ensure_domain(&node.domain, &plan.storage, &node.name, &mark).expect("made");
+            host.ensure_domain(&node.domain, &plan.storage, &node.name, &owner).expect("made");
         }
         std::fs::remove_dir_all(there.path().join("gone")).expect("removed");
         let seen = host.observe().expect("observed");

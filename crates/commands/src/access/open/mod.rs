@@ -9,7 +9,7 @@ use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
-use ktcw_engine::port_forward::{Target, forward_all, listen_for_user};
+use ktcw_engine::port_forward::{ForwardTarget, forward_all, listen_for_user};
 use ktcw_model::cluster_time;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
@@ -74,7 +74,7 @@ pub struct Opened {
 pub struct Forward {
     session: Session,
     listener: TcpListener,
-    target: Target,
+    target: ForwardTarget,
 }
 
 const NO_ADDRESS: &str = "has no IP address yet";
@@ -139,7 +139,7 @@ pub async fn serve(env: &Env, forward: Forward) -> Result<(), OpError> {
 }
 
 /// The best address: of the load balancer, a node port, or inside the cluster. The error completes a sentence.
-fn target(service: &Service, port: Option<u16>, plan: &Plan) -> Result<Target, String> {
+fn target(service: &Service, port: Option<u16>, plan: &Plan) -> Result<ForwardTarget, String> {
     let ports = &service.spec.ports;
     let listed = || ports.iter().map(|port| port.port.to_string()).collect::<Vec<_>>().join(", ");
     let chosen = match port {
@@ -163,7 +163,7 @@ fn target(service: &Service, port: Option<u16>, plan: &Plan) -> Result<Target, S
             (address, chosen.port, false)
         }
     };
-    Ok(Target { address, port, direct, via })
+    Ok(ForwardTarget { address, port, direct, via })
 }
 
 #[cfg(test)]

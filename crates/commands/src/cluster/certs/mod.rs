@@ -69,9 +69,9 @@ pub async fn prepare_renewal(env: &Env, within: Option<u16>) -> Result<Option<Re
     let opened = LockedCluster::new(env, "certs renew", precheck)?;
     let (plan, now) = (opened.session.plan.clone(), jiff::Timestamp::now());
     let rows = opened.session.keyring.list(&plan.certs, now);
-    // With expired certificates the cluster may not start, so then its machines need not run.
+    // With expired certificates the cluster may not start, so then its VMs need not run.
     if rows.iter().all(|row| row.not_after > now) {
-        opened.check_machines(Command::RenewCerts, &opened.machines.power().await?)?;
+        opened.check_vms(Command::RenewCerts, &opened.vms.power().await?)?;
     }
     let soon = |cert: &&CertPlan| match within {
         None => true,

@@ -12,7 +12,7 @@ use ktcw_model::spec::NodeName;
 use ktcw_model::version::Minor;
 
 pub async fn versions(context: &DrillContext, member: &NodeName) -> Result<MemberVersions, String> {
-    version::versions(&*context.machines.guest, member, context.plan.timers.probe_deadline()).await
+    version::versions(&*context.vms.guest, member, context.plan.timers.probe_deadline()).await
 }
 
 pub async fn leader(etcd: &EtcdCluster) -> Option<NodeName> {
@@ -33,7 +33,7 @@ pub async fn release(context: &DrillContext, member: &NodeName) -> Result<(), St
         }
     }
     let Some(to) = successor.filter(|_| leads) else { return Ok(()) };
-    perform(etcd, &context.machines, &Act::MoveLeader { from: member.clone(), to }).await.map_err(|error| error.to_string())
+    perform(etcd, &context.vms, &Act::MoveLeader { from: member.clone(), to }).await.map_err(|error| error.to_string())
 }
 
 /// Succeeds once a server of the `older` version can start on the data of `member`. Starts etcd's own downgrade if necessary.
@@ -53,7 +53,7 @@ pub async fn lower_storage_version(context: &DrillContext, member: &NodeName, ol
     if now.cluster.minor > older {
         let enable =
             Cmd::script(etcdctl::script(node.ip, &format!("downgrade enable {older}")), context.plan.timers.probe_deadline());
-        run_ok(&*context.machines.guest, &node.name, enable).await.map_err(|error| error.to_string())?;
+        run_ok(&*context.vms.guest, &node.name, enable).await.map_err(|error| error.to_string())?;
     }
     Err(format!("{} has storage version {}", node.name, now.storage.minor))
 }

@@ -39,7 +39,7 @@ impl NodeUpgrader<'_> {
     pub async fn perform(&mut self, step: &Step) -> Result<String, OpError> {
         let journal = &self.context.log.journal;
         journal.begin(step.id(), Some(&step.node))?;
-        versions::install(&*self.context.machines.guest, &step.node, step.product(), step.to).await?;
+        versions::install(&*self.context.vms.guest, &step.node, step.product(), step.to).await?;
         let evidence = match step.phase {
             Phase::Etcd => self.etcd(step).await,
             Phase::ControlPlane if !self.plan.spec.settings.controller_kubelet => self.control_plane(step).await,
@@ -159,15 +159,8 @@ impl NodeUpgrader<'_> {
             if let Content::Text { text } = &file.content
                 && containers.iter().any(|name| file.path == format!("{QUADLETS}/{name}.container"))
             {
-                put(
-                    &*self.context.machines.guest,
-                    node,
-                    &file.path,
-                    text.as_bytes(),
-                    file.mode,
-                    self.plan.timers.probe_deadline(),
-                )
-                .await?;
+                put(&*self.context.vms.guest, node, &file.path, text.as_bytes(), file.mode, self.plan.timers.probe_deadline())
+                    .await?;
             }
         }
         let units = containers.join(" ");
@@ -181,7 +174,7 @@ impl NodeUpgrader<'_> {
         .await?;
         if self.power_cuts.remove(&step.phase) {
             self.context.env.status(&format!("      cutting the power of {node}"));
-            self.context.machines.perform(&Act::PowerOff { node: node.clone() }).await.map_err(OpError::failed)?;
+            self.context.vms.perform(&Act::PowerOff { node: node.clone() }).await.map_err(OpError::failed)?;
             self.boot(node).await?;
         }
         for name in containers {
@@ -191,7 +184,7 @@ impl NodeUpgrader<'_> {
                 self.plan.timers.apiserver_deadline().as_secs(),
             ) {
                 let output =
-                    self.context.machines.guest.run(node, Cmd::script(script, self.plan.timers.apiserver_deadline() * 2)).await?;
+                    self.context.vms.guest.run(node, Cmd::script(script, self.plan.timers.apiserver_deadline() * 2)).await?;
                 if !output.ok() {
                     return Err(OpError::failed(format!("{node}: {name} did not start: {}", one_line(&output.stderr_text()))));
                 }
@@ -208,11 +201,11 @@ impl NodeUpgrader<'_> {
 
     /// Starts or resumes a VM, and sets its clock.
     pub async fn boot(&self, node: &NodeName) -> Result<(), OpError> {
-        let (machines, timers) = (&self.context.machines, &self.plan.timers);
-        machines.perform(&Act::PowerOn { node: node.clone() }).await.map_err(OpError::failed)?;
-        let booted = || run_ok(&*machines.guest, node, Cmd::new("test -e /run/cloud-init/result.json", timers.probe_deadline()));
+        let (vms, timers) = (&self.context.vms, &self.plan.timers);
+        vms.perform(&Act::PowerOn { node: node.clone() }).await.map_err(OpError::failed)?;
+        let booted = || run_ok(&*vms.guest, node, Cmd::new("test -e /run/cloud-init/result.json", timers.probe_deadline()));
         wait(format!("{node} to boot"), timers.boot_deadline(), booted).await?;
-        machines.perform(&Act::SetClock { node: node.clone() }).await.map_err(OpError::failed)
+        vms.perform(&Act::SetClock { node: node.clone() }).await.map_err(OpError::failed)
     }
 
     /// Waits until the object that `get` returns has the step's version at the JSON pointer `field`.
@@ -231,7 +224,7 @@ impl NodeUpgrader<'_> {
     }
 
     async fn run(&self, node: &NodeName, line: &str) -> Result<(), OpError> {
-        Ok(run_ok(&*self.context.machines.guest, node, Cmd::new(line, self.plan.timers.etcd_deadline())).await.map(drop)?)
+        Ok(run_ok(&*self.context.vms.guest, node, Cmd::new(line, self.plan.timers.etcd_deadline())).await.map(drop)?)
     }
 }
 

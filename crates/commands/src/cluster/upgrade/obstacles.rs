@@ -86,7 +86,7 @@ impl Inspection<'_> {
     }
 
     async fn disk_space(&self) -> Found {
-        let LockedCluster { session: Session { plan, .. }, machines, host, .. } = self.cluster;
+        let LockedCluster { session: Session { plan, .. }, vms, host, .. } = self.cluster;
         let on_nodes = plan.nodes.iter().map(|node| async move {
             let df = Cmd::new("df --output=avail --block-size=1M / | tail -n 1", plan.timers.probe_deadline());
             let free: u64 = run_ok(self.guests, &node.name, df).await?.stdout_text().trim().parse().map_err(OpError::failed)?;
@@ -98,7 +98,7 @@ impl Inspection<'_> {
         });
         let mut found: Vec<OpError> = join_all(on_nodes).await.into_iter().filter_map(Result::err).collect();
         if !self.upgrade.rollback {
-            found.extend(ensure_disk_space(machines, host).await.err());
+            found.extend(ensure_disk_space(vms, host).await.err());
         }
         Ok(found)
     }

@@ -101,7 +101,7 @@ async fn inspect(
     let continues = unfinished.as_ref() == Some(upgrade);
     check_settled(plan, history).map_err(|error| error.left(UNCHANGED))?;
     let mut obstacles: Vec<OpError> = preconditions::check(Command::Upgrade, dir).err().into_iter().collect();
-    if let Err(error) = cluster.check_machines(Command::Upgrade, &cluster.machines.power().await?) {
+    if let Err(error) = cluster.check_vms(Command::Upgrade, &cluster.vms.power().await?) {
         // An upgrade that continues starts the VMs itself.
         obstacles.extend((!continues).then_some(error));
         return Ok((Leaders::default(), obstacles));
@@ -119,7 +119,7 @@ async fn inspect(
         .is_some_and(|step| !history.is_unfinished(&step.id()));
     if !continues || is_between_steps {
         env.status("checking the cluster");
-        let (guests, etcd) = (&*context.machines.guest, &context.etcd_cluster);
+        let (guests, etcd) = (&*context.vms.guest, &context.etcd_cluster);
         obstacles.extend(Inspection { cluster, guests, etcd, upgrade, ignore_requests }.obstacles(unfinished.is_some()).await?);
     }
     Ok((Leaders { etcd: etcd::leader(&context.etcd_cluster).await, vip: context.kube.vip_holder().await }, obstacles))

@@ -73,7 +73,7 @@ pub async fn run(prepared: &Prepared, options: RunOptions, observer: &mut dyn Ru
 
     session.env.status("verifying the cluster");
     let events = Events::discard();
-    let verifying = await_healthy(&upgrader.plan, &session.keyring, &*context.machines.guest, Since::default(), &events);
+    let verifying = await_healthy(&upgrader.plan, &session.keyring, &*context.vms.guest, Since::default(), &events);
     let health = or_interrupted(&cluster.stop, "The steps are done, but the cluster is not verified.", verifying).await??;
     Ok(Upgraded { remaining_steps: later.len(), measured, health })
 }
@@ -93,7 +93,7 @@ async fn save_snapshot(cluster: &LockedCluster, upgrade: &Upgrade) -> Result<u64
 
 /// Makes the cluster healthy after an interruption, which measurements require. Returns the steps that are left.
 async fn recover<'a>(upgrader: &mut NodeUpgrader<'_>, mut steps: &'a [Step]) -> Result<&'a [Step], OpError> {
-    let (context, power) = (upgrader.context, upgrader.cluster.machines.power().await?);
+    let (context, power) = (upgrader.context, upgrader.cluster.vms.power().await?);
     // A crash may have truncated one.
     update_seeds(upgrader.cluster, &upgrader.plan, None).await?;
     try_join_all(power.not_running().map(|(node, _)| {
@@ -132,7 +132,7 @@ async fn measure(
     options.kube = Some(Arc::new(ApiProbes { only_vip: true, ..(*context.kube).clone() }));
     let perform = async |step: &Step| upgrader.perform(step).await.map_err(|error| error.message);
     let etcd = context.current_etcd_cluster();
-    let mut record = match ktcw_drill::run::upgrade::measure(&drill, &etcd, &context.machines, &options, steps, perform).await {
+    let mut record = match ktcw_drill::run::upgrade::measure(&drill, &etcd, &context.vms, &options, steps, perform).await {
         Ok(record) => record,
         Err(RunError::NotStarted | RunError::Interrupted) => return Err(OpError::new(Kind::Interrupted, "interrupted")),
         Err(RunError::Unhealthy(why) | RunError::Leftovers(why)) => {

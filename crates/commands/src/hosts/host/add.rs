@@ -75,7 +75,7 @@ pub async fn add(env: &Env, request: &AddRequest) -> Result<Vec<Finding>, OpErro
         // Hosts that were installed from one disk image may share a key.
         if known.is_some_and(|known| (&known.host_key, &known.uri, known.address) != (&entry.host_key, &entry.uri, entry.address))
         {
-            ensure_same_machine(env, &env.member_in(&entry, scratch.path())?)?;
+            ensure_same_host(env, &env.member_in(&entry, scratch.path())?)?;
         }
         findings.extend(reactivate(env, &entry)?);
         Registry::edit(&env.state_dir, |registry| registry.put(entry.clone()))?;
@@ -186,12 +186,12 @@ fn network(facts: &MemberFacts) -> Result<Vec<Finding>, OpError> {
     Ok(findings)
 }
 
-/// Refuses a reinstalled or different machine under a name that clusters use: they would create empty VMs with the old identities on it.
-fn ensure_same_machine(env: &Env, member: &Member) -> Result<(), OpError> {
+/// Refuses a reinstalled or different VM under a name that clusters use: they would create empty VMs with the old identities on it.
+fn ensure_same_host(env: &Env, member: &Member) -> Result<(), OpError> {
     let (name, seen) = (member.name(), member.call(|host| host.observe())?);
     for dir in host_registry::placed_clusters(&env.state_dir)? {
         let is_intact = dir.load_plan()?.is_some() && !preconditions::is_being_deleted(&dir.history()?);
-        if is_intact && host_registry::uses_host(&dir, name) && !has_parts_of(&seen, &dir.mark()) {
+        if is_intact && host_registry::uses_host(&dir, name) && !has_parts_of(&seen, &dir.owner()) {
             return Err(OpError::host(format!(
                 "host {name} has a new key or address, and no longer has its part of cluster {}",
                 dir.name()

@@ -288,7 +288,7 @@ async fn remove_remains(env: &Env, dir: &ClusterDir, note: &(dyn Fn(String) + Sy
     for (name, host) in dir.spec().placement.iter().flat_map(|placement| &placement.hosts) {
         if host.state == HostState::Draining {
             let member = env.member(registry.get(name)?)?;
-            apply::remove_from_member(Arc::new(member), &dir.mark(), &|text: &str| note(text.to_owned())).await?;
+            apply::remove_from_member(Arc::new(member), &dir.owner(), &|text: &str| note(text.to_owned())).await?;
         }
     }
     Ok(())

@@ -114,7 +114,7 @@ fn libvirt(
     };
     let parent = &env.state_dir;
     let dir = ClusterDir::exists(parent, &spec.name).then(|| ClusterDir::open(parent, &spec.name)).transpose()?;
-    let mark = dir.as_ref().map(ClusterDir::mark);
+    let owner = dir.as_ref().map(ClusterDir::owner);
     let (mut resolved, mut refusals) = resolve::draft(spec, &facts, &seen, image);
     // Already reported by `accel`.
     refusals.retain(|refusal| ![Subject::Kvm, Subject::Qemu].contains(&refusal.about));
@@ -124,13 +124,11 @@ fn libvirt(
     let base_mib = resolve::base_mib(image);
     // A damaged journal must not hide the findings about the host.
     let measured = dir.as_ref().and_then(|dir| Measured::of_cluster(dir).ok()).unwrap_or_default();
-    refusals.extend(preflight::judge(&plan, &facts, &seen, mark.as_ref(), &measured, base_mib, host.free_disk_mib()));
+    refusals.extend(preflight::judge(&plan, &facts, &seen, owner.as_ref(), &measured, base_mib, host.free_disk_mib()));
     if !refusals.iter().any(|refusal| refusal.about == Subject::Memory) {
-        let machines = format!("{} + {} VMs", spec.etcd, spec.workers);
-        findings.push(Finding::ok(
-            "memory",
-            format!("{} MiB free of {}: enough for {machines}", facts.free_memory_mib, facts.memory_mib),
-        ));
+        let vms = format!("{} + {} VMs", spec.etcd, spec.workers);
+        findings
+            .push(Finding::ok("memory", format!("{} MiB free of {}: enough for {vms}", facts.free_memory_mib, facts.memory_mib)));
     }
     if let saved @ 1.. = ktcw_clients::ksm::Ksm::of_host().saved_mib() {
         findings.push(Finding::ok("ksm", format!("VMs share equal memory, which saves {saved} MiB")));
@@ -140,7 +138,7 @@ fn libvirt(
     {
         findings.push(Finding::ok("disk", format!("{free} MiB free for the disks")));
     }
-    if let Some(text) = preflight::golden(&plan, &seen, mark.as_ref(), base_mib, host.free_disk_mib()) {
+    if let Some(text) = preflight::golden(&plan, &seen, owner.as_ref(), base_mib, host.free_disk_mib()) {
         findings.push(Finding::note("golden", text, "free disk space, or use up --no-golden"));
     }
     findings.extend(refusals.into_iter().map(|refusal| Finding::missing(refusal.about.as_str(), refusal.message, refusal.hint)));

@@ -1,4 +1,4 @@
-//! `ktcw-vm status`: overview of machines, units, etcd and leases. Does not run checks; `verify` does.
+//! `ktcw-vm status`: overview of VMs, units, etcd and leases. Does not run checks; `verify` does.
 
 mod pending;
 
@@ -45,7 +45,7 @@ pub struct Status {
     /// How many times slower than the host's the clocks of the VMs run.
     pub time_dilation: Dilation,
     /// `running`, `paused`, `off`, or the number of each.
-    pub machines: ClusterPower,
+    pub vms: ClusterPower,
     /// Shut down to its golden snapshot.
     pub golden_only: bool,
     /// Node that has the VIP; empty: none; `None`: unknown, because a controller did not answer.
@@ -55,7 +55,7 @@ pub struct Status {
     pub leases: BTreeMap<String, Option<String>>,
     /// Name of each optional add-on → whether it is ready; `None`: no answer from the API.
     pub addons: BTreeMap<String, Option<bool>>,
-    /// Routes that send the host's packets for the machines elsewhere; `None`: none or unknown.
+    /// Routes that send the host's packets for the VMs elsewhere; `None`: none or unknown.
     pub detour: Option<RouteConflict>,
     /// Nodes whose `stop` was interrupted.
     pub interrupted_stops: Vec<NodeName>,
@@ -74,7 +74,7 @@ pub struct NodeStatus {
     /// `None`: this computer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host: Option<HostName>,
-    pub machine: Option<DomainState>,
+    pub vm: Option<DomainState>,
     pub ssh: bool,
     /// Unit → systemd's state.
     pub units: BTreeMap<String, String>,
@@ -96,7 +96,7 @@ impl NodeStatus {
             },
             address: node.ip.to_string(),
             host: node.domain.host.clone(),
-            machine: None,
+            vm: None,
             ssh: false,
             units: BTreeMap::new(),
             etcd: None,
@@ -106,7 +106,7 @@ impl NodeStatus {
     }
 
     pub fn runs(&self) -> bool {
-        self.machine == Some(DomainState::Running)
+        self.vm == Some(DomainState::Running)
     }
 }
 
@@ -118,7 +118,7 @@ pub struct EtcdStatus {
     pub db_bytes: i64,
 }
 
-/// Timeout for each answer. On a busy host a healthy machine may need several seconds.
+/// Timeout for each answer. On a busy host a healthy VM may need several seconds.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The timeout for all answers if a host is unreachable, which takes up to 3 s to find out. API servers may stall for half a minute
@@ -135,7 +135,7 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
     let (guests, api) = (session.guests()?, session.api()?);
     let timeout = QUERY_TIMEOUT;
 
-    // Do not wait for machines that are off or paused. Other hosts may take seconds to time out, so their VMs are asked meanwhile.
+    // Do not wait for VMs that are off or paused. Other hosts may take seconds to time out, so their VMs are asked meanwhile.
     let (known, power) = watch::channel(None::<Power>);
     let asker = &Asker { power, asks_early: host.fleet().is_some(), began: Instant::now() };
     let observed = async move {
@@ -183,14 +183,14 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
         warnings.push("this fork is incomplete; repeating the fork command deletes and recreates it".to_owned());
     }
     for ((node, (status, holds_vip)), ready) in plan.nodes.iter().zip(&mut nodes).zip(readiness) {
-        status.machine = power.get(&node.name);
+        status.vm = power.get(&node.name);
         status.kubernetes_ready = ready;
         if let Some(memory) = status.memory.filter(|memory| memory.is_low()) {
             let resize = node_memory::resize_command(plan, node);
             warnings.push(format!("{} is low on memory ({memory}); to add more: {resize}", node.name));
         }
         if node.control_plane {
-            let may_run = matches!(status.machine, Some(DomainState::Running | DomainState::Unknown));
+            let may_run = matches!(status.vm, Some(DomainState::Running | DomainState::Unknown));
             holders.push((status.name.as_str(), if may_run { *holds_vip } else { Some(false) }));
         }
     }
@@ -198,7 +198,7 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
     Ok(Status {
         cluster: plan.cluster.to_string(),
         api: format!("https://{}:6443", plan.network.vip),
-        machines: power.summary(),
+        vms: power.summary(),
         golden_only: golden_record::is_down(&history),
         vip_holder,
         nodes: nodes.into_iter().map(|(status, _)| status).collect(),

@@ -57,7 +57,7 @@ pub async fn bundle(env: &Env, file: Option<PathBuf>) -> Result<Bundle, OpError>
         Ok(session) => {
             let host = env.connect_to_reachable(&session.dir);
             let host = host.map_err(|error| error.message);
-            entries.extend(of_host(&session.plan, &session.mark(), host).await);
+            entries.extend(of_host(&session.plan, &session.owner(), host).await);
             match session.guests() {
                 Ok(guests) => entries.extend(of_nodes(&session.plan, &*guests).await),
                 Err(error) => drop(entries.insert("nodes/not-asked.txt".to_owned(), error.message)),
@@ -106,7 +106,7 @@ fn versions() -> String {
 }
 
 /// Facts about the host, our libvirt objects with their XML, and the last lines of the consoles.
-async fn of_host(plan: &Plan, mark: &Owner, host: Result<Arc<dyn Host>, String>) -> Entries {
+async fn of_host(plan: &Plan, owner: &Owner, host: Result<Arc<dyn Host>, String>) -> Entries {
     let mut entries = Entries::new();
     let host = match host {
         Ok(host) => host,
@@ -117,16 +117,16 @@ async fn of_host(plan: &Plan, mark: &Owner, host: Result<Arc<dyn Host>, String>)
     };
     let asked = host.clone();
     put("facts.txt".to_owned(), blocking(move || asked.facts()).await.map(|facts| format!("{facts:#?}\n")));
-    let (asked, ours) = (host.clone(), mark.clone());
+    let (asked, ours) = (host.clone(), owner.clone());
     let seen = blocking(move || asked.observe()).await.map(|mut seen| {
         let of_ours = |found: &Option<Owner>| found.as_ref().is_some_and(|found| ours.owns(found));
-        seen.domains.retain(|domain| of_ours(&domain.mark));
-        seen.networks.retain(|network| of_ours(&network.mark));
-        seen.pools.retain(|pool| of_ours(&pool.mark) || pool.name == ktcw_model::plan::IMAGE_POOL);
+        seen.domains.retain(|domain| of_ours(&domain.owner));
+        seen.networks.retain(|network| of_ours(&network.owner));
+        seen.pools.retain(|pool| of_ours(&pool.owner) || pool.name == ktcw_model::plan::IMAGE_POOL);
         format!("{seen:#?}\n")
     });
     put("ours.txt".to_owned(), seen);
-    let (asked, ours) = (host.clone(), mark.clone());
+    let (asked, ours) = (host.clone(), owner.clone());
     match blocking(move || asked.definitions(&ours)).await {
         Ok(all) => all.into_iter().for_each(|(name, xml)| put(format!("{}.xml", name.replace([' ', '/'], "-")), Ok(xml))),
         Err(error) => put("definitions.txt".to_owned(), Err(error)),

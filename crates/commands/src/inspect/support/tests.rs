@@ -78,14 +78,14 @@ async fn no_secret_of_the_directory_is_in_a_bundle_in_any_encoding() {
     assert!(!secrets.iter().any(|secret| secret.expose().starts_with("-----BEGIN CERTIFICATE-----")));
     let aloud = leaked(&secrets);
     dir.save_report("drill-1.json", aloud.as_bytes()).expect("saved");
-    let (mark, host) = (dir.mark(), Arc::new(FakeHost::new()));
-    host.ensure_pools(&plan.storage, &mark).expect("made");
+    let (owner, host) = (dir.owner(), Arc::new(FakeHost::new()));
+    host.ensure_pools(&plan.storage, &owner).expect("made");
     let node = &plan.nodes[0];
-    host.ensure_domain(&node.domain, &plan.storage, &node.name, &mark).expect("made");
+    host.ensure_domain(&node.domain, &plan.storage, &node.name, &owner).expect("made");
     let guests = FakeGuests::new().on("journalctl", aloud.as_str());
 
     let mut entries = of_directory(dir.path());
-    entries.extend(of_host(&plan, &mark, Ok(host)).await);
+    entries.extend(of_host(&plan, &owner, Ok(host)).await);
     entries.extend(of_nodes(&plan, &guests).await);
     entries.insert("versions.txt".to_owned(), versions());
     let raw: Vec<u8> = entries.values().flat_map(|text| text.bytes()).collect();
@@ -193,12 +193,12 @@ fn the_words_of_a_secret_are_in_its_file_and_in_no_public_file() {
 async fn the_bundle_notes_what_did_not_answer() {
     let parent = tempfile::tempdir().expect("a directory");
     let (dir, plan) = kept(parent.path());
-    let mark = dir.mark();
+    let owner = dir.owner();
     let host = Arc::new(FakeHost::new());
     host.set_unreachable(true);
-    let entries = of_host(&plan, &mark, Ok(host)).await;
+    let entries = of_host(&plan, &owner, Ok(host)).await;
     assert!(entries["libvirt/facts.txt"].contains("Connection refused"), "{entries:?}");
-    assert!(of_host(&plan, &mark, Err("no libvirt".to_owned())).await["libvirt/not-reached.txt"].contains("no libvirt"));
+    assert!(of_host(&plan, &owner, Err("no libvirt".to_owned())).await["libvirt/not-reached.txt"].contains("no libvirt"));
     let guests = plan.nodes.iter().fold(FakeGuests::new(), |guests, node| {
         guests.on_node(&node.name, "", ktcw_clients::ssh::fake::Reply::unreachable(&node.name))
     });

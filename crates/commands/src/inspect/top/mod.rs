@@ -1,4 +1,4 @@
-//! Polls a cluster for `ktcw-vm top`. Every source has its own task, so that a dead machine does not delay the others.
+//! Polls a cluster for `ktcw-vm top`. Every source has its own task, so that a dead VM does not delay the others.
 
 use futures::future::join_all;
 use jiff::Timestamp;
@@ -33,7 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub mod state;
 
-/// SSH commands start processes on the machine, so they run only once in this many rounds.
+/// SSH commands start processes on the VM, so they run only once in this many rounds.
 const ROUNDS_PER_SSH_POLL: u64 = 4;
 
 /// Connections to all sources, and the last known state.
@@ -62,13 +62,13 @@ pub fn watch(poller: &Arc<Poller>) -> JoinSet<()> {
             }
         });
     }
-    let (machines, leases) = (poller.clone(), poller.clone());
+    let (vms, leases) = (poller.clone(), poller.clone());
     tasks.spawn(async move {
         let mut tick = pace(Duration::from_secs(1));
         loop {
             tick.tick().await;
-            machines.machines().await;
-            machines.open();
+            vms.vms().await;
+            vms.open();
         }
     });
     tasks.spawn(async move {
@@ -105,7 +105,7 @@ impl Poller {
             name: node.name.to_string(),
             member: node.role == Role::Controller,
             control_plane: node.control_plane,
-            machine: String::new(),
+            vm: String::new(),
             units: Reading::NotPolled,
             holds_vip: false,
             memory: None,
@@ -141,7 +141,7 @@ impl Poller {
         let name = node.name.to_string();
         let mut seen = self.seen();
         if let Some(seen) = seen.nodes.iter_mut().find(|seen| seen.name == name) {
-            // Ignore late answers of a machine that was stopped meanwhile.
+            // Ignore late answers of a VM that was stopped meanwhile.
             if should_poll(seen) {
                 change(seen);
             }
@@ -149,27 +149,27 @@ impl Poller {
     }
 
     pub async fn poll_all_once(&self) {
-        self.machines().await;
+        self.vms().await;
         self.open();
         let nodes = join_all(self.plan.nodes.iter().map(|node| self.node(node, true)));
         tokio::join!(nodes, self.leases());
     }
 
-    async fn machines(&self) {
+    async fn vms(&self) {
         let host = self.host.clone();
         // If libvirt hangs, the states are unknown.
         let asked = cluster_time::timeout(self.timeout * 2, blocking(move || host.observe())).await;
         let power = asked.ok().and_then(Result::ok).map(|seen| Power::of(&self.plan, &seen));
         let mut seen = self.seen();
         for (node, shown) in self.plan.nodes.iter().zip(&mut seen.nodes) {
-            shown.machine = power.as_ref().map_or_else(|| "?".to_owned(), |power| word(power.get(&node.name)).to_owned());
+            shown.vm = power.as_ref().map_or_else(|| "?".to_owned(), |power| word(power.get(&node.name)).to_owned());
             if !should_poll(shown) {
                 shown.clear_readings();
             }
         }
     }
 
-    /// Polls the etcd member and the API server of a machine; with `itself` also the machine over SSH.
+    /// Polls the etcd member and the API server of a VM; with `itself` also the VM over SSH.
     async fn node(&self, node: &NodePlan, itself: bool) {
         let name = node.name.to_string();
         if !self.seen().nodes.iter().any(|seen| seen.name == name && should_poll(seen)) {
@@ -243,9 +243,9 @@ impl Poller {
     }
 }
 
-/// Whether to poll a machine: not if it is off or paused, but if its state is unknown.
+/// Whether to poll a VM: not if it is off or paused, but if its state is unknown.
 fn should_poll(node: &Node) -> bool {
-    node.runs() || node.machine == "?" || node.machine == word(Some(DomainState::Unknown))
+    node.runs() || node.vm == "?" || node.vm == word(Some(DomainState::Unknown))
 }
 
 fn member(status: &Status) -> Etcd {

@@ -33,7 +33,7 @@ pub struct State {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Reading<T> {
-    /// Not polled yet, or the machine does not run.
+    /// Not polled yet, or the VM does not run.
     #[default]
     NotPolled,
     Value(T),
@@ -63,8 +63,8 @@ pub struct Node {
     pub name: String,
     pub member: bool,
     pub control_plane: bool,
-    /// State of the machine; empty: not known yet; `?`: libvirt does not answer.
-    pub machine: String,
+    /// State of the VM; empty: not known yet; `?`: libvirt does not answer.
+    pub vm: String,
     /// Unit → systemd's state.
     pub units: Reading<BTreeMap<String, String>>,
     pub holds_vip: bool,
@@ -90,10 +90,10 @@ pub struct Etcd {
 
 impl Node {
     pub fn runs(&self) -> bool {
-        self.machine == "running"
+        self.vm == "running"
     }
 
-    /// Clears everything that is unknown while the machine does not run.
+    /// Clears everything that is unknown while the VM does not run.
     pub fn clear_readings(&mut self) {
         self.units = Reading::NotPolled;
         self.holds_vip = false;
@@ -110,7 +110,7 @@ impl Node {
             (_, true) => NodeHealth::Unknown,
             _ => NodeHealth::Healthy,
         };
-        let machine = match self.machine.as_str() {
+        let vm = match self.vm.as_str() {
             "running" => NodeHealth::Healthy,
             "" | "?" => NodeHealth::Unknown,
             _ => return NodeHealth::Unhealthy,
@@ -132,7 +132,7 @@ impl Node {
             Reading::Value(units) => graded(units.values().any(|state| state != "active"), false),
             units => graded(*units == Reading::NoAnswer, true),
         };
-        [machine, etcd, api, ready, units].into_iter().min().unwrap_or(NodeHealth::Unknown)
+        [vm, etcd, api, ready, units].into_iter().min().unwrap_or(NodeHealth::Unknown)
     }
 
     /// Role of its etcd member.
@@ -164,7 +164,7 @@ impl State {
         vip_holder(self.nodes.iter().map(|node| (node.name.as_str(), node.holds_vip)))
     }
 
-    /// Whether all machines that could have the VIP have been polled.
+    /// Whether all VMs that could have the VIP have been polled.
     pub fn vip_is_known(&self) -> bool {
         self.nodes.iter().filter(|node| node.control_plane && node.runs()).all(|node| node.units != Reading::NotPolled)
     }
@@ -234,8 +234,8 @@ pub fn changes(before: &State, now: &State) -> Vec<String> {
 fn node_changes(before: &Node, now: &Node) -> Vec<String> {
     let mut message = Vec::new();
     let name = &now.name;
-    if before.machine != now.machine && !before.machine.is_empty() {
-        message.push(format!("{name}: the VM is {}, previously {}", now.machine, before.machine));
+    if before.vm != now.vm && !before.vm.is_empty() {
+        message.push(format!("{name}: the VM is {}, previously {}", now.vm, before.vm));
     }
     match (&before.etcd, &now.etcd) {
         (Reading::Value(_), Reading::NoAnswer) => message.push(format!("{name}: etcd does not answer")),

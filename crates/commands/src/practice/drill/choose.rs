@@ -1,7 +1,7 @@
 //! Selects drills by name, number or file, and applies `--gate` and `--target`.
 
 use ktcw_drill::model::catalogue::{built_in, find};
-use ktcw_drill::model::drill::{Drill, Expect, Target};
+use ktcw_drill::model::drill::{Drill, Expect, FaultTarget};
 use ktcw_drill::model::validate::problems;
 use ktcw_engine::error::OpError;
 use serde_json::Value;
@@ -16,7 +16,7 @@ pub fn adjusted(mut drill: Drill, gates: &[String], target: Option<&str>) -> Res
         apply_gate(&mut drill, gate)?;
     }
     if let Some(rule) = target {
-        let target = serde_json::from_value::<Target>(rule.into())
+        let target = serde_json::from_value::<FaultTarget>(rule.into())
             .map_err(|error| OpError::usage(format!("--target: {error}")).hint(format!("ktcw-vm drill list {}", drill.name)))?;
         if target != drill.target {
             let asked: Vec<String> = gates.iter().map(|gate| key_of(gate.split('=').next().unwrap_or_default())).collect();
@@ -201,7 +201,10 @@ mod tests {
         let with =
             |name: &str, gates: &[String], rule: &str| adjusted(find(name).expect("there"), gates, Some(rule)).expect("fits");
         let follower = with("leader-kill", &[], "follower");
-        assert_eq!((follower.target, &follower.expect.leader, &follower.expect.new_leader), (Target::Follower, &None, &None));
+        assert_eq!(
+            (follower.target, &follower.expect.leader, &follower.expect.new_leader),
+            (FaultTarget::Follower, &None, &None)
+        );
         assert!(follower.expect.write_gap.is_some(), "other gates stay");
         assert_eq!(with("quorum-loss", &[], "minority").expect.no_acks, None);
         let asked = with("leader-kill", &["leader=stays".to_owned()], "follower");

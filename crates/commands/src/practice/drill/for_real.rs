@@ -13,7 +13,7 @@ pub fn confirm(context: &DrillContext, drills: &[Drill]) -> Result<(), OpError> 
         );
     }
     // The drill itself refuses a cluster that has no hosts.
-    let Some(fleet) = context.machines.host.fleet() else { return Ok(()) };
+    let Some(fleet) = context.vms.host.fleet() else { return Ok(()) };
     check(fleet)?;
     let (env, question) = (&context.env, "cut the power of a host? Everything else that runs on it stops too");
     match env.frontend.approves(question)? {

@@ -3,7 +3,7 @@
 
 use crate::practice::drill::watchdog::WatchdogLog;
 use jiff::Timestamp;
-use ktcw_drill::model::drill::{Drill, Target};
+use ktcw_drill::model::drill::{Drill, FaultTarget};
 use ktcw_drill::report::{Report, RunSummary};
 use ktcw_drill::run::options::{Options, RunError};
 use ktcw_engine::cluster::preconditions::{self, Command};
@@ -47,7 +47,7 @@ pub async fn run(env: &Env, request: &RunRequest, observer: &mut dyn RunObserver
     context.ensure_not_stopped().await?;
     if request.for_real {
         super::for_real::confirm(&context, &request.drills)?;
-        context.machines.for_real = true;
+        context.vms.for_real = true;
     }
 
     let cancel = cancel_on_interrupt(env.frontend.interrupted());
@@ -88,7 +88,7 @@ async fn run_all(
             }
             let ended = run_one(env, context, drill, seed, cancel).await;
             // The service exists even if the run was refused.
-            if drill.target == Target::LoadBalancerHolder {
+            if drill.target == FaultTarget::LoadBalancerHolder {
                 context.forget_probes(false).await;
             }
             // Report the result before returning an error of the cleanup.
@@ -129,7 +129,7 @@ async fn run_one(
     cancel: &CancellationToken,
 ) -> Result<Report, RunError> {
     let kube = match drill.target {
-        Target::LoadBalancerHolder => {
+        FaultTarget::LoadBalancerHolder => {
             let created = cancel.run_until_cancelled(context.kube.with_load_balancer()).await.ok_or(RunError::NotStarted)?;
             Arc::new(created.map_err(RunError::Unhealthy)?)
         }
@@ -137,7 +137,7 @@ async fn run_one(
     };
     let options = Options { kube: Some(kube), ..options(context, drill, seed, cancel) };
     let log = WatchdogLog { env, log: &context.log, dir: &context.dir, child: Mutex::default() };
-    let ended = ktcw_drill::run::run(drill, &context.current_etcd_cluster(), &context.machines, &log, &options).await;
+    let ended = ktcw_drill::run::run(drill, &context.current_etcd_cluster(), &context.vms, &log, &options).await;
     // If a fault is still active, keep the watchdog: it repairs when this process ends.
     if left_no_fault(&ended) {
         log.dismiss();

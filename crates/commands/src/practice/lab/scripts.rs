@@ -1,5 +1,5 @@
-//! Runs the scripts of a lab, on machines over SSH or on the host with the cluster's tools.
-//! Every script has a timeout, on the machine and on the host.
+//! Runs the scripts of a lab, on VMs over SSH or on the host with the cluster's tools.
+//! Every script has a timeout, on the VM and on the host.
 
 use futures::future::join_all;
 use jiff::Timestamp;
@@ -39,14 +39,14 @@ pub struct ScriptRunner<'a> {
 }
 
 impl ScriptRunner<'_> {
-    /// Runs a script on all machines that `on` selects, in parallel. `Err`: it could not be run, or timed out.
+    /// Runs a script on all VMs that `on` selects, in parallel. `Err`: it could not be run, or timed out.
     pub async fn run(&self, on: RunOn, body: &str, seconds: u16) -> Vec<(Option<NodeName>, Result<ScriptOutput, String>)> {
         match on {
             RunOn::Here => vec![(None, self.run_on_host(body, seconds).await)],
             on => {
                 join_all(
                     self.placeholders
-                        .machines(on)
+                        .vms(on)
                         .into_iter()
                         .map(|node| async move { (Some(node.name.clone()), self.run_on_node(node, body, seconds).await) }),
                 )
@@ -89,7 +89,7 @@ impl ScriptRunner<'_> {
         unless_timed_out(ScriptOutput { ok: status.success(), stdout, stderr }, status.code() == Some(124), seconds)
     }
 
-    /// Runs all checks, one after the other to spare machines with a single CPU.
+    /// Runs all checks, one after the other to spare VMs with a single CPU.
     pub async fn run_checks(&self, lab: &Lab) -> Vec<Vec<Outcome>> {
         let mut all = Vec::new();
         for check in &lab.checks {
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_unreachable_machine_is_unknown_and_does_not_block_the_others() {
+    async fn an_unreachable_vm_is_unknown_and_does_not_block_the_others() {
         let plan = samples::plan("ktcw", 3, 0, Accel::Tcg);
         let hit = [NodeName::controller(0), NodeName::controller(1)];
         let guest = FakeGuests::new()

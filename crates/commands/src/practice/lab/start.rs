@@ -97,7 +97,7 @@ async fn saved(env: &Env, opened: &LockedCluster, lab_records: &mut LabRecords, 
     const LEFT: &str = "No changes were made.";
     let now = Timestamp::now();
     let seed = lab_records.open.as_ref().map_or(now.as_millisecond().unsigned_abs() % 1_000_000, |open| open.seed);
-    opened.check_machines(Command::StartLab, &opened.machines.power().await?)?;
+    opened.check_vms(Command::StartLab, &opened.vms.power().await?)?;
     let check_targets = async {
         let context = drill_context(env, opened).await?;
         choose_targets(&context, lab, seed).await.map(drop)
@@ -115,7 +115,7 @@ async fn saved(env: &Env, opened: &LockedCluster, lab_records: &mut LabRecords, 
 }
 
 /// Handles a failed save. Closes the lab if no snapshot exists. Otherwise the lab stays open in its phase, so that the next start can
-/// continue: the snapshot may be complete if only resuming the machines failed.
+/// continue: the snapshot may be complete if only resuming the VMs failed.
 fn after_failed_save(dir: &ClusterDir, lock: &Lock, lab_records: &mut LabRecords, error: OpError) -> OpError {
     let Some(Open { lab, .. }) = &lab_records.open else { return error };
     let (name, snapshot, cluster) = (&lab.name, lab.snapshot(), dir.name());
@@ -123,7 +123,7 @@ fn after_failed_save(dir: &ClusterDir, lock: &Lock, lab_records: &mut LabRecords
     if dir.load_snapshots::<Record>().map_or(true, |all| all.iter().any(|(known, _)| *known == snapshot)) {
         let left = error.left.as_ref().map_or_else(String::new, |left| format!("{left} "));
         return error.left(format!("{left}Lab {name} is open.")).hint(format!(
-            "ktcw-vm lab start {name} -c {cluster} resumes the machines and continues; ktcw-vm lab reset -c {cluster} resumes them and \
+            "ktcw-vm lab start {name} -c {cluster} resumes the VMs and continues; ktcw-vm lab reset -c {cluster} resumes them and \
              closes the lab"
         ));
     }
@@ -144,19 +144,19 @@ fn failed_start_leftovers(phase: Phase, lab: &Lab) -> String {
     }
 }
 
-/// After an interrupted save: resumes paused machines, syncs their clocks, and returns whether the lab's snapshot is complete.
+/// After an interrupted save: resumes paused VMs, syncs their clocks, and returns whether the lab's snapshot is complete.
 pub async fn resume_after_save(opened: &LockedCluster, lab: &Lab) -> Result<bool, OpError> {
     let (journal, history) = opened.journal("lab")?;
     let late = !power::pending_clock_sync(&history).is_empty();
-    let power = opened.machines.power().await?;
+    let power = opened.vms.power().await?;
     let is_paused = |state| matches!(state, Some(DomainState::Paused | DomainState::PausedIoError));
-    let sleeping: Vec<_> = opened.machines.nodes(None).into_iter().filter(|node| is_paused(power.get(&node.name))).collect();
+    let sleeping: Vec<_> = opened.vms.nodes(None).into_iter().filter(|node| is_paused(power.get(&node.name))).collect();
     if !sleeping.is_empty() || late {
         let env = &opened.session.env;
         env.status("a save was interrupted; resuming the VMs");
         journal.begin(ClusterStep::Clocks, None)?;
-        let (resumed, _) = opened.machines.resume(sleeping).await?;
-        let names = power::nodes_to_sync(late, &resumed, &opened.machines.power().await?);
+        let (resumed, _) = opened.vms.resume(sleeping).await?;
+        let names = power::nodes_to_sync(late, &resumed, &opened.vms.power().await?);
         let guests = opened.session.guests()?;
         let clocks = power::sync_clocks(&opened.session.plan, &*guests, Timestamp::now, &names, Memory::Restored).await;
         if clocks.iter().all(|(_, shift)| shift.is_ok()) {
@@ -216,7 +216,7 @@ async fn inject_faults(env: &Env, opened: &LockedCluster, lab_records: &mut LabR
     dir.save_labs(&opened.lock, &breaking)?;
     // Only after it is saved, because error messages depend on the phase.
     *lab_records = breaking;
-    let guest: &dyn Guest = &*context.machines.guest;
+    let guest: &dyn Guest = &*context.vms.guest;
     let journal = &context.log.journal;
     let step = lab.step();
     journal.begin_with(&step, None, json!({ "hit": hit }))?;
@@ -266,12 +266,12 @@ async fn make(context: &DrillContext, runner: &ScriptRunner<'_>, fault: &Step, v
         let kept = context.dir.path().join(ktcw_drill::run::options::SNAPSHOT).display().to_string();
         let script = script(&fault, runner.placeholders.hit, &members, &context.etcd_cluster.environment.timing, &kept);
         for act in script.prepare.iter().chain(&script.inject) {
-            admin::perform(&context.etcd_cluster, &context.machines, act).await.map_err(|error| error.to_string())?;
+            admin::perform(&context.etcd_cluster, &context.vms, act).await.map_err(|error| error.to_string())?;
         }
         return Ok(());
     }
     let row = fault.expire.as_deref().unwrap_or_default();
-    for node in runner.placeholders.machines(RunOn::Hit) {
+    for node in runner.placeholders.vms(RunOn::Hit) {
         let id = format!("{row}@{}", node.name);
         let plan =
             context.plan.certs.iter().find(|cert| cert.id == id).ok_or_else(|| format!("certificate {id} does not exist"))?;
@@ -297,7 +297,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 
 /// Replaces a certificate on a node with one that expired yesterday.
 async fn expire(context: &DrillContext, node: &NodeName, cert: &CertPlan) -> Result<(), String> {
-    let keyring = &context.machines.keyring;
+    let keyring = &context.vms.keyring;
     let text = |error: &dyn std::fmt::Display| error.to_string();
     let then = Timestamp::now() - 2 * DAY;
     let pair = keyring.issue(cert, then, DAY).map_err(|error| text(&error))?;
@@ -318,7 +318,7 @@ async fn expire(context: &DrillContext, node: &NodeName, cert: &CertPlan) -> Res
     }
     let deadline = context.plan.timers.probe_deadline();
     for (path, content, mode) in files {
-        put(&*context.machines.guest, node, &path, content.as_bytes(), mode, deadline).await.map_err(|error| text(&error))?;
+        put(&*context.vms.guest, node, &path, content.as_bytes(), mode, deadline).await.map_err(|error| text(&error))?;
     }
     Ok(())
 }
@@ -327,7 +327,7 @@ async fn expire(context: &DrillContext, node: &NodeName, cert: &CertPlan) -> Res
 mod tests {
     use super::*;
     use ktcw_clients::etcd::Id;
-    use ktcw_drill::model::drill::Target;
+    use ktcw_drill::model::drill::FaultTarget;
     use ktcw_drill::model::target::MemberView;
     use ktcw_engine::lab_format::catalogue::labs;
     use ktcw_engine::samples::with_open_lab;
@@ -347,7 +347,7 @@ mod tests {
     fn impossible_faults_are_refused_before_the_lab_is_opened() {
         let message = |lab: &Lab, view: &ClusterView| draw(lab, view, 1, 1638).map_err(|error| error.message);
         assert_eq!(message(&of("full-disk"), &alone(20)), Ok(vec![NodeName::controller(0)]));
-        let own = Lab { name: "mine".to_owned(), hit: Target::Follower, ..of("full-disk") };
+        let own = Lab { name: "mine".to_owned(), hit: FaultTarget::Follower, ..of("full-disk") };
         let no_follower = message(&own, &alone(20)).expect_err("no follower");
         let no_room = message(&of("nospace"), &alone(700)).expect_err("no room");
         let no_holder = message(&of("expired-certificate"), &alone(20)).expect_err("no holder");
@@ -356,7 +356,7 @@ mod tests {
 
     /// Otherwise the next start would be refused because the snapshot exists.
     #[test]
-    fn a_lab_stays_open_if_its_snapshot_was_saved_but_the_machines_did_not_resume() {
+    fn a_lab_stays_open_if_its_snapshot_was_saved_but_the_vms_did_not_resume() {
         let place = tempfile::tempdir().expect("a directory");
         let (dir, lock) = with_open_lab(place.path());
         let mut saving = load_lab_records(&dir).expect("readable");

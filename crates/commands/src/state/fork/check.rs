@@ -36,9 +36,9 @@ pub fn is_local(plan: &Plan) -> Result<(), OpError> {
 }
 
 /// Refuses a snapshot that does not exist or has only etcd's data.
-pub fn has_machines(dir: &ClusterDir, name: &Name) -> Result<(), OpError> {
-    let of_machines = dir.load_snapshots::<Record>()?.iter().any(|(known, _)| known == name.as_str());
-    if !of_machines && etcd_snapshot::exists(dir, name.as_str())? {
+pub fn has_vms(dir: &ClusterDir, name: &Name) -> Result<(), OpError> {
+    let of_vms = dir.load_snapshots::<Record>()?.iter().any(|(known, _)| known == name.as_str());
+    if !of_vms && etcd_snapshot::exists(dir, name.as_str())? {
         return Err(OpError::usage(format!("snapshot {name} has only etcd's data; a fork needs the disks of the VMs"))
             .reason(Reason::Incompatible)
             .hint(format!("ktcw-vm snapshot list -c {}", dir.name())));
@@ -78,7 +78,7 @@ pub async fn host(origin: &LockedCluster, record: &Record, plan: &Plan) -> Resul
             .reason(Reason::Incompatible)
             .left(UNCHANGED));
     }
-    snapshot::complete(&origin.machines, &record.name).await.map_err(|error| OpError::from(error).left(UNCHANGED))?;
+    snapshot::complete(&origin.vms, &record.name).await.map_err(|error| OpError::from(error).left(UNCHANGED))?;
     await_capacity(origin, &record.name).await
 }
 

@@ -8,7 +8,7 @@ use ktcw_engine::cluster::locked::LockedCluster;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
-use ktcw_engine::power::Machines;
+use ktcw_engine::power::Vms;
 use ktcw_engine::records::snapshot::{Name, Record};
 use ktcw_engine::records::unfinished::reopen_later_renewal;
 use ktcw_model::plan::{NodePlan, Plan, Resolved, plan};
@@ -18,7 +18,7 @@ use ktcw_state::ClusterDir;
 use ktcw_state::journal::{Entry, History};
 use serde_json::{Value, json};
 
-/// Plan of a fork: the same machines under another cluster name, on a separate network.
+/// Plan of a fork: the same VMs under another cluster name, on a separate network.
 pub fn forked(of: &Plan, name: &ClusterName) -> Plan {
     let spec = ClusterSpec { name: name.clone(), ..of.spec.clone() };
     let origin = of.resolved.fork_of.clone().unwrap_or_else(|| of.cluster.clone());
@@ -51,40 +51,40 @@ pub fn directory(env: &Env, origin: &LockedCluster, plan: &Plan, snapshot: &Reco
         env.status(&message);
     }
     let (session, host) = (Session::open(env)?, origin.host.clone());
-    let machines = Machines { plan: session.plan.clone(), host: host.clone(), mark: session.mark() };
-    Ok(LockedCluster { session, lock, host, machines, stop: origin.stop.clone() })
+    let vms = Vms { plan: session.plan.clone(), host: host.clone(), owner: session.owner() };
+    Ok(LockedCluster { session, lock, host, vms, stop: origin.stop.clone() })
 }
 
 /// Creates the network, disks and VMs. Returns `true` if all VMs are paused with the snapshot's memory, and `false` if all are off.
-pub async fn machines(origin: &Plan, fork: &LockedCluster, snapshot: &Name, with_memory: bool) -> Result<bool, OpError> {
-    let (machines, env) = (&fork.machines, &fork.session.env);
-    let Machines { plan, host, mark } = machines.clone();
-    blocking(move || ensure_pools_and_network(&*host, &plan, &mark)).await?;
-    update_seeds(fork, &machines.plan, None).await?;
+pub async fn vms(origin: &Plan, fork: &LockedCluster, snapshot: &Name, with_memory: bool) -> Result<bool, OpError> {
+    let (vms, env) = (&fork.vms, &fork.session.env);
+    let Vms { plan, host, owner } = vms.clone();
+    blocking(move || ensure_pools_and_network(&*host, &plan, &owner)).await?;
+    update_seeds(fork, &vms.plan, None).await?;
 
     let copy_node = |node: NodePlan| {
-        let (Machines { plan, host, mark }, from, snapshot) = (machines.clone(), origin.storage.clone(), snapshot.to_string());
+        let (Vms { plan, host, owner }, from, snapshot) = (vms.clone(), origin.storage.clone(), snapshot.to_string());
         blocking(move || {
             for disk in node.domain.writable_disks() {
-                host.copy_snapshot(&from, &plan.storage, &disk.volume, &snapshot, &mark)?;
+                host.copy_snapshot(&from, &plan.storage, &disk.volume, &snapshot, &owner)?;
             }
-            host.ensure_domain(&node.domain, &plan.storage, &node.name, &mark)?;
-            host.adopt_snapshot(&node.domain, &snapshot, &mark)
+            host.ensure_domain(&node.domain, &plan.storage, &node.name, &owner)?;
+            host.adopt_snapshot(&node.domain, &snapshot, &owner)
         })
     };
-    join_all(machines.nodes(None).into_iter().map(copy_node)).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+    join_all(vms.nodes(None).into_iter().map(copy_node)).await.into_iter().collect::<Result<Vec<_>, _>>()?;
 
     // All VMs begin at the same moment: while one loads its memory, libvirt 9 delays those that come later.
-    let (storage, snapshot) = (machines.plan.storage.clone(), snapshot.to_string());
-    let loads = machines.each(machines.nodes(None), move |host, domain, mark| {
-        let load_error = if with_memory { host.revert(domain, &snapshot, mark).err() } else { None };
+    let (storage, snapshot) = (vms.plan.storage.clone(), snapshot.to_string());
+    let loads = vms.each(vms.nodes(None), move |host, domain, owner| {
+        let load_error = if with_memory { host.revert(domain, &snapshot, owner).err() } else { None };
         for disk in domain.writable_disks() {
-            host.discard_saved_memory(&storage, &disk.volume, &snapshot, mark)?;
+            host.discard_saved_memory(&storage, &disk.volume, &snapshot, owner)?;
         }
-        host.remove_snapshot(domain, &snapshot, mark).map(|_| load_error)
+        host.remove_snapshot(domain, &snapshot, owner).map(|_| load_error)
     });
     let Some(error) = loads.await?.into_values().find_map(|(load_error, _)| load_error) else { return Ok(with_memory) };
     env.status(&format!("could not load the snapshot's memory; booting from its disks: {error}"));
-    machines.each(machines.nodes(None), |host, domain, mark| host.power_off(domain, mark)).await?;
+    vms.each(vms.nodes(None), |host, domain, owner| host.power_off(domain, owner)).await?;
     Ok(false)
 }

@@ -88,7 +88,7 @@ pub async fn fork(env: &Env, snapshot: &Name, name: &ClusterName, options: Optio
     env.status(&format!("{name}: copying snapshot {snapshot}"));
     let creating = async move {
         let fork = copy::directory(env, &origin, &plan, &record)?;
-        let from_memory = copy::machines(&origin.session.plan, &fork, snapshot, !options.boot).await?;
+        let from_memory = copy::vms(&origin.session.plan, &fork, snapshot, !options.boot).await?;
         // Only now does the next fork see how much memory this one has taken.
         drop(origin);
         let stop = fork.stop.clone();
@@ -116,7 +116,7 @@ async fn lock_origin(env: &Env, snapshot: &Name) -> Result<LockedCluster, OpErro
     let check = |session: &Session| {
         check::is_local(&session.plan)?;
         check_same_program(&session.plan, MIGRATE)?;
-        preconditions::check(Command::Fork, &session.dir).and_then(|()| check::has_machines(&session.dir, snapshot))
+        preconditions::check(Command::Fork, &session.dir).and_then(|()| check::has_vms(&session.dir, snapshot))
     };
     LockedCluster::when_free(env, &format!("fork {snapshot}"), LOCK_TIMEOUT, check).await
 }
@@ -138,7 +138,7 @@ pub(super) async fn remove_leftover(env: &Env) -> Result<(), OpError> {
 async fn start(mut fork: LockedCluster, options: Options, from_memory: bool) -> Result<Option<Report>, OpError> {
     let (env, plan) = (fork.session.env.clone(), fork.session.plan.clone());
     env.status(&format!("{}: {} the VMs", plan.cluster, if from_memory { "resuming" } else { "booting" }));
-    fork.machines.ensure_running().await?;
+    fork.vms.ensure_running().await?;
     let since = if from_memory { Since::restored(Timestamp::now()) } else { Since::resumed(Timestamp::now()) };
     let (guests, nodes): (_, Vec<NodeName>) = (fork.session.guests()?, plan.nodes.iter().map(|node| node.name.clone()).collect());
     for (node, shift) in sync_clocks_after_boot(&plan, &*guests, Timestamp::now, &nodes).await {
@@ -156,7 +156,7 @@ async fn start(mut fork: LockedCluster, options: Options, from_memory: bool) -> 
         report = Some(await_healthy(&plan, &fork.session.keyring, &*guests, since, &Events::discard()).await?);
     }
     if options.pause {
-        fork.machines.suspend(plan.nodes.clone()).await?;
+        fork.vms.suspend(plan.nodes.clone()).await?;
     }
     fork.journal("fork")?.0.done(ClusterStep::Fork, None)?;
     Ok(report)

@@ -124,24 +124,24 @@ fn content(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 impl TestHost {
-    /// The machines need not run for a fork.
+    /// The VMs need not run for a fork.
     fn new(at: &Path) -> TestHost {
         std::fs::create_dir_all(at).expect("a directory");
         let test_host = TestHost(at.to_owned());
         let (plan, host) = (lab(), test_host.host());
         let dir = cluster_dir(&test_host.clusters(), &plan);
-        let (mark, storage) = (dir.mark(), &plan.storage);
+        let (owner, storage) = (dir.owner(), &plan.storage);
         let fits = Compatibility::of(&plan, &host.facts().expect("facts"));
         let record = Record { state: State::Complete, ..Record::begun(snapshot(), fits, Default::default(), Timestamp::now()) };
         dir.save_snapshot(&dir.lock("save").expect("free"), snapshot().as_str(), &record).expect("saved");
-        ensure_pools_and_network(&host, &plan, &mark).expect("created");
+        ensure_pools_and_network(&host, &plan, &owner).expect("created");
         for volume in [&storage.base_volume, &storage.kernel_volume].into_iter().chain(&storage.initrd_volume) {
             host.ensure_image_volume(storage, volume, VolumeFormat::Raw, Path::new("Cargo.toml"), &mut |_, _| ())
                 .expect("created");
         }
         for node in &plan.nodes {
-            ensure_disks(&host, storage, &node.domain, b"seed", &mark).expect("created");
-            host.ensure_domain(&node.domain, storage, &node.name, &mark).expect("created");
+            ensure_disks(&host, storage, &node.domain, b"seed", &owner).expect("created");
+            host.ensure_domain(&node.domain, storage, &node.name, &owner).expect("created");
         }
         test_host
     }
@@ -174,7 +174,7 @@ impl TestHost {
         let origin = LockedCluster::new(&env, "fork", |_| Ok(()))?;
         let record = named(&origin.session.dir, &snapshot())?;
         let fork = copy::directory(&env.of(&second()), &origin, &forked(&lab(), &second()), &record)?;
-        assert!(block_on(copy::machines(&lab(), &fork, &snapshot(), true))?, "the memory is loaded");
+        assert!(block_on(copy::vms(&lab(), &fork, &snapshot(), true))?, "the memory is loaded");
         Ok(fork.journal("fork")?.0.done(ClusterStep::Fork, None)?)
     }
 
@@ -187,7 +187,7 @@ impl TestHost {
         for node in &plan.nodes {
             let domain = seen.domains.iter().find(|domain| domain.name == node.domain.name).expect(about);
             assert_eq!(domain.state, DomainState::Paused, "{about}");
-            assert!(host.snapshots(&node.domain, &dir.mark()).expect(about).is_empty(), "{about}");
+            assert!(host.snapshots(&node.domain, &dir.owner()).expect(about).is_empty(), "{about}");
         }
         let keys = |name: &ClusterName| {
             let dir = self.dir(name);

@@ -15,7 +15,7 @@ use ktcw_engine::snapshot::lookup::{context, named};
 use ktcw_engine::snapshot::vms::{self, remove_incomplete};
 use ktcw_state::ClusterDir;
 
-/// Deletes a snapshot of all machines, or of etcd alone. Returns a message for the user.
+/// Deletes a snapshot of all VMs, or of etcd alone. Returns a message for the user.
 pub async fn delete(env: &Env, name: &Name) -> Result<String, OpError> {
     // Unreadable and incomplete snapshots can be deleted too.
     let exists = |dir: &ClusterDir| -> Result<bool, OpError> {

@@ -3,7 +3,7 @@
 use ktcw_clients::libvirt::blocking;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
-use ktcw_engine::power::Machines;
+use ktcw_engine::power::Vms;
 use ktcw_engine::records::etcd_snapshot;
 use ktcw_engine::records::snapshot::{Compatibility, Name, Record, State, listed};
 use ktcw_engine::snapshot::parts::{self, Parts};
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub struct Listing {
-    /// All machines at one moment.
+    /// All VMs at one moment.
     pub records: Vec<Record>,
     /// etcd alone.
     pub stores: Vec<etcd_snapshot::EtcdSnapshot>,
@@ -45,11 +45,11 @@ async fn obstacles(env: &Env, dir: &ClusterDir, records: &[Record]) -> BTreeMap<
         return BTreeMap::new();
     }
     let (Ok(Some(plan)), Ok(host)) = (dir.load_plan(), env.connect_to(dir)) else { return BTreeMap::new() };
-    let machines = Machines { plan: Arc::new(plan), host: host.clone(), mark: dir.mark() };
-    let (Ok(facts), Ok(parts)) = (blocking(move || host.facts()).await, parts::parts(&machines).await) else {
+    let vms = Vms { plan: Arc::new(plan), host: host.clone(), owner: dir.owner() };
+    let (Ok(facts), Ok(parts)) = (blocking(move || host.facts()).await, parts::parts(&vms).await) else {
         return BTreeMap::new();
     };
-    let now = |record: &Record| Compatibility::of(&record.restored_plan(&machines.plan), &facts);
+    let now = |record: &Record| Compatibility::of(&record.restored_plan(&vms.plan), &facts);
     complete.iter().filter_map(|record| Some((record.name.clone(), obstacle(record, &now(record), &parts)?))).collect()
 }
 

@@ -22,7 +22,7 @@ pub fn of_etcd(env: &Env, name: &Name) -> Result<Option<etcd_snapshot::EtcdSnaps
     Ok(found)
 }
 
-/// Restores a snapshot of all machines.
+/// Restores a snapshot of all VMs.
 pub async fn restore(env: &Env, name: &Name, verify: bool) -> Result<Restored, OpError> {
     let precheck = |session: &Session| {
         named(&session.dir, name)?;

@@ -1,4 +1,4 @@
-//! Interrupts every drill on machines before and after each act and journal record, and lets another process repair with only the
+//! Interrupts every drill on VMs before and after each act and journal record, and lets another process repair with only the
 //! journal. Then interrupts that repair, too.
 //!
 //! `tests/drills_native` does the same with acts on etcd itself (replaced members, full quotas, restored data), on real etcd.
@@ -115,7 +115,7 @@ impl Injector for FakeProcess {
         }
         .boxed()
     }
-    /// A machine that is off or suspended hides all other leftovers.
+    /// A VM that is off or suspended hides all other leftovers.
     fn leftovers(&self) -> BoxFuture<'_, Result<Vec<Leftover>, InjectError>> {
         let faults = self.faults.lock().expect("free").clone();
         let silent = |node: &NodeName| ["suspended", "off"].map(|state| (node.clone(), state.to_owned()));
@@ -152,7 +152,7 @@ async fn run(etcd_cluster: &EtcdCluster, process: &FakeProcess, log: &JournalLog
 }
 
 /// Whether the injector performs every act of the script, that is, no act is a request to etcd.
-fn only_on_machines(script: &Script) -> bool {
+fn only_on_vms(script: &Script) -> bool {
     let mut acts = script.prepare.iter().chain(&script.inject).chain(&script.repair).chain(&script.tidy);
     acts.all(|act| {
         let etcds = matches!(
@@ -222,7 +222,7 @@ async fn a_drill_interrupted_anywhere_is_repaired_by_another_process() {
     let (mut drills, mut acts, mut records, mut repairs) = (0, 0, 0, 0);
     for drill in built_in().expect("the catalogue") {
         let script = script(&drill.fault, &members[..2], &members, &etcd_cluster.environment.timing, "/snapshot");
-        if !only_on_machines(&script) {
+        if !only_on_vms(&script) {
             continue;
         }
         drills += 1;

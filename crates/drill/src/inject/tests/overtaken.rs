@@ -1,14 +1,14 @@
-//! Machines whose state changes after the repair has checked it.
+//! VMs whose state changes after the repair has checked it.
 
 use super::*;
 
 /// After Ctrl-C during a power-off, the libvirt call continues in the background. A repair that does not wait for it would find the
-/// machine running, and it would go off afterwards.
+/// VM running, and it would go off afterwards.
 #[tokio::test]
 async fn power_on_waits_for_an_abandoned_power_off() {
-    let (machines, before) = machines(FakeGuests::new().on("", ""));
+    let (vms, before) = vms(FakeGuests::new().on("", ""));
     let node = NodeName::controller(1);
-    let domain = machines.plan.node(&node).expect("planned").domain.name.clone();
+    let domain = vms.plan.node(&node).expect("planned").domain.name.clone();
     let (release, stopped) = std::sync::mpsc::channel::<()>();
     let (stopped, begun) = (Mutex::new(stopped), Arc::new(tokio::sync::Notify::new()));
     let tell = begun.clone();
@@ -22,13 +22,13 @@ async fn power_on_waits_for_an_abandoned_power_off() {
         }),
     );
     let host = Arc::new(slow.expect("the same state"));
-    let machines = Machines { host: host.clone(), ..machines };
+    let vms = Vms { host: host.clone(), ..vms };
     let (off, on) = (Act::PowerOff { node: node.clone() }, Act::PowerOn { node });
     tokio::select! {
-        _ = machines.perform(&off) => panic!("the call is blocked"),
+        _ = vms.perform(&off) => panic!("the call is blocked"),
         () = begun.notified() => (),
     }
-    let mut switched = machines.perform(&on);
+    let mut switched = vms.perform(&on);
     let early = tokio::time::timeout(Duration::from_millis(200), &mut switched).await;
     assert!(early.is_err(), "the power-off is still running: {early:?}");
     release.send(()).expect("the call waits");
@@ -38,9 +38,9 @@ async fn power_on_waits_for_an_abandoned_power_off() {
     assert_eq!(state, Some(DomainState::Running));
 }
 
-/// The machine goes off between the check of its state and the check inside the guest. The repair must not wait for a boot timeout.
+/// The VM goes off between the check of its state and the check inside the guest. The repair must not wait for a boot timeout.
 #[tokio::test(start_paused = true)]
-async fn a_machine_that_goes_off_during_the_check_is_reported_as_off() {
+async fn a_vm_that_goes_off_during_the_check_is_reported_as_off() {
     let dying = NodeName::controller(1);
     let domain = ha3().node(&dying).expect("planned").domain.name.clone();
     let its_host: Arc<Mutex<Option<Arc<FakeHost>>>> = Arc::default();
@@ -53,10 +53,10 @@ async fn a_machine_that_goes_off_during_the_check_is_reported_as_off() {
         host.set_state(&domain, DomainState::ShutOff).expect("off");
         Reply::unreachable(node)
     });
-    let (machines, host) = machines(guests);
+    let (vms, host) = vms(guests);
     *its_host.lock().expect("host") = Some(host);
     let begin = tokio::time::Instant::now();
-    let found = machines.leftovers().await.expect("a look");
+    let found = vms.leftovers().await.expect("a look");
     assert_eq!(undos(&found), [Act::PowerOn { node: NodeName::controller(1) }]);
     insta::assert_snapshot!(found[0].to_string());
     assert!(begin.elapsed() < Duration::from_secs(60), "{:?}", begin.elapsed());

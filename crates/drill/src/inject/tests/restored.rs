@@ -8,12 +8,12 @@ use crate::model::injector::InjectError;
 async fn restore_space_is_the_minimum_across_members() {
     let guests = || FakeGuests::new().on_node(&NodeName::controller(2), "df ", "room 700\n");
     let members: Vec<NodeName> = (0..3).map(NodeName::controller).collect();
-    let (machines, _) = machines(guests().on("df ", "room 900\n"));
-    assert_eq!(machines.restore_space(&members).await, Ok(Some(700)));
-    assert_eq!(machines.restore_space(&members[..2]).await, Ok(Some(900)));
+    let (vms, _) = vms(guests().on("df ", "room 900\n"));
+    assert_eq!(vms.restore_space(&members).await, Ok(Some(700)));
+    assert_eq!(vms.restore_space(&members[..2]).await, Ok(Some(900)));
     for answer in [Reply::ok("room\n"), Reply::ok(""), Reply::unreachable(&members[0])] {
-        let (machines, _) = self::machines(guests().on("df ", answer));
-        let error = machines.restore_space(&members).await.expect_err("unknown");
+        let (vms, _) = self::vms(guests().on("df ", answer));
+        let error = vms.restore_space(&members).await.expect_err("unknown");
         assert!(matches!(&error, InjectError::Look { reason, .. } if reason.contains("controller-0")), "{error}");
     }
 }
@@ -27,12 +27,12 @@ async fn restore_timeouts_grow_with_the_snapshot() {
         noted.lock().expect("deadlines").push(cmd.deadline.as_secs());
         Reply::ok("")
     });
-    let (machines, _) = machines(guests);
-    let (plain, dir) = (u64::from(machines.plan.timers.probe_deadline_s), tempfile::tempdir().expect("dir"));
+    let (vms, _) = vms(guests);
+    let (plain, dir) = (u64::from(vms.plan.timers.probe_deadline_s), tempfile::tempdir().expect("dir"));
     let snapshot = dir.path().join("snapshot.db");
     std::fs::write(&snapshot, vec![0; 8 << 20]).expect("written");
     let act = Act::RestoreData { nodes: vec![NodeName::controller(0)], snapshot: snapshot.display().to_string() };
-    machines.perform(&act).await.expect("restored");
+    vms.perform(&act).await.expect("restored");
     // Check, wipe, upload, restore. 8 MiB add two seconds.
     assert_eq!(*deadlines.lock().expect("deadlines"), [plain, plain, plain * 4 + 2, plain + 2]);
 }

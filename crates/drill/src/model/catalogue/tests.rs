@@ -1,7 +1,7 @@
 //! Tests the built-in drills, and finding and parsing drills.
 
 use super::*;
-use crate::model::drill::Target;
+use crate::model::drill::FaultTarget;
 use std::collections::BTreeSet;
 
 #[test]
@@ -30,8 +30,8 @@ fn faults_of_the_api_last_longer_than_the_allowed_gap() {
     let slow = Timing { vip_ms: 5000, election_ms: 5000, latency_ms: 500, ..Timing::native() };
     let mut seen = 0;
     for drill in built_in().expect("parses") {
-        // If every machine is off, the API can only recover after the repair.
-        let Some(gap) = drill.expect.api_gap.as_ref().filter(|_| drill.target != Target::Everything) else { continue };
+        // If every VM is off, the API can only recover after the repair.
+        let Some(gap) = drill.expect.api_gap.as_ref().filter(|_| drill.target != FaultTarget::Everything) else { continue };
         seen += 1;
         for timing in [Timing { latency_ms: 100, ..Timing::native() }, slow.clone()] {
             assert!(drill.hold.of(&timing) >= gap.of(&timing), "{}: held for less than {gap}", drill.name);
@@ -90,7 +90,7 @@ fn target_names_match_their_serialized_form() {
         assert_eq!(serde_json::to_value(drill.target).expect("a word"), drill.target.as_str());
     }
     // No built-in drill uses it.
-    assert_eq!(serde_json::to_value(Target::Minority).expect("a word"), Target::Minority.as_str());
+    assert_eq!(serde_json::to_value(FaultTarget::Minority).expect("a word"), FaultTarget::Minority.as_str());
 }
 
 #[test]

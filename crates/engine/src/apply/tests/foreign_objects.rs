@@ -69,9 +69,9 @@ fn add(lab: &Lab, kind: Kind, collision: Collision) -> bool {
 /// Everything without an ownership mark, and files in the image pool that are no images.
 fn foreign_objects(lab: &Lab) -> ObservedHost {
     let mut seen = lab.host.observe().expect("observed");
-    seen.domains.retain(|domain| domain.mark.is_none());
-    seen.networks.retain(|network| network.mark.is_none());
-    seen.pools.retain(|pool| pool.mark.is_none());
+    seen.domains.retain(|domain| domain.owner.is_none());
+    seen.networks.retain(|network| network.owner.is_none());
+    seen.pools.retain(|pool| pool.owner.is_none());
     for pool in &mut seen.pools {
         let ours = pool.name == IMAGE_POOL && pool.uuid == lab.plan.storage.image_pool_uuid;
         pool.volumes.retain(|volume| !ours || volume.name.starts_with("holiday"));
@@ -89,22 +89,22 @@ fn in_the_way(lab: &Lab) -> Vec<preflight::Refusal> {
 }
 
 /// Every call that changes something, for objects with our names and UUIDs, before this cluster has created any.
-fn every_call(host: &dyn Host, plan: &Plan, mark: &Owner) -> Vec<(&'static str, Result<Done, HostError>)> {
+fn every_call(host: &dyn Host, plan: &Plan, owner: &Owner) -> Vec<(&'static str, Result<Done, HostError>)> {
     let (node, storage) = (&plan.nodes[0], &plan.storage);
     vec![
-        ("remove_domain", host.remove_domain(&node.domain.name, node.domain.uuid, mark)),
-        ("ensure_domain", host.ensure_domain(&node.domain, storage, &node.name, mark)),
-        ("ensure_running", host.ensure_running(&node.domain, mark)),
-        ("suspend", host.suspend(&node.domain, mark)),
-        ("resume", host.resume(&node.domain, mark)),
-        ("shutdown", host.shutdown(&node.domain, mark)),
-        ("power_off", host.power_off(&node.domain, mark)),
-        ("remove_network", host.remove_network(&plan.network.name, mark)),
-        ("grow_disk", host.grow_disk(storage, "holiday.qcow2", 1 << 20, mark)),
-        ("ensure_blank", host.ensure_blank(storage, "holiday.qcow2", 1 << 20, mark)),
-        ("ensure_content", host.ensure_content(storage, "holiday.qcow2", b"x", mark)),
-        ("remove_volume", host.remove_volume(storage, "holiday.qcow2", mark)),
-        ("remove_pool", host.remove_pool(&storage.pool, mark)),
+        ("remove_domain", host.remove_domain(&node.domain.name, node.domain.uuid, owner)),
+        ("ensure_domain", host.ensure_domain(&node.domain, storage, &node.name, owner)),
+        ("ensure_running", host.ensure_running(&node.domain, owner)),
+        ("suspend", host.suspend(&node.domain, owner)),
+        ("resume", host.resume(&node.domain, owner)),
+        ("shutdown", host.shutdown(&node.domain, owner)),
+        ("power_off", host.power_off(&node.domain, owner)),
+        ("remove_network", host.remove_network(&plan.network.name, owner)),
+        ("grow_disk", host.grow_disk(storage, "holiday.qcow2", 1 << 20, owner)),
+        ("ensure_blank", host.ensure_blank(storage, "holiday.qcow2", 1 << 20, owner)),
+        ("ensure_content", host.ensure_content(storage, "holiday.qcow2", b"x", owner)),
+        ("remove_volume", host.remove_volume(storage, "holiday.qcow2", owner)),
+        ("remove_pool", host.remove_pool(&storage.pool, owner)),
         ("remove_empty_image_pool", host.remove_empty_image_pool(storage)),
     ]
 }
@@ -114,7 +114,7 @@ fn stay(things: &[(Kind, Collision)], plan: &Arc<Plan>) {
     let runs = Runs::new(plan);
     let there = things.iter().filter(|(kind, collision)| add(&runs.lab, *kind, *collision)).count();
     let before = foreign_objects(&runs.lab);
-    for (call, outcome) in every_call(&*runs.lab.host, plan, &runs.lab.mark) {
+    for (call, outcome) in every_call(&*runs.lab.host, plan, &runs.lab.owner) {
         assert_eq!(foreign_objects(&runs.lab), before, "{things:?}: {call}: {outcome:?}");
         if let Err(error @ HostError::NotOurs { .. }) = outcome {
             assert!(error.hint().is_some_and(|hint| hint.contains("--cluster")), "{error}");
@@ -123,11 +123,11 @@ fn stay(things: &[(Kind, Collision)], plan: &Arc<Plan>) {
     // `up` without preflight, as if the objects appeared after it.
     let went = runs.up().result.map_err(|error| error.to_string());
     assert_eq!(foreign_objects(&runs.lab), before, "{things:?}: up: {went:?}");
-    block_on(remove(runs.lab.host.clone(), &runs.lab.mark, |_| ()))
+    block_on(remove(runs.lab.host.clone(), &runs.lab.owner, |_| ()))
         .unwrap_or_else(|error| panic!("{things:?}: foreign objects must not block down: {error}"));
     assert_eq!(foreign_objects(&runs.lab), before, "{things:?}: down");
     let ours = runs.lab.host.observe().expect("observed");
-    assert!(!ours.domains.iter().any(|domain| domain.mark.as_ref() == Some(&runs.lab.mark)), "{things:?}: {there}");
+    assert!(!ours.domains.iter().any(|domain| domain.owner.as_ref() == Some(&runs.lab.owner)), "{things:?}: {there}");
 }
 
 #[test]
@@ -155,11 +155,11 @@ fn the_last_down_deletes_the_images_but_no_foreign_files_in_their_pool() {
     let plan = sample("lab", 1, 0);
     let runs = Runs::new(&plan);
     let other = runs.lab.host.observe().expect("observed");
-    let theirs = other.domains.iter().find_map(|domain| domain.mark.clone()).expect("the other cluster");
+    let theirs = other.domains.iter().find_map(|domain| domain.owner.clone()).expect("the other cluster");
     block_on(remove(runs.lab.host.clone(), &theirs, |_| ())).expect("removed");
     runs.up().result.expect("up");
     runs.lab.host.add_foreign_volume(IMAGE_POOL, "holiday.qcow2");
-    block_on(remove(runs.lab.host.clone(), &runs.lab.mark, |_| ())).expect("removed");
+    block_on(remove(runs.lab.host.clone(), &runs.lab.owner, |_| ())).expect("removed");
     let seen = runs.lab.host.observe().expect("observed");
     let left = seen.pools.iter().find(|pool| pool.name == IMAGE_POOL).expect("the pool contains a foreign file");
     assert_eq!(left.volumes.iter().map(|volume| volume.name.as_str()).collect::<Vec<_>>(), ["holiday.qcow2"]);
@@ -175,7 +175,7 @@ fn down_keeps_foreign_files_in_the_clusters_pool_and_reports_them() {
     let theirs = ["controller-0-root.qcow2.bak", "holiday.qcow2"];
     theirs.iter().for_each(|name| host.add_foreign_volume(pool, name));
     for again in [false, true] {
-        let removed = block_on(remove(host.clone(), &runs.lab.mark, |_| ())).expect("removed");
+        let removed = block_on(remove(host.clone(), &runs.lab.owner, |_| ())).expect("removed");
         assert_eq!((removed.domains.is_empty(), removed.volumes == 0), (again, again), "{removed:?}");
         let [kept] = removed.kept.as_slice() else { panic!("{removed:?}") };
         assert_eq!((&kept.pool, kept.paths.len(), removed.pools.len()), (pool, 2, 0), "{kept:?}");
@@ -184,9 +184,9 @@ fn down_keeps_foreign_files_in_the_clusters_pool_and_reports_them() {
         assert_eq!(left.volumes.iter().map(|volume| volume.name.as_str()).collect::<Vec<_>>(), theirs);
     }
     for name in theirs {
-        host.remove_volume(&plan.storage, name, &runs.lab.mark).expect("taken away");
+        host.remove_volume(&plan.storage, name, &runs.lab.owner).expect("taken away");
     }
-    let removed = block_on(remove(host.clone(), &runs.lab.mark, |_| ())).expect("removed");
+    let removed = block_on(remove(host.clone(), &runs.lab.owner, |_| ())).expect("removed");
     assert!(removed.kept.is_empty() && removed.pools == [pool.clone()], "{removed:?}");
 }
 

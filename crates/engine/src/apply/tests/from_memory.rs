@@ -1,6 +1,6 @@
 //! `up` with memory images: their capture, their use, and crashes during both.
 
-use super::killed::{MEMORY_IMAGES, TestHost, mark, planned};
+use super::killed::{MEMORY_IMAGES, TestHost, owner, planned};
 use ktcw_clients::libvirt::Host as _;
 use ktcw_state::crash::{entries, for_each_point, summary, temp_dir};
 use std::path::Path;
@@ -19,10 +19,10 @@ fn images(test_host: &TestHost) -> Vec<String> {
 
 /// Asserts that no VM has kept the command line or the snapshot of a capture.
 fn assert_ordinary_vms(test_host: &TestHost, about: &str) {
-    let (host, plan, mark) = (test_host.lab().host.clone(), planned(), mark(&test_host.dir()));
+    let (host, plan, owner) = (test_host.lab().host.clone(), planned(), owner(&test_host.dir()));
     for node in &plan.nodes {
         assert!(host.console_tail(&plan.storage, &node.domain, 1).expect(about).ends_with("login:"), "{about}: {}", node.name);
-        assert!(host.snapshots(&node.domain, &mark).expect(about).is_empty(), "{about}: {}", node.name);
+        assert!(host.snapshots(&node.domain, &owner).expect(about).is_empty(), "{about}: {}", node.name);
     }
 }
 

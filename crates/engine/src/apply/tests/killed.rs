@@ -182,7 +182,8 @@ impl TestHost {
         let history = dir.history().expect("readable");
         assert!(history.pending().is_empty() && history.failed().is_empty(), "{about}: {:?}", history.pending());
         let seen = self.lab().host_seen();
-        let ours = seen.domains.iter().filter(|domain| domain.mark.as_ref().is_some_and(|found| mark(&dir).owns(found))).count();
+        let ours =
+            seen.domains.iter().filter(|domain| domain.owner.as_ref().is_some_and(|found| owner(&dir).owns(found))).count();
         assert_eq!(self.lab().behind(), Vec::<String>::new(), "{about}: all services use the current files");
         self.files_are_as_planned(about);
         assert_eq!(ours, dir.load_plan().expect("readable").expect("a plan").nodes.len(), "{about}");
@@ -194,7 +195,7 @@ impl TestHost {
         let plan = dir.load_plan().expect("readable").expect("a plan");
         let keyring = Keyring::load(&dir.pki(), &plan.certs, &plan.kubeconfigs).expect("keys");
         let ssh = dir.ssh(&plan.nodes.iter().map(|node| node.name.clone()).collect::<Vec<_>>()).expect("keys");
-        let (world, _) = lab.world_with(None, mark(&dir), keyring, ssh);
+        let (world, _) = lab.world_with(None, owner(&dir), keyring, ssh);
         super::block_on(async {
             let mut seen = observe(&plan, &world).await.expect("observed");
             apply::observe_files(&plan, &*world.guest, &world.keyring, &mut seen).await;
@@ -256,7 +257,7 @@ pub(super) const EVENTS: &str = "events";
 /// New VMs start from memory if the test has created this directory.
 pub(super) const MEMORY_IMAGES: &str = "memory-images";
 
-pub(super) fn mark(dir: &ClusterDir) -> Owner {
+pub(super) fn owner(dir: &ClusterDir) -> Owner {
     Owner { cluster: dir.name().clone(), instance: dir.instance(), state_dir: dir.path().display().to_string() }
 }
 

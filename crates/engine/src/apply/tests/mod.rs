@@ -32,7 +32,7 @@ struct Runs {
 }
 
 /// The result of one `up`.
-struct Ran {
+struct Finished {
     steps: usize,
     result: Result<Applied, ApplyError>,
     events: Vec<Event>,
@@ -52,17 +52,17 @@ impl Runs {
         Runs { lab: Lab::new(plan), dir: dir.expect("a directory") }
     }
 
-    fn up(&self) -> Ran {
+    fn up(&self) -> Finished {
         self.up_with(None, usize::MAX)
     }
 
     /// `lost`: index of the command that loses its connection. `stop_after`: send Ctrl-C after this many steps have started.
-    fn up_with(&self, lost: Option<usize>, stop_after: usize) -> Ran {
+    fn up_with(&self, lost: Option<usize>, stop_after: usize) -> Finished {
         let (world, guests) = self.lab.world(lost);
         self.up_in(world, guests, stop_after)
     }
 
-    fn up_in(&self, world: Arc<World>, guests: Arc<FakeGuests>, stop_after: usize) -> Ran {
+    fn up_in(&self, world: Arc<World>, guests: Arc<FakeGuests>, stop_after: usize) -> Finished {
         let plan = self.lab.plan.clone();
         block_on(async {
             let seen = observe(&plan, &world).await.expect("observed");
@@ -83,7 +83,7 @@ impl Runs {
                 all
             });
             let result = run(plan, steps, world, Arc::new(journal), events, stopped).await;
-            Ran { steps: count, result, events: collector.await.expect("no panic"), guests }
+            Finished { steps: count, result, events: collector.await.expect("no panic"), guests }
         })
     }
 
@@ -108,14 +108,14 @@ impl Runs {
     /// Checks that `down` deletes everything of this cluster and nothing else.
     fn goes_away(&self, about: &str) {
         let before = Lab::new(&self.lab.plan).host_seen();
-        block_on(remove(self.lab.host.clone(), &self.lab.mark, |_| ())).expect("removed");
+        block_on(remove(self.lab.host.clone(), &self.lab.owner, |_| ())).expect("removed");
         assert_eq!(self.lab.host_seen(), before, "{about}");
-        let again = block_on(remove(self.lab.host.clone(), &self.lab.mark, |_| ())).expect("removed twice");
+        let again = block_on(remove(self.lab.host.clone(), &self.lab.owner, |_| ())).expect("removed twice");
         assert!(again.is_empty(), "{about}: {again:?}");
     }
 }
 
-impl Ran {
+impl Finished {
     fn error(&self, about: &str) -> &ApplyError {
         self.result.as_ref().err().unwrap_or_else(|| panic!("{about}: it succeeded"))
     }
@@ -151,7 +151,7 @@ fn phase(record: &journal::Record) -> Option<Phase> {
 }
 
 /// A run without failures, and its end state, which all other runs must reach.
-fn end_state(plan: &Arc<Plan>) -> (Runs, Ran, Snapshot) {
+fn end_state(plan: &Arc<Plan>) -> (Runs, Finished, Snapshot) {
     let runs = Runs::new(plan);
     let ran = runs.up();
     assert!(ran.result.is_ok(), "{:?}", ran.result.err().map(|e| e.to_string()));
@@ -346,7 +346,7 @@ fn after_a_host_reboot_up_starts_the_existing_vms() {
     let made: Vec<String> =
         runs.lab.host.calls()[calls..].iter().filter(|call| call.starts_with("ensure_domain")).cloned().collect();
     assert_eq!(made, Vec::<String>::new());
-    assert_eq!(runs.lab.snapshot().of(&runs.lab.mark), end.of(&runs.lab.mark));
+    assert_eq!(runs.lab.snapshot().of(&runs.lab.owner), end.of(&runs.lab.owner));
     assert_eq!(runs.up().steps, 0);
 }
 
@@ -364,7 +364,7 @@ fn a_failed_down_is_completed_by_the_next_one() {
         for k in 1..=calls {
             let (runs, _, _) = end_state(&plan);
             runs.lab.host.fail_at(k, strike);
-            let error = block_on(remove(runs.lab.host.clone(), &runs.lab.mark, |_| ())).expect_err("simulated failure");
+            let error = block_on(remove(runs.lab.host.clone(), &runs.lab.owner, |_| ())).expect_err("simulated failure");
             assert!(error.to_string().contains("lab"), "{error}");
             runs.goes_away(&format!("{strike:?} {k}"));
         }

@@ -1,6 +1,6 @@
 //! Searches all files, logs, debug output and seeds of a cluster for its private keys, in every encoding.
 
-use super::killed::{EVENTS, TestHost, mark};
+use super::killed::{EVENTS, TestHost, owner};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ktcw_clients::etcd::link::Tls;
@@ -112,7 +112,7 @@ fn private_keys_appear_only_in_their_files_and_in_the_seeds_of_their_nodes() {
         texts.insert(what.to_owned(), Searchable::new(text.as_bytes()));
     }
     for node in &plan.nodes {
-        let text = xml::domain_xml(&node.domain, &plan.storage, &layout, &node.name, &mark(&dir)).expect("renders");
+        let text = xml::domain_xml(&node.domain, &plan.storage, &layout, &node.name, &owner(&dir)).expect("renders");
         texts.insert(format!("definition of {}", node.name), Searchable::new(text.as_bytes()));
     }
     assert!(texts.len() > 15 && texts.keys().any(|file| file.ends_with("journal.jsonl")), "{:?}", texts.keys());

@@ -1,5 +1,5 @@
 //! Which command may run in which state of a cluster: one table, `refuses`, for all operations.
-//! The state comes from the journal, the open lab and the machines. `docs/states.md` is generated from the table.
+//! The state comes from the journal, the open lab and the VMs. `docs/states.md` is generated from the table.
 
 use crate::cluster::preconditions;
 use crate::error::OpError;
@@ -143,7 +143,7 @@ pub enum Condition {
     InterruptedFork,
     /// The cluster does not have all data of its backup yet.
     InterruptedImport,
-    /// Machines may be at different snapshot states.
+    /// VMs may be at different snapshot states.
     InterruptedRestore(String),
     /// The same, for a restore that `lab reset` started.
     InterruptedLabReset(String),
@@ -161,9 +161,9 @@ pub enum Condition {
     OpenLab(Refused),
     Paused,
     Off,
-    /// Some machines are not running, or not defined.
+    /// Some VMs are not running, or not defined.
     PartlyRunning(ClusterPower),
-    /// Machines that `stop` or `pause` was called for by name, with their states.
+    /// VMs that `stop` or `pause` was called for by name, with their states.
     StoppedNodes {
         nodes: Vec<String>,
         all_paused: bool,
@@ -235,7 +235,7 @@ fn refuses(condition: &Condition, command: Command) -> bool {
                     | C::StartLab
             )
         }
-        // A drill may have switched off single machines; `drill repair` starts them.
+        // A drill may have switched off single VMs; `drill repair` starts them.
         Condition::PartlyRunning(_) => {
             matches!(
                 command,
@@ -290,8 +290,8 @@ impl ClusterState {
         )
     }
 
-    /// Condition of the machines together.
-    pub fn machines(power: &Power) -> ClusterState {
+    /// Condition of the VMs together.
+    pub fn vms(power: &Power) -> ClusterState {
         ClusterState(match power.summary() {
             ClusterPower::Running => Vec::new(),
             ClusterPower::Paused => vec![Condition::Paused],
@@ -300,7 +300,7 @@ impl ClusterState {
         })
     }
 
-    /// Machines that `stop` or `pause` was called for by name. A drill must not treat them as faults.
+    /// VMs that `stop` or `pause` was called for by name. A drill must not treat them as faults.
     pub fn stopped_nodes(power: &Power, history: &History, plan: &Plan) -> ClusterState {
         let resting = stopped_or_paused(history, plan);
         let still: Vec<(&NodeName, &str)> = power.not_running().filter(|(node, _)| resting.contains(node)).collect();
@@ -336,9 +336,9 @@ pub fn check(command: Command, dir: &ClusterDir) -> Result<(), OpError> {
     allowed(command, &state, dir.name().as_str())
 }
 
-/// Refuses a command that needs machines in another state.
-pub fn check_machines(command: Command, power: &Power, cluster: &str) -> Result<(), OpError> {
-    allowed(command, &ClusterState::machines(power), cluster)
+/// Refuses a command that needs VMs in another state.
+pub fn check_vms(command: Command, power: &Power, cluster: &str) -> Result<(), OpError> {
+    allowed(command, &ClusterState::vms(power), cluster)
 }
 
 impl Condition {

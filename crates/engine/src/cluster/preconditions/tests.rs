@@ -70,8 +70,7 @@ fn power(states: &[DomainState]) -> Power {
 
 #[test]
 fn a_drill_does_not_run_on_a_cluster_that_is_paused_or_off() {
-    let hint =
-        |states: &[DomainState]| check_machines(Command::RunDrill, &power(states), "lab").err().and_then(|error| error.hint);
+    let hint = |states: &[DomainState]| check_vms(Command::RunDrill, &power(states), "lab").err().and_then(|error| error.hint);
     assert_eq!(hint(&[Paused, Paused, Paused]).as_deref(), Some("ktcw-vm resume -c lab"));
     assert_eq!(hint(&[ShutOff, ShutOff]).as_deref(), Some("ktcw-vm start -c lab"));
     // A drill may have caused this, so `drill repair` must run.
@@ -79,9 +78,9 @@ fn a_drill_does_not_run_on_a_cluster_that_is_paused_or_off() {
     assert_eq!(hint(&[Running, Running]), None);
 }
 
-/// `drill repair` must not boot a machine that the user stopped. A machine that is off for another reason is a fault.
+/// `drill repair` must not boot a VM that the user stopped. A VM that is off for another reason is a fault.
 #[test]
-fn a_machine_that_the_user_stopped_is_not_a_fault() {
+fn a_vm_that_the_user_stopped_is_not_a_fault() {
     use ktcw_model::plan::{Accel, samples};
     let plan = samples::plan("lab", 3, 0, Accel::Tcg);
     let place = tempfile::tempdir().expect("a directory");

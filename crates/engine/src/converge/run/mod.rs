@@ -56,7 +56,7 @@ impl Run {
             api: self.env.systems.api(plan, &keyring)?,
             keyring,
             ssh,
-            mark: dir.mark(),
+            owner: dir.owner(),
             images: [addons::archives(plan), dir.load_images()?.unwrap_or_default()].concat(),
             image_dir: dir.images(),
             clock: Arc::new(move || systems.now()),

@@ -18,13 +18,13 @@ fn sample() -> Arc<Plan> {
 /// All VMs defined and running.
 fn host(plan: &Plan) -> (Arc<FakeHost>, Owner) {
     let host = Arc::new(FakeHost::new());
-    let mark = Owner { cluster: plan.cluster.clone(), instance: uuid::Uuid::from_u128(7), state_dir: "/state/lab".to_owned() };
-    host.ensure_pools(&plan.storage, &mark).expect("pools");
+    let owner = Owner { cluster: plan.cluster.clone(), instance: uuid::Uuid::from_u128(7), state_dir: "/state/lab".to_owned() };
+    host.ensure_pools(&plan.storage, &owner).expect("pools");
     for node in &plan.nodes {
-        host.ensure_domain(&node.domain, &plan.storage, &node.name, &mark).expect("defined");
+        host.ensure_domain(&node.domain, &plan.storage, &node.name, &owner).expect("defined");
         host.set_state(&node.domain.name, DomainState::Running).expect("running");
     }
-    (host, mark)
+    (host, owner)
 }
 
 /// The pool runs full while `up` waits for SSH: QEMU pauses the VM, which then does not answer.
@@ -32,7 +32,7 @@ fn host(plan: &Plan) -> (Arc<FakeHost>, Owner) {
 async fn the_error_starts_with_the_vm_that_a_full_disk_has_paused() {
     let place = tempfile::tempdir().expect("a directory");
     let plan = sample();
-    let (host, mark) = host(&plan);
+    let (host, owner) = host(&plan);
     let name = NodeName::controller(0);
     let (paused, domain) = (host.clone(), plan.node(&name).expect("planned").domain.name.clone());
     let guests = FakeGuests::new().with("true", move |node, _| {
@@ -49,7 +49,7 @@ async fn the_error_starts_with_the_vm_that_a_full_disk_has_paused() {
         api: Arc::new(crate::env::api(&plan, &keyring).expect("a client")),
         keyring,
         ssh: SshKeys { client, hosts: BTreeMap::new() },
-        mark,
+        owner,
         images: Vec::new(),
         image_dir: std::path::PathBuf::new(),
         clock: Arc::new(jiff::Timestamp::now),
@@ -59,7 +59,7 @@ async fn the_error_starts_with_the_vm_that_a_full_disk_has_paused() {
     });
     let awaited = apply::Step {
         id: ktcw_model::step::NodeStep::Ssh.of(&name),
-        stage: Stage::Machines,
+        stage: Stage::Vms,
         node: Some(name.clone()),
         action: apply::Action::AwaitSsh,
         after: Vec::new(),
@@ -95,7 +95,7 @@ async fn the_error_is_unchanged_if_all_vms_run_or_libvirt_does_not_answer() {
     assert_eq!(explain_with_host(&plan, host, failed()).await.text(), alone);
 }
 
-/// Routes of a VPN that was connected while `up` waited for machines.
+/// Routes of a VPN that was connected while `up` waited for VMs.
 #[test]
 fn a_route_conflict_is_reported_before_the_step_that_it_broke() {
     let failed = || OpError::failed("ssh controller-0: no answer").hint("ktcw-vm up -c lab");

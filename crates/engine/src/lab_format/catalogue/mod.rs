@@ -1,7 +1,7 @@
 //! Lab definitions: faults, graded checks, hints and a solution. Reads and validates the built-in files of `labs/` and users' files.
 
 use ktcw_drill::model::catalogue::describe_toml_error;
-use ktcw_drill::model::drill::{Drill, Expect, Fault, Keys, Load, Target};
+use ktcw_drill::model::drill::{Drill, Expect, Fault, FaultTarget, Keys, Load};
 use ktcw_drill::model::time_bounds::Bound;
 use ktcw_drill::model::validate::problems as drill_problems;
 use ktcw_model::plan::certs::certs_stored_on;
@@ -29,7 +29,7 @@ pub struct Lab {
     #[serde(default)]
     pub needs: Needs,
     /// Which nodes get the faults, chosen when the lab starts.
-    pub hit: Target,
+    pub hit: FaultTarget,
     /// Shown one by one, from vague to specific.
     pub hints: Vec<String>,
     /// Faults, injected in this order.
@@ -99,12 +99,12 @@ impl Needs {
 
 /// Where a script runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(rename = "On", rename_all = "kebab-case")]
+#[serde(rename_all = "kebab-case")]
 pub enum RunOn {
     /// On the host, with the cluster's `kubectl` and `etcdctl` in PATH.
     #[default]
     Here,
-    /// On every machine with faults.
+    /// On every VM with faults.
     Hit,
     /// On the first of them.
     First,
@@ -145,7 +145,7 @@ pub struct Step {
 pub struct Check {
     /// What is true when it passes.
     pub what: String,
-    /// Points, 1 to 100. If it runs on several machines, each of them gives an equal share.
+    /// Points, 1 to 100. If it runs on several VMs, each of them gives an equal share.
     pub points: u16,
     #[serde(default)]
     pub on: RunOn,
@@ -169,7 +169,7 @@ pub struct Solved {
     /// Shell commands with placeholders for names and addresses (`{hit}`, `{hit_ip}`, `{first}`, `{node}` …).
     #[serde(default)]
     pub run: Vec<String>,
-    /// Repeat the commands for each of these machines, as `{node}` and `{ip}`.
+    /// Repeat the commands for each of these VMs, as `{node}` and `{ip}`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub each: Option<RunOn>,
 }
@@ -310,7 +310,7 @@ pub fn problems(lab: &Lab) -> Vec<String> {
 
 /// Checks that the smallest allowed cluster has the nodes that get the faults.
 fn hit_problems(lab: &Lab) -> Vec<String> {
-    if lab.hit == Target::LoadBalancerHolder {
+    if lab.hit == FaultTarget::LoadBalancerHolder {
         return vec!["hit: only drills can target load-balancer-holder; use worker".to_owned()];
     }
     if lab.hit.is_host() {
@@ -326,26 +326,26 @@ fn hit_problems(lab: &Lab) -> Vec<String> {
 }
 
 /// Minimum number of etcd members and workers for a target rule.
-fn min_cluster_size(hit: Target) -> (u8, u8) {
+fn min_cluster_size(hit: FaultTarget) -> (u8, u8) {
     match hit {
-        Target::Follower | Target::LeaderAndFollower => (2, 0),
-        Target::TwoFollowers | Target::Minority => (3, 0),
-        Target::Worker | Target::BusiestWorker | Target::LoadBalancerHolder => (1, 1),
-        Target::Leader
-        | Target::Majority
-        | Target::AllMembers
-        | Target::ControllerManagerHolder
-        | Target::SchedulerHolder
-        | Target::VipHolder
-        | Target::Everything
-        | Target::Host
-        | Target::HostOfLeader
-        | Target::HostOfVip
-        | Target::TwoHosts => (1, 0),
+        FaultTarget::Follower | FaultTarget::LeaderAndFollower => (2, 0),
+        FaultTarget::TwoFollowers | FaultTarget::Minority => (3, 0),
+        FaultTarget::Worker | FaultTarget::BusiestWorker | FaultTarget::LoadBalancerHolder => (1, 1),
+        FaultTarget::Leader
+        | FaultTarget::Majority
+        | FaultTarget::AllMembers
+        | FaultTarget::ControllerManagerHolder
+        | FaultTarget::SchedulerHolder
+        | FaultTarget::VipHolder
+        | FaultTarget::Everything
+        | FaultTarget::Host
+        | FaultTarget::HostOfLeader
+        | FaultTarget::HostOfVip
+        | FaultTarget::TwoHosts => (1, 0),
     }
 }
 
-/// Error if `on` selects no machine on the smallest allowed cluster.
+/// Error if `on` selects no VM on the smallest allowed cluster.
 fn empty_selection_problem(lab: &Lab, on: RunOn) -> Option<String> {
     let Needs { members, workers } = lab.needs;
     match on {
@@ -359,16 +359,23 @@ fn empty_selection_problem(lab: &Lab, on: RunOn) -> Option<String> {
 }
 
 /// Maximum number of controllers that get the faults.
-fn controllers_hit(hit: Target, members: u8) -> u8 {
+fn controllers_hit(hit: FaultTarget, members: u8) -> u8 {
     match hit {
-        Target::Worker | Target::BusiestWorker | Target::LoadBalancerHolder => 0,
-        Target::Leader | Target::Follower | Target::ControllerManagerHolder | Target::SchedulerHolder | Target::VipHolder => 1,
-        Target::LeaderAndFollower | Target::TwoFollowers => 2,
-        Target::Minority => members.saturating_sub(1) / 2,
-        Target::Majority => members.saturating_sub(1) / 2 + 1,
-        Target::AllMembers | Target::Everything | Target::Host | Target::HostOfLeader | Target::HostOfVip | Target::TwoHosts => {
-            members
-        }
+        FaultTarget::Worker | FaultTarget::BusiestWorker | FaultTarget::LoadBalancerHolder => 0,
+        FaultTarget::Leader
+        | FaultTarget::Follower
+        | FaultTarget::ControllerManagerHolder
+        | FaultTarget::SchedulerHolder
+        | FaultTarget::VipHolder => 1,
+        FaultTarget::LeaderAndFollower | FaultTarget::TwoFollowers => 2,
+        FaultTarget::Minority => members.saturating_sub(1) / 2,
+        FaultTarget::Majority => members.saturating_sub(1) / 2 + 1,
+        FaultTarget::AllMembers
+        | FaultTarget::Everything
+        | FaultTarget::Host
+        | FaultTarget::HostOfLeader
+        | FaultTarget::HostOfVip
+        | FaultTarget::TwoHosts => members,
     }
 }
 

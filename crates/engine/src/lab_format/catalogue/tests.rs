@@ -60,7 +60,7 @@ fn every_script_is_valid_bash() {
             if !checker {
                 continue;
             }
-            // Only warnings and errors count: lists of machine names are split into words on purpose.
+            // Only warnings and errors count: lists of VM names are split into words on purpose.
             let mut check = Command::new("shellcheck")
                 .args(["--shell=bash", "--severity=warning", "-"])
                 .stdin(Stdio::piped())
@@ -74,7 +74,7 @@ fn every_script_is_valid_bash() {
     }
 }
 
-/// Whether a lab's check passes locally, after `change` has replaced the machine's files or commands with stubs.
+/// Whether a lab's check passes locally, after `change` has replaced the VM's files or commands with stubs.
 fn passes(lab: &str, what: &str, change: impl Fn(&str) -> String) -> bool {
     let lab = named(lab);
     let check = lab.checks.iter().find(|check| check.what.contains(what)).expect("a check");
@@ -188,7 +188,7 @@ fn unknown_certificates_and_placeholders_are_refused() {
 #[test]
 fn a_drill_fault_needs_a_valid_target() {
     let partition = built_in().into_iter().find(|lab| lab.name == "partitioned-leader").expect("there");
-    let of_worker = problems(&Lab { hit: Target::Worker, ..partition }).join("\n");
+    let of_worker = problems(&Lab { hit: FaultTarget::Worker, ..partition }).join("\n");
     let ambiguous = wrong(|lab| lab.faults[1].drill = Some(Fault::Freeze {}));
     insta::assert_snapshot!([of_worker, ambiguous].join("\n\n"));
 }
@@ -213,7 +213,7 @@ fn the_smallest_accepted_cluster_has_the_labs_targets() {
         ..ClusterView::default()
     };
     let base = built_in().into_iter().find(|lab| lab.name == "expired-certificate").expect("built in");
-    use Target::*;
+    use FaultTarget::*;
     let of_members = [Leader, Follower, LeaderAndFollower, TwoFollowers, Minority, Majority, AllMembers];
     let of_others = [ControllerManagerHolder, SchedulerHolder, VipHolder, Worker, BusiestWorker, Everything];
     let mut messages = Vec::new();
@@ -239,11 +239,11 @@ fn the_smallest_accepted_cluster_has_the_labs_targets() {
             messages.extend(found);
         }
     }
-    messages.push(wrong(|lab| (lab.hit, lab.needs) = (Target::Follower, Needs::default())));
+    messages.push(wrong(|lab| (lab.hit, lab.needs) = (FaultTarget::Follower, Needs::default())));
     insta::assert_snapshot!(messages.join("\n"));
 }
 
-/// A check that runs on no machine could never pass.
+/// A check that runs on no VM could never pass.
 #[test]
 fn a_check_that_runs_on_no_node_is_refused() {
     let on = |on, hit, members, workers| {
@@ -253,14 +253,14 @@ fn a_check_that_runs_on_no_node_is_refused() {
         })
     };
     let checks = [
-        on(RunOn::Workers, Target::Leader, 3, 0),
-        on(RunOn::Others, Target::AllMembers, 3, 0),
-        on(RunOn::Others, Target::Leader, 1, 0),
+        on(RunOn::Workers, FaultTarget::Leader, 3, 0),
+        on(RunOn::Others, FaultTarget::AllMembers, 3, 0),
+        on(RunOn::Others, FaultTarget::Leader, 1, 0),
     ];
     for fine in [
-        on(RunOn::Workers, Target::Leader, 1, 1),
-        on(RunOn::Others, Target::Majority, 3, 0),
-        on(RunOn::Others, Target::Worker, 1, 1),
+        on(RunOn::Workers, FaultTarget::Leader, 1, 1),
+        on(RunOn::Others, FaultTarget::Majority, 3, 0),
+        on(RunOn::Others, FaultTarget::Worker, 1, 1),
     ] {
         assert_eq!(fine, "");
     }
@@ -280,11 +280,11 @@ fn scripts_that_use_the_local_api_server_target_a_node_that_has_one() {
         let of_hit = |(on, run): &(RunOn, &String)| {
             *on == RunOn::Hit && (run.contains("kube-apiserver.service") || run.contains("127.0.0.1:6443"))
         };
-        assert!(lab.hit == Target::VipHolder || !scripts.chain(faults).any(|script| of_hit(&script)), "{}", lab.name);
+        assert!(lab.hit == FaultTarget::VipHolder || !scripts.chain(faults).any(|script| of_hit(&script)), "{}", lab.name);
     }
 }
 
-/// A lab may stay open overnight while its machines are powered off.
+/// A lab may stay open overnight while its VMs are powered off.
 #[test]
 fn a_member_configured_to_join_still_joins_after_a_reboot() {
     let place = tempfile::tempdir().expect("a directory");

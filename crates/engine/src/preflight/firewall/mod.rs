@@ -24,7 +24,7 @@ pub struct Setting<'a> {
 /// The kinds of packets that a cluster sends through the filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Traffic {
-    BetweenMachines,
+    BetweenVms,
     Dns,
     /// To and from other networks.
     Outside,
@@ -43,7 +43,7 @@ pub struct Obstacle {
 
 /// Everything that the packet filter blocks.
 pub fn judge(plan: &Plan, rules: &Rules, setting: Setting<'_>) -> Vec<Obstacle> {
-    let mut obstacles: Vec<Obstacle> = between_machines(plan, rules, setting).into_iter().collect();
+    let mut obstacles: Vec<Obstacle> = between_vms(plan, rules, setting).into_iter().collect();
     // An isolated network has neither DNS nor outside access, and a fork's bridge is not connected to this host.
     if !plan.network.isolated && !plan.network.namespace {
         obstacles.extend(dns(plan, rules, setting));
@@ -75,7 +75,7 @@ fn certain_drops(rules: &Rules, setting: Setting<'_>, packet: &Packet<'_>) -> Ve
 }
 
 /// Packets from one port of the bridge to another, which the filter sees if `net.bridge.bridge-nf-call-iptables` is 1.
-fn between_machines(plan: &Plan, rules: &Rules, setting: Setting<'_>) -> Option<Obstacle> {
+fn between_vms(plan: &Plan, rules: &Rules, setting: Setting<'_>) -> Option<Obstacle> {
     let [first, second, ..] = plan.nodes.as_slice() else { return None };
     if !rules.bridged {
         return None;
@@ -84,7 +84,7 @@ fn between_machines(plan: &Plan, rules: &Rules, setting: Setting<'_>) -> Option<
     if !rules.are_known() {
         let covered = setting.backend == Backend::Iptables;
         return (!covered).then(|| Obstacle {
-            traffic: Traffic::BetweenMachines,
+            traffic: Traffic::BetweenVms,
             prevents: false,
             refusal: Refusal {
                 about: Subject::Firewall,
@@ -129,7 +129,7 @@ fn between_machines(plan: &Plan, rules: &Rules, setting: Setting<'_>) -> Option<
         if prevents { "" } else { ", unless an earlier rule lets them pass" }
     );
     let hint = commands(&dropped, &[Match::both(bridge)]);
-    Some(Obstacle { traffic: Traffic::BetweenMachines, prevents, refusal: Refusal { about: Subject::Firewall, message, hint } })
+    Some(Obstacle { traffic: Traffic::BetweenVms, prevents, refusal: Refusal { about: Subject::Firewall, message, hint } })
 }
 
 /// The packets of the cluster's network that arrive at a host's UDP `port` from the other computers.

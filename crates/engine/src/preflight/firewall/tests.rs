@@ -36,9 +36,7 @@ fn rules_that_libvirt_will_add_are_taken_into_account() {
     let running = judged(&plan, true, Some(DROP), setting(Backend::Iptables, true));
     assert!(running.first().is_some_and(|first| first.prevents), "another program has flushed them: {running:?}");
     let unknown = judged(&plan, true, Some(DROP), setting(Backend::Unknown, false));
-    let [Obstacle { traffic: Traffic::BetweenMachines, prevents: false, refusal }] = unknown.as_slice() else {
-        panic!("{unknown:?}")
-    };
+    let [Obstacle { traffic: Traffic::BetweenVms, prevents: false, refusal }] = unknown.as_slice() else { panic!("{unknown:?}") };
     insta::assert_snapshot!(refusal.message.replace(plan.network.bridge.as_str(), "BRIDGE"));
 }
 
@@ -74,9 +72,7 @@ fn unreadable_rules_are_a_note_only_if_they_matter() {
     let plan = samples::plan("ktcw", 3, 2, Accel::Tcg);
     let unread = |bridged, backend| judged(&plan, bridged, None, setting(backend, false));
     let notes = unread(true, Backend::Nftables);
-    let [Obstacle { traffic: Traffic::BetweenMachines, prevents: false, refusal }] = notes.as_slice() else {
-        panic!("{notes:?}")
-    };
+    let [Obstacle { traffic: Traffic::BetweenVms, prevents: false, refusal }] = notes.as_slice() else { panic!("{notes:?}") };
     insta::assert_snapshot!(refusal.message);
     assert_eq!(unread(true, Backend::Iptables), [], "libvirt's own rules let the packets pass");
     assert_eq!(unread(false, Backend::Nftables), []);
@@ -123,10 +119,10 @@ fn ufw_rules_for_the_bridge_remove_the_obstacles() {
     let allow_in = "-A ufw-user-input -i BRIDGE -j ACCEPT\n";
     let route_allow = "-A ufw-user-forward -i BRIDGE -o BRIDGE -j ACCEPT\n";
     let nftables = Setting { uplink: None, ..setting(Backend::Nftables, true) };
-    let (machines, queries) = (Traffic::BetweenMachines, Traffic::Dns);
+    let (vms, queries) = (Traffic::BetweenVms, Traffic::Dns);
     for (rules, expected) in [
-        (String::new(), vec![(true, machines), (false, queries)]),
-        (allow_in.to_owned(), vec![(true, machines)]),
+        (String::new(), vec![(true, vms), (false, queries)]),
+        (allow_in.to_owned(), vec![(true, vms)]),
         (route_allow.to_owned(), vec![(false, queries)]),
         (format!("{allow_in}{route_allow}"), vec![]),
     ] {
@@ -151,9 +147,7 @@ COMMIT
 ";
     let nftables = setting(Backend::Nftables, true);
     let notes = judged(&plan, true, Some(rules), nftables);
-    let [Obstacle { traffic: Traffic::BetweenMachines, prevents: false, refusal }] = notes.as_slice() else {
-        panic!("{notes:?}")
-    };
+    let [Obstacle { traffic: Traffic::BetweenVms, prevents: false, refusal }] = notes.as_slice() else { panic!("{notes:?}") };
     insta::assert_snapshot!(refusal.message.replace(plan.network.bridge.as_str(), "BRIDGE"));
     // Packets between pods and answers from other networks do not have the VMs' addresses, so they are certainly dropped.
     let narrow = rules.replace("-m physdev", &format!("-s {} -m physdev", plan.network.subnet));

@@ -470,8 +470,8 @@ mod tests {
         let storage = ktcw_model::plan::plan(&spec, &draft(&spec, &facts, &seen, None).0).storage;
         let uploaded = || uploaded(&storage, &host.observe().expect("observed"));
         assert!(!uploaded(), "there is no pool");
-        let mark = Owner { cluster: spec.name.clone(), instance: uuid::Uuid::from_u128(1), state_dir: "/x".into() };
-        host.ensure_pools(&storage, &mark).expect("made");
+        let owner = Owner { cluster: spec.name.clone(), instance: uuid::Uuid::from_u128(1), state_dir: "/x".into() };
+        host.ensure_pools(&storage, &owner).expect("made");
         assert!(!uploaded(), "the pool is active and empty");
         host.reboot();
         assert!(uploaded());

@@ -69,7 +69,7 @@ pub struct LabRecords {
 pub enum StartFrom {
     /// The lab was not started yet.
     Fresh,
-    /// Interrupted during the save: machines may be paused, and the snapshot may be incomplete.
+    /// Interrupted during the save: VMs may be paused, and the snapshot may be incomplete.
     Saving,
     /// Interrupted during the injection: restore the snapshot first.
     Breaking,
@@ -166,14 +166,14 @@ impl LabRecords {
         self.open.as_mut().ok_or(Refused::None)
     }
 
-    /// How to end the open lab. `snapshot_complete`: its snapshot is complete. `mixed`: a restore was interrupted, and machines may be
+    /// How to end the open lab. `snapshot_complete`: its snapshot is complete. `mixed`: a restore was interrupted, and VMs may be
     /// at different snapshot states.
     pub fn may_reset(&self, snapshot_complete: bool, keep: bool, mixed: bool) -> Result<ResetAction, Refused> {
         let open = self.open.as_ref().ok_or(Refused::None)?;
         match open.phase {
             Phase::Saving => Ok(ResetAction::Nothing { may_be_paused: true }),
             Phase::Closing => Ok(ResetAction::Nothing { may_be_paused: false }),
-            // Machines at different snapshot states cannot be kept: finish the restore, if the snapshot exists.
+            // VMs at different snapshot states cannot be kept: finish the restore, if the snapshot exists.
             Phase::Breaking | Phase::Open | Phase::Rewinding if snapshot_complete && (mixed || !keep) => Ok(ResetAction::Restore),
             Phase::Breaking | Phase::Open | Phase::Rewinding if keep => Ok(ResetAction::Keep),
             _ => Err(Refused::SnapshotMissing(open.lab.name.clone())),

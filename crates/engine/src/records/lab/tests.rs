@@ -57,7 +57,7 @@ fn a_reset_depends_on_the_phase_and_never_restores_a_missing_snapshot() {
         assert_eq!(sample_records(phase).may_reset(whole, keep, false), wanted, "{phase:?} {whole} {keep}");
     }
     assert_eq!(LabRecords::default().may_reset(true, false, false), Err(Refused::None));
-    // Machines in states from different points in time are always restored, unless the snapshot is missing.
+    // VMs in states from different points in time are always restored, unless the snapshot is missing.
     for phase in [Phase::Breaking, Phase::Open, Phase::Rewinding] {
         for keep in [false, true] {
             assert_eq!(sample_records(phase).may_reset(true, keep, true), Ok(ResetAction::Restore), "{phase:?} {keep}");

@@ -7,7 +7,7 @@ use crate::env::Env;
 use crate::error::OpError;
 use crate::images::containers;
 use crate::observe::health::{await_healthy, members};
-use crate::power::Machines;
+use crate::power::Vms;
 use crate::power::state::ClusterPower;
 use crate::records::golden_record::{NAME, is_kept, record};
 use crate::records::lab::{LabRecords, close_with_its_cluster};
@@ -66,7 +66,7 @@ pub async fn keep(
     host: &Arc<dyn Host>,
     events: &Events,
 ) -> Result<SaveOutcome, OpError> {
-    let plan = &context.machines.plan;
+    let plan = &context.vms.plan;
     let note = |text: String| events.send(Event::Note { text });
     if let Some(text) = name_conflict(context.dir).unwrap_or_default() {
         note(text);
@@ -75,14 +75,14 @@ pub async fn keep(
     let asked = host.clone();
     let facts = blocking(move || asked.facts()).await?;
     let fits = Compatibility::of(plan, &facts);
-    let parts = snapshot::parts(context.machines).await?;
+    let parts = snapshot::parts(context.vms).await?;
     let existing = record(context.dir).unwrap_or_default();
     if let Some(record) = &existing
         && incompatibility(record, &fits, &parts).is_none()
     {
         return Ok(SaveOutcome::Skipped);
     }
-    if let Err(error) = ensure_disk_space(context.machines, host).await {
+    if let Err(error) = ensure_disk_space(context.vms, host).await {
         note(format!("no golden snapshot was saved: {}", error.message));
         return Ok(SaveOutcome::Skipped);
     }
@@ -100,7 +100,7 @@ pub async fn keep(
     let record = Record { note: Some("as up left it".to_owned()), ..begun };
     let saved = match snapshot::save(context, record).await {
         Ok(record) => Some(Box::new(record)),
-        Err(error) if context.machines.power().await?.summary() == ClusterPower::Running => {
+        Err(error) if context.vms.power().await?.summary() == ClusterPower::Running => {
             note(format!("no golden snapshot was saved: {error}"));
             None
         }
@@ -118,7 +118,7 @@ pub async fn keep(
     Ok(SaveOutcome::Attempted { saved, healthy: after.is_healthy() })
 }
 
-/// What `down --keep-golden` deletes besides all later changes: every other snapshot of the machines, and the open lab.
+/// What `down --keep-golden` deletes besides all later changes: every other snapshot of the VMs, and the open lab.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Discarded {
     snapshots: Vec<String>,
@@ -169,27 +169,27 @@ fn name_conflict(dir: &ClusterDir) -> Result<Option<String>, OpError> {
     )))
 }
 
-/// Shuts a cluster down to its golden snapshot: powers machines off, deletes all other snapshots and the network, closes an open lab.
+/// Shuts a cluster down to its golden snapshot: powers VMs off, deletes all other snapshots and the network, closes an open lab.
 /// Returns the size of the remaining disks in bytes.
 pub async fn shut_down_to_snapshot(context: &SnapshotContext<'_>) -> Result<u64, OpError> {
-    let machines = context.machines;
+    let vms = context.vms;
     context.journal.begin(ClusterStep::DownToGolden, None)?;
     (context.on_progress)("powering off all VMs");
-    let existing = machines.power().await?;
-    let defined = machines.nodes(None).into_iter().filter(|node| existing.get(&node.name).is_some()).collect();
-    machines.each(defined, |host, domain, mark| host.power_off(domain, mark)).await?;
+    let existing = vms.power().await?;
+    let defined = vms.nodes(None).into_iter().filter(|node| existing.get(&node.name).is_some()).collect();
+    vms.each(defined, |host, domain, owner| host.power_off(domain, owner)).await?;
     for name in others(context.dir)? {
         let Ok(name) = Name::parse(&name) else { continue };
         (context.on_progress)(&format!("deleting snapshot {name}"));
         snapshot::remove(context, &name).await?;
     }
     close_with_its_cluster(context.dir, context.lock)?;
-    let (host, mark, plan) = (machines.host.clone(), machines.mark.clone(), machines.plan.clone());
+    let (host, owner, plan) = (vms.host.clone(), vms.owner.clone(), vms.plan.clone());
     let seen = blocking(move || {
-        host.remove_network(&plan.network.name, &mark)?;
+        host.remove_network(&plan.network.name, &owner)?;
         host.observe()
     });
-    let pool = &machines.plan.storage.pool;
+    let pool = &vms.plan.storage.pool;
     let bytes =
         seen.await?.pools.iter().filter(|found| found.name == *pool).flat_map(|found| &found.volumes).map(|v| v.allocation).sum();
     context.journal.done(ClusterStep::DownToGolden, None)?;
@@ -216,10 +216,10 @@ fn incompatibility(record: &Record, now: &Compatibility, parts: &Parts) -> Optio
 }
 
 /// Refuses `down --keep-golden` if `up` could not restore the golden snapshot.
-pub async fn ensure_restorable(machines: &Machines, host: &Arc<dyn Host>, record: &Record) -> Result<(), OpError> {
+pub async fn ensure_restorable(vms: &Vms, host: &Arc<dyn Host>, record: &Record) -> Result<(), OpError> {
     let asked = host.clone();
     let facts = blocking(move || asked.facts()).await?;
-    let (plan, parts) = (&machines.plan, snapshot::parts(machines).await?);
+    let (plan, parts) = (&vms.plan, snapshot::parts(vms).await?);
     let Some(why) = restore_obstacle(Some(record), plan, plan, &facts, &parts) else { return Ok(()) };
     let cluster = &plan.cluster;
     Err(OpError::host(format!("the golden snapshot of cluster {cluster} could not be restored: {why}"))
@@ -236,7 +236,7 @@ pub struct RestoreRequest<'a> {
     pub verify: bool,
 }
 
-/// Restores the golden snapshot for `up`: machines, clocks, etcd members, then verify.
+/// Restores the golden snapshot for `up`: VMs, clocks, etcd members, then verify.
 pub async fn restore_golden(
     env: &Env,
     request: RestoreRequest<'_>,
@@ -250,7 +250,7 @@ pub async fn restore_golden(
     let names: Vec<NodeName> = plan.nodes.iter().map(|node| node.name.clone()).collect();
     let (ssh, keyring) = (dir.ssh(&names)?, Keyring::load(&dir.pki(), &plan.certs, &plan.kubeconfigs)?);
     let guests = env.systems.nodes(&plan, &ssh)?;
-    let machines = Machines { plan: plan.clone(), host, mark: dir.mark() };
+    let vms = Vms { plan: plan.clone(), host, owner: dir.owner() };
     let stage = |stage| {
         events.send(Event::StageStarted { stage });
         host_time::now()
@@ -261,17 +261,17 @@ pub async fn restore_golden(
         events.send(Event::StageFinished { stage, elapsed, changed: true });
     };
     events.send(Event::Note { text: format!("restoring the golden snapshot of {}", shown_time(record.taken)) });
-    let began = stage(Stage::Machines);
+    let began = stage(Stage::Vms);
     let on_progress = |text: &str| events.send(Event::Note { text: text.to_owned() });
-    let context = SnapshotContext { machines: &machines, dir, lock, journal: &journal, on_progress: &on_progress };
+    let context = SnapshotContext { vms: &vms, dir, lock, journal: &journal, on_progress: &on_progress };
     snapshot::restore(&context, record).await.map_err(|error| match error {
         SnapshotError::MissingParts { .. } => error.into(),
         error => OpError::from(error)
-            .left("Machines are paused or off, and may be at different snapshot states.")
+            .left("VMs are paused or off, and may be at different snapshot states.")
             .hint(format!("retry: ktcw-vm up -c {cluster}; or delete the cluster: ktcw-vm down -c {cluster}")),
     })?;
     let resumed_at = Timestamp::now();
-    over(Stage::Machines, "golden restore", began);
+    over(Stage::Vms, "golden restore", began);
     let began = stage(Stage::Etcd);
     let left = format!("Cluster {cluster} is restored from its golden snapshot, but not verified, and its clocks may be late.");
     let setting = sync_and_compare(&journal, &plan, &keyring, &*guests, &record.members);

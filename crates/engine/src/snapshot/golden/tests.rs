@@ -34,9 +34,9 @@ fn history(steps: &[(ClusterStep, bool)]) -> History {
     ktcw_state::journal::read(&path).expect("readable")
 }
 
-/// A node that was removed and added again has the same plan, but its machine has no snapshot.
+/// A node that was removed and added again has the same plan, but its VM has no snapshot.
 #[test]
-fn a_golden_snapshot_is_valid_only_if_every_machine_has_it() {
+fn a_golden_snapshot_is_valid_only_if_every_vm_has_it() {
     let plan = sample();
     let facts = FakeHost::new().facts().expect("facts");
     let name = Name::parse(NAME).expect("a name");
@@ -160,10 +160,10 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(work)
 }
 
-/// Two running machines on a fake host, with a golden and a later snapshot.
+/// Two running VMs on a fake host, with a golden and a later snapshot.
 struct Kept {
     host: Arc<FakeHost>,
-    machines: Machines,
+    vms: Vms,
     dir: ClusterDir,
     _parent: tempfile::TempDir,
 }
@@ -173,9 +173,9 @@ impl Kept {
         let parent = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a directory");
         let plan = Arc::new(sample());
         let (dir, _) = ClusterDir::create(&parent.path().join("clusters"), &plan.spec, "up", Timestamp::now()).expect("made");
-        let (host, mark) = (Arc::new(FakeHost::new()), dir.mark());
-        host.ensure_pools(&plan.storage, &mark).expect("pools");
-        host.ensure_network(&plan.network, &mark).expect("network");
+        let (host, owner) = (Arc::new(FakeHost::new()), dir.owner());
+        host.ensure_pools(&plan.storage, &owner).expect("pools");
+        host.ensure_network(&plan.network, &owner).expect("network");
         let (storage, file) = (&plan.storage, std::path::Path::new("Cargo.toml"));
         let images = [Some(&storage.base_volume), Some(&storage.kernel_volume), storage.initrd_volume.as_ref()];
         for volume in images.into_iter().flatten() {
@@ -184,17 +184,17 @@ impl Kept {
         }
         for node in &plan.nodes {
             for disk in &node.domain.disks {
-                host.ensure_content(storage, &disk.volume, b"disk", &mark).expect("disk");
+                host.ensure_content(storage, &disk.volume, b"disk", &owner).expect("disk");
             }
-            host.ensure_domain(&node.domain, storage, &node.name, &mark).expect("defined");
-            host.ensure_running(&node.domain, &mark).expect("running");
+            host.ensure_domain(&node.domain, storage, &node.name, &owner).expect("defined");
+            host.ensure_running(&node.domain, &owner).expect("running");
         }
-        let machines = Machines { plan, host: host.clone(), mark };
-        let kept = Kept { host, machines, dir, _parent: parent };
+        let vms = Vms { plan, host: host.clone(), owner };
+        let kept = Kept { host, vms, dir, _parent: parent };
         for name in [NAME, "later"] {
             let facts = kept.host.facts().expect("facts");
             let name = Name::parse(name).expect("a name");
-            let record = Record::begun(name, Compatibility::of(&kept.machines.plan, &facts), BTreeMap::new(), Timestamp::now());
+            let record = Record::begun(name, Compatibility::of(&kept.vms.plan, &facts), BTreeMap::new(), Timestamp::now());
             kept.run(async |context| snapshot::save(context, record).await).expect("saved");
         }
         kept
@@ -204,17 +204,11 @@ impl Kept {
     fn run<T, E>(&self, work: impl AsyncFnOnce(&SnapshotContext<'_>) -> Result<T, E>) -> Result<T, E> {
         let lock = self.dir.lock("down").expect("free");
         let (journal, _) = self.dir.journal(&lock, ktcw_state::random_id(), "down").expect("opens");
-        block_on(work(&SnapshotContext {
-            machines: &self.machines,
-            dir: &self.dir,
-            lock: &lock,
-            journal: &journal,
-            on_progress: &|_| (),
-        }))
+        block_on(work(&SnapshotContext { vms: &self.vms, dir: &self.dir, lock: &lock, journal: &journal, on_progress: &|_| () }))
     }
 
     fn summary(&self) -> ClusterPower {
-        block_on(self.machines.power()).expect("asked").summary()
+        block_on(self.vms.power()).expect("asked").summary()
     }
 
     fn is_down(&self) -> bool {

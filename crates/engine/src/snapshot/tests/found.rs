@@ -1,4 +1,4 @@
-//! What later commands repair or refuse: an unfinished save or deletion, and a recreated machine.
+//! What later commands repair or refuse: an unfinished save or deletion, and a recreated VM.
 
 use super::*;
 use crate::records::restore::open_restore;
@@ -14,13 +14,13 @@ fn the_cleanup_finishes_a_save_that_was_killed_after_its_record_was_complete() {
         failpoint::unwind_at(0);
         assert!(killed.is_err() && lab.kept().0 == ["one"], "{:?}", lab.kept());
         assert_eq!((lab.records()[0].bytes, lab.dir.current_snapshot().expect("read")), (0, None));
-        lab.run(async |context| Ok(context.machines.resume(context.machines.nodes(None)).await.map(drop)?)).expect("resumed");
+        lab.run(async |context| Ok(context.vms.resume(context.vms.nodes(None)).await.map(drop)?)).expect("resumed");
         if later {
             lab.save("two", None).expect("saved");
         } else {
             // The snapshot's size, in one volume.
-            let (storage, mark) = (&lab.machines.plan.storage, &lab.machines.mark);
-            lab.host.ensure_content(storage, "memory", &[7; 4096], mark).expect("written");
+            let (storage, owner) = (&lab.vms.plan.storage, &lab.vms.owner);
+            lab.host.ensure_content(storage, "memory", &[7; 4096], owner).expect("written");
         }
         lab.remove_incomplete().expect("tidied");
         let current = lab.dir.current_snapshot().expect("read");
@@ -48,18 +48,18 @@ fn an_interrupted_deletion_is_pending_until_the_cleanup() {
     }
 }
 
-/// A node that was removed and added again has the same name, UUID and plan, so the record still fits. Its machine has no snapshot.
+/// A node that was removed and added again has the same name, UUID and plan, so the record still fits. Its VM has no snapshot.
 #[test]
-fn a_restore_is_refused_if_a_machine_was_recreated() {
+fn a_restore_is_refused_if_a_vm_was_recreated() {
     let lab = Lab::new();
     lab.save("one", None).expect("saved");
     lab.write(2);
-    let worker = lab.machines.plan.workers().next().expect("planned").clone();
-    let (storage, mark) = (&lab.machines.plan.storage, &lab.machines.mark);
-    lab.host.remove_domain(&worker.domain.name, worker.domain.uuid, mark).expect("removed");
-    let missing = |lab: &Lab| block_on(parts(&lab.machines)).expect("asked").missing(&name("one"));
+    let worker = lab.vms.plan.workers().next().expect("planned").clone();
+    let (storage, owner) = (&lab.vms.plan.storage, &lab.vms.owner);
+    lab.host.remove_domain(&worker.domain.name, worker.domain.uuid, owner).expect("removed");
+    let missing = |lab: &Lab| block_on(parts(&lab.vms)).expect("asked").missing(&name("one"));
     assert_eq!(missing(&lab), std::slice::from_ref(&worker.name), "a missing VM has no snapshot");
-    lab.host.ensure_domain(&worker.domain, storage, &worker.name, mark).expect("defined");
+    lab.host.ensure_domain(&worker.domain, storage, &worker.name, owner).expect("defined");
     lab.host.set_state(&worker.domain.name, DomainState::Running).expect("running");
     lab.host.set_content_of(&worker.domain.name, 2).expect("there");
     assert_eq!(missing(&lab), std::slice::from_ref(&worker.name));

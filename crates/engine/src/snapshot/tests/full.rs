@@ -1,4 +1,4 @@
-//! The disk of the state directory becomes full at any write of a save, restore or deletion. The error says so, a save leaves no machine
+//! The disk of the state directory becomes full at any write of a save, restore or deletion. The error says so, a save leaves no VM
 //! paused, and once there is space again the next commands recover.
 
 use super::*;
@@ -41,7 +41,7 @@ fn each(verb: &str, lab: impl Fn() -> Lab, work: impl Fn(&Lab) -> Result<(), Sna
 }
 
 #[test]
-fn a_save_on_a_full_disk_leaves_no_machine_paused() {
+fn a_save_on_a_full_disk_leaves_no_vm_paused() {
     let save = |lab: &Lab| lab.save("one", None).map(drop);
     each("save", Lab::new, save, |lab, about| {
         assert_eq!((lab.states(), lab.content()), (BTreeSet::from(["running"]), BTreeSet::from([1])), "{about}");

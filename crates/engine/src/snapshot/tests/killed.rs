@@ -1,5 +1,5 @@
 //! Kills a real process before and after every journal record, file write and effect of a save, restore, deletion and cleanup. Afterwards
-//! every complete snapshot can be restored, machines at different snapshot states never run together, and `down` leaves nothing behind.
+//! every complete snapshot can be restored, VMs at different snapshot states never run together, and `down` leaves nothing behind.
 //! For snapshots of etcd alone only the order of files and journal records is tested.
 
 use super::*;
@@ -11,7 +11,7 @@ use ktcw_state::crash::{self, copy_dir, for_each_point, summary, temp_dir};
 use serde_json::json;
 use std::path::PathBuf;
 
-/// A host with two machines, stored in a directory.
+/// A host with two VMs, stored in a directory.
 struct TestHost(PathBuf);
 
 const CHILD: &str = "snapshot::tests::killed::child_works";
@@ -36,7 +36,7 @@ impl TestHost {
         Lab::of(dir, crash::persistent_host(&self.host()))
     }
 
-    /// Stores changes that a test made to the machines itself.
+    /// Stores changes that a test made to the VMs itself.
     fn keep(&self, lab: &Lab) {
         std::fs::write(self.host(), lab.host.to_json()).expect("written");
     }
@@ -76,19 +76,19 @@ impl TestHost {
 impl Lab {
     /// What `down` does in libvirt.
     fn goes_away(&self, about: &str) {
-        let removed = block_on(crate::apply::remove(self.host.clone(), &self.machines.mark, |_| ()));
+        let removed = block_on(crate::apply::remove(self.host.clone(), &self.vms.owner, |_| ()));
         removed.unwrap_or_else(|error| panic!("{about}, down: {error}"));
         let seen = self.host.observe().expect("observed");
         assert_eq!((seen.domains, seen.networks, seen.pools), (vec![], vec![], vec![]), "{about}, down");
     }
 
-    /// Asserts that all running machines are at the same snapshot state.
+    /// Asserts that all running VMs are at the same snapshot state.
     fn runs_in_one_moment(&self, about: &str) {
         let seen = self.host.observe().expect("observed");
         let runs = |node: &&ktcw_model::plan::NodePlan| {
             seen.domains.iter().any(|domain| domain.name == node.domain.name && domain.state == DomainState::Running)
         };
-        let running = self.machines.plan.nodes.iter().filter(runs);
+        let running = self.vms.plan.nodes.iter().filter(runs);
         let moments: BTreeSet<Option<u64>> = running.map(|node| self.host.content_of(&node.domain.name)).collect();
         assert!(moments.len() <= 1, "{about}: {moments:?} run together");
     }
@@ -107,17 +107,17 @@ impl Lab {
 
     /// Volume with etcd's data.
     fn etcd_disk(&self) -> &str {
-        let mut disks = self.machines.plan.controllers().flat_map(|node| &node.domain.disks);
+        let mut disks = self.vms.plan.controllers().flat_map(|node| &node.domain.disks);
         &disks.find(|disk| matches!(disk.kind, DiskKind::Etcd { .. })).expect("a disk").volume
     }
 
     fn write_data(&self, data: &[u8]) {
-        let (storage, mark) = (&self.machines.plan.storage, &self.machines.mark);
-        self.host.ensure_content(storage, self.etcd_disk(), data, mark).expect("given");
+        let (storage, owner) = (&self.vms.plan.storage, &self.vms.owner);
+        self.host.ensure_content(storage, self.etcd_disk(), data, owner).expect("given");
     }
 
     fn data(&self) -> Vec<u8> {
-        self.host.content(&self.machines.plan.storage.pool, self.etcd_disk()).expect("there")
+        self.host.content(&self.vms.plan.storage.pool, self.etcd_disk()).expect("there")
     }
 
     /// Deletes incomplete saves, writes the snapshot file, and then writes its record.
@@ -231,7 +231,7 @@ fn a_killed_cleanup_is_finished_by_the_next() {
         lab.save("one", None).expect("saved");
         lab.write(2);
     });
-    // At least one machine has the snapshot. None was resumed, and the record is not complete.
+    // At least one VM has the snapshot. None was resumed, and the record is not complete.
     test_host.killed("save two", "effect:after ensure_snapshot lab-worker-0");
     test_host.each("tidy", 8, |_, lab, about| {
         lab.recovers(about);
@@ -259,7 +259,7 @@ fn a_killed_etcd_save_is_complete_or_leaves_no_copy_of_the_secrets() {
 }
 
 #[test]
-fn a_killed_etcd_restore_is_finished_by_the_next_or_by_a_restore_of_all_machines() {
+fn a_killed_etcd_restore_is_finished_by_the_next_or_by_a_restore_of_all_vms() {
     let place = temp_dir();
     let test_host = TestHost::new(&place.path().join("computer"), |lab| {
         lab.save("one", None).expect("saved");

@@ -1,4 +1,4 @@
-//! Saves, restores and deletions on fake machines, with failures and crashes injected at every point.
+//! Saves, restores and deletions on fake VMs, with failures and crashes injected at every point.
 
 mod found;
 mod full;
@@ -6,7 +6,7 @@ mod killed;
 mod records;
 
 use super::*;
-use crate::power::{self, Machines};
+use crate::power::{self, Vms};
 use crate::records::restore::open_restore;
 use crate::records::snapshot::{Compatibility, Name, Record, State};
 use jiff::Timestamp;
@@ -24,7 +24,7 @@ use uuid::Uuid;
 
 struct Lab {
     host: Arc<FakeHost>,
-    machines: Machines,
+    vms: Vms,
     dir: ClusterDir,
     _parent: Option<tempfile::TempDir>,
 }
@@ -69,7 +69,7 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
 }
 
 impl Lab {
-    /// Two running machines with content 1.
+    /// Two running VMs with content 1.
     fn new() -> Lab {
         let parent = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("dir");
         let lab = Lab::made(parent.path(), FakeHost::new());
@@ -79,9 +79,9 @@ impl Lab {
     fn made(place: &Path, host: FakeHost) -> Lab {
         let (dir, _) = ClusterDir::create(&place.join("clusters"), &sample(1).spec, "up", at(0)).expect("made");
         let lab = Lab::of(dir, host);
-        let (plan, host, mark) = (&lab.machines.plan, &lab.host, &lab.machines.mark);
-        host.ensure_pools(&plan.storage, mark).expect("pools");
-        host.ensure_network(&plan.network, mark).expect("network");
+        let (plan, host, owner) = (&lab.vms.plan, &lab.host, &lab.vms.owner);
+        host.ensure_pools(&plan.storage, owner).expect("pools");
+        host.ensure_network(&plan.network, owner).expect("network");
         let file = Path::new("Cargo.toml");
         let storage = &plan.storage;
         for volume in
@@ -92,9 +92,9 @@ impl Lab {
         }
         for node in &plan.nodes {
             for disk in &node.domain.disks {
-                host.ensure_content(storage, &disk.volume, b"disk", mark).expect("disk");
+                host.ensure_content(storage, &disk.volume, b"disk", owner).expect("disk");
             }
-            host.ensure_domain(&node.domain, storage, &node.name, mark).expect("defined");
+            host.ensure_domain(&node.domain, storage, &node.name, owner).expect("defined");
             host.set_state(&node.domain.name, DomainState::Running).expect("running");
         }
         lab.write(1);
@@ -103,22 +103,22 @@ impl Lab {
 
     fn of(dir: ClusterDir, host: FakeHost) -> Lab {
         let (plan, host) = (sample(1), Arc::new(host));
-        let mark = Owner { cluster: plan.cluster.clone(), instance: Uuid::from_u128(7), state_dir: "/state/lab".into() };
-        Lab { machines: Machines { plan, host: host.clone(), mark }, host, dir, _parent: None }
+        let owner = Owner { cluster: plan.cluster.clone(), instance: Uuid::from_u128(7), state_dir: "/state/lab".into() };
+        Lab { vms: Vms { plan, host: host.clone(), owner }, host, dir, _parent: None }
     }
 
     fn write(&self, content: u64) {
-        self.machines.plan.nodes.iter().for_each(|node| self.host.set_content_of(&node.domain.name, content).expect("there"));
+        self.vms.plan.nodes.iter().for_each(|node| self.host.set_content_of(&node.domain.name, content).expect("there"));
     }
 
-    /// The contents of all machines: a single value if they are at the same snapshot state.
+    /// The contents of all VMs: a single value if they are at the same snapshot state.
     fn content(&self) -> BTreeSet<u64> {
-        self.machines.plan.nodes.iter().filter_map(|node| self.host.content_of(&node.domain.name)).collect()
+        self.vms.plan.nodes.iter().filter_map(|node| self.host.content_of(&node.domain.name)).collect()
     }
 
     fn states(&self) -> BTreeSet<&'static str> {
         let seen = self.host.observe().expect("observed");
-        let power = crate::power::state::Power::of(&self.machines.plan, &seen);
+        let power = crate::power::state::Power::of(&self.vms.plan, &seen);
         let word = |state: Option<DomainState>| match state {
             Some(DomainState::Running) => "running",
             Some(DomainState::Paused) => "paused",
@@ -132,8 +132,7 @@ impl Lab {
     fn run<T>(&self, work: impl AsyncFnOnce(&SnapshotContext<'_>) -> Result<T, SnapshotError>) -> Result<T, SnapshotError> {
         let lock: Lock = self.dir.lock("snapshot").expect("free");
         let (journal, _) = self.dir.journal(&lock, Uuid::from_u128(2), "snapshot").expect("opens");
-        let context =
-            SnapshotContext { machines: &self.machines, dir: &self.dir, lock: &lock, journal: &journal, on_progress: &|_| () };
+        let context = SnapshotContext { vms: &self.vms, dir: &self.dir, lock: &lock, journal: &journal, on_progress: &|_| () };
         block_on(work(&context))
     }
 
@@ -159,17 +158,17 @@ impl Lab {
         self.dir.load_snapshots::<Record>().expect("listed").into_iter().map(|(_, record)| record.expect("readable")).collect()
     }
 
-    /// Names of complete records, and of the snapshots of each machine. They must be the same.
+    /// Names of complete records, and of the snapshots of each VM. They must be the same.
     fn kept(&self) -> (Vec<String>, Vec<Vec<String>>) {
         let whole =
             self.records().into_iter().filter(|record| record.state == State::Complete).map(|record| record.name.to_string());
-        let machine = |node: &ktcw_model::plan::NodePlan| self.host.snapshots(&node.domain, &self.machines.mark).expect("listed");
-        (whole.collect(), self.machines.plan.nodes.iter().map(machine).collect())
+        let vm = |node: &ktcw_model::plan::NodePlan| self.host.snapshots(&node.domain, &self.vms.owner).expect("listed");
+        (whole.collect(), self.vms.plan.nodes.iter().map(vm).collect())
     }
 
     fn keeps(&self, names: &[&str]) {
         let names: Vec<String> = names.iter().map(|&name| name.to_owned()).collect();
-        assert_eq!(self.kept(), (names.clone(), vec![names.clone(); self.machines.plan.nodes.len()]));
+        assert_eq!(self.kept(), (names.clone(), vec![names.clone(); self.vms.plan.nodes.len()]));
         assert_eq!(self.records().len(), names.len());
     }
 
@@ -183,21 +182,21 @@ impl Lab {
         assert!(history.pending().is_empty() && !unfinished(&history), "{about}: {:?}", history.pending());
     }
 
-    /// Runs `resume` and the cleanup after a crash. Then all machines run, and no incomplete snapshot or journal step is left.
+    /// Runs `resume` and the cleanup after a crash. Then all VMs run, and no incomplete snapshot or journal step is left.
     fn recovers(&self, about: &str) {
         let there = |node: &ktcw_model::plan::NodePlan| self.host.content_of(&node.domain.name).is_some();
-        // Like `resume`, but without syncing clocks, which fake machines do not have.
+        // Like `resume`, but without syncing clocks, which fake VMs do not have.
         let resumed = self.run(async |context| {
-            context.machines.resume(context.machines.nodes(None).into_iter().filter(there).collect()).await?;
+            context.vms.resume(context.vms.nodes(None).into_iter().filter(there).collect()).await?;
             Ok(power::mark_clocks_synced(context.journal, &context.dir.history()?)?)
         });
         resumed.unwrap_or_else(|error| panic!("{about}: {error}"));
         self.remove_incomplete().unwrap_or_else(|error| panic!("{about}: {error}"));
         self.assert_nothing_pending(about);
         assert_eq!(self.states(), BTreeSet::from(["running"]), "{about}");
-        let (whole, machines) = self.kept();
+        let (whole, vms) = self.kept();
         assert_eq!(self.records().len(), whole.len(), "{about}");
-        assert!(machines.iter().all(|kept| *kept == whole), "{about}: {whole:?} {machines:?}");
+        assert!(vms.iter().all(|kept| *kept == whole), "{about}: {whole:?} {vms:?}");
     }
 }
 
@@ -228,7 +227,7 @@ fn a_restore_discards_later_changes() {
 
 /// For example after a reboot of the host, which also leaves the network inactive.
 #[test]
-fn machines_that_are_off_can_be_restored() {
+fn vms_that_are_off_can_be_restored() {
     let lab = Lab::new();
     lab.save("one", None).expect("saved");
     lab.write(2);
@@ -238,22 +237,22 @@ fn machines_that_are_off_can_be_restored() {
     assert_eq!((lab.content(), lab.states()), (BTreeSet::from([1]), BTreeSet::from(["running"])));
 }
 
-/// Finishing a restore of etcd needs every machine.
+/// Finishing a restore of etcd needs every VM.
 #[test]
-fn ensure_running_starts_machines_that_are_off_or_paused() {
+fn ensure_running_starts_vms_that_are_off_or_paused() {
     let lab = Lab::new();
-    assert_eq!(block_on(lab.machines.ensure_running()).expect("asked"), []);
-    let controller = lab.machines.plan.controllers().next().expect("planned").clone();
-    lab.host.suspend(&controller.domain, &lab.machines.mark).expect("paused");
-    assert_eq!(block_on(lab.machines.ensure_running()).expect("woken"), [controller.name]);
+    assert_eq!(block_on(lab.vms.ensure_running()).expect("asked"), []);
+    let controller = lab.vms.plan.controllers().next().expect("planned").clone();
+    lab.host.suspend(&controller.domain, &lab.vms.owner).expect("paused");
+    assert_eq!(block_on(lab.vms.ensure_running()).expect("woken"), [controller.name]);
     lab.host.reboot();
     assert_eq!(lab.states(), BTreeSet::from(["off"]));
-    assert_eq!(block_on(lab.machines.ensure_running()).expect("switched on").len(), lab.machines.plan.nodes.len());
+    assert_eq!(block_on(lab.vms.ensure_running()).expect("switched on").len(), lab.vms.plan.nodes.len());
     assert_eq!(lab.states(), BTreeSet::from(["running"]));
 }
 
 #[test]
-fn a_failed_save_leaves_all_machines_running_and_no_partial_snapshot() {
+fn a_failed_save_leaves_all_vms_running_and_no_partial_snapshot() {
     for strike in [FailurePoint::Before, FailurePoint::After] {
         // Four calls can fail: two suspends and two saves.
         for k in 1..=4 {
@@ -417,13 +416,13 @@ fn the_cleanup_deletes_snapshots_without_a_record_but_keeps_those_with_an_unread
     std::fs::remove_file(file("one")).expect("removed");
     std::fs::write(file("two"), "{").expect("damaged");
     assert_eq!(lab.remove_incomplete().expect("tidied"), [name("one")]);
-    let kept: BTreeSet<Vec<String>> = lab.kept_by_machines();
+    let kept: BTreeSet<Vec<String>> = lab.kept_by_vms();
     assert_eq!(kept, BTreeSet::from([vec!["two".to_owned()]]));
 }
 
 impl Lab {
-    fn kept_by_machines(&self) -> BTreeSet<Vec<String>> {
-        let machine = |node: &ktcw_model::plan::NodePlan| self.host.snapshots(&node.domain, &self.machines.mark).expect("listed");
-        self.machines.plan.nodes.iter().map(machine).collect()
+    fn kept_by_vms(&self) -> BTreeSet<Vec<String>> {
+        let vm = |node: &ktcw_model::plan::NodePlan| self.host.snapshots(&node.domain, &self.vms.owner).expect("listed");
+        self.vms.plan.nodes.iter().map(vm).collect()
     }
 }

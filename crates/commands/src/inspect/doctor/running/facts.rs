@@ -63,6 +63,6 @@ pub struct Facts {
     pub snapshots: Vec<Record>,
     /// Rules of the host's packet filter that block the cluster's network.
     pub obstacles: Vec<Obstacle>,
-    /// Routes that send the host's packets for the machines elsewhere.
+    /// Routes that send the host's packets for the VMs elsewhere.
     pub route_conflict: Option<RouteConflict>,
 }

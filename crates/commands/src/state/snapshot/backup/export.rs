@@ -32,7 +32,7 @@ pub async fn export(env: &Env, file: &Path, passphrase: Secret) -> Result<u64, O
     }
     let command = Command::Export;
     let cluster = LockedCluster::new(env, command.words(), |session| preconditions::check(command, &session.dir))?;
-    cluster.check_machines(command, &cluster.machines.power().await?)?;
+    cluster.check_vms(command, &cluster.vms.power().await?)?;
     let partial = tempfile::NamedTempFile::with_prefix_in("ktcw-partial-", file.with_file_name(".")).map_err(io_error)?;
     let LockedCluster { session, lock, host, stop, .. } = cluster;
     let guests = session.guests()?;
@@ -83,7 +83,7 @@ async fn collect(context: &DrillContext, lock: &Lock, guests: &SshGuests) -> Res
     files.extend(plan.kubelets().map(|worker| volumes::path(&worker.name)).zip(archives));
 
     let image_files = images.iter().map(|archive| dir.images().join(&archive.file));
-    for path in image_files.chain(context.machines.keyring.irreplaceable_files()) {
+    for path in image_files.chain(context.vms.keyring.irreplaceable_files()) {
         files.push(entry(&path, &path)?);
     }
     let spec = ClusterSpec { placement: None, ..plan.spec.settled().as_initial_cluster() };

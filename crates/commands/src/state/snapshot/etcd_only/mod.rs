@@ -71,7 +71,7 @@ pub async fn save(env: &Env, name: &Name, note: Option<&String>) -> Result<EtcdS
 /// Writes etcd's database to a file in the cluster's directory. Returns a revision that it contains.
 pub(crate) async fn download(context: &DrillContext, path: &Path) -> Result<i64, OpError> {
     let (dir, plan, cluster) = (&context.dir, &context.plan, &context.plan.cluster);
-    let (there, silent) = members(plan, &context.machines.keyring, &*context.machines.guest).await;
+    let (there, silent) = members(plan, &context.vms.keyring, &*context.vms.guest).await;
     if let Some((node, why)) = silent.first() {
         return Err(OpError::new(Kind::CheckFailed, format!("{node}: etcd does not answer: {why}"))
             .left("No changes were made.")

@@ -19,7 +19,7 @@ use ktcw_engine::error::reason::Reason;
 use ktcw_engine::faults::context::DrillContext;
 use ktcw_engine::images::addons;
 use ktcw_engine::observe::health::await_healthy;
-use ktcw_engine::power::{self, Machines};
+use ktcw_engine::power::{self, Vms};
 use ktcw_engine::records::adoptions::ensure_not_adopted;
 use ktcw_engine::records::etcd_snapshot::EtcdSnapshot;
 use ktcw_engine::records::lab::LabRecords;
@@ -73,17 +73,17 @@ pub(crate) async fn restore_for(
     drop(bytes);
     let host = env.connect_to(&session.dir)?;
     ensure_not_adopted(&session.dir, &*host)?;
-    let machines = Machines { plan: session.plan.clone(), host: host.clone(), mark: session.mark() };
+    let vms = Vms { plan: session.plan.clone(), host: host.clone(), owner: session.owner() };
     // `DrillContext::new` would refuse after an interrupted restore, which this one finishes.
     let context = DrillContext::for_restore(session, &lock, host)?;
     let plan = context.plan.clone();
     match begun {
-        false => preconditions::check_machines(Command::RestoreEtcd, &machines.power().await?, cluster.as_str())?,
-        true => ensure_machines_run(env, &context, &machines, name).await?,
+        false => preconditions::check_vms(Command::RestoreEtcd, &vms.power().await?, cluster.as_str())?,
+        true => ensure_vms_run(env, &context, &vms, name).await?,
     }
     let (members, planes) = (names(plan.controllers()), names(plan.control_planes()));
     // Members lose their data before they receive the snapshot's. After an interrupted restore there is no data left to protect.
-    if !begun && let Some(room) = context.machines.restore_space(&members).await.map_err(OpError::failed)? {
+    if !begun && let Some(room) = context.vms.restore_space(&members).await.map_err(OpError::failed)? {
         restorable(snapshot.bytes, room).map_err(|why| OpError::failed(why).left("No changes were made."))?;
     }
     let stage = |text: &str| env.status(text);
@@ -94,8 +94,8 @@ pub(crate) async fn restore_for(
     };
     context.log.journal.begin_with(ClusterStep::Restore, None, json!({ "snapshot": name, "etcd_only": true }))?;
     let perform = |act: Act| {
-        let machines = &context.machines;
-        async move { machines.perform(&act).await.map_err(|error| failed(error.to_string())) }
+        let vms = &context.vms;
+        async move { vms.perform(&act).await.map_err(|error| failed(error.to_string())) }
     };
     stage("stopping the API servers");
     for node in &planes {
@@ -126,7 +126,7 @@ pub(crate) async fn restore_for(
     let report = match verify {
         false => None,
         true => {
-            let (keyring, guests, no_events) = (&context.machines.keyring, &*context.machines.guest, Events::discard());
+            let (keyring, guests, no_events) = (&context.vms.keyring, &*context.vms.guest, Events::discard());
             Some(await_healthy(&plan, keyring, guests, Since::resumed(Timestamp::now()), &no_events).await?)
         }
     };
@@ -136,7 +136,7 @@ pub(crate) async fn restore_for(
 /// Restarts every kubelet and kube-proxy, because a watch from before the restore may stay silent.
 /// It also registers the workers that were added after the snapshot.
 async fn restart_node_agents(context: &DrillContext) -> Result<(), OpError> {
-    let (plan, api, guest) = (&context.plan, &context.kube.fresh, &*context.machines.guest);
+    let (plan, api, guest) = (&context.plan, &context.kube.fresh, &*context.vms.guest);
     let deadline = plan.timers.node_ready_deadline();
     let restart = async |node: &NodePlan| {
         // This waits for the API, and restarts the kubelet of a node that the API does not know.
@@ -203,7 +203,7 @@ async fn delete_removed_nodes(env: &Env, context: &DrillContext) -> Result<(), O
     })
 }
 
-/// Nodes in the API that are not in the plan. A node that is being removed stays until its machine is deleted.
+/// Nodes in the API that are not in the plan. A node that is being removed stays until its VM is deleted.
 fn unplanned_nodes(plan: &Plan, known: Vec<NodeName>) -> Vec<NodeName> {
     let planned = |name: &NodeName| plan.nodes.iter().chain(&plan.leaving).any(|node| node.name == *name);
     known.into_iter().filter(|name| !planned(name)).collect()
@@ -224,20 +224,20 @@ fn has_interrupted_restore(command: Command, dir: &ClusterDir) -> Result<bool, O
     preconditions::allowed(command, &state, dir.name().as_str()).map(|()| true)
 }
 
-/// Starts machines that are off or paused. After an interrupted restore no other command may do that.
-async fn ensure_machines_run(env: &Env, context: &DrillContext, machines: &Machines, name: &Name) -> Result<(), OpError> {
+/// Starts VMs that are off or paused. After an interrupted restore no other command may do that.
+async fn ensure_vms_run(env: &Env, context: &DrillContext, vms: &Vms, name: &Name) -> Result<(), OpError> {
     let cluster = &context.plan.cluster;
     let failed = |error: OpError| {
         error.left("API servers are stopped, and etcd members may have no data.").hint(format!(
             "retry: ktcw-vm snapshot restore {name} -c {cluster}; or delete the cluster: ktcw-vm down -c {cluster}"
         ))
     };
-    let resumed = machines.ensure_running().await.map_err(|error| failed(error.into()))?;
+    let resumed = vms.ensure_running().await.map_err(|error| failed(error.into()))?;
     if resumed.is_empty() {
         return Ok(());
     }
     env.status(&format!("started {}; waiting until they answer", snapshot::listed(&resumed)));
-    let clocks = power::sync_clocks_after_boot(&context.plan, &*context.machines.guest, Timestamp::now, &resumed).await;
+    let clocks = power::sync_clocks_after_boot(&context.plan, &*context.vms.guest, Timestamp::now, &resumed).await;
     match clocks.into_iter().find_map(|(node, shift)| shift.err().map(|why| (node, why))) {
         None => Ok(()),
         Some((node, why)) => Err(failed(OpError::failed(format!("{node}: {why}")))),

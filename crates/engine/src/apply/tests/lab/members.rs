@@ -1,6 +1,6 @@
 //! The files on the simulated nodes and the members of the simulated etcd. Rejects what a real etcd rejects.
 
-use super::{Lab, Machine, Member, Registered};
+use super::{Lab, Member, Registered, Vm};
 use crate::apply::file_rollout;
 use ktcw_clients::ssh::Cmd;
 use ktcw_clients::ssh::fake::Reply;
@@ -21,9 +21,9 @@ fn id(name: &NodeName) -> u64 {
 impl Lab {
     pub(super) fn written_by_cloud_init(&self, node: &NodePlan) {
         let keyring = self.keyring.lock().expect("free").clone();
-        self.machine(&node.name, |machine| {
-            if let (true, Some(keyring)) = (machine.files.is_empty(), keyring) {
-                machine.files = file_rollout::digests(node, &keyring);
+        self.vm(&node.name, |vm| {
+            if let (true, Some(keyring)) = (vm.files.is_empty(), keyring) {
+                vm.files = file_rollout::digests(node, &keyring);
             }
         });
     }
@@ -33,20 +33,20 @@ impl Lab {
         let content = cmd.stdin.clone().unwrap_or_default();
         let sum: String = Sha256::digest(&content).iter().map(|byte| format!("{byte:02x}")).collect();
         let answered = self.change(format!("put {name} {path}"), |inside| {
-            let machine = inside.machines.get_mut(name).expect("a node");
+            let vm = inside.vms.get_mut(name).expect("a node");
             let effect = file_rollout::effect(&path).map(str::to_owned);
-            if machine.files.insert(path, sum.clone()).as_ref() != Some(&sum) {
-                let unit = |effect: &String| effect.split_once(' ').is_some_and(|(_, unit)| machine.units.contains(unit));
-                machine.behind.extend(effect.filter(unit));
+            if vm.files.insert(path, sum.clone()).as_ref() != Some(&sum) {
+                let unit = |effect: &String| effect.split_once(' ').is_some_and(|(_, unit)| vm.units.contains(unit));
+                vm.behind.extend(effect.filter(unit));
             }
         });
         if answered { Reply::ok("") } else { Reply::lost(name, cmd) }
     }
 
     pub(super) fn files(&self, name: &NodeName) -> Reply {
-        let machine = self.machine(name, |machine| machine.clone());
-        let mut text: String = machine.restarts.iter().map(|restarts| format!("owed {restarts}\n")).collect();
-        text.extend(machine.files.iter().map(|(path, sum)| format!("{sum}  {path}\n")));
+        let vm = self.vm(name, |vm| vm.clone());
+        let mut text: String = vm.restarts.iter().map(|restarts| format!("owed {restarts}\n")).collect();
+        text.extend(vm.files.iter().map(|(path, sum)| format!("{sum}  {path}\n")));
         text.push_str("end\n");
         Reply::ok(text)
     }
@@ -58,9 +58,8 @@ impl Lab {
         if script.contains("sort -u") {
             let restarts: Vec<String> = quoted(script).into_iter().filter(|text| text.ends_with(".service")).collect();
             assert!(!restarts.is_empty(), "{script}");
-            let answered = self.change(format!("owed {name}"), |inside| {
-                inside.machines.get_mut(name).expect("a node").restarts.extend(restarts)
-            });
+            let answered =
+                self.change(format!("owed {name}"), |inside| inside.vms.get_mut(name).expect("a node").restarts.extend(restarts));
             return if answered { Reply::ok("") } else { Reply::lost(name, cmd) };
         }
         let verbs: Vec<(&str, &str)> =
@@ -73,23 +72,23 @@ impl Lab {
             return Reply::exit(1, "", "the leaving node would also hold the VIP");
         }
         let answered = self.change(format!("roll {name}"), |inside| {
-            let machine = inside.machines.get_mut(name).expect("a node");
+            let vm = inside.vms.get_mut(name).expect("a node");
             for (verb, unit) in verbs {
                 match verb {
-                    "stop" => machine.units.remove(unit),
-                    _ => machine.units.insert(unit.to_owned()),
+                    "stop" => vm.units.remove(unit),
+                    _ => vm.units.insert(unit.to_owned()),
                 };
                 if (verb, unit) == ("restart", "kubelet.service") {
                     inside.registered.entry(name.clone()).or_insert(Registered { cordoned: false, labelled: false, pods: 2 });
                 }
-                machine.behind.remove(&format!("{verb} {unit}"));
+                vm.behind.remove(&format!("{verb} {unit}"));
                 if verb == "start" {
                     // It was stopped before, so it starts with the current files.
-                    machine.behind.remove(&format!("reload {unit}"));
+                    vm.behind.remove(&format!("reload {unit}"));
                 }
             }
             if script.contains("rm -f /etc/ktcw/owed") {
-                machine.restarts.clear();
+                vm.restarts.clear();
             }
         });
         if answered { Reply::ok("") } else { Reply::lost(name, cmd) }
@@ -98,8 +97,8 @@ impl Lab {
     pub(super) fn stop(&self, name: &NodeName, cmd: &Cmd, script: &str) -> Reply {
         let units: Vec<&str> = script.split_whitespace().filter(|word| word.ends_with(".service")).collect();
         let answered = self.change(format!("stop {name}: {}", units.join(" ")), |inside| {
-            let machine = inside.machines.get_mut(name).expect("a node");
-            machine.units.retain(|unit| !units.contains(&unit.as_str()));
+            let vm = inside.vms.get_mut(name).expect("a node");
+            vm.units.retain(|unit| !units.contains(&unit.as_str()));
         });
         if answered { Reply::ok("") } else { Reply::lost(name, cmd) }
     }
@@ -124,9 +123,9 @@ impl Lab {
         let others: Vec<&NodePlan> = others.collect();
         let inside = self.lock();
         others.into_iter().any(|other| {
-            let machine = &inside.machines[&other.name];
-            machine.files.get(CONF) != file_rollout::digests(other, &keyring).get(CONF)
-                || machine.behind.contains("reload keepalived.service")
+            let vm = &inside.vms[&other.name];
+            vm.files.get(CONF) != file_rollout::digests(other, &keyring).get(CONF)
+                || vm.behind.contains("reload keepalived.service")
         })
     }
 
@@ -224,9 +223,9 @@ impl Lab {
     /// Units that still use old files, by node.
     pub fn behind(&self) -> Vec<String> {
         let inside = self.lock();
-        let of = |(name, machine): (&NodeName, &Machine)| {
-            machine.behind.iter().chain(&machine.restarts).map(|what| format!("{name}: {what}")).collect::<Vec<_>>()
+        let of = |(name, vm): (&NodeName, &Vm)| {
+            vm.behind.iter().chain(&vm.restarts).map(|what| format!("{name}: {what}")).collect::<Vec<_>>()
         };
-        inside.machines.iter().flat_map(of).collect()
+        inside.vms.iter().flat_map(of).collect()
     }
 }

@@ -46,7 +46,7 @@ fn another_cluster() -> Plan {
     plan(&other.spec, &Resolved { subnet, ..other.resolved })
 }
 
-fn mark(plan: &Plan) -> Owner {
+fn owner(plan: &Plan) -> Owner {
     Owner { cluster: plan.cluster.clone(), instance: Uuid::from_u128(7), state_dir: format!("/state/{}", plan.cluster) }
 }
 
@@ -56,7 +56,7 @@ pub fn noon() -> Timestamp {
 
 /// The state of a VM.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-struct Machine {
+struct Vm {
     asked: bool,
     booted: bool,
     /// Whether systemd has loaded the unit files that cloud-init wrote.
@@ -86,25 +86,25 @@ struct Member {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Snapshot {
     host: ObservedHost,
-    machines: BTreeMap<NodeName, Machine>,
+    vms: BTreeMap<NodeName, Vm>,
     manifests: BTreeSet<String>,
     registered: BTreeMap<NodeName, Registered>,
 }
 
 impl Snapshot {
     /// Keeps only objects with this ownership mark.
-    pub fn of(mut self, mark: &Owner) -> Snapshot {
-        let ours = |other: &Option<Owner>| other.as_ref() == Some(mark);
-        self.host.domains.retain(|domain| ours(&domain.mark));
-        self.host.networks.retain(|network| ours(&network.mark));
-        self.host.pools.retain(|pool| ours(&pool.mark));
+    pub fn of(mut self, owner: &Owner) -> Snapshot {
+        let ours = |other: &Option<Owner>| other.as_ref() == Some(owner);
+        self.host.domains.retain(|domain| ours(&domain.owner));
+        self.host.networks.retain(|network| ours(&network.owner));
+        self.host.pools.retain(|pool| ours(&pool.owner));
         self
     }
 }
 
 #[derive(Default, Serialize, Deserialize)]
 struct Inside {
-    machines: BTreeMap<NodeName, Machine>,
+    vms: BTreeMap<NodeName, Vm>,
     manifests: BTreeSet<String>,
     /// The node objects of workers in the API.
     #[serde(default)]
@@ -127,7 +127,7 @@ struct Inside {
 pub struct Lab {
     pub host: Arc<FakeHost>,
     pub plan: Arc<Plan>,
-    pub mark: Owner,
+    pub owner: Owner,
     inside: Mutex<Inside>,
     /// The keys in the seeds of its VMs.
     keyring: Mutex<Option<Keyring>>,
@@ -166,7 +166,7 @@ impl Lab {
         let inside = std::fs::read_to_string(dir.join(INSIDE)).expect("saved beside the host");
         let inside = Mutex::new(serde_json::from_str(&inside).expect("as it was saved"));
         let kept = Some(dir.to_owned());
-        let lab = Lab { host, plan: plan.clone(), mark: mark(plan), inside, keyring: Mutex::default(), kept };
+        let lab = Lab { host, plan: plan.clone(), owner: owner(plan), inside, keyring: Mutex::default(), kept };
         lab.forget_the_removed();
         Arc::new(lab)
     }
@@ -176,13 +176,13 @@ impl Lab {
         let seen = self.host.observe().expect("observed");
         let gone = |node: &&NodePlan| !seen.domains.iter().any(|domain| domain.name == node.domain.name);
         let mut inside = self.lock();
-        let new = || Machine { ahead_s: -0.7, ..Machine::default() };
+        let new = || Vm { ahead_s: -0.7, ..Vm::default() };
         for node in self.plan.nodes.iter().filter(gone) {
-            inside.machines.insert(node.name.clone(), new());
+            inside.vms.insert(node.name.clone(), new());
         }
         // The state of a VM is first saved when something connects to it.
         for node in self.plan.nodes.iter().chain(&self.plan.leaving) {
-            inside.machines.entry(node.name.clone()).or_insert_with(new);
+            inside.vms.entry(node.name.clone()).or_insert_with(new);
         }
         if self.plan.controllers().all(|node| gone(&node)) {
             inside.manifests.clear();
@@ -197,14 +197,14 @@ impl Lab {
         host.add_foreign_network("default", Uuid::from_u128(98), "192.168.122.0/24".parse().expect("net"));
         host.add_foreign_pool("default", Uuid::from_u128(97));
         let other = another_cluster();
-        let theirs = Owner { instance: Uuid::from_u128(8), ..mark(&other) };
+        let theirs = Owner { instance: Uuid::from_u128(8), ..owner(&other) };
         host.ensure_network(&other.network, &theirs).expect("made");
         host.ensure_pools(&other.storage, &theirs).expect("made");
         host.ensure_domain(&other.nodes[0].domain, &other.storage, &other.nodes[0].name, &theirs).expect("made");
-        let machines = plan.nodes.iter().map(|node| (node.name.clone(), Machine { ahead_s: -0.7, ..Machine::default() }));
-        let inside = Inside { machines: machines.collect(), ..Inside::default() };
+        let vms = plan.nodes.iter().map(|node| (node.name.clone(), Vm { ahead_s: -0.7, ..Vm::default() }));
+        let inside = Inside { vms: vms.collect(), ..Inside::default() };
         let (host, keyring) = (Arc::new(host), Mutex::default());
-        let lab = Lab { host, plan: plan.clone(), mark: mark(plan), inside: Mutex::new(inside), keyring, kept };
+        let lab = Lab { host, plan: plan.clone(), owner: owner(plan), inside: Mutex::new(inside), keyring, kept };
         lab.keep(&lab.lock());
         if let Some(dir) = &lab.kept {
             write(&dir.join(HOST), &lab.host.to_json());
@@ -221,14 +221,14 @@ impl Lab {
     /// The clients for a run. `lost`: index (from 0) of the command that loses its connection.
     pub fn world(self: &Arc<Self>, lost: Option<usize>) -> (Arc<World>, Arc<FakeGuests>) {
         let (keyring, ssh) = credentials(&self.plan);
-        self.world_with(lost, self.mark.clone(), keyring, ssh)
+        self.world_with(lost, self.owner.clone(), keyring, ssh)
     }
 
     /// Like `world`, with the mark and keys of a cluster directory.
     pub fn world_with(
         self: &Arc<Self>,
         lost: Option<usize>,
-        mark: Owner,
+        owner: Owner,
         keyring: Keyring,
         ssh: SshKeys,
     ) -> (Arc<World>, Arc<FakeGuests>) {
@@ -246,7 +246,7 @@ impl Lab {
             api: Arc::new(Servers(self.clone())),
             keyring,
             ssh,
-            mark,
+            owner,
             images: Vec::new(),
             image_dir: std::path::PathBuf::new(),
             clock: Arc::new(noon),
@@ -266,7 +266,7 @@ impl Lab {
         let inside = self.lock();
         Snapshot {
             host: self.host.observe().expect("observed"),
-            machines: inside.machines.clone(),
+            vms: inside.vms.clone(),
             manifests: inside.manifests.clone(),
             registered: inside.registered.clone(),
         }
@@ -315,7 +315,7 @@ impl Lab {
     }
 
     fn active(&self, node: &NodePlan, unit: &str) -> bool {
-        self.running(node) && self.lock().machines[&node.name].units.contains(unit)
+        self.running(node) && self.lock().vms[&node.name].units.contains(unit)
     }
 
     fn quorum(&self) -> bool {
@@ -326,7 +326,7 @@ impl Lab {
 
     /// Whether etcd is running on a node. Also works for a node that is being removed.
     fn serving(&self, name: &NodeName) -> bool {
-        self.runs(name) && self.lock().machines.get(name).is_some_and(|machine| machine.units.contains("etcd.service"))
+        self.runs(name) && self.lock().vms.get(name).is_some_and(|vm| vm.units.contains("etcd.service"))
     }
 
     fn serves(&self, node: &NodePlan) -> bool {
@@ -369,7 +369,7 @@ impl Lab {
             return Reply::unreachable(name);
         };
         let script = cmd.stdin.as_deref().map(String::from_utf8_lossy).unwrap_or_default();
-        if self.broken(&format!("ssh {name}")) || !self.machine(name, |machine| std::mem::replace(&mut machine.asked, true)) {
+        if self.broken(&format!("ssh {name}")) || !self.vm(name, |vm| std::mem::replace(&mut vm.asked, true)) {
             return Reply::unreachable(name);
         }
         self.written_by_cloud_init(node);
@@ -394,11 +394,11 @@ impl Lab {
         }
     }
 
-    fn machine<T>(&self, name: &NodeName, look: impl FnOnce(&mut Machine) -> T) -> T {
+    fn vm<T>(&self, name: &NodeName, look: impl FnOnce(&mut Vm) -> T) -> T {
         let mut inside = self.lock();
-        let before = inside.machines[name].clone();
-        let seen = look(inside.machines.get_mut(name).expect("a node"));
-        if inside.machines[name] != before {
+        let before = inside.vms[name].clone();
+        let seen = look(inside.vms.get_mut(name).expect("a node"));
+        if inside.vms[name] != before {
             self.keep(&inside);
         }
         seen
@@ -409,7 +409,7 @@ impl Lab {
             return Reply::ok("no idea\n");
         }
         #[expect(clippy::cast_possible_truncation, reason = "a second")]
-        let ahead = (self.machine(name, |machine| machine.ahead_s) * 1e9) as i128;
+        let ahead = (self.vm(name, |vm| vm.ahead_s) * 1e9) as i128;
         let now = noon().as_nanosecond() + ahead;
         Reply::ok(format!("{}.{:09}\n", now / 1_000_000_000, now % 1_000_000_000))
     }
@@ -417,8 +417,8 @@ impl Lab {
     fn shift(&self, name: &NodeName, cmd: &Cmd) -> Reply {
         let by: f64 = ktcw_clients::ssh::clock::parse_shift_command(&cmd.line).expect("a shift");
         let answered = self.change(format!("clock {name}"), |inside| {
-            let machine = inside.machines.get_mut(name).expect("a node");
-            machine.ahead_s = ((machine.ahead_s + by) * 1000.0).round() / 1000.0;
+            let vm = inside.vms.get_mut(name).expect("a node");
+            vm.ahead_s = ((vm.ahead_s + by) * 1000.0).round() / 1000.0;
         });
         if answered { Reply::ok("moved\n") } else { Reply::lost(name, cmd) }
     }
@@ -433,10 +433,10 @@ impl Lab {
 
     /// cloud-init is still running at the first inspection.
     fn inspection(&self, node: &NodePlan, script: &str) -> Reply {
-        let booted = self.machine(&node.name, |machine| std::mem::replace(&mut machine.booted, true));
+        let booted = self.vm(&node.name, |vm| std::mem::replace(&mut vm.booted, true));
         let mut text = format!("boot-of-{}\n{}\n", node.name, if booted { "finished" } else { "running" });
         if let Some(units) = script.split("systemctl is-active ").nth(1).and_then(|rest| rest.split(" |").next()) {
-            let active = self.machine(&node.name, |machine| machine.units.clone());
+            let active = self.vm(&node.name, |vm| vm.units.clone());
             let state = |unit| if active.contains(unit) { "active" } else { "inactive" };
             text.push_str(&units.split_whitespace().map(state).collect::<Vec<_>>().join(" "));
             text.push_str(&format!("\n{}", if booted { self.report(&node.name) } else { "" }));
@@ -448,7 +448,7 @@ impl Lab {
     fn refusal(&self, node: &NodePlan, unit: &str) -> Option<&'static str> {
         match unit {
             _ if !node.units.iter().any(|known| known == unit) => Some("Unit not found"),
-            _ if self.machine(&node.name, |machine| machine.ahead_s.abs() > 0.05) => Some("certificate is not yet valid"),
+            _ if self.vm(&node.name, |vm| vm.ahead_s.abs() > 0.05) => Some("certificate is not yet valid"),
             "etcd.service" => self.no_member(&node.name),
             "keepalived.service" if self.two_would_hold_the_address(node) => Some("its peers do not know it"),
             "kube-apiserver.service" if !self.quorum() => Some("etcd has no leader"),
@@ -460,7 +460,7 @@ impl Lab {
     }
 
     fn start(&self, node: &NodePlan, cmd: &Cmd, script: &str) -> Reply {
-        let read = script.contains("systemctl daemon-reload\n") || self.machine(&node.name, |machine| machine.read);
+        let read = script.contains("systemctl daemon-reload\n") || self.vm(&node.name, |vm| vm.read);
         let words = script.lines().filter(|line| line.starts_with("systemctl start ")).flat_map(str::split_whitespace);
         let units: Vec<String> = words.filter(|word| word.ends_with(".service")).map(str::to_owned).collect();
         let what = format!("units {}: {}", node.name, units.join(" "));
@@ -493,12 +493,12 @@ impl Lab {
                 }
                 inside.members.get_mut(&node.name).expect("one of them").started = true;
             }
-            let machine = inside.machines.get_mut(&node.name).expect("a node");
-            machine.read = true;
+            let vm = inside.vms.get_mut(&node.name).expect("a node");
+            vm.read = true;
             for unit in units {
                 // A newly started unit uses the current files.
-                if machine.units.insert(unit.clone()) {
-                    machine.behind.retain(|behind| !behind.ends_with(&unit));
+                if vm.units.insert(unit.clone()) {
+                    vm.behind.retain(|behind| !behind.ends_with(&unit));
                 }
             }
         });

@@ -64,7 +64,7 @@ pub fn judge(plan: &Plan, facts: &Facts) -> Result<Vec<Line>, OpError> {
         .err();
     let next_command = refused.and_then(|refused| refused.hint).unwrap_or_else(|| typed("start"));
     let mut lines = Vec::new();
-    // First, because these may explain why machines do not answer.
+    // First, because these may explain why VMs do not answer.
     if let Some(route_conflict) = &facts.route_conflict {
         lines.push(line("route", None, Severity::Fail, route_conflict.message.clone(), route_conflict.hint.clone()));
     }

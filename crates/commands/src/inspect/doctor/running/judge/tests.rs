@@ -122,7 +122,7 @@ fn a_healthy_cluster_passes_and_each_problem_gives_one_finding() {
         active: true,
         volumes: vec![volume],
         available: Some(2 << 30),
-        mark: None,
+        owner: None,
     });
     assert_eq!(bad(&plan, &facts), [("host disk", Severity::Warn)]);
 }
@@ -268,7 +268,7 @@ fn problems_of_routes_and_packet_filter_come_first() {
         hint: "disconnect it".to_owned(),
     };
     let obstacle = |prevents| Obstacle {
-        traffic: Traffic::BetweenMachines,
+        traffic: Traffic::BetweenVms,
         prevents,
         refusal: Refusal { about: Subject::Firewall, message: "dropped".to_owned(), hint: "accept it".to_owned() },
     };

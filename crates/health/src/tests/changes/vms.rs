@@ -7,7 +7,7 @@ use ktcw_clients::ssh::systemd::{Unit, Units};
 use std::time::Duration;
 
 pub(super) const CHANGES: &[Row] = &[
-    // machines
+    // VMs
     ("a clock is ahead", |c| c.ahead_ms.extend([(node("worker-1"), 1001)]), &["fail clock.offset worker-1"]),
     ("a clock is behind", |c| c.ahead_ms.extend([(node("controller-0"), -5000)]), &["fail clock.offset controller-0"]),
     ("time synchronization was stopped", |c| time_daemon(c, "inactive", 40_000_000), &["fail clock.offset worker-1"]),
