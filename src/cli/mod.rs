@@ -186,7 +186,7 @@ async fn dispatch(cli: &Cli) -> Result<u8, OpError> {
 /// Secrets are never logged: their types print `<redacted>`.
 fn log(verbose: u8) {
     let filter = match verbose {
-        0 => "warn,russh=error",
+        0 => "warn,russh=error,kube=off",
         1 => "info,ktcw=debug,russh=warn",
         _ => "debug",
     };

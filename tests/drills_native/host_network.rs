@@ -4,9 +4,7 @@
 //! the suggested command, and checks that packets pass.
 
 use crate::cluster::run_checked;
-use ktcw_clients::hosts::firewall::{self, Backend};
 use ktcw_clients::hosts::route::route_conflict;
-use ktcw_engine::preflight::firewall::{Obstacle, Setting, judge};
 use ktcw_engine::samples::cluster_dir;
 use ktcw_model::plan::{Accel, Plan};
 use nix::sched::{CloneFlags, setns};
@@ -135,21 +133,6 @@ impl TestHost {
         assert_eq!(sent.expect("sent"), 1);
         socket.recv(&mut [0; 8]).is_ok()
     }
-
-    fn obstacles(&self) -> Vec<Obstacle> {
-        let setting = Setting { backend: Backend::Nftables, active: false, uplink: Some("uplink") };
-        self.inside("hub", || judge(&self.plan, &firewall::read(), setting))
-    }
-
-    /// Runs the suggested commands. Returns how many obstacles prevent a cluster from working, and how many do not.
-    fn follow_hints(&self) -> (usize, usize) {
-        let obstacles = self.obstacles();
-        for obstacle in &obstacles {
-            self.run_commands(&obstacle.refusal.hint);
-        }
-        let prevent = obstacles.iter().filter(|obstacle| obstacle.prevents).count();
-        (prevent, obstacles.len() - prevent)
-    }
 }
 
 impl Drop for TestHost {
@@ -172,46 +155,17 @@ fn remove_stale() {
     }
 }
 
-/// Checks that `rules` block packets, that this is detected, and that the suggested commands fix it.
-fn rules_are_detected_and_fixed(rules: &str) {
-    let test_host = TestHost::new();
-    assert!(test_host.vms_connect() && test_host.dns_queries_arrive() && test_host.vms_reach_the_internet());
-    assert_eq!(test_host.obstacles(), []);
-
-    test_host.run_commands(rules);
-    assert!(!test_host.vms_connect() && !test_host.dns_queries_arrive() && !test_host.vms_reach_the_internet());
-    assert_eq!(test_host.follow_hints(), (1, 2));
-    assert!(test_host.vms_connect() && test_host.dns_queries_arrive() && test_host.vms_reach_the_internet());
-    assert_eq!(test_host.obstacles(), []);
-}
-
 #[test]
-fn iptables_drop_policies_are_detected_and_the_hint_fixes_them() {
+fn the_hint_lets_packets_pass_the_drop_policies_of_docker_and_ufw() {
+    let test_host = TestHost::new();
     // libvirt's own table accepts the packets, which does not help.
-    rules_are_detected_and_fixed(
+    test_host.run_commands(
         "nft add table ip libvirt_network; nft 'add chain ip libvirt_network forward { type filter hook forward priority 0;}'; \
          nft add rule ip libvirt_network forward accept; \
-         iptables -A FORWARD -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT; iptables -P FORWARD DROP; iptables -P INPUT DROP",
-    );
-}
-
-#[test]
-fn an_nftables_drop_policy_is_detected_and_the_hint_fixes_it() {
-    rules_are_detected_and_fixed(
-        "nft add table inet filter; \
-         nft 'add chain inet filter input { type filter hook input priority 0;policy drop;}'; \
-         nft 'add chain inet filter forward { type filter hook forward priority 0;policy drop;}'; \
-         nft add rule inet filter forward ct state established,related accept",
-    );
-}
-
-#[test]
-fn without_bridge_netfilter_a_drop_policy_does_not_prevent_a_cluster() {
-    let test_host = TestHost::new();
-    test_host.run_commands("iptables -P FORWARD DROP; echo 0 >/proc/sys/net/bridge/bridge-nf-call-iptables");
-    assert!(test_host.vms_connect() && !test_host.vms_reach_the_internet());
-    assert_eq!(test_host.follow_hints(), (0, 1));
-    assert!(test_host.vms_reach_the_internet());
+         iptables -A FORWARD -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT; iptables -P FORWARD DROP; iptables -P INPUT DROP");
+    assert!(!test_host.vms_connect() && !test_host.dns_queries_arrive() && !test_host.vms_reach_the_internet());
+    test_host.run_commands(&accept_commands(&test_host.plan.network.bridge));
+    assert!(test_host.vms_connect() && test_host.dns_queries_arrive() && test_host.vms_reach_the_internet());
 }
 
 #[test]

@@ -11,3 +11,4 @@ pub mod kube;
 pub mod libvirt;
 pub mod netns;
 pub mod ssh;
+pub mod tls;

@@ -1,6 +1,6 @@
 //! The environment of an operation: cluster name, state directory, libvirt and front end. Tests use fakes.
 
-use crate::certs::stored::item;
+use crate::certs::stored::admin;
 use crate::error::OpError;
 use crate::error::reason::Reason;
 use crate::records::host_registry::{self, Registry};
@@ -15,8 +15,7 @@ use ktcw_clients::libvirt::{Fleet, Host};
 use ktcw_clients::ssh::Guest;
 use ktcw_clients::ssh::client::{SshGuests, SshTarget};
 use ktcw_model::host::HostError;
-use ktcw_model::plan::{Ca, PkiItem, Plan};
-use ktcw_model::secret::Secret;
+use ktcw_model::plan::{Ca, Plan};
 use ktcw_model::spec::{ClusterName, ClusterSpec, HostState, Placement};
 use ktcw_pki::Keyring;
 use ktcw_state::{ClusterDir, SshKeys};
@@ -76,7 +75,8 @@ impl Systems for RealSystems {
         Ok(ssh(plan, keys)?)
     }
     fn api(&self, plan: &Plan, keyring: &Keyring) -> Result<Arc<dyn ApiServers>, OpError> {
-        Ok(Arc::new(api(plan, keyring)?))
+        // Steps repeat their requests, and one that has stalled should not hold them up for long.
+        Ok(Arc::new(api(plan, keyring)?.within(Duration::from_secs(15))))
     }
     fn await_certificates<'a>(&'a self, plan: &'a Plan, keyring: &'a Keyring) -> BoxFuture<'a, Result<(), OpError>> {
         crate::certs::served::in_use(plan, keyring).boxed()
@@ -178,28 +178,7 @@ pub fn ssh(plan: &Plan, keys: &SshKeys) -> Result<Arc<SshGuests>, OpError> {
 }
 
 pub fn api(plan: &Plan, keyring: &Keyring) -> Result<Api, OpError> {
-    let (ca, identity) = admin(keyring)?;
-    Ok(Api::new(ca.expose(), &identity, handshake(plan))?)
-}
-
-/// Like `api`, with a new connection for every request.
-pub fn unpooled_api(plan: &Plan, keyring: &Keyring) -> Result<Api, OpError> {
-    let (ca, identity) = admin(keyring)?;
-    Ok(Api::unpooled(ca.expose(), &identity, handshake(plan))?)
-}
-
-/// Timeout for a TLS handshake.
-fn handshake(plan: &Plan) -> Duration {
-    Duration::from_secs(u64::from(plan.timers.vip_timeout_s))
-}
-
-/// The CA, and the admin's certificate and key.
-fn admin(keyring: &Keyring) -> Result<(Secret, Secret), OpError> {
-    let ca = item(keyring, &PkiItem::CaCert { ca: Ca::Kubernetes })?;
-    let certificate = item(keyring, &PkiItem::Cert { id: "admin".to_owned() })?;
-    let key = item(keyring, &PkiItem::Key { id: "admin".to_owned() })?;
-    let identity = Secret::new(format!("{}\n{}", certificate.expose(), key.expose()));
-    Ok((ca, identity))
+    Api::new(plan, &admin(keyring, Ca::Kubernetes)?).map_err(OpError::failed)
 }
 
 /// Default directory of all clusters.

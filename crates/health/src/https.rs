@@ -10,14 +10,12 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{CONTENT_TYPE, HOST, USER_AGENT};
 use hyper_util::rt::TokioIo;
 use ktcw_clients::ssh::{Guest, GuestError, Tunnel};
+use ktcw_clients::tls::Tls;
 use ktcw_model::cluster_time::{Instant, timeout, timeout_at};
 use ktcw_model::plan::Ca;
 use ktcw_model::sanitize::one_line;
-use ktcw_model::secret::Secret;
 use ktcw_model::spec::NodeName;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::pki_types::ServerName;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -131,32 +129,6 @@ pub trait NodeHttp: Send + Sync {
     fn exec<'a>(&'a self, node: &'a NodeName, exec: Exec) -> BoxFuture<'a, Result<ExecResult, String>>;
 }
 
-/// A client certificate with its key, and the CA certificate to trust, all PEM.
-pub struct Identity<'a> {
-    pub ca: &'a str,
-    pub cert: &'a str,
-    pub key: &'a Secret,
-}
-
-impl Identity<'_> {
-    fn connector(&self) -> Result<TlsConnector, String> {
-        let invalid = |error: &dyn std::fmt::Display| format!("invalid client certificate: {error}");
-        let mut roots = RootCertStore::empty();
-        for ca in CertificateDer::pem_slice_iter(self.ca.as_bytes()) {
-            roots.add(ca.map_err(|error| invalid(&error))?).map_err(|error| invalid(&error))?;
-        }
-        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(self.cert.as_bytes()).collect();
-        let key = PrivateKeyDer::from_pem_slice(self.key.expose().as_bytes()).map_err(|error| invalid(&error))?;
-        // Fails if a provider is already installed, which is fine: the program uses only this one.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let config = ClientConfig::builder().with_root_certificates(roots);
-        let mut config =
-            config.with_client_auth_cert(chain.map_err(|error| invalid(&error))?, key).map_err(|error| invalid(&error))?;
-        config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(TlsConnector::from(Arc::new(config)))
-    }
-}
-
 /// `NodeHttp` through SSH port forwarding.
 pub struct Tunnels<'a> {
     guest: &'a dyn Guest,
@@ -165,8 +137,9 @@ pub struct Tunnels<'a> {
 
 impl<'a> Tunnels<'a> {
     /// Requests to servers of a CA without an identity fail.
-    pub fn new<'i>(guest: &'a dyn Guest, identities: impl IntoIterator<Item = (Ca, Identity<'i>)>) -> Self {
-        Self { guest, connectors: identities.into_iter().map(|(ca, identity)| (ca, identity.connector())).collect() }
+    pub fn new(guest: &'a dyn Guest, identities: impl IntoIterator<Item = (Ca, Tls)>) -> Self {
+        let connector = |tls: Tls| tls.config().map(|config| Arc::new(config).into()).map_err(|error| error.to_string());
+        Self { guest, connectors: identities.into_iter().map(|(ca, tls)| (ca, connector(tls))).collect() }
     }
 
     async fn open(&self, node: &NodeName, endpoint: &Endpoint) -> Result<TlsStream<Tunnel>, ConnectError> {

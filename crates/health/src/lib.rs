@@ -18,11 +18,12 @@ mod script;
 pub mod sections;
 #[cfg(test)]
 mod tests;
+pub mod thresholds;
 pub mod vms;
 mod workers;
 
 pub use exec::{Exec, ExecResult};
-pub use https::{BatchReply, Endpoint, Identity, NodeHttp, Replies, Reply, Request, RequestBatch, Timeouts, Tunnels};
+pub use https::{BatchReply, Endpoint, NodeHttp, Replies, Reply, Request, RequestBatch, Timeouts, Tunnels};
 pub use ktcw_clients::ssh::clock::Clock;
 pub use members::{ObservedMember, members};
 pub use observe::{Observed, Since, observe};

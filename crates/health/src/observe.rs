@@ -6,6 +6,7 @@ use super::https::{BatchReply, NodeHttp, Replies};
 use super::script::{self, Deadlines};
 use super::sections::Sections;
 use super::{election, etcd, requests, workers};
+use crate::Tunnels;
 use futures::future::join_all;
 use futures::stream::{self, StreamExt as _};
 use jiff::Timestamp;
@@ -144,7 +145,7 @@ pub async fn observe(plan: &Plan, guest: &dyn Guest, web: &dyn NodeHttp, clock: 
     let run = Run { plan, guest, web, clock, token: &token };
     // Pods can be tested as soon as the API has answered, while the probes still run.
     let (sender, receiver) = mpsc::unbounded_channel();
-    let nodes = join_all(plan.nodes.iter().map(|node| run.node(node, sender.clone())));
+    let nodes = join_all(plan.nodes.iter().map(|node| run.node(node, run.answers(node, sender.clone()))));
     drop(sender);
     let pods = async { run.pods(&run.first_api_replies(receiver).await).await };
     let members = async {
@@ -162,6 +163,12 @@ pub async fn observe(plan: &Plan, guest: &dyn Guest, web: &dyn NodeHttp, clock: 
     Observed { token, nodes, rounds, pods, resumed, restored: since.restored }
 }
 
+/// The part of [`observe`] that reads one node's operating system. It sends no HTTPS request, so it does not depend on etcd.
+pub async fn observe_system(plan: &Plan, node: &NodePlan, guest: &dyn Guest, clock: Clock<'_>) -> ObservedNode {
+    let token = format!("{:x}", clock().as_nanosecond());
+    Run { plan, guest, web: &Tunnels::new(guest, []), clock, token: &token }.node(node, async { BTreeMap::new() }).await.1
+}
+
 /// The answer of the API server on a control plane node.
 type ApiReply = (NodeName, BatchReply);
 
@@ -174,7 +181,12 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    async fn node(&self, node: &NodePlan, api_replies: mpsc::UnboundedSender<ApiReply>) -> (NodeName, ObservedNode) {
+    /// `answers` runs only if the node accepts an SSH connection.
+    async fn node(
+        &self,
+        node: &NodePlan,
+        answers: impl Future<Output = BTreeMap<&'static str, BatchReply>>,
+    ) -> (NodeName, ObservedNode) {
         let unreachable = |link: Link, why: &str| {
             let (clock, probe) = (Err("no SSH connection".to_owned()), Err(why.to_owned()));
             ObservedNode { link, clock, probe, units: Err(why.to_owned()), asked: (self.clock)(), answers: BTreeMap::new() }
@@ -184,8 +196,7 @@ impl Run<'_> {
                 // Read the clock first and alone: a busy connection makes the result less precise.
                 let clock = observe_clock(self.plan, &mut shell, self.clock).await;
                 let asked = (self.clock)();
-                let (probe, units, answers) =
-                    futures::join!(self.probe(node, shell), self.units(node), self.answers(node, api_replies));
+                let (probe, units, answers) = futures::join!(self.probe(node, shell), self.units(node), answers);
                 ObservedNode { link: Link::Up, clock, probe, units, asked, answers }
             }
             Err(GuestError::HostKey { addr, seen, pinned, .. }) => {

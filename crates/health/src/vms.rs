@@ -4,6 +4,7 @@ use super::hint;
 use super::observe::{BOOTED, Link, Observed, ObservedNode, TIME_DAEMON};
 use super::report::{Check, Finding, Group, Report, count, list};
 use super::sections::Sections;
+use crate::thresholds::CLOCK_OFFSET_S;
 use ktcw_clients::ssh::clock::ClockOffset;
 use ktcw_clients::ssh::reseed::{self, Reseeded};
 use ktcw_clients::ssh::systemd::{Service, Unit, Units};
@@ -15,8 +16,6 @@ use ktcw_model::spec::NodeName;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Largest accepted difference between a node's clock and the host's, in seconds.
-const CLOCK_LIMIT_S: f64 = 1.0;
 /// The journal records a restore at most this long after the VMs resumed, in seconds.
 const RESTORE_SLACK_S: f64 = 5.0;
 /// The kernel reseeds its random number generator at least this often, in seconds: twice `CRNG_RESEED_INTERVAL` in Linux'
@@ -308,7 +307,7 @@ pub(super) fn clock(plan: &Plan, node: &NodePlan, seen: &Result<ClockOffset, Str
         Err(why) => Finding::unknown(why.clone()),
         Ok(ClockOffset { ahead_s, uncertain_s }) => {
             let side = if *ahead_s < 0.0 { "behind" } else { "ahead of" };
-            let (off, limit_s) = (ahead_s.abs(), CLOCK_LIMIT_S + plan.resolved.dilation.wall_clock_error_s());
+            let (off, limit_s) = (ahead_s.abs(), CLOCK_OFFSET_S.fail + plan.resolved.dilation.wall_clock_error_s());
             let what = format!("{off:.3} s {side} the host (± {uncertain_s:.3} s)");
             if off + uncertain_s <= limit_s {
                 Finding::pass(what)

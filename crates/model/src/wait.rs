@@ -1,7 +1,7 @@
 //! Polls a condition until it holds or a deadline passes. The timeout error includes the last status.
 
-use crate::cluster_time;
-use crate::cluster_time::Instant;
+use crate::cluster_time::{self, Instant};
+use crate::sanitize::one_line;
 use std::fmt::Display;
 use std::future::Future;
 use std::time::Duration;
@@ -12,6 +12,13 @@ pub enum Readiness<T> {
     Ready(T),
     /// Not ready, with the current status.
     NotYet(String),
+}
+
+/// An error means "not yet", and becomes the status.
+impl<T, E: Display> From<Result<T, E>> for Readiness<T> {
+    fn from(result: Result<T, E>) -> Self {
+        result.map_or_else(|error| Readiness::NotYet(one_line(&error.to_string())), Readiness::Ready)
+    }
 }
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -35,13 +42,13 @@ pub async fn until<T, F, Fut>(
 ) -> Result<T, TimedOut>
 where
     F: FnMut() -> Fut,
-    Fut: Future<Output = Readiness<T>>,
+    Fut: Future<Output: Into<Readiness<T>>>,
 {
     let start = Instant::now();
     let end = start + deadline;
     let mut last = "unknown".to_owned();
     loop {
-        match cluster_time::timeout_at(end, probe()).await {
+        match cluster_time::timeout_at(end, probe()).await.map(Into::into) {
             Ok(Readiness::Ready(value)) => return Ok(value),
             Ok(Readiness::NotYet(now)) => {
                 if now != last {
@@ -57,6 +64,14 @@ where
         }
         cluster_time::sleep_until(next).await;
     }
+}
+
+/// Like [`until`], twice a second and without progress.
+pub async fn retry<T, Fut>(what: impl Display, deadline: Duration, attempt: impl FnMut() -> Fut) -> Result<T, TimedOut>
+where
+    Fut: Future<Output: Into<Readiness<T>>>,
+{
+    until(what, deadline, Duration::from_millis(500), |_| (), attempt).await
 }
 
 #[cfg(test)]

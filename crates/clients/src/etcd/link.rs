@@ -3,20 +3,11 @@
 //! Never fails over or retries: measurements must know which member was asked, and how often.
 
 use super::{Hash, Id, Member, Status};
+use crate::tls::Tls;
 use etcd_client::{Certificate, Client, ConnectOptions, GetOptions, Identity, TlsOptions};
-use ktcw_model::cluster_time;
-use ktcw_model::cluster_time::Instant;
-use ktcw_model::secret::Secret;
+use ktcw_model::cluster_time::{self, Instant};
 use std::time::Duration;
 use tokio::sync::Mutex;
-
-/// Client certificate, key and CA certificate, in PEM.
-#[derive(Debug, Clone)]
-pub struct Tls {
-    pub ca: String,
-    pub cert: String,
-    pub key: Secret,
-}
 
 /// A failed request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

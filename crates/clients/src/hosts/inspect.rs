@@ -1,8 +1,7 @@
-//! Facts about a host that libvirt does not report: its programs, clock, routes and packet filter.
+//! Facts about a host that libvirt does not report: its programs, clock and routes.
 
 use super::Shell;
 use crate::faketime;
-use crate::hosts::firewall::Rules;
 use crate::hosts::subnet::{HostRoute, parse_routes};
 use crate::ssh::quote;
 use jiff::Timestamp;
@@ -27,9 +26,6 @@ pub struct SystemFacts {
     /// Free MiB in the directory of the storage pools.
     pub free_disk_mib: Option<u64>,
     pub routes: Vec<HostRoute>,
-    pub rules: Rules,
-    /// libvirt's `network.conf`.
-    pub network_conf: String,
 }
 
 pub fn inspect(shell: &Shell, pool_root: &Path) -> Result<SystemFacts, HostError> {
@@ -49,7 +45,7 @@ fn parse(text: &str, before: i64, after: i64) -> SystemFacts {
     let sections: BTreeMap<&str, &str> =
         text.split("\n@@ ").map(|section| section.split_once('\n').unwrap_or((section, ""))).collect();
     let section = |name: &str| sections.get(name).map_or("", |text| text.trim());
-    let printed = |program: &str, _: &[&str]| Some(section(program).to_owned()).filter(|text| !text.is_empty());
+
     SystemFacts {
         architecture: section("architecture").to_owned(),
         boot_id: section("boot-id").to_owned(),
@@ -60,8 +56,6 @@ fn parse(text: &str, before: i64, after: i64) -> SystemFacts {
         clock_ahead_ms: section("time").parse().map_or(0, |time: i64| time.saturating_sub(time.clamp(before, after.max(before)))),
         free_disk_mib: section("free-disk").split_whitespace().last().and_then(|mib| mib.parse().ok()),
         routes: parse_routes(section("routes")),
-        rules: Rules::collect(section("bridged") == "1", printed),
-        network_conf: section("network.conf").to_owned(),
     }
 }
 

@@ -22,8 +22,4 @@ inspect() {
   command -v libvirtd virtqemud >/dev/null || echo libvirtd
   while [ ! -e "$pools" ]; do pools=$(dirname "$pools"); done
   optional free-disk df --block-size=1M --output=avail "$pools"
-  optional bridged cat /proc/sys/net/bridge/bridge-nf-call-iptables
-  optional network.conf cat /etc/libvirt/network.conf
-  optional nft nft -j list ruleset
-  for program in iptables-save iptables-nft-save iptables-legacy-save; do optional "$program" "$program"; done
 }

@@ -1,10 +1,8 @@
 //! Other physical hosts, reached with the user's own `ssh`. libvirt manages their VMs; the shell scripts here do what libvirt cannot.
 
-pub mod firewall;
 mod inspect;
 pub mod links;
 pub mod overlay;
-pub mod program;
 mod resume_guard;
 pub mod route;
 mod shell;

@@ -1,7 +1,6 @@
 //! Detects routes that send packets for a cluster's VMs to another interface than the cluster's bridge, usually a VPN.
 //! Queries the kernel for each address, because policy routing rules (such as WireGuard's) take precedence over the main table.
 
-use super::program;
 use crate::hosts::subnet::interface_exists;
 use ipnet::Ipv4Net;
 use ktcw_model::plan::NetworkPlan;
@@ -9,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 /// Routes with a shorter prefix (in bits) are default routes, or the halves and quarters of the address space that VPN clients
 /// add in place of one.
@@ -69,8 +69,11 @@ pub fn route_conflict(network: &NetworkPlan, addresses: &[Ipv4Addr]) -> Option<R
 
 /// `None`: `ip` is not installed, timed out, or printed something unexpected.
 fn query_route(address: Ipv4Addr) -> Option<Decision> {
-    let output = program::output("ip", &["-json", "route", "get", "fibmatch", &address.to_string()])?;
-    if output.success { parse(&output.stdout).map(Decision::Route) } else { refusal(&output.stderr).map(Decision::Refused) }
+    let mut ip = std::process::Command::new("ip");
+    ip.args(["-json", "route", "get", "fibmatch", &address.to_string()]).env("LC_ALL", "C");
+    let output = super::shell::run_with_timeout(&mut ip, &[], Duration::from_secs(5)).ok()?;
+    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    if output.status.success() { parse(&stdout).map(Decision::Route) } else { refusal(&stderr).map(Decision::Refused) }
 }
 
 fn parse(text: &str) -> Option<Route> {

@@ -9,13 +9,13 @@ use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use ktcw_model::host::{Cause, HostError};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::HostName;
-use reqwest::Url;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
+use url::Url;
 
 /// A dead host is noticed after 3 s when connecting, and after 10 s on an open connection. A connection that is shared with the
 /// user's other sessions would bypass these timeouts and the pinned key. AES-GCM uploads images faster than the default cipher.

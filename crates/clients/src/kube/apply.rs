@@ -1,82 +1,79 @@
-//! Splits manifests into documents and finds the API path of each. Supports only the kinds that the add-ons use.
+//! Creates, reads and deletes objects of any kind. Objects of a namespaced kind must name their namespace.
 
-use super::ApiError;
-use serde_json::Value;
+use super::{Api, ApiError, if_exists, invalid};
+use kube::api::{ApiResource, DeleteParams, DynamicObject, GroupVersionKind, Patch, PatchParams, PostParams};
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+
+/// Our name in the `managedFields` of objects.
+pub(super) const FIELD_MANAGER: &str = "ktcw-vm";
 
 /// The documents of a YAML manifest as JSON.
 pub(super) fn documents(manifest: &str) -> Result<Vec<Value>, ApiError> {
     let parts = manifest.split("\n---\n").filter(|part| part.lines().any(|l| !l.trim().is_empty() && !l.starts_with('#')));
-    parts
-        .map(|part| {
-            serde_saphyr::from_str::<Value>(part)
-                .map_err(|error| ApiError::Invalid { what: "manifest".to_owned(), reason: error.to_string() })
-        })
-        .collect()
+    parts.map(|part| serde_saphyr::from_str(part).map_err(|error| invalid("manifest", error))).collect()
 }
 
-/// The REST path of an object, from its apiVersion, kind, namespace and name.
-pub fn resource_path(object: &Value) -> Result<String, ApiError> {
-    let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str);
-    let (Some(version), Some(kind), Some(name)) = (text("/apiVersion"), text("/kind"), text("/metadata/name")) else {
-        let reason = "apiVersion, kind and metadata.name are required".to_owned();
-        return Err(ApiError::Invalid { what: "manifest".to_owned(), reason });
-    };
-    let (plural, namespaced) = match kind {
-        "Namespace" => ("namespaces", false),
-        "ServiceAccount" => ("serviceaccounts", true),
-        "ConfigMap" => ("configmaps", true),
-        "Service" => ("services", true),
-        "Deployment" => ("deployments", true),
-        "DaemonSet" => ("daemonsets", true),
-        "Role" => ("roles", true),
-        "RoleBinding" => ("rolebindings", true),
-        "StorageClass" => ("storageclasses", false),
-        "ValidatingAdmissionPolicy" => ("validatingadmissionpolicies", false),
-        "ValidatingAdmissionPolicyBinding" => ("validatingadmissionpolicybindings", false),
-        "IngressClass" => ("ingressclasses", false),
-        "GatewayClass" => ("gatewayclasses", false),
-        "Gateway" => ("gateways", true),
-        "APIService" => ("apiservices", false),
-        "CustomResourceDefinition" => ("customresourcedefinitions", false),
-        "IPAddressPool" => ("ipaddresspools", true),
-        "L2Advertisement" => ("l2advertisements", true),
-        "ClusterRole" => ("clusterroles", false),
-        "ClusterRoleBinding" => ("clusterrolebindings", false),
-        other => {
-            return Err(ApiError::Invalid { what: format!("kind {other}"), reason: "not supported".to_owned() });
+/// Kind, namespace and name. Missing ones are empty.
+pub(super) fn identity(object: &Value) -> [&str; 3] {
+    [&object["kind"], &object["metadata"]["namespace"], &object["metadata"]["name"]].map(|text| text.as_str().unwrap_or_default())
+}
+
+fn resource(object: &Value) -> ApiResource {
+    let version = object["apiVersion"].as_str().unwrap_or_default();
+    let (group, version) = version.split_once('/').unwrap_or(("", version));
+    ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, identity(object)[0]))
+}
+
+impl Api {
+    /// The collection of an object, and its name.
+    fn locate<'a>(&self, object: &'a Value) -> (kube::Api<DynamicObject>, &'a str) {
+        match identity(object) {
+            [_, "", name] => (kube::Api::all_with(self.client(), &resource(object)), name),
+            [_, namespace, name] => (kube::Api::namespaced_with(self.client(), namespace, &resource(object)), name),
         }
-    };
-    let root = if version.contains('/') { format!("/apis/{version}") } else { format!("/api/{version}") };
-    let namespace = text("/metadata/namespace").unwrap_or("default");
-    Ok(if namespaced { format!("{root}/namespaces/{namespace}/{plural}/{name}") } else { format!("{root}/{plural}/{name}") })
+    }
+
+    /// The live version of an object, if it exists.
+    pub(super) async fn find(&self, object: &Value) -> Result<Option<Value>, ApiError> {
+        let (collection, name) = self.locate(object);
+        Ok(if_exists(self.send(collection.get(name)).await)?.map(|live| json!(live)))
+    }
+
+    /// Fails with status 409 unless `object` has the current resource version.
+    pub(super) async fn replace(&self, object: &Value) -> Result<(), ApiError> {
+        let (collection, name) = self.locate(object);
+        let object = DynamicObject::deserialize(object).map_err(|error| invalid("manifest", error))?;
+        let options = PostParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PostParams::default() };
+        self.send(collection.replace(name, &options, &object)).await.map(drop)
+    }
+
+    /// Succeeds if the object does not exist.
+    pub async fn delete(&self, object: &Value) -> Result<(), ApiError> {
+        let (collection, name) = self.locate(object);
+        if_exists(self.send(collection.delete(name, &DeleteParams::default())).await).map(drop)
+    }
+
+    /// Server-side apply. Without `force`, it fails with status 409 if somebody else has set one of the fields to another value.
+    pub async fn apply(&self, object: &Value, force: bool) -> Result<(), ApiError> {
+        let (collection, name) = self.locate(object);
+        let options = PatchParams { force, ..PatchParams::apply(FIELD_MANAGER) };
+        self.send(collection.patch(name, &options, &Patch::Apply(object))).await.map(drop)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use std::collections::BTreeSet;
 
+    /// `kube` guesses the plural, and the scope follows from the manifest. Review new lines of the snapshot.
     #[test]
-    fn resource_paths_include_api_group_and_namespace() {
-        let path = |v| resource_path(&v).expect("known kind");
-        let role =
-            json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "metadata": {"name": "system:coredns"}});
-        assert_eq!(path(role), "/apis/rbac.authorization.k8s.io/v1/clusterroles/system:coredns");
-        let service =
-            json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "kube-dns", "namespace": "kube-system"}});
-        assert_eq!(path(service), "/api/v1/namespaces/kube-system/services/kube-dns");
-        assert!(resource_path(&json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "x"}})).is_err());
-        assert!(resource_path(&json!({"kind": "Service"})).is_err());
-    }
-
-    #[test]
-    fn every_add_on_object_has_an_api_resource_path() {
-        let plan = ktcw_model::plan::samples::plan_with_all_addons();
-        for addon in &plan.addons {
-            for object in documents(&addon.manifest).unwrap_or_else(|error| panic!("{}: {error}", addon.name)) {
-                resource_path(&object).unwrap_or_else(|error| panic!("{}: {error}", addon.name));
-            }
-        }
+    fn every_add_on_object_has_a_resource_and_a_scope() {
+        let plan = ktcw_model::plan::samples::plan("lab", 1, 2, ktcw_model::plan::Accel::Tcg);
+        let objects = plan.addons.iter().flat_map(|addon| documents(&addon.manifest).expect("YAML"));
+        let line = |object| format!("{} namespaced={}\n", resource(&object).plural, !identity(&object)[1].is_empty());
+        insta::assert_snapshot!(objects.map(line).collect::<BTreeSet<_>>().into_iter().collect::<String>());
     }
 
     #[test]

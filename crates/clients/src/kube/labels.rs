@@ -1,12 +1,11 @@
 //! Gives a Node its planned labels, taints and pod network. A kubelet can set only some of them, and only when it registers.
 
-use super::{Api, ApiError, node_path};
+use super::{Api, ApiError};
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::spec::Taint;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 /// Annotation with the last [`Applied`]. Only later changes of the plan are made, so the user's `kubectl label` and `kubectl taint` stay.
 const APPLIED: &str = "ktcw-vm/applied";
@@ -19,18 +18,14 @@ struct Applied {
 
 impl Api {
     /// Whether the Node exists and [`Api::label_node`] would change nothing.
-    pub async fn is_labelled(&self, plan: &Plan, node: &NodePlan, deadline: Duration) -> bool {
-        self.node(plan.network.vip, &node.name, deadline).await.is_ok_and(|live| patch(plan, node, &live).is_none())
+    pub async fn is_labelled(&self, plan: &Plan, node: &NodePlan) -> bool {
+        self.node(&node.name).await.is_ok_and(|live| patch(plan, node, &json!(live)).is_none())
     }
 
     /// Fails with status 404 until the node is registered, and with 409 if it changes at the same time.
-    pub async fn label_node(&self, plan: &Plan, node: &NodePlan, deadline: Duration) -> Result<(), ApiError> {
-        let vip = plan.network.vip;
-        let Some(patch) = patch(plan, node, &self.node(vip, &node.name, deadline).await?) else { return Ok(()) };
-        let request = self.client.patch(format!("https://{vip}:6443{}", node_path(&node.name)));
-        self.request(request.header("content-type", "application/merge-patch+json").body(patch.to_string()), vip, deadline)
-            .await
-            .map(drop)
+    pub async fn label_node(&self, plan: &Plan, node: &NodePlan) -> Result<(), ApiError> {
+        let Some(patch) = patch(plan, node, &json!(self.node(&node.name).await?)) else { return Ok(()) };
+        self.patch_node(&node.name, patch).await
     }
 }
 

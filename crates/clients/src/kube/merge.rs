@@ -1,6 +1,6 @@
 //! Compares live objects with the documents that they were created from, and updates them without undoing the user's changes.
 
-use super::FIELD_MANAGER;
+use super::apply::FIELD_MANAGER;
 use serde_json::Value;
 
 /// Whether `live` has everything in `wanted`. The API adds defaults and leaves out empty values.

@@ -1,4 +1,4 @@
-//! A client for the cluster's API servers, addressed by IP. It authenticates with the admin certificate and trusts only the cluster's CA.
+//! Connects the crate `kube` to a cluster's API servers: by IP address, with a timeout in cluster time, and without hidden retries.
 
 mod addons;
 mod apply;
@@ -8,23 +8,34 @@ mod merge;
 mod node_data;
 pub mod objects;
 mod requests;
-mod served;
 mod servers;
 
-pub use apply::resource_path;
-pub use drain::{ObservedPod, Pods};
+pub use drain::Pods;
 pub use node_data::NodeData;
 pub use requests::{WaitingRequest, Written};
-pub use served::{is_certificate, served_certificate};
 pub use servers::ApiServers;
 
+use crate::tls::Tls;
+use futures::{StreamExt as _, TryFutureExt as _};
+use http_body_util::Limited;
+use hyper::Request;
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_timeout::TimeoutConnector;
+use hyper_util::client::legacy::Client as HttpClient;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioExecutor;
+use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
+use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod, Service};
 use ktcw_model::cluster_time;
-use ktcw_model::plan::ELECTIONS;
-use ktcw_model::sanitize::one_line;
-use ktcw_model::secret::Secret;
+use ktcw_model::plan::{ELECTIONS, Plan};
+use ktcw_model::sanitize::{chain, one_line};
 use ktcw_model::spec::NodeName;
-use objects::LEASES;
+use kube::api::{ListParams, WatchEvent, WatchParams};
+use kube::client::Body;
+use kube::core::{NamespaceResourceScope, Resource, Status};
 use serde_json::Value;
+use std::io;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -40,218 +51,195 @@ pub enum ApiError {
     Invalid { what: String, reason: String },
 }
 
-/// A client with the host's admin certificate.
+/// Largest accepted response, in bytes. Far above any expected list; protects the host's memory from a compromised server.
+const MAX_RESPONSE_BYTES: usize = 8 << 20;
+
+type Connector = TimeoutConnector<HttpsConnector<HttpConnector>>;
+
+/// A client for one API server address. Clones share their connections.
 #[derive(Clone)]
 pub struct Api {
-    client: reqwest::Client,
+    connector: Connector,
+    http: HttpClient<Connector, Body>,
+    address: Ipv4Addr,
+    timeout: Duration,
 }
 
 impl Api {
-    /// `ca`: the cluster's CA certificate (PEM). `identity`: client certificate and key (PEM). `handshake`: time limit for a connection,
-    /// including TLS, so that an unreachable address does not use up a request's deadline.
-    pub fn new(ca: &str, identity: &Secret, handshake: Duration) -> Result<Api, ApiError> {
-        Api::with_idle(ca, identity, handshake, usize::MAX)
+    /// A client for the virtual IP. Each request may take the plan's probe deadline.
+    pub fn new(plan: &Plan, tls: &Tls) -> io::Result<Api> {
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        // HTTP/2, like client-go: drills measure what happens to its single open connection.
+        let https = HttpsConnectorBuilder::new().with_tls_config(tls.config()?).https_only().enable_all_versions();
+        let mut connector = TimeoutConnector::new(https.wrap_connector(tcp));
+        // An unreachable address must not use up the time of a whole request.
+        connector.set_connect_timeout(Some(cluster_time::to_host(Duration::from_secs(plan.timers.vip_timeout_s.into()))));
+        let idle = cluster_time::to_host(Duration::from_secs(5));
+        let http = HttpClient::builder(TokioExecutor::new()).pool_idle_timeout(idle).build(connector.clone());
+        Ok(Api { connector, http, address: plan.network.vip, timeout: plan.timers.probe_deadline() })
     }
 
-    /// Like `new`, but opens a new connection for every request, as a new client would.
-    pub fn unpooled(ca: &str, identity: &Secret, handshake: Duration) -> Result<Api, ApiError> {
-        Api::with_idle(ca, identity, handshake, 0)
+    /// Opens a new connection for every request, as a new client would.
+    pub fn unpooled(self) -> Api {
+        Api { http: HttpClient::builder(TokioExecutor::new()).pool_max_idle_per_host(0).build(self.connector.clone()), ..self }
     }
 
-    fn with_idle(ca: &str, identity: &Secret, handshake: Duration, idle_connections: usize) -> Result<Api, ApiError> {
-        let invalid = |what: &str| {
-            let what = what.to_owned();
-            move |error: reqwest::Error| ApiError::Invalid { what, reason: error.to_string() }
-        };
-        // Fails if a provider is already installed, which is fine: the program uses only this one.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let ca = reqwest::Certificate::from_pem(ca.as_bytes()).map_err(invalid("the cluster's CA"))?;
-        let identity = reqwest::Identity::from_pem(identity.expose().as_bytes()).map_err(invalid("the admin certificate"))?;
-        let client = reqwest::Client::builder()
-            .no_proxy()
-            .tls_built_in_root_certs(false)
-            .add_root_certificate(ca)
-            .identity(identity)
-            .tls_info(true)
-            .connect_timeout(cluster_time::to_host(handshake))
-            .pool_idle_timeout(cluster_time::to_host(Duration::from_secs(5)))
-            .pool_max_idle_per_host(idle_connections)
-            .build()
-            .map_err(invalid("the TLS configuration"))?;
-        Ok(Api { client })
+    pub fn at(&self, address: Ipv4Addr) -> Api {
+        Api { address, ..self.clone() }
     }
 
-    async fn request(&self, request: reqwest::RequestBuilder, address: Ipv4Addr, deadline: Duration) -> Result<String, ApiError> {
-        let no_answer = |error: reqwest::Error| ApiError::NoAnswer { address, reason: error_chain(&error) };
-        let response = request.timeout(cluster_time::to_host(deadline)).send().await.map_err(no_answer)?;
-        let status = response.status();
-        let body = read_body(response, address).await?;
-        if status.is_success() {
-            Ok(body)
-        } else {
-            Err(ApiError::Status { address, status: status.as_u16(), body: error_message(&body) })
-        }
+    pub fn within(&self, timeout: Duration) -> Api {
+        Api { timeout, ..self.clone() }
     }
 
-    /// Sends a GET request. `path` starts with `/`.
-    pub async fn get(&self, address: Ipv4Addr, path: &str, deadline: Duration) -> Result<String, ApiError> {
-        self.request(self.client.get(format!("https://{address}:6443{path}")), address, deadline).await
+    fn client(&self) -> kube::Client {
+        let (http, address) = (self.http.clone(), self.address);
+        limited_client(move |mut request| {
+            *request.uri_mut() = format!("https://{address}:6443{}", request.uri()).parse().unwrap_or_default();
+            http.request(request)
+        })
     }
 
-    pub async fn get_json(&self, address: Ipv4Addr, path: &str, deadline: Duration) -> Result<Value, ApiError> {
-        let text = self.get(address, path, deadline).await?;
-        serde_json::from_str(&text).map_err(|error| ApiError::Invalid { what: path.to_owned(), reason: error.to_string() })
+    fn all<K: Resource<DynamicType = ()>>(&self) -> kube::Api<K> {
+        kube::Api::all(self.client())
     }
 
-    /// Runs a watch and calls `on_data` with each piece of the response. Returns when the server ends it.
-    ///
-    /// # Errors
-    /// The watch was refused, its connection broke, or it was silent for `max_silence`.
-    pub async fn watch(
-        &self,
-        address: Ipv4Addr,
-        path: &str,
-        max_silence: Duration,
-        on_data: impl Fn(&[u8]),
-    ) -> Result<(), ApiError> {
-        let broken = |error: reqwest::Error| ApiError::NoAnswer { address, reason: error_chain(&error) };
-        let silent = |_| ApiError::NoAnswer { address, reason: "the watch timed out".to_owned() };
-        let request = self.client.get(format!("https://{address}:6443{path}")).send();
-        let response = cluster_time::timeout(max_silence, request).await.map_err(silent)?;
-        let mut response = response.and_then(reqwest::Response::error_for_status).map_err(broken)?;
-        while let Some(data) = cluster_time::timeout(max_silence, response.chunk()).await.map_err(silent)?.map_err(broken)? {
-            on_data(&data);
-        }
-        Ok(())
+    fn namespaced<K: Resource<DynamicType = (), Scope = NamespaceResourceScope>>(&self, namespace: &str) -> kube::Api<K> {
+        kube::Api::namespaced(self.client(), namespace)
     }
 
-    /// Succeeds if `/readyz` reports that the server is ready.
-    pub async fn ready(&self, address: Ipv4Addr, deadline: Duration) -> Result<(), ApiError> {
-        self.get(address, "/readyz", deadline).await.map(|_| ())
+    /// Applies the timeout to a request, and converts its error.
+    async fn send<T>(&self, request: impl Future<Output = kube::Result<T>>) -> Result<T, ApiError> {
+        let address = self.address;
+        let answer = cluster_time::timeout(self.timeout, Box::pin(request)).await;
+        answer.map_err(|_| ApiError::NoAnswer { address, reason: "timed out".to_owned() })?.map_err(|error| match error {
+            kube::Error::Api(status) => ApiError::Status { address, status: status.code, body: error_message(&status) },
+            kube::Error::SerdeError(error) => invalid(&format!("the response of {address}"), error),
+            other => ApiError::NoAnswer { address, reason: chain(&other) },
+        })
     }
 
-    /// The Node object. Fails with status 404 if the node is not registered.
-    pub async fn node(&self, address: Ipv4Addr, node: &NodeName, deadline: Duration) -> Result<Value, ApiError> {
-        self.get_json(address, &node_path(node), deadline).await
+    /// Reads any path, which starts with `/`. For custom resources, and for code that treats several kinds alike.
+    pub async fn get_json(&self, path: &str) -> Result<Value, ApiError> {
+        self.send(self.client().request(get(path)?)).await
+    }
+
+    /// Succeeds if `/readyz` of the server at `address` reports that it is ready.
+    pub async fn ready(&self, address: Ipv4Addr) -> Result<(), ApiError> {
+        let server = self.at(address);
+        server.send(server.client().request_text(get("/readyz")?)).await.map(drop)
+    }
+
+    /// Fails with status 404 if the node is not registered.
+    pub async fn node(&self, node: &NodeName) -> Result<Node, ApiError> {
+        self.send(self.all().get(&node.to_string())).await
+    }
+
+    pub async fn nodes(&self) -> Result<Vec<Node>, ApiError> {
+        Ok(self.send(self.all().list(&ListParams::default())).await?.items)
+    }
+
+    /// The pods of all namespaces that match a field selector, which may be empty.
+    pub async fn pods(&self, fields: &str) -> Result<Vec<Pod>, ApiError> {
+        Ok(self.send(self.all().list(&ListParams::default().fields(fields))).await?.items)
+    }
+
+    pub async fn service(&self, namespace: &str, name: &str) -> Result<Option<Service>, ApiError> {
+        self.send(self.namespaced(namespace).get_opt(name)).await
     }
 
     /// Succeeds if the node's condition `Ready` is true.
-    pub async fn node_ready(&self, address: Ipv4Addr, node: &NodeName, deadline: Duration) -> Result<(), ApiError> {
-        let object = self.node(address, node, deadline).await?;
-        judge_node(&object).map_err(|what| ApiError::NotYet { what })
+    pub async fn node_ready(&self, node: &NodeName) -> Result<(), ApiError> {
+        judge_node(&self.node(node).await?).map_err(|what| ApiError::NotYet { what })
     }
 
-    /// Succeeds if controller manager and scheduler each have a leader.
-    pub async fn leaders_elected(&self, address: Ipv4Addr, deadline: Duration) -> Result<(), ApiError> {
-        for name in ELECTIONS {
-            let path = format!("{LEASES}/{name}");
-            let lease = self.get_json(address, &path, deadline).await?;
-            if objects::lease_identity(&lease).is_none() {
-                return Err(ApiError::NotYet { what: format!("{name} has no leader yet") });
+    /// The leases of the controller manager and the scheduler, by name. One that does not exist is empty.
+    pub async fn leases(&self) -> Result<[(&'static str, LeaseSpec); 2], ApiError> {
+        let all = self.send(self.namespaced::<Lease>("kube-system").list(&ListParams::default())).await?;
+        let find = |name| all.iter().find(|lease| lease.metadata.name.as_deref() == Some(name))?.spec.clone();
+        Ok(ELECTIONS.map(|name| (name, find(name).unwrap_or_default())))
+    }
+
+    /// When each of these leases was last renewed. Fails if one has no holder.
+    pub async fn lease_renewals(&self) -> Result<Vec<Timestamp>, ApiError> {
+        let renewal = |(name, lease): (&str, LeaseSpec)| match (lease.holder_identity, lease.renew_time) {
+            (Some(holder), Some(renewed)) if !holder.is_empty() => Ok(renewed.0),
+            _ => Err(ApiError::NotYet { what: format!("{name} has no leader yet") }),
+        };
+        self.leases().await?.into_iter().map(renewal).collect()
+    }
+
+    /// Succeeds if both leases name a holder. That holder may have stopped.
+    pub async fn leaders_elected(&self) -> Result<(), ApiError> {
+        self.lease_renewals().await.map(drop)
+    }
+
+    /// Calls `on_change` whenever a ConfigMap in the namespace `default` is modified. Returns when the server ends the watch.
+    ///
+    /// # Errors
+    /// The watch was refused, its connection broke, or it was silent for the client's timeout.
+    pub async fn watch_config_map(&self, name: &str, on_change: impl Fn()) -> Result<(), ApiError> {
+        let (maps, only) =
+            (self.namespaced::<ConfigMap>("default"), WatchParams::default().fields(&format!("metadata.name={name}")));
+        let mut events = self.send(maps.watch(&only, "")).await?.boxed();
+        while let Some(event) = self.send(async { events.next().await.transpose() }).await? {
+            match event {
+                WatchEvent::Modified(_) => on_change(),
+                WatchEvent::Error(status) => return Err(invalid("the watch", error_message(&status))),
+                _ => {}
             }
         }
         Ok(())
     }
+}
 
-    /// The object at `path`, if it exists.
-    pub async fn find(&self, address: Ipv4Addr, path: &str, deadline: Duration) -> Result<Option<Value>, ApiError> {
-        match self.get_json(address, path, deadline).await {
-            Err(ApiError::Status { status: 404, .. }) => Ok(None),
-            other => other.map(Some),
-        }
-    }
+/// A client that sends requests with `send`, and limits the size of all responses except watches.
+fn limited_client<F, B, E>(send: impl Fn(Request<Body>) -> F + Send + 'static) -> kube::Client
+where
+    F: Future<Output = Result<hyper::Response<B>, E>> + Send + 'static,
+    B: hyper::body::Body<Data = bytes::Bytes, Error: Into<tower::BoxError>> + Send + 'static,
+    E: Into<tower::BoxError>,
+{
+    let service = tower::service_fn(move |request: Request<Body>| {
+        let is_watch = request.uri().query().is_some_and(|query| query.contains("watch=true"));
+        let limit = if is_watch { usize::MAX } else { MAX_RESPONSE_BYTES };
+        send(request).map_ok(move |response| response.map(|body| Limited::new(body, limit)))
+    });
+    kube::Client::new(service, "default")
+}
 
-    /// Replaces an object. Fails with status 409 unless `object` has the current resource version.
-    async fn replace(&self, address: Ipv4Addr, path: &str, object: &Value, deadline: Duration) -> Result<(), ApiError> {
-        let request = self.client.put(format!("https://{address}:6443{path}?fieldManager={FIELD_MANAGER}"));
-        self.request(request.header("content-type", "application/json").body(object.to_string()), address, deadline)
-            .await
-            .map(drop)
-    }
+fn get(path: &str) -> Result<Request<Vec<u8>>, ApiError> {
+    Request::get(path).body(Vec::new()).map_err(|error| invalid(path, error))
+}
 
-    /// Deletes the object at `path`. Succeeds if it does not exist.
-    pub async fn delete(&self, address: Ipv4Addr, path: &str, deadline: Duration) -> Result<(), ApiError> {
-        match self.request(self.client.delete(format!("https://{address}:6443{path}")), address, deadline).await {
-            Err(ApiError::Status { status: 404, .. }) => Ok(()),
-            other => other.map(|_| ()),
-        }
-    }
+fn invalid(what: &str, reason: impl ToString) -> ApiError {
+    ApiError::Invalid { what: what.to_owned(), reason: one_line(&reason.to_string()) }
+}
 
-    /// Applies every document of a manifest in order (server-side apply).
-    pub async fn apply(&self, address: Ipv4Addr, manifest: &str, deadline: Duration) -> Result<(), ApiError> {
-        for document in apply::documents(manifest)? {
-            self.apply_object(address, &document, true, deadline).await?;
-        }
-        Ok(())
-    }
-
-    /// Without `force`, this fails with status 409 if somebody else has set one of the fields to another value.
-    async fn apply_object(&self, address: Ipv4Addr, object: &Value, force: bool, deadline: Duration) -> Result<(), ApiError> {
-        let url = format!("https://{address}:6443{}?fieldManager={FIELD_MANAGER}&force={force}", resource_path(object)?);
-        let request = self.client.patch(url).header("content-type", "application/apply-patch+yaml").body(object.to_string());
-        self.request(request, address, deadline).await.map(drop)
+/// `None` if the object does not exist.
+fn if_exists<T>(answer: Result<T, ApiError>) -> Result<Option<T>, ApiError> {
+    match answer {
+        Err(ApiError::Status { status: 404, .. }) => Ok(None),
+        other => other.map(Some),
     }
 }
 
-/// Our name in the `managedFields` of objects.
-const FIELD_MANAGER: &str = "ktcw-vm";
-
-/// Largest accepted response, in bytes. Far above any expected list; protects the host's memory.
-const MAX_RESPONSE_BYTES: usize = 8 << 20;
-
-/// Reads the body up to the size limit: a compromised server could send an endless response.
-async fn read_body(mut response: reqwest::Response, address: Ipv4Addr) -> Result<String, ApiError> {
-    let mut bytes = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(|error| ApiError::NoAnswer { address, reason: error_chain(&error) })? {
-        if bytes.len() + chunk.len() > MAX_RESPONSE_BYTES {
-            let reason = format!("longer than {} MiB", MAX_RESPONSE_BYTES >> 20);
-            return Err(ApiError::Invalid { what: format!("the response of the API server at {address}"), reason });
-        }
-        bytes.extend_from_slice(&chunk);
-    }
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
-}
-
-/// The error with all its causes: reqwest's own message is only "error sending request".
-fn error_chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(inner) = cause {
-        text = format!("{text}: {inner}");
-        cause = inner.source();
-    }
-    text
-}
-
-/// The error message in a response, on one line: the message of a `Status` object, the failed checks of `/readyz`, or the body.
-fn error_message(body: &str) -> String {
-    let status: Value = serde_json::from_str(body).unwrap_or_default();
+/// The message of an error on one line. For `/readyz`, only the names of the failed checks.
+fn error_message(status: &Status) -> String {
     // When an eviction is refused, only the cause names the budget.
-    let cause = &status["details"]["causes"][0];
-    let source = if cause["reason"] == "DisruptionBudget" { cause } else { &status };
-    let message = source["message"].as_str().map(str::to_owned);
-    let failed: Vec<&str> = body
-        .lines()
-        .filter_map(|line| line.strip_prefix("[-]"))
-        .map(|line| line.split(" failed").next().unwrap_or(line))
-        .collect();
-    let text = match message {
-        Some(message) => message,
-        None if failed.is_empty() => body.to_owned(),
-        None => format!("failed checks: {}", failed.join(", ")),
-    };
-    one_line(&text)
+    let budget = status.details.iter().flat_map(|details| &details.causes).find(|cause| cause.reason == "DisruptionBudget");
+    let message = budget.map_or(&status.message, |cause| &cause.message);
+    let failed: Vec<&str> = message.lines().filter_map(|line| line.strip_prefix("[-]")?.split(" failed").next()).collect();
+    one_line(&if failed.is_empty() { message.clone() } else { format!("failed checks: {}", failed.join(", ")) })
 }
 
-fn node_path(node: &NodeName) -> String {
-    format!("/api/v1/nodes/{node}")
-}
-
-fn judge_node(object: &Value) -> Result<(), String> {
-    match objects::ready_condition(object) {
+fn judge_node(node: &Node) -> Result<(), String> {
+    match objects::ready_condition(node) {
         None => Err("registered, but without a Ready condition yet".to_owned()),
-        Some(ready) if ready.is_true() => Ok(()),
-        Some(ready) => Err(format!("not Ready: {}", one_line(&ready.message))),
+        Some(ready) if ready.status == "True" => Ok(()),
+        Some(ready) => Err(format!("not Ready: {}", one_line(ready.message.as_deref().unwrap_or_default()))),
     }
 }
 
@@ -274,6 +262,7 @@ mod tests {
 
     #[test]
     fn a_node_is_ready_only_if_its_ready_condition_is_true() {
+        let judge_node = |json: &Value| judge_node(&serde_json::from_value(json.clone()).expect("a Node"));
         let node = |status| json!({"status": {"conditions": [{"type": "DiskPressure", "status": "False"}, {"type": "Ready", "status": status, "message": "m"}]}});
         assert_eq!(judge_node(&node("True")), Ok(()));
         let messages = ["False", "Unknown"].map(|status| judge_node(&node(status)).expect_err(status));
@@ -283,6 +272,7 @@ mod tests {
 
     #[test]
     fn error_messages_are_one_line() {
+        let error_message = |body| error_message(&serde_json::from_str(body).unwrap_or_else(|_| Status::failure(body, "")));
         let status = r#"{"kind":"Status","message":"nodes \"worker-0\" not found","code":404}"#;
         assert_eq!(error_message(status), "nodes \"worker-0\" not found");
         let eviction =
@@ -294,48 +284,20 @@ mod tests {
         assert_eq!(error_message(r#"{"message":"no \u001b[2J room\n"}"#), "no [2J room");
     }
 
-    /// Answers one request with `head`, followed by `block` repeated `times` times.
-    async fn server(head: &'static str, block: Vec<u8>, times: usize) -> std::net::SocketAddr {
-        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-        let listener = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("loopback");
-        let bound = listener.local_addr().expect("bound");
-        tokio::spawn(async move {
-            let (mut stream, _) = listener.accept().await.expect("a connection");
-            let mut request = Vec::new();
-            while !request.ends_with(b"\r\n\r\n") && stream.read_buf(&mut request).await.is_ok_and(|got| got > 0) {}
-            let mut written = stream.write_all(head.as_bytes()).await;
-            for _ in 0..times {
-                written = written.and(stream.write_all(&block).await);
-                if written.is_err() {
-                    break;
-                }
-            }
-        });
-        bound
-    }
-
     #[tokio::test]
-    async fn an_oversized_response_is_an_error_with_the_server_address() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let api = Api { client: reqwest::Client::builder().no_proxy().build().expect("a client") };
-        let ask = async |head: &'static str, block: Vec<u8>, times: usize| {
-            let url = format!("http://{}/", server(head, block, times).await);
-            api.request(api.client.get(url), Ipv4Addr::LOCALHOST, Duration::from_secs(60)).await
-        };
-        let (ok, refused) = ("HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n", "HTTP/1.1 500 No\r\nConnection: close\r\n\r\n");
-        assert_eq!(ask(ok, b"ok".to_vec(), 1).await.as_deref(), Ok("ok"));
-        assert_eq!(
-            ask(ok, vec![b'x'; 1 << 20], 8).await.map(|body| body.len()),
-            Ok(MAX_RESPONSE_BYTES),
-            "the largest accepted response"
-        );
-        let mut messages = Vec::new();
-        for head in [ok, refused] {
-            let error = ask(head, vec![b'x'; 1 << 20], 64).await.expect_err("too long");
-            assert!(matches!(&error, ApiError::Invalid { what, .. } if what.contains("127.0.0.1")), "{error}");
-            messages.push(error.to_string());
+    async fn an_oversized_response_is_an_error() {
+        for (status, bytes, is_accepted) in
+            [(200, MAX_RESPONSE_BYTES, true), (200, MAX_RESPONSE_BYTES + 1, false), (500, MAX_RESPONSE_BYTES + 1, false)]
+        {
+            let client =
+                limited_client(
+                    move |_| async move { hyper::Response::builder().status(status).body(Body::from(vec![b'x'; bytes])) },
+                );
+            match client.request_text(get("/").expect("a path")).await {
+                Ok(text) => assert!(is_accepted && text.len() == bytes),
+                Err(error) => assert!(!is_accepted && chain(&error).contains("length limit")),
+            }
         }
-        insta::assert_snapshot!(messages.join("\n"));
     }
 
     #[tokio::test]

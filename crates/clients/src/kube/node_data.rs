@@ -1,12 +1,16 @@
 //! Finds what is lost if a node is removed: pods that no controller recreates, and volumes that no other node can serve.
 
-use super::drain::{movable, pods_path};
-use super::{Api, ApiError};
+use super::ApiError;
+use super::drain::must_leave;
+use super::objects::full_name;
+use crate::kube::Api;
+use k8s_openapi::api::core::v1::{
+    Node, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume, PersistentVolumeSpec, Pod, Volume,
+};
 use ktcw_model::spec::NodeName;
-use serde_json::{Value, json};
+use kube::ResourceExt as _;
+use kube::api::ListParams;
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
-use std::time::Duration;
 
 /// Everything that is lost with a node, as text for the user.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -21,113 +25,68 @@ pub struct NodeData {
 
 impl Api {
     /// What is lost when the node is removed with its disks.
-    pub async fn data_on(&self, address: Ipv4Addr, node: &NodeName, deadline: Duration) -> Result<NodeData, ApiError> {
-        let (pods, volumes, nodes) = futures::future::try_join3(
-            self.get_json(address, &pods_path(node), deadline),
-            self.get_json(address, "/api/v1/persistentvolumes", deadline),
-            self.get_json(address, "/api/v1/nodes", deadline),
-        )
-        .await?;
-        judge(&node.to_string(), &pods, &volumes, &nodes)
-            .map_err(|reason| ApiError::Invalid { what: format!("the list of pods, volumes and nodes for {node}"), reason })
+    pub async fn data_on(&self, node: &NodeName) -> Result<NodeData, ApiError> {
+        let volumes = self.send(self.all().list(&ListParams::default())).await?.items;
+        Ok(judge(&node.to_string(), &self.pods_on(node).await?, &volumes, &self.nodes().await?))
     }
 }
 
-/// `pods`: those on the node; `volumes` and `nodes`: all of the cluster. Each is a list as the API returns it.
-fn judge(node: &str, pods: &Value, volumes: &Value, nodes: &Value) -> Result<NodeData, String> {
-    let (pod_items, volumes, nodes) = (items(pods)?, items(volumes)?, items(nodes)?);
-    // An unregistered node gets the labels that its kubelet would set.
-    let unregistered = json!({ "metadata": { "name": node, "labels": { "kubernetes.io/hostname": node } } });
-    let (leaving, staying): (Vec<&Value>, Vec<&Value>) = nodes.iter().partition(|other| name(other) == node);
+/// `pods`: those on the node; `volumes` and `nodes`: all of the cluster.
+fn judge(node: &str, pods: &[Pod], volumes: &[PersistentVolume], nodes: &[Node]) -> NodeData {
+    // An unregistered node gets the label that its kubelet would set.
+    let mut unregistered = Node::default();
+    unregistered.metadata.name = Some(node.to_owned());
+    unregistered.labels_mut().insert("kubernetes.io/hostname".to_owned(), node.to_owned());
+    let (leaving, staying): (Vec<&Node>, Vec<&Node>) = nodes.iter().partition(|other| other.name_any() == node);
     let leaving = leaving.first().copied().unwrap_or(&unregistered);
 
-    let mut data = NodeData::default();
-    let mut used_claims = BTreeSet::new();
-    let mut temporary_claims = BTreeSet::new();
-    for pod in pod_items {
-        used_claims.extend(claims(pod));
-        temporary_claims.extend(pod_volumes(pod, "ephemeral").map(|volume| format!("{}-{volume}", full_name(pod))));
-    }
-    for pod in movable(pods)? {
-        if pod.bare {
-            data.bare_pods.push(pod.to_string());
-            continue;
-        }
-        let own = pod_items.iter().filter(|item| full_name(item) == pod.to_string());
-        let scratch: Vec<&str> =
-            own.flat_map(|item| pod_volumes(item, "emptyDir").chain(pod_volumes(item, "ephemeral"))).collect();
-        if !scratch.is_empty() {
-            data.scratch.push(format!("{pod} ({})", scratch.join(", ")));
+    let (mut data, mut used_claims, mut temporary_claims) = (NodeData::default(), BTreeSet::new(), BTreeSet::new());
+    for pod in pods {
+        let (name, namespace) = (full_name(&pod.metadata), pod.namespace().unwrap_or_default());
+        let own = || pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+        let claims = own().filter_map(|volume| volume.persistent_volume_claim.as_ref());
+        used_claims.extend(claims.map(|claim| format!("{namespace}/{}", claim.claim_name)));
+        temporary_claims
+            .extend(own().filter(|volume| volume.ephemeral.is_some()).map(|volume| format!("{name}-{}", volume.name)));
+        let is_scratch = |volume: &&Volume| volume.empty_dir.is_some() || volume.ephemeral.is_some();
+        let scratch: Vec<&str> = own().filter(is_scratch).map(|volume| volume.name.as_str()).collect();
+        if must_leave(pod) && pod.owner_references().is_empty() {
+            data.bare_pods.push(name);
+        } else if must_leave(pod) && !scratch.is_empty() {
+            data.scratch.push(format!("{name} ({})", scratch.join(", ")));
         }
     }
-    for volume in volumes.iter().filter(|volume| holds_data(volume)) {
-        let claim = claim_of(volume);
-        let is_used = claim.as_ref().is_some_and(|claim| used_claims.contains(claim));
-        let is_temporary = claim.as_ref().is_some_and(|claim| temporary_claims.contains(claim));
-        if !is_temporary && is_only_copy(volume, leaving, &staying, is_used) {
-            data.volumes.push(described(volume, claim.as_deref()));
+    for volume in volumes {
+        let (name, spec) = (volume.name_any(), volume.spec.clone().unwrap_or_default());
+        let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Unknown");
+        let claim = spec.claim_ref.clone().and_then(|claim| Some(format!("{}/{}", claim.namespace?, claim.name?)));
+        let is_in = |claims: &BTreeSet<String>| claim.as_ref().is_some_and(|claim| claims.contains(claim));
+        if holds_data(&spec, phase) && !is_in(&temporary_claims) && is_only_copy(&spec, leaving, &staying, is_in(&used_claims)) {
+            data.volumes.push(match claim {
+                Some(claim) if phase == "Bound" => format!("claim {claim} (volume {name})"),
+                Some(claim) => format!("volume {name} ({phase}, last claimed by {claim})"),
+                None => format!("volume {name} ({phase})"),
+            });
         }
     }
-    Ok(data)
-}
-
-fn items(list: &Value) -> Result<&[Value], String> {
-    list.get("items").and_then(Value::as_array).map(Vec::as_slice).ok_or_else(|| "it has no items".to_owned())
-}
-
-fn text<'a>(object: &'a Value, pointer: &str) -> Option<&'a str> {
-    object.pointer(pointer).and_then(Value::as_str)
-}
-
-fn name(object: &Value) -> &str {
-    text(object, "/metadata/name").unwrap_or_default()
-}
-
-fn full_name(object: &Value) -> String {
-    format!("{}/{}", text(object, "/metadata/namespace").unwrap_or_default(), name(object))
-}
-
-/// Names of a pod's volumes that are of this kind.
-fn pod_volumes<'a>(pod: &'a Value, kind: &'a str) -> impl Iterator<Item = &'a str> {
-    let volumes = pod.pointer("/spec/volumes").and_then(Value::as_array).into_iter().flatten();
-    volumes.filter(move |volume| volume.get(kind).is_some()).filter_map(|volume| text(volume, "/name"))
-}
-
-/// The claims that a pod mounts, with their namespace.
-fn claims(pod: &Value) -> impl Iterator<Item = String> {
-    let namespace = text(pod, "/metadata/namespace").unwrap_or_default();
-    let volumes = pod.pointer("/spec/volumes").and_then(Value::as_array).into_iter().flatten();
-    volumes.filter_map(move |volume| Some(format!("{namespace}/{}", text(volume, "/persistentVolumeClaim/claimName")?)))
-}
-
-fn claim_of(volume: &Value) -> Option<String> {
-    Some(format!("{}/{}", text(volume, "/spec/claimRef/namespace")?, text(volume, "/spec/claimRef/name")?))
-}
-
-fn described(volume: &Value, claim: Option<&str>) -> String {
-    let phase = text(volume, "/status/phase").unwrap_or("Unknown");
-    match claim {
-        Some(claim) if phase == "Bound" => format!("claim {claim} (volume {})", name(volume)),
-        Some(claim) => format!("volume {} ({phase}, last claimed by {claim})", name(volume)),
-        None => format!("volume {} ({phase})", name(volume)),
-    }
+    data
 }
 
 /// Bound, or kept on purpose after its claim was deleted. With the reclaim policy Delete, the user does not need the data any more.
-fn holds_data(volume: &Value) -> bool {
-    match text(volume, "/status/phase") {
-        Some("Available" | "Pending") => false,
-        Some("Released" | "Failed") => text(volume, "/spec/persistentVolumeReclaimPolicy") != Some("Delete"),
+fn holds_data(volume: &PersistentVolumeSpec, phase: &str) -> bool {
+    match phase {
+        "Available" | "Pending" => false,
+        "Released" | "Failed" => volume.persistent_volume_reclaim_policy.as_deref() != Some("Delete"),
         _ => true,
     }
 }
 
 /// Whether only the leaving node has the volume's data. If unsure, returns true: an unnecessary confirmation is better than data loss.
 /// `is_used`: a pod on the leaving node mounts the volume.
-fn is_only_copy(volume: &Value, leaving: &Value, staying: &[&Value], is_used: bool) -> bool {
-    let terms = volume.pointer("/spec/nodeAffinity/required/nodeSelectorTerms").and_then(Value::as_array);
-    let can_serve = |node: &Value| terms.map_or(Some(true), |terms| selects(terms, node));
-    let on_node_disk = volume.pointer("/spec/local").or(volume.pointer("/spec/hostPath")).is_some();
+fn is_only_copy(volume: &PersistentVolumeSpec, leaving: &Node, staying: &[&Node], is_used: bool) -> bool {
+    let terms = volume.node_affinity.as_ref().and_then(|affinity| Some(&affinity.required.as_ref()?.node_selector_terms));
+    let can_serve = |node: &Node| terms.map_or(Some(true), |terms| selects(terms, node));
+    let on_node_disk = volume.local.is_some() || volume.host_path.is_some();
     if can_serve(leaving) == Some(false) {
         return false;
     }
@@ -139,7 +98,7 @@ fn is_only_copy(volume: &Value, leaving: &Value, staying: &[&Value], is_used: bo
 }
 
 /// Whether a node selector selects a node: one of its terms has to match. `None`: unknown.
-fn selects(terms: &[Value], node: &Value) -> Option<bool> {
+fn selects(terms: &[NodeSelectorTerm], node: &Node) -> Option<bool> {
     let matches: Vec<Option<bool>> = terms.iter().map(|term| term_matches(term, node)).collect();
     if matches.contains(&Some(true)) {
         return Some(true);
@@ -148,18 +107,15 @@ fn selects(terms: &[Value], node: &Value) -> Option<bool> {
 }
 
 /// All requirements of a term must hold; a term without any matches nothing.
-fn term_matches(term: &Value, node: &Value) -> Option<bool> {
-    let list = |field: &str| term.get(field).and_then(Value::as_array).into_iter().flatten();
-    let labels = node.pointer("/metadata/labels");
-    let expressions = list("matchExpressions").map(|requirement| {
-        let value = labels.and_then(|labels| labels.get(text(requirement, "/key")?)?.as_str());
-        holds(requirement, value)
-    });
+fn term_matches(term: &NodeSelectorTerm, node: &Node) -> Option<bool> {
+    let expressions =
+        term.match_expressions.iter().flatten().map(|rule| holds(rule, node.labels().get(&rule.key).map(String::as_str)));
     // The API supports only this field.
-    let fields = list("matchFields").map(|requirement| match text(requirement, "/key") {
-        Some("metadata.name") => holds(requirement, Some(name(node))),
-        _ => None,
-    });
+    let fields = term
+        .match_fields
+        .iter()
+        .flatten()
+        .map(|rule| holds(rule, Some(&node.name_any())).filter(|_| rule.key == "metadata.name"));
     let all: Vec<Option<bool>> = expressions.chain(fields).collect();
     if all.is_empty() || all.contains(&Some(false)) {
         return Some(false);
@@ -168,14 +124,13 @@ fn term_matches(term: &Value, node: &Value) -> Option<bool> {
 }
 
 /// Evaluates a `NodeSelectorRequirement`. `value`: the node's label; `None`: it has no such label.
-fn holds(requirement: &Value, value: Option<&str>) -> Option<bool> {
-    let wanted: Vec<&str> =
-        requirement.get("values").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str).collect();
+fn holds(requirement: &NodeSelectorRequirement, value: Option<&str>) -> Option<bool> {
+    let wanted: Vec<&str> = requirement.values.iter().flatten().map(String::as_str).collect();
     let compared = |holds: fn(i64, i64) -> bool| {
         let numbers = value.and_then(|value| value.parse().ok()).zip(wanted.first().and_then(|limit| limit.parse().ok()));
         numbers.is_some_and(|(value, limit)| holds(value, limit))
     };
-    match text(requirement, "/operator")? {
+    match requirement.operator.as_str() {
         "In" => Some(value.is_some_and(|value| wanted.contains(&value))),
         "NotIn" => Some(value.is_none_or(|value| !wanted.contains(&value))),
         "Exists" => Some(value.is_some()),

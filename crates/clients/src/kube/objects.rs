@@ -1,8 +1,12 @@
 //! Reads common facts from Kubernetes objects and node output: readiness, lease holders and the VIP.
 
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod, Service};
 use ktcw_model::addons::Kind;
 use ktcw_model::plan::Workload;
+use ktcw_model::sanitize::one_line;
+use ktcw_model::spec::NodeName;
+use kube::api::ObjectMeta;
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -32,10 +36,42 @@ pub fn find_ready(conditions: &[Condition]) -> Option<&Condition> {
     conditions.iter().find(|condition| condition.kind == "Ready")
 }
 
-/// The `Ready` condition of a node or pod.
-pub fn ready_condition(object: &Value) -> Option<Condition> {
-    let conditions = Vec::deserialize(object.pointer("/status/conditions")?).ok()?;
-    find_ready(&conditions).cloned()
+/// `None` until the kubelet has reported.
+pub fn ready_condition(node: &Node) -> Option<&NodeCondition> {
+    node.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == "Ready")
+}
+
+/// `None` for a Node that ktcw-vm did not create.
+pub fn node_name(node: &Node) -> Option<NodeName> {
+    NodeName::parse(node.metadata.name.as_ref()?).ok()
+}
+
+/// `NAMESPACE/NAME`
+pub fn full_name(object: &ObjectMeta) -> String {
+    one_line(&[&object.namespace, &object.name].map(|part| part.as_deref().unwrap_or_default()).join("/"))
+}
+
+pub fn has_ended(pod: &Pod) -> bool {
+    pod.status.as_ref().is_some_and(|status| matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")))
+}
+
+/// Whether the pod is Ready, and is not being deleted.
+pub fn is_serving(pod: &Pod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    pod.metadata.deletion_timestamp.is_none()
+        && conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+}
+
+pub fn load_balancer_address(service: &Service) -> Option<Ipv4Addr> {
+    service
+        .status
+        .as_ref()?
+        .load_balancer
+        .as_ref()?
+        .ingress
+        .as_ref()?
+        .iter()
+        .find_map(|ingress| ingress.ip.as_ref()?.parse().ok())
 }
 
 /// The `spec` of a lease for leader election. It names a stopped leader until another takes over, unless that leader released it.
@@ -53,11 +89,6 @@ pub struct LeaseSpec {
 
 /// The API path of the leases for leader election.
 pub const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
-
-/// The identity that holds a lease. `None` if it has no holder.
-pub fn lease_identity(lease: &Value) -> Option<&str> {
-    lease.pointer("/spec/holderIdentity")?.as_str().filter(|identity| !identity.is_empty())
-}
 
 /// Whether a Deployment has a ready pod, or a DaemonSet one on each of `workers` nodes. The user may have asked for fewer.
 pub fn is_workload_ready(workload: &Workload, object: &Value, workers: u64) -> bool {
@@ -108,23 +139,6 @@ pub fn has_vip(output: &str, vip: Ipv4Addr) -> bool {
 mod tests {
     use super::*;
     use serde_json::json;
-
-    #[test]
-    fn only_the_ready_condition_counts() {
-        let conditions = json!([{"type": "DiskPressure", "status": "True"}, {"type": "Ready", "status": "False"}]);
-        let ready = ready_condition(&json!({"status": {"conditions": conditions}})).expect("a condition");
-        assert!(!ready.is_true());
-        assert_eq!(ready_condition(&json!({"status": {}})), None);
-    }
-
-    #[test]
-    fn a_released_lease_has_no_holder() {
-        let lease = |identity: &str| json!({"spec": {"holderIdentity": identity}});
-        assert_eq!(
-            (lease_identity(&lease("a_1")), lease_identity(&lease("")), lease_identity(&json!({}))),
-            (Some("a_1"), None, None)
-        );
-    }
 
     #[test]
     fn a_daemon_set_needs_a_ready_pod_on_every_worker() {

@@ -1,90 +1,71 @@
 //! The API requests that `apply` needs, as a trait, so that tests can replace `Api`.
 
-use super::{Api, ApiError, Pods};
-use futures::FutureExt;
-use futures::future::BoxFuture;
+use super::ApiError;
+use crate::kube::Api;
+use crate::kube::drain::Pods;
+use async_trait::async_trait;
+use jiff::Timestamp;
 use ktcw_model::plan::{AddonPlan, NodePlan, Plan};
 use ktcw_model::spec::NodeName;
 use std::net::Ipv4Addr;
-use std::time::Duration;
-
-pub type Answer<'a, T = Result<(), ApiError>> = BoxFuture<'a, T>;
 
 /// See the methods of `Api`.
+#[async_trait]
 pub trait ApiServers: Send + Sync {
-    fn ready(&self, address: Ipv4Addr, deadline: Duration) -> Answer<'_>;
-    fn node_ready<'a>(&'a self, address: Ipv4Addr, node: &'a NodeName, deadline: Duration) -> Answer<'a>;
-    fn leaders_elected(&self, address: Ipv4Addr, deadline: Duration) -> Answer<'_>;
-    fn workloads_ready<'a>(&'a self, address: Ipv4Addr, plan: &'a Plan, deadline: Duration) -> Answer<'a>;
-    fn addons_present<'a>(&'a self, address: Ipv4Addr, plan: &'a Plan, deadline: Duration) -> Answer<'a, bool>;
-    fn install_addon<'a>(
-        &'a self,
-        address: Ipv4Addr,
-        addon: &'a AddonPlan,
-        definitions: &'a str,
-        deadline: Duration,
-    ) -> Answer<'a>;
-    fn is_labelled<'a>(&'a self, plan: &'a Plan, node: &'a NodePlan, deadline: Duration) -> Answer<'a, bool>;
-    fn label_node<'a>(&'a self, plan: &'a Plan, node: &'a NodePlan, deadline: Duration) -> Answer<'a>;
-    fn registered<'a>(&'a self, address: Ipv4Addr, node: &'a NodeName, deadline: Duration) -> Answer<'a, Result<bool, ApiError>>;
-    fn cordon<'a>(&'a self, address: Ipv4Addr, node: &'a NodeName, cordoned: bool, deadline: Duration) -> Answer<'a>;
-    fn evict<'a>(
-        &'a self,
-        address: Ipv4Addr,
-        node: &'a NodeName,
-        pods: Pods,
-        deadline: Duration,
-    ) -> Answer<'a, Result<Vec<String>, ApiError>>;
-    fn unregister<'a>(&'a self, address: Ipv4Addr, node: &'a NodeName, deadline: Duration) -> Answer<'a>;
+    async fn ready(&self, address: Ipv4Addr) -> Result<(), ApiError>;
+    async fn node_ready(&self, node: &NodeName) -> Result<(), ApiError>;
+    async fn leaders_elected(&self) -> Result<(), ApiError>;
+    async fn lease_renewals(&self) -> Result<Vec<Timestamp>, ApiError>;
+    async fn workloads_ready(&self, plan: &Plan) -> Result<(), ApiError>;
+    async fn addons_present(&self, plan: &Plan) -> bool;
+    async fn install_addon(&self, addon: &AddonPlan, definitions: &str) -> Result<(), ApiError>;
+    async fn is_labelled(&self, plan: &Plan, node: &NodePlan) -> bool;
+    async fn label_node(&self, plan: &Plan, node: &NodePlan) -> Result<(), ApiError>;
+    async fn registered(&self, node: &NodeName) -> Result<bool, ApiError>;
+    async fn cordon(&self, node: &NodeName, cordoned: bool) -> Result<(), ApiError>;
+    async fn evict(&self, node: &NodeName, pods: Pods) -> Result<Vec<String>, ApiError>;
+    async fn unregister(&self, node: &NodeName) -> Result<(), ApiError>;
 }
 
+#[async_trait]
 impl ApiServers for Api {
-    fn ready(&self, address: Ipv4Addr, deadline: Duration) -> Answer<'_> {
-        Api::ready(self, address, deadline).boxed()
+    async fn ready(&self, address: Ipv4Addr) -> Result<(), ApiError> {
+        Api::ready(self, address).await
     }
-    fn node_ready<'a>(&'a self, address: Ipv4Addr, node: &'a NodeName, deadline: Duration) -> Answer<'a> {
-        Api::node_ready(self, address, node, deadline).boxed()
+    async fn node_ready(&self, node: &NodeName) -> Result<(), ApiError> {
+        Api::node_ready(self, node).await
     }
-    fn leaders_elected(&self, address: Ipv4Addr, deadline: Duration) -> Answer<'_> {
-        Api::leaders_elected(self, address, deadline).boxed()
+    async fn leaders_elected(&self) -> Result<(), ApiError> {
+        Api::leaders_elected(self).await
     }
-    fn workloads_ready<'a>(&'a self, address: Ipv4Addr, plan: &'a Plan, deadline: Duration) -> Answer<'a> {
-        Api::workloads_ready(self, address, plan, deadline).boxed()
+    async fn lease_renewals(&self) -> Result<Vec<Timestamp>, ApiError> {
+        Api::lease_renewals(self).await
     }
-    fn addons_present<'a>(&'a self, address: Ipv4Addr, plan: &'a Plan, deadline: Duration) -> Answer<'a, bool> {
-        Api::addons_present(self, address, plan, deadline).boxed()
+    async fn workloads_ready(&self, plan: &Plan) -> Result<(), ApiError> {
+        Api::workloads_ready(self, plan).await
     }
-    fn install_addon<'a>(
-        &'a self,
-        address: Ipv4Addr,
-        addon: &'a AddonPlan,
-        definitions: &'a str,
-        deadline: Duration,
-    ) -> Answer<'a> {
-        Api::install_addon(self, address, addon, definitions, deadline).boxed()
+    async fn addons_present(&self, plan: &Plan) -> bool {
+        Api::addons_present(self, plan).await
     }
-    fn is_labelled<'a>(&'a self, plan: &'a Plan, node: &'a NodePlan, deadline: Duration) -> Answer<'a, bool> {
-        Api::is_labelled(self, plan, node, deadline).boxed()
+    async fn install_addon(&self, addon: &AddonPlan, definitions: &str) -> Result<(), ApiError> {
+        Api::install_addon(self, addon, definitions).await
     }
-    fn label_node<'a>(&'a self, plan: &'a Plan, node: &'a NodePlan, deadline: Duration) -> Answer<'a> {
-        Api::label_node(self, plan, node, deadline).boxed()
+    async fn is_labelled(&self, plan: &Plan, node: &NodePlan) -> bool {
+        Api::is_labelled(self, plan, node).await
     }
-    fn registered<'a>(&'a self, address: Ipv4Addr, node: &'a NodeName, deadline: Duration) -> Answer<'a, Result<bool, ApiError>> {
-        Api::registered(self, address, node, deadline).boxed()
+    async fn label_node(&self, plan: &Plan, node: &NodePlan) -> Result<(), ApiError> {
+        Api::label_node(self, plan, node).await
     }
-    fn cordon<'a>(&'a self, address: Ipv4Addr, node: &'a NodeName, cordoned: bool, deadline: Duration) -> Answer<'a> {
-        Api::cordon(self, address, node, cordoned, deadline).boxed()
+    async fn registered(&self, node: &NodeName) -> Result<bool, ApiError> {
+        Api::registered(self, node).await
     }
-    fn evict<'a>(
-        &'a self,
-        address: Ipv4Addr,
-        node: &'a NodeName,
-        pods: Pods,
-        deadline: Duration,
-    ) -> Answer<'a, Result<Vec<String>, ApiError>> {
-        Api::evict(self, address, node, pods, deadline).boxed()
+    async fn cordon(&self, node: &NodeName, cordoned: bool) -> Result<(), ApiError> {
+        Api::cordon(self, node, cordoned).await
     }
-    fn unregister<'a>(&'a self, address: Ipv4Addr, node: &'a NodeName, deadline: Duration) -> Answer<'a> {
-        Api::unregister(self, address, node, deadline).boxed()
+    async fn evict(&self, node: &NodeName, pods: Pods) -> Result<Vec<String>, ApiError> {
+        Api::evict(self, node, pods).await
+    }
+    async fn unregister(&self, node: &NodeName) -> Result<(), ApiError> {
+        Api::unregister(self, node).await
     }
 }

@@ -7,8 +7,7 @@ use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
 use ktcw_engine::images::addons::definitions;
-use ktcw_model::wait::{Readiness, until};
-use std::time::Duration;
+use ktcw_model::wait::retry;
 
 /// Undoes the user's changes to an add-on, and returns them.
 pub async fn reset(env: &Env, name: &str) -> Result<Vec<String>, OpError> {
@@ -23,16 +22,12 @@ pub async fn reset(env: &Env, name: &str) -> Result<Vec<String>, OpError> {
         );
     };
     cluster.check_vms(command, &cluster.vms.power().await?)?;
-    let (vip, timeout, definitions) = (plan.network.vip, plan.timers.probe_deadline(), definitions(addon));
-    let changes = retry_read(|| api.addon_changes(vip, addon, timeout)).await?;
+    let (timeout, definitions) = (plan.timers.probe_deadline(), definitions(addon));
+    let changes = retry_read(|| api.addon_changes(addon)).await?;
     // Controllers may update the same objects.
-    let attempt = || async {
-        api.reset_addon(vip, addon, &definitions, timeout)
-            .await
-            .map_or_else(|error| Readiness::NotYet(error.to_string()), Readiness::Ready)
-    };
+    let attempt = || api.reset_addon(addon, &definitions);
     let left = "Some of its objects may have been reset.";
-    let resetting = until("the API to accept the add-on", timeout * 2, Duration::from_secs(1), |_| (), attempt);
+    let resetting = retry("the API to accept the add-on", timeout * 2, attempt);
     or_interrupted(&cluster.stop, left, resetting)
         .await?
         .map_err(|error| OpError::failed(error).left(left).hint(format!("ktcw-vm verify -c {}", plan.cluster)))?;

@@ -3,8 +3,7 @@
 use ktcw_engine::apply::{Inventory, Step, steps};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
-use ktcw_engine::preflight::firewall::Obstacle;
-use ktcw_engine::preflight::{network, resolve};
+use ktcw_engine::preflight::resolve;
 use ktcw_engine::provision::immutable_fields;
 use ktcw_model::plan::{Plan, plan};
 use ktcw_model::spec::ClusterSpec;
@@ -21,11 +20,11 @@ pub struct Planned {
 /// `existing`: the cluster that `spec` changes. Its recorded settings are kept, as in `up`.
 pub fn preview(env: &Env, spec: &ClusterSpec, existing: Option<&ClusterDir>) -> Result<Planned, OpError> {
     let old = existing.map(ClusterDir::load_plan).transpose()?.flatten();
-    let mut host = None;
-    let (resolved, mut notes) = match &old {
+
+    let (resolved, notes) = match &old {
         Some(old) => (resolve::recorded(old), Vec::new()),
         None => {
-            host = env.connect_for(spec).ok().and_then(|host| Some((host.facts().ok()?, host.networks().ok()?)));
+            let host = env.connect_for(spec).ok().and_then(|host| Some((host.facts().ok()?, host.networks().ok()?)));
             resolve::estimate(spec, host.as_ref().map(|(facts, networks)| (facts, networks.as_slice())))?
         }
     };
@@ -35,12 +34,7 @@ pub fn preview(env: &Env, spec: &ClusterSpec, existing: Option<&ClusterDir>) -> 
     if let (Some(old), Some(dir)) = (&old, existing) {
         immutable_fields::check(old, dir.spec(), &plan)?;
     }
-    if let Some((facts, networks)) = &host {
-        notes.extend(network::obstacles(facts, networks, &plan).into_iter().map(|Obstacle { prevents, refusal, .. }| {
-            let consequence = if prevents { "`up` will refuse this cluster: " } else { "" };
-            format!("{consequence}{}; {}", refusal.message, refusal.hint)
-        }));
-    }
+
     let steps = steps(&plan, &Inventory::default());
     Ok(Planned { plan, steps, notes })
 }

@@ -1,40 +1,38 @@
 //! `ktcw-vm verify`: runs all health checks from inside every node. Changes nothing.
 
 use futures::future::{Either, join_all, select};
-use ktcw_clients::hosts::route::RouteConflict;
 use ktcw_clients::kube::Api;
-use ktcw_clients::libvirt::blocking;
 use ktcw_engine::cluster::preconditions::command_to_finish;
-use ktcw_engine::cluster::routes::{self, route_of};
+use ktcw_engine::cluster::routes;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::observe::addon_warnings;
-use ktcw_engine::observe::health::{INTERRUPTED_STOP, not_running_checks, run_checks_since};
+use ktcw_engine::observe::health::{INTERRUPTED_STOP, not_running_checks};
+use ktcw_engine::observe::observer::Observer;
 use ktcw_engine::power::state::Power;
 use ktcw_engine::records::golden_record;
 use ktcw_engine::records::lab::load_lab_records;
-use ktcw_engine::records::restore::{last_restore, open_restore};
+use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::{apply, power};
 use ktcw_health::vms::explain_unreachable;
-use ktcw_health::{Check, Group, Report, Since};
-use ktcw_model::event::{Events, Verdict};
+use ktcw_health::{Check, Group, Report};
+use ktcw_model::event::Verdict;
 use ktcw_model::host::DomainState;
 use ktcw_model::host_time;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::{ClusterName, NodeName};
-use ktcw_state::journal::History;
 use std::collections::BTreeSet;
 use std::pin::pin;
 
 /// Checks the cluster from inside every node.
 pub async fn verify(env: &Env) -> Result<Report, OpError> {
-    let session = Session::open(env)?;
+    let observer = Observer::open(env)?;
+    let session = &observer.session;
     let begin = host_time::now();
     let cluster = &session.plan.cluster;
-    let mut checks: Vec<Check> = interrupted_restore_check(&session)?.into_iter().collect();
-    checks.extend(interrupted_stop_checks(&session.dir.history()?, cluster));
-    match collect_answers(env, &session).await? {
+    let mut checks = interrupted_operations(session)?;
+    match collect_answers(&observer).await? {
         Answers::Vms(mut report, power) => {
             if let Some(power) = power {
                 checks.extend(unreachable_host_checks(&session.plan, &power));
@@ -44,15 +42,15 @@ pub async fn verify(env: &Env) -> Result<Report, OpError> {
             // In a lab, a list of changes would give away what is broken.
             let lists_changes = load_lab_records(&session.dir)?.blocking_lab().is_none();
             if checks.iter().any(|check| check.group == Group::Apiserver && check.verdict == Verdict::Pass) {
-                let (api, plan) = (session.api()?, &session.plan);
-                checks.extend(notices("addons.needed", addon_warnings::missing(&api, plan, plan.timers.probe_deadline()).await));
+                let (api, plan) = (&observer.api, &session.plan);
+                checks.extend(notices("addons.needed", addon_warnings::missing(api, plan).await));
                 if lists_changes {
-                    checks.extend(notices("addons.changed", addon_warnings::changed(&api, plan).await));
-                    checks.extend(notices("workers.labels", unlabelled_nodes(&api, plan).await));
+                    checks.extend(notices("addons.changed", addon_warnings::changed(api, plan).await));
+                    checks.extend(notices("workers.labels", unlabelled_nodes(api, plan).await));
                 }
             }
             if lists_changes {
-                let edited = apply::edited_files(&session.plan, &*session.guests()?, &session.keyring).await;
+                let edited = apply::edited_files(&session.plan, &*observer.guests, &session.keyring).await;
                 checks.extend(edited.into_iter().map(|(node, files)| files_as_planned(node, &files, cluster)));
             }
         }
@@ -61,9 +59,8 @@ pub async fn verify(env: &Env) -> Result<Report, OpError> {
         }
     }
     if checks.iter().any(|check| check.verdict != Verdict::Pass) {
-        let uri = env.libvirt.as_deref().or(session.dir.libvirt()).map(str::to_owned);
-        let conflict = route_of(uri, session.plan.clone()).await;
-        checks.splice(0..0, conflict.map(route_conflict_check));
+        let conflict = observer.route_conflict().await;
+        checks.splice(0..0, conflict.map(|conflict| host_check("host.route", conflict.message, Some(conflict.hint))));
         checks.splice(0..0, routes::disconnected(&session.plan).map(|summary| host_check("host.connected", summary, None)));
     }
     Ok(Report { cluster: cluster.to_string(), checks, elapsed: begin.elapsed() })
@@ -72,8 +69,8 @@ pub async fn verify(env: &Env) -> Result<Report, OpError> {
 /// A Node that was deleted and has registered again has only what its kubelet sets.
 async fn unlabelled_nodes(api: &Api, plan: &Plan) -> Vec<addon_warnings::Warning> {
     let warnings = plan.kubelets().map(|node| async move {
-        let live = api.node(plan.network.vip, &node.name, plan.timers.probe_deadline()).await.ok()?;
-        live["spec"]["podCIDR"].is_null().then(|| addon_warnings::Warning {
+        let live = api.node(&node.name).await.ok()?;
+        live.spec?.pod_cidr.is_none().then(|| addon_warnings::Warning {
             summary: format!("{} lacks its podCIDR and its configured labels", node.name),
             hint: format!("ktcw-vm start -c {}", plan.cluster),
         })
@@ -94,27 +91,18 @@ enum Answers {
 }
 
 /// Asks libvirt and the VMs in parallel. Stops waiting for the VMs if none of them runs.
-async fn collect_answers(env: &Env, session: &Session) -> Result<Answers, OpError> {
-    let (guests, no_events) = (session.guests()?, Events::discard());
-    let since = Since { leases: None, restored: last_restore(&session.dir.history()?) };
-    let vms = pin!(run_checks_since(&session.plan, &session.keyring, &*guests, since, &no_events));
-    let libvirt = pin!(power(env, session));
+async fn collect_answers(observer: &Observer) -> Result<Answers, OpError> {
+    let vms = pin!(observer.health_checks());
+    let libvirt = pin!(async { observer.vms().await.ok().map(|(power, _)| power) });
     let (power, rest) = match select(libvirt, vms).await {
         Either::Left((power, vms)) => (power, Either::Left(vms)),
         Either::Right((report, libvirt)) => (libvirt.await, Either::Right(report)),
     };
     Ok(match (power, rest) {
         (Some(power), _) if !power.runs() && !power.has_unknown() => Answers::NoneRunning(power),
-        (power, Either::Left(vms)) => Answers::Vms(vms.await, power),
-        (power, Either::Right(report)) => Answers::Vms(report, power),
+        (power, Either::Left(vms)) => Answers::Vms(vms.await?, power),
+        (power, Either::Right(report)) => Answers::Vms(report?, power),
     })
-}
-
-/// State of the VMs; `None` if libvirt does not answer.
-async fn power(env: &Env, session: &Session) -> Option<Power> {
-    let host = env.connect_to_reachable(&session.dir).ok()?;
-    let seen = blocking(move || host.observe()).await.ok()?;
-    Some(Power::of(&session.plan, &seen))
 }
 
 /// Whether somebody has edited files on a node. The next change of settings would overwrite them.
@@ -129,12 +117,7 @@ fn files_as_planned(node: NodeName, edited: &BTreeSet<String>, cluster: &Cluster
             (Verdict::Fail, format!("edited on the node: {}", all.join(", ")), Some(hint))
         }
     };
-    Check { id: "files.planned".to_owned(), group: Group::Vms, node: Some(node), verdict, summary, evidence: String::new(), hint }
-}
-
-/// A failed check for routes that bypass the cluster's bridge.
-fn route_conflict_check(conflict: RouteConflict) -> Check {
-    host_check("host.route", conflict.message, Some(conflict.hint))
+    Check { node: Some(node), verdict, ..host_check("files.planned", summary, hint) }
 }
 
 /// A failed check for each host that has nodes and does not answer, even if its VMs do.
@@ -149,30 +132,16 @@ fn host_check(id: &str, summary: String, hint: Option<String>) -> Check {
     Check { id: id.to_owned(), group: Group::Vms, node: None, verdict: Verdict::Fail, summary, evidence: String::new(), hint }
 }
 
-/// A failed check for an interrupted restore.
-fn interrupted_restore_check(session: &Session) -> Result<Option<Check>, OpError> {
-    let Some(open) = open_restore(&session.dir.history()?) else { return Ok(None) };
-    Ok(Some(Check {
-        id: "snapshot.restore".to_owned(),
-        group: Group::Vms,
-        node: None,
-        verdict: Verdict::Fail,
-        summary: open.to_string(),
-        evidence: String::new(),
-        hint: Some(command_to_finish(&open, &load_lab_records(&session.dir)?, session.plan.cluster.as_str())),
-    }))
-}
-
-/// A failed check for each node whose `stop` was interrupted, because that explains its other failures.
-fn interrupted_stop_checks(history: &History, cluster: &ClusterName) -> Vec<Check> {
-    let check = |node: NodeName| Check {
-        id: "vm.stopping".to_owned(),
-        group: Group::Vms,
-        verdict: Verdict::Fail,
-        summary: INTERRUPTED_STOP.to_owned(),
-        evidence: String::new(),
-        hint: Some(format!("ktcw-vm start -c {cluster} --node {node}")),
-        node: Some(node),
-    };
-    power::interrupted_stops(history).into_iter().map(check).collect()
+/// Failed checks for an interrupted restore or `stop`, because these explain other failures.
+fn interrupted_operations(session: &Session) -> Result<Vec<Check>, OpError> {
+    let (history, cluster, mut checks) = (session.dir.history()?, session.plan.cluster.as_str(), Vec::new());
+    if let Some(open) = open_restore(&history) {
+        let hint = command_to_finish(&open, &load_lab_records(&session.dir)?, cluster);
+        checks.push(host_check("snapshot.restore", open.to_string(), Some(hint)));
+    }
+    for node in power::interrupted_stops(&history) {
+        let hint = format!("ktcw-vm start -c {cluster} --node {node}");
+        checks.push(Check { node: Some(node), ..host_check("vm.stopping", INTERRUPTED_STOP.to_owned(), Some(hint)) });
+    }
+    Ok(checks)
 }

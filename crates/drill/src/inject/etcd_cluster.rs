@@ -4,7 +4,7 @@ use crate::model::injector::Environment;
 use crate::model::record::Endpoint;
 use crate::model::time_bounds::Timing;
 use crate::run::etcd::EtcdCluster;
-use ktcw_clients::etcd::link::Tls;
+use ktcw_clients::tls::Tls;
 use ktcw_model::plan::{Accel, Ca, Plan};
 use ktcw_pki::Keyring;
 

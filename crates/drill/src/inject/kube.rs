@@ -7,21 +7,19 @@ use crate::model::target::WorkerView;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use jiff::Timestamp;
-use ktcw_clients::kube::objects::{LEASES, LIST_ADDRESSES, has_vip, lease_identity, ready_condition, vip_holder};
+use k8s_openapi::api::core::v1::{Node, Pod};
+use ktcw_clients::kube::objects::{LIST_ADDRESSES, full_name, has_ended, has_vip, is_serving, ready_condition, vip_holder};
 use ktcw_clients::kube::{Api, ApiError};
 use ktcw_clients::ssh::{Cmd, Guest};
 use ktcw_model::plan::{ELECTIONS, Plan, lease_holder};
 use ktcw_model::spec::NodeName;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Path of the ConfigMaps that write probes update. Each endpoint has its own, because writers of one object would wait for each
-/// other.
-const PROBES: &str = "/api/v1/namespaces/default/configmaps/";
-
+/// Each endpoint has its own ConfigMap, because writers of one object would wait for each other.
 fn probe_name(endpoint: &ApiEndpoint) -> String {
     match endpoint {
         ApiEndpoint::Vip => "ktcw-drill-probe".to_owned(),
@@ -66,21 +64,30 @@ impl ApiProbes {
     }
 
     /// Returns the first successful response, trying the VIP and then each API server.
-    async fn get(&self, path: &str, timeout: Duration) -> Result<Value, String> {
-        let mut last = "there is no API server".to_owned();
-        let servers = self.plan.control_planes().map(|node| node.ip);
-        for address in std::iter::once(self.plan.network.vip).chain(servers) {
-            match self.fresh.get_json(address, path, timeout).await {
-                Ok(value) => return Ok(value),
-                Err(error) => last = error.to_string(),
+    async fn ask_any<T, F>(&self, timeout: Duration, request: impl Fn(Api) -> F) -> Result<T, String>
+    where
+        F: Future<Output = Result<T, ApiError>>,
+    {
+        let mut answer = request(self.fresh.within(timeout)).await;
+        for node in self.plan.control_planes() {
+            if answer.is_err() {
+                answer = request(self.fresh.within(timeout).at(node.ip)).await;
             }
         }
-        Err(last)
+        answer.map_err(|error| error.to_string())
+    }
+
+    async fn nodes(&self, timeout: Duration) -> Result<BTreeMap<String, String>, String> {
+        Ok(ready(&self.ask_any(timeout, async |api| api.nodes().await).await?))
     }
 
     async fn leases(&self, timeout: Duration) -> Result<BTreeMap<String, Lease>, String> {
-        let value = self.get(LEASES, timeout).await?;
-        let mut leases = leases(&value);
+        let mut leases = BTreeMap::new();
+        for (name, lease) in self.ask_any(timeout, async |api| api.leases().await).await? {
+            let transitions = lease.lease_transitions.unwrap_or(0).unsigned_abs().into();
+            let renewed = lease.renew_time.map(|time| format!("{:.6}", time.0)).unwrap_or_default();
+            leases.insert(name.to_owned(), Lease { holder: lease.holder_identity.unwrap_or_default(), transitions, renewed });
+        }
         if let Some(address) = self.load_balancer
             && let Some(holder) = load_balancer::holder(&self.plan, address).await
         {
@@ -104,8 +111,9 @@ impl Kube for ApiProbes {
     fn view(&self) -> BoxFuture<'_, Result<KubeView, String>> {
         async move {
             let timeout = self.timeout() * 2;
-            let nodes = ready(&self.get("/api/v1/nodes", timeout).await?);
-            let pods = pods(&self.get("/api/v1/pods", timeout).await?);
+            let nodes = self.nodes(timeout).await?;
+            let pods = self.pods().await?;
+            let api = self.fresh.within(timeout);
             let worker = |node: &ktcw_model::plan::NodePlan| {
                 let name = node.name.to_string();
                 WorkerView {
@@ -116,7 +124,7 @@ impl Kube for ApiProbes {
             };
             let leases = self.leases(timeout).await?;
             let servers: Vec<_> = self.plan.control_planes().collect();
-            let asked = join_all(servers.iter().map(|node| self.fresh.ready(node.ip, timeout))).await;
+            let asked = join_all(servers.iter().map(|node| api.ready(node.ip))).await;
             let servers: Vec<(NodeName, Result<(), String>)> =
                 servers.iter().zip(asked).map(|(node, asked)| (node.name.clone(), asked.map_err(|e| e.to_string()))).collect();
             let workers: Vec<NodeName> = self.plan.kubelets().map(|node| node.name.clone()).collect();
@@ -141,12 +149,9 @@ impl Kube for ApiProbes {
     fn probe<'a>(&'a self, endpoint: &'a ApiEndpoint, fresh: bool, write: bool) -> BoxFuture<'a, Result<(), String>> {
         async move {
             let address = self.address(endpoint).ok_or("the cluster has no such node")?;
-            let api = if fresh { &self.fresh } else { &self.kept };
-            let asked = if write {
-                api.apply(address, &config_map(endpoint, (self.clock)()), self.timeout()).await
-            } else {
-                api.ready(address, self.timeout()).await
-            };
+            let api = if fresh { &self.fresh } else { &self.kept }.at(address).within(self.timeout());
+            let asked =
+                if write { api.apply(&config_map(endpoint, (self.clock)()), true).await } else { api.ready(address).await };
             asked.map_err(|error: ApiError| error.to_string())
         }
         .boxed()
@@ -154,15 +159,11 @@ impl Kube for ApiProbes {
 
     fn watch<'a>(&'a self, on_event: &'a (dyn Fn() + Sync)) -> BoxFuture<'a, Result<(), String>> {
         async move {
-            let (list, name) = (PROBES.trim_end_matches('/'), probe_name(&ApiEndpoint::Vip));
-            let path = format!("{list}?watch=true&fieldSelector=metadata.name%3D{name}");
-            // Every new watch starts with an event for the existing object, even if no change gets through.
-            let on_data = |data: &[u8]| {
-                if String::from_utf8_lossy(data).contains("MODIFIED") {
-                    on_event();
-                }
-            };
-            self.fresh.watch(self.plan.network.vip, &path, self.timeout(), on_data).await.map_err(|error| error.to_string())
+            self.fresh
+                .within(self.timeout())
+                .watch_config_map(&probe_name(&ApiEndpoint::Vip), on_event)
+                .await
+                .map_err(|error| error.to_string())
         }
         .boxed()
     }
@@ -170,30 +171,23 @@ impl Kube for ApiProbes {
     fn sample(&self) -> BoxFuture<'_, Result<KubeSample, String>> {
         async move {
             let timeout = self.timeout();
-            let (leases, nodes) = tokio::join!(self.leases(timeout), self.get("/api/v1/nodes", timeout));
-            Ok(KubeSample { leases: leases?, nodes: ready(&nodes?), ..KubeSample::default() })
+            let (leases, nodes) = tokio::join!(self.leases(timeout), self.nodes(timeout));
+            Ok(KubeSample { leases: leases?, nodes: nodes?, ..KubeSample::default() })
         }
         .boxed()
     }
 
     fn pods(&self) -> BoxFuture<'_, Result<Vec<ObservedPod>, String>> {
-        async move { Ok(pods(&self.get("/api/v1/pods", self.timeout() * 2).await?)) }.boxed()
+        async move { Ok(pods(&self.ask_any(self.timeout() * 2, async |api| api.pods("").await).await?)) }.boxed()
     }
 
     /// Tries each API server.
     fn forget(&self) -> BoxFuture<'_, Result<(), String>> {
         async move {
-            let mut paths = vec![load_balancer::PATH.to_owned()];
-            paths.extend(self.endpoints().iter().map(|endpoint| format!("{PROBES}{}", probe_name(endpoint))));
-            for path in paths {
-                let mut last = Ok(());
-                for node in self.plan.control_planes() {
-                    last = self.fresh.delete(node.ip, &path, self.timeout() * 2).await.map_err(|error| error.to_string());
-                    if last.is_ok() {
-                        break;
-                    }
-                }
-                last?;
+            let mut objects = vec![load_balancer::service()];
+            objects.extend(self.endpoints().iter().map(|endpoint| config_map(endpoint, (self.clock)())));
+            for object in &objects {
+                self.ask_any(self.timeout() * 2, |api| async move { api.delete(object).await }).await?;
             }
             Ok(())
         }
@@ -224,65 +218,37 @@ fn unready(
 }
 
 /// The ConfigMap that a write probe applies.
-fn config_map(endpoint: &ApiEndpoint, now: Timestamp) -> String {
-    let name = probe_name(endpoint);
-    format!("apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: {name}\n  namespace: default\ndata:\n  written: \"{now}\"\n")
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.get("items").and_then(Value::as_array).into_iter().flatten()
-}
-
-fn text(value: &Value, pointer: &str) -> String {
-    value.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned()
-}
-
-fn leases(list: &Value) -> BTreeMap<String, Lease> {
-    let lease = |item: &Value| {
-        let name = text(item, "/metadata/name");
-        let lease = Lease {
-            holder: lease_identity(item).unwrap_or_default().to_owned(),
-            transitions: item.pointer("/spec/leaseTransitions").and_then(Value::as_u64).unwrap_or(0),
-            renewed: text(item, "/spec/renewTime"),
-        };
-        ELECTIONS.contains(&name.as_str()).then_some((name, lease))
-    };
-    items(list).filter_map(lease).collect()
+fn config_map(endpoint: &ApiEndpoint, now: Timestamp) -> Value {
+    let metadata = json!({ "name": probe_name(endpoint), "namespace": "default" });
+    json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": { "written": now } })
 }
 
 /// The `Ready` condition of each node, or `Unknown` if it is missing.
-fn ready(list: &Value) -> BTreeMap<String, String> {
-    items(list)
-        .map(|item| {
-            (text(item, "/metadata/name"), ready_condition(item).map_or_else(|| "Unknown".to_owned(), |ready| ready.status))
-        })
-        .collect()
+fn ready(nodes: &[Node]) -> BTreeMap<String, String> {
+    let status = |node| ready_condition(node).map_or_else(|| "Unknown".to_owned(), |ready| ready.status.clone());
+    nodes.iter().map(|node| (node.metadata.name.clone().unwrap_or_default(), status(node))).collect()
 }
 
 /// Pods that should run permanently. Finished pods and pods of Jobs come and go without a fault, so they say nothing about one.
-fn pods(list: &Value) -> Vec<ObservedPod> {
-    let restarts = |item: &Value| {
-        let statuses = item.pointer("/status/containerStatuses").and_then(Value::as_array);
-        statuses.into_iter().flatten().filter_map(|s| s.get("restartCount")?.as_u64()).sum()
+fn pods(all: &[Pod]) -> Vec<ObservedPod> {
+    let observed = |pod: &Pod| {
+        let containers = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
+        ObservedPod {
+            uid: pod.metadata.uid.clone().unwrap_or_default(),
+            name: full_name(&pod.metadata),
+            node: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()).unwrap_or_default(),
+            restarts: containers.map(|container| u64::from(container.restart_count.unsigned_abs())).sum(),
+            ailing: !is_serving(pod),
+        }
     };
-    let pod = |item: &Value| ObservedPod {
-        uid: text(item, "/metadata/uid"),
-        name: format!("{}/{}", text(item, "/metadata/namespace"), text(item, "/metadata/name")),
-        node: text(item, "/spec/nodeName"),
-        restarts: restarts(item),
-        ailing: !ready_condition(item).is_some_and(|ready| ready.is_true())
-            || item.pointer("/metadata/deletionTimestamp").is_some(),
-    };
-    items(list).filter(|item| is_permanent(item)).map(pod).collect()
+    all.iter().filter(|pod| is_permanent(pod)).map(observed).collect()
 }
 
 /// Whether a pod should run permanently and has not ended. `restartPolicy` is always set, because the API fills in the default.
-fn is_permanent(item: &Value) -> bool {
-    let ended = ["Succeeded", "Failed"].contains(&text(item, "/status/phase").as_str());
-    let owners = item.pointer("/metadata/ownerReferences").and_then(Value::as_array);
-    let of_a_job = owners.into_iter().flatten().any(|owner| text(owner, "/kind") == "Job");
-    let meant_to_end = of_a_job || ["Never", "OnFailure"].contains(&text(item, "/spec/restartPolicy").as_str());
-    !ended && !meant_to_end
+fn is_permanent(pod: &Pod) -> bool {
+    let of_a_job = pod.metadata.owner_references.iter().flatten().any(|owner| owner.kind == "Job");
+    let may_end = pod.spec.as_ref().is_some_and(|spec| matches!(spec.restart_policy.as_deref(), Some("Never" | "OnFailure")));
+    !has_ended(pod) && !of_a_job && !may_end
 }
 
 #[cfg(test)]
@@ -292,19 +258,11 @@ mod tests {
 
     #[test]
     fn api_responses_are_parsed() {
-        let list = json!({"items": [
-            {"metadata": {"name": "kube-scheduler"}, "spec": {"holderIdentity": "controller-2_af31", "leaseTransitions": 4, "renewTime": "t"}},
-            {"metadata": {"name": "apiserver-x"}, "spec": {"holderIdentity": "x"}},
-        ]});
-        let seen = leases(&list);
-        assert_eq!(seen.len(), 1);
-        assert_eq!((lease_holder(&seen["kube-scheduler"].holder), seen["kube-scheduler"].transitions), ("controller-2", 4));
-
         let nodes = json!({"items": [
             {"metadata": {"name": "worker-0"}, "status": {"conditions": [{"type": "DiskPressure", "status": "False"}, {"type": "Ready", "status": "True"}]}},
             {"metadata": {"name": "worker-1"}},
         ]});
-        assert_eq!(ready(&nodes).into_values().collect::<Vec<_>>(), ["True", "Unknown"]);
+        assert_eq!(ready(&items(&nodes)).into_values().collect::<Vec<_>>(), ["True", "Unknown"]);
 
         let list = json!({"items": [{"metadata": {"uid": "u", "namespace": "n", "name": "p"}, "spec": {"nodeName": "worker-0"},
             "status": {"containerStatuses": [{"restartCount": 1}, {"restartCount": 2}],
@@ -315,7 +273,10 @@ mod tests {
         let ailing = ObservedPod { ailing: true, ..expected };
         for (place, value) in [
             ("/items/0/status/conditions/1/status", json!("False")),
-            ("/items/0/metadata", json!({"uid": "u", "namespace": "n", "name": "p", "deletionTimestamp": "t"})),
+            (
+                "/items/0/metadata",
+                json!({"uid": "u", "namespace": "n", "name": "p", "deletionTimestamp": "2026-01-01T00:00:00Z"}),
+            ),
         ] {
             let mut list = list.clone();
             *list.pointer_mut(place).expect("there") = value;
@@ -384,13 +345,11 @@ mod tests {
         insta::assert_snapshot!([reasons, bare].concat().join("\n"));
     }
 
-    #[test]
-    fn write_probes_use_valid_config_maps_at_the_path_that_forget_deletes() {
-        let text = config_map(&ApiEndpoint::Direct(NodeName::controller(1)), Timestamp::UNIX_EPOCH);
-        let object: Value = serde_saphyr::from_str(&text).expect("YAML");
-        assert_eq!(ktcw_clients::kube::resource_path(&object).expect("known"), format!("{PROBES}ktcw-drill-probe-controller-1"));
-        assert!(object.pointer("/data/written").is_some());
-        let names = [ApiEndpoint::Vip, ApiEndpoint::Direct(NodeName::controller(0))].map(|endpoint| probe_name(&endpoint));
-        assert_ne!(names[0], names[1]);
+    fn items<K: serde::de::DeserializeOwned>(list: &Value) -> Vec<K> {
+        serde_json::from_value(list["items"].clone()).expect("a list")
+    }
+
+    fn pods(list: &Value) -> Vec<ObservedPod> {
+        super::pods(&items(list))
     }
 }

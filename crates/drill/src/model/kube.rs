@@ -4,9 +4,8 @@
 use crate::model::clock::{At, Clock, micros};
 use crate::model::target::WorkerView;
 use futures::future::BoxFuture;
-use ktcw_model::cluster_time;
 use ktcw_model::spec::NodeName;
-use ktcw_model::wait::{self, Readiness};
+use ktcw_model::{cluster_time, wait};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -149,12 +148,7 @@ async fn list_pods(kube: &dyn Kube, timeout: Duration) -> Result<Vec<ObservedPod
     if timeout.is_zero() {
         return kube.pods().await;
     }
-    let attempt = || async {
-        match kube.pods().await {
-            Ok(pods) => Readiness::Ready(pods),
-            Err(why) => Readiness::NotYet(why),
-        }
-    };
+    let attempt = || kube.pods();
     let listed = wait::until("the list of pods", timeout, RETRY_INTERVAL, |_| (), attempt).await;
     listed.map_err(|error| error.to_string())
 }

@@ -7,8 +7,8 @@ use crate::images::containers::missing_on;
 use futures::future::{join, join_all};
 use ktcw_clients::libvirt::blocking;
 use ktcw_clients::ssh::{Cmd, clock};
-use ktcw_model::host::HostError;
-use ktcw_model::host::{DomainState, ObservedHost};
+use ktcw_health::thresholds::{self, Severity};
+use ktcw_model::host::{DomainState, HostError, ObservedHost};
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,7 +48,7 @@ pub struct ObservedNode {
     /// cloud-init has finished without errors.
     pub booted: bool,
     pub boot_id: Option<String>,
-    /// Its clock differs from this host's by more than `CLOCK_DRIFT_S`.
+    /// Its clock differs from this host's enough for a warning.
     pub clock_off: bool,
     pub active_units: BTreeSet<String>,
     pub apiserver_ready: bool,
@@ -112,7 +112,7 @@ pub async fn observe(plan: &Plan, world: &World) -> Result<Inventory, HostError>
     let any_running = !running.is_empty();
     // Queries run in parallel, so unreachable nodes cost this time only once.
     let timeout = Duration::from_secs(15);
-    let max_drift_s = CLOCK_DRIFT_S + plan.resolved.dilation.wall_clock_error_s();
+
     let asked = running.into_iter().map(|node| async move {
         let script = format!("{INSPECT}\nsystemctl is-active {} | paste -sd' '\n{RESULT}\n", node.units.join(" "));
         let text = guest.run(&node.name, Cmd::script(script, timeout)).await.ok().map(|output| output.stdout_text());
@@ -120,7 +120,7 @@ pub async fn observe(plan: &Plan, world: &World) -> Result<Inventory, HostError>
             Some(_) => clock::read(&**guest, &node.name, &*world.clock, timeout).await.ok().and_then(Result::ok),
             None => None,
         };
-        (node, text, clock.is_some_and(|clock| clock.ahead_s.abs() > clock.uncertain_s + max_drift_s))
+        (node, text, clock.is_some_and(|clock| thresholds::clock(&clock, plan.resolved.dilation) != Severity::Pass))
     });
     for (node, text, clock_off) in join_all(asked).await {
         let entry = inventory.nodes.entry(node.name.clone()).or_default();
@@ -148,27 +148,23 @@ pub async fn observe(plan: &Plan, world: &World) -> Result<Inventory, HostError>
         return Ok(inventory);
     }
     let servers = plan.control_planes().filter(|node| inventory.node(&node.name).domain == Some(DomainState::Running));
-    let checks = servers.map(|node| async move { (node, world.api.ready(node.ip, timeout).await.is_ok()) });
+    let checks = servers.map(|node| async move { (node, world.api.ready(node.ip).await.is_ok()) });
     for (node, ready) in join_all(checks).await {
         inventory.nodes.entry(node.name.clone()).or_default().apiserver_ready = ready;
     }
-    inventory.vip_ready = world.api.ready(plan.network.vip, timeout).await.is_ok();
-    inventory.leaders_elected = inventory.vip_ready && world.api.leaders_elected(plan.network.vip, timeout).await.is_ok();
+    inventory.vip_ready = world.api.ready(plan.network.vip).await.is_ok();
+    inventory.leaders_elected = inventory.vip_ready && world.api.leaders_elected().await.is_ok();
     if let (Some(node), Some(leaving), true) = (&plan.leaving, &mut inventory.leaving, inventory.vip_ready)
         && leaving.registered
     {
-        leaving.registered = world.api.registered(plan.network.vip, &node.name, timeout).await.unwrap_or(true);
+        leaving.registered = world.api.registered(&node.name).await.unwrap_or(true);
     }
     if inventory.vip_ready && !plan.addons.is_empty() {
-        let vip = plan.network.vip;
         // In parallel: just after an etcd member has lost power, any of these requests can stall.
         let (workloads, addons_applied, workers) = tokio::join!(
-            world.api.workloads_ready(vip, plan, timeout),
-            world.api.addons_present(vip, plan, timeout),
-            join_all(
-                plan.kubelets()
-                    .map(|node| join(world.api.node_ready(vip, &node.name, timeout), world.api.is_labelled(plan, node, timeout)))
-            ),
+            world.api.workloads_ready(plan),
+            world.api.addons_present(plan),
+            join_all(plan.kubelets().map(|node| join(world.api.node_ready(&node.name), world.api.is_labelled(plan, node)))),
         );
         inventory.workloads_ready = addons_applied && workloads.is_ok();
         inventory.addons_applied = addons_applied;
@@ -179,9 +175,6 @@ pub async fn observe(plan: &Plan, world: &World) -> Result<Inventory, HostError>
     }
     Ok(inventory)
 }
-
-/// Seconds of clock difference that are not corrected on a running node: half of what `verify` accepts.
-const CLOCK_DRIFT_S: f64 = 0.5;
 
 /// First line: boot id; second: whether cloud-init has finished.
 pub(super) const INSPECT: &str = "cat /proc/sys/kernel/random/boot_id

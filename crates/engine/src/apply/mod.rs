@@ -29,5 +29,4 @@ pub use rollout_effects::ensure_registered;
 pub use run::{Applied, ApplyError, Failure, mark_finished_steps, run};
 pub use seeds::{seed_documents, update_seeds};
 pub use step::{only, steps};
-pub use world::seen;
 pub use world::{StepError, World};

@@ -2,16 +2,16 @@
 
 use crate::apply::action::{Action, Step};
 use crate::apply::inventory::{INSPECT, cloud_init_errors};
-use crate::apply::world::{API_TIMEOUT, StepError, World, await_apiserver, await_leaders, seen, wait};
+use crate::apply::world::{StepError, World, await_apiserver, await_leaders, wait};
 use crate::apply::{debian, etcd_member, rollout_effects};
+use crate::cluster::firewall;
 use crate::images::containers::load_missing;
 use crate::images::{addons, versions};
 use ktcw_clients::libvirt::{Progress, blocking, ensure_disks};
 use ktcw_clients::ssh::{Cmd, GuestError, clock};
 use ktcw_model::cluster_time;
 use ktcw_model::event::{Event, Events};
-use ktcw_model::host::HostError;
-use ktcw_model::host::{Done, VolumeFormat};
+use ktcw_model::host::{Done, HostError, VolumeFormat};
 use ktcw_model::plan::{DiskKind, NodePlan, Plan};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::wait::Readiness;
@@ -38,22 +38,14 @@ pub(super) async fn perform(plan: &Arc<Plan>, step: &Step, world: &Arc<World>, e
             on_host(world, plan, move |world, plan| kernel_volumes(world, plan, &mut on_progress)).await
         }
         (Action::AwaitVip, _) => {
-            let vip = plan.network.vip;
             let deadline = plan.timers.apiserver_deadline();
-            wait(step, events, "the API to be ready on the virtual IP", deadline, || async move {
-                seen(world.api.ready(vip, API_TIMEOUT).await)
-            })
-            .await
+            wait(step, events, "the API to be ready on the virtual IP", deadline, || world.api.ready(plan.network.vip)).await
         }
         (Action::AwaitLeaders, _) => await_leaders(plan, step, world, events).await,
         (Action::Addons, _) => addons(plan, world, step, events).await,
         (Action::AwaitWorkloads, _) => {
-            let vip = plan.network.vip;
             let deadline = plan.timers.node_ready_deadline();
-            wait(step, events, "the add-ons to be ready", deadline, || async move {
-                seen(world.api.workloads_ready(vip, plan, API_TIMEOUT).await)
-            })
-            .await
+            wait(step, events, "the add-ons to be ready", deadline, || world.api.workloads_ready(plan)).await
         }
         (action, Some(node)) => on_node(plan, node, action, step, world, events).await,
         (_, None) => Ok(false),
@@ -117,16 +109,13 @@ async fn on_node(
         Action::Register => rollout_effects::ensure_registered(plan, node, &*world.api, &*world.guest).await,
         Action::InstallPackages => debian::install(plan, &*world.guest, &node.name).await,
         Action::LabelNode => {
-            let label = || async { seen(world.api.label_node(plan, node, API_TIMEOUT).await) };
+            let label = || world.api.label_node(plan, node);
             wait(step, events, format!("{} to register", node.name), timers.node_ready_deadline(), label).await
         }
         Action::AwaitNodeReady => {
             let deadline = timers.node_ready_deadline();
-            let vip = plan.network.vip;
-            wait(step, events, format!("{} to be Ready", node.name), deadline, || async {
-                seen(world.api.node_ready(vip, &node.name, API_TIMEOUT).await)
-            })
-            .await
+
+            wait(step, events, format!("{} to be Ready", node.name), deadline, || world.api.node_ready(&node.name)).await
         }
         Action::Drain { awaited, force, pods } => {
             rollout_effects::drain(plan, node, (*awaited, *force, *pods), step, world, events).await
@@ -138,8 +127,8 @@ async fn on_node(
         Action::AddMember => etcd_member::add(plan, node, world).await,
         Action::PromoteMember => {
             let deadline = timers.etcd_deadline();
-            wait(step, events, format!("etcd learner {} to be promoted", node.name), deadline, || async {
-                rollout_effects::to_readiness(etcd_member::promote(plan, node, world).await)
+            wait(step, events, format!("etcd learner {} to be promoted", node.name), deadline, || {
+                etcd_member::promote(plan, node, world)
             })
             .await
         }
@@ -155,8 +144,8 @@ async fn on_node(
                 let _ = world.guest.run(&node.name, Cmd::script(stop, timers.probe_deadline())).await;
             }
             let deadline = timers.etcd_deadline();
-            wait(step, events, format!("etcd member {} to be removed", node.name), deadline, || async {
-                rollout_effects::to_readiness(etcd_member::remove(plan, node, world).await)
+            wait(step, events, format!("etcd member {} to be removed", node.name), deadline, || {
+                etcd_member::remove(plan, node, world)
             })
             .await
         }
@@ -173,7 +162,7 @@ async fn on_node(
             .await
         }
         Action::Unregister => {
-            world.api.unregister(plan.network.vip, &node.name, API_TIMEOUT).await?;
+            world.api.unregister(&node.name).await?;
             Ok(true)
         }
         _ => Ok(false),
@@ -271,7 +260,9 @@ async fn boot(plan: &Plan, node: &NodePlan, step: &Step, world: &World, events: 
     .await?;
     let result = world.guest.run(&node.name, Cmd::new("cat /run/cloud-init/result.json", probe)).await?;
     let failed = |errors: String| StepError::CloudInit { node: node.name.clone(), errors: one_line(&errors) };
-    cloud_init_errors(&result.stdout).map(|()| true).map_err(failed)
+    cloud_init_errors(&result.stdout).map_err(failed)?;
+    // Otherwise, etcd would wait for its peers for minutes.
+    firewall::between_vms(plan, node, &*world.guest).await.map_or(Ok(true), |blocked| Err(blocked.into()))
 }
 
 /// Starts units, and enables them unless they are generated from container definitions, which cannot be enabled.
@@ -308,15 +299,13 @@ fn is_generated(node: &NodePlan, unit: &str) -> bool {
 }
 
 async fn addons(plan: &Plan, world: &World, step: &Step, events: &Events) -> Result<bool, StepError> {
-    let vip = plan.network.vip;
     let deadline = plan.timers.apiserver_deadline();
+    let definitions: Vec<String> = plan.addons.iter().map(addons::definitions).collect();
     // A new API server rejects objects until it has created its default namespaces and roles, so retry.
     wait(step, events, "the API to accept the add-ons", deadline, || async {
-        let applying = plan
-            .addons
-            .iter()
-            .map(|addon| async { world.api.install_addon(vip, addon, &addons::definitions(addon), API_TIMEOUT * 2).await });
-        seen(futures::future::join_all(applying).await.into_iter().collect())
+        let applying =
+            plan.addons.iter().zip(&definitions).map(|(addon, definitions)| world.api.install_addon(addon, definitions));
+        futures::future::join_all(applying).await.into_iter().collect::<Result<(), _>>()
     })
     .await
 }

@@ -1,29 +1,21 @@
 //! Actions that change a running cluster: update files, restart services, drain a node, delete a VM.
 
 use crate::apply::action::Step;
-use crate::apply::world::{API_TIMEOUT, StepError, World, await_apiserver, await_leaders, wait};
+use crate::apply::world::{StepError, World, await_apiserver, await_leaders, wait};
 use crate::apply::{etcd_member, file_rollout as files};
 use ktcw_clients::kube::{ApiServers, Pods};
 use ktcw_clients::libvirt::xml::console_volume;
 use ktcw_clients::ssh::{Cmd, Guest, put, run_ok};
 use ktcw_model::event::{Event, Events};
-use ktcw_model::host::Done;
-use ktcw_model::host::HostError;
+use ktcw_model::host::{Done, HostError};
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::sanitize::one_line;
-use ktcw_model::wait::{Readiness, until};
+use ktcw_model::wait::{Readiness, retry};
 use std::time::Duration;
 
 /// In the order in which they are stopped: clients before the API server.
 pub(super) const CONTROL_PLANE: [&str; 3] =
     ["kube-scheduler.service", "kube-controller-manager.service", "kube-apiserver.service"];
-
-pub(super) fn to_readiness(result: Result<(), String>) -> Readiness<()> {
-    match result {
-        Ok(()) => Readiness::Ready(()),
-        Err(why) => Readiness::NotYet(why),
-    }
-}
 
 pub(super) async fn put_files(
     plan: &Plan,
@@ -60,7 +52,7 @@ pub(super) async fn roll(
     let deadline = plan.timers.etcd_deadline() + Duration::from_secs(30);
     let others = plan.control_planes().count() > 1;
     if restarts.remove(files::RESTART_ETCD) {
-        let is_spare = || async { to_readiness(etcd_member::check_restart(plan, node, world).await) };
+        let is_spare = || etcd_member::check_restart(plan, node, world);
         wait(step, events, "the other etcd members to be healthy", plan.timers.etcd_deadline(), is_spare).await?;
         // The node's API server cannot answer without this member.
         let release_vip = if node.control_plane && others { "systemctl stop keepalived.service\n" } else { "" };
@@ -105,14 +97,9 @@ async fn await_unit(unit: &str, plan: &Plan, node: &NodePlan, world: &World) -> 
 /// Restarts the kubelet if the API has lost the node object, because it registers its node only at startup. Returns `false` if
 /// the node is registered.
 pub async fn ensure_registered(plan: &Plan, node: &NodePlan, api: &dyn ApiServers, guest: &dyn Guest) -> Result<bool, StepError> {
-    let registered = || async {
-        match api.registered(plan.network.vip, &node.name, API_TIMEOUT).await {
-            Ok(known) => Readiness::Ready(known),
-            Err(error) => Readiness::NotYet(error.to_string()),
-        }
-    };
+    let registered = || api.registered(&node.name);
     let answering = plan.timers.apiserver_deadline();
-    if until("the API", answering, Duration::from_secs(1), |_| (), registered).await? {
+    if retry("the API", answering, registered).await? {
         return Ok(false);
     }
     let deadline = plan.timers.etcd_deadline() + Duration::from_secs(30);
@@ -142,15 +129,14 @@ pub(super) async fn drain(
     world: &World,
     events: &Events,
 ) -> Result<bool, StepError> {
-    let (vip, timeout) = (plan.network.vip, API_TIMEOUT);
-    world.api.cordon(vip, &node.name, true, timeout).await?;
+    world.api.cordon(&node.name, true).await?;
     if !awaited {
         // Controllers recreate its pods on other nodes once the node object is deleted.
         return Ok(true);
     }
     let deadline = plan.timers.node_ready_deadline();
     let drained = wait(step, events, format!("{} to be drained", node.name), deadline, || async {
-        match world.api.evict(vip, &node.name, pods, timeout).await {
+        match world.api.evict(&node.name, pods).await {
             Ok(left) if left.is_empty() => Readiness::Ready(()),
             Ok(left) => Readiness::NotYet(left.join("; ")),
             Err(error) => Readiness::NotYet(error.to_string()),

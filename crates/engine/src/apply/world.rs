@@ -2,13 +2,13 @@
 
 use crate::apply::action::{Action, Step};
 use crate::apply::seeds;
+use crate::cluster::firewall::Blocked;
 use crate::images::containers::LoadedArchive;
 use ktcw_clients::kube::{ApiError, ApiServers};
 use ktcw_clients::libvirt::Host;
 use ktcw_clients::ssh::{Guest, GuestError};
 use ktcw_model::event::{Event, Events};
-use ktcw_model::host::HostError;
-use ktcw_model::host::Owner;
+use ktcw_model::host::{HostError, Owner};
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
@@ -56,6 +56,8 @@ pub enum StepError {
     Api(#[from] ApiError),
     #[error(transparent)]
     TimedOut(#[from] TimedOut),
+    #[error(transparent)]
+    Blocked(#[from] Blocked),
     #[error("etcd members: {reason}")]
     Members { reason: String },
     /// Pods were not evicted in time.
@@ -80,6 +82,7 @@ impl StepError {
     pub fn hint(&self) -> Option<String> {
         match self {
             StepError::Host(error) => error.hint(),
+            StepError::Blocked(blocked) => Some(blocked.hint.clone()),
             StepError::Drain { .. } => Some(
                 "a PodDisruptionBudget protects its pods, or they do not terminate; to remove the node anyway: --force"
                     .to_owned(),
@@ -106,7 +109,7 @@ pub(super) async fn wait<F, Fut>(
 ) -> Result<bool, StepError>
 where
     F: FnMut() -> Fut,
-    Fut: Future<Output = Readiness<()>>,
+    Fut: Future<Output: Into<Readiness<()>>>,
 {
     let (id, node) = (step.id.to_string(), &step.node);
     let status = |status| Event::StepStatus { stage: step.stage, step: id.clone(), node: node.clone(), status };
@@ -124,7 +127,7 @@ where
     let probe = || {
         let result = probe();
         async move {
-            match result.await {
+            match result.await.into() {
                 Readiness::NotYet(status) => Readiness::NotYet(one_line(&status)),
                 ready @ Readiness::Ready(()) => ready,
             }
@@ -142,22 +145,12 @@ pub(super) async fn await_apiserver(
     world: &World,
     events: &Events,
 ) -> Result<bool, StepError> {
-    let probe = || async { seen(world.api.ready(node.ip, API_TIMEOUT).await) };
+    let probe = || world.api.ready(node.ip);
     wait(step, events, format!("the API server on {} to be ready", node.name), plan.timers.apiserver_deadline(), probe).await
 }
 
 /// Waits until the leases of the controller manager and the scheduler name a holder.
 pub(super) async fn await_leaders(plan: &Plan, step: &Step, world: &World, events: &Events) -> Result<bool, StepError> {
-    let probe = || async { seen(world.api.leaders_elected(plan.network.vip, API_TIMEOUT).await) };
+    let probe = || world.api.leaders_elected();
     wait(step, events, "the controller manager and scheduler to elect leaders", plan.timers.apiserver_deadline(), probe).await
 }
-
-pub fn seen(result: Result<(), ApiError>) -> Readiness<()> {
-    match result {
-        Ok(()) => Readiness::Ready(()),
-        Err(error) => Readiness::NotYet(error.to_string()),
-    }
-}
-
-/// Timeout for one request to the API.
-pub(super) const API_TIMEOUT: Duration = Duration::from_secs(10);

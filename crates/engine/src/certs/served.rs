@@ -1,13 +1,11 @@
 //! Waits until every server presents the certificate that the cluster directory holds.
 
-use crate::certs::stored::item;
+use crate::certs::stored::{admin, item};
 use crate::error::OpError;
-use ktcw_clients::kube;
+use ktcw_model::cluster_time;
 use ktcw_model::plan::{Ca, PkiItem, Plan};
-use ktcw_model::secret::Secret;
 use ktcw_model::wait::{self, Readiness};
 use ktcw_pki::Keyring;
-use std::time::Duration;
 
 /// Servers whose certificates are checked: certificate, port and CA.
 pub const SERVERS: [(&str, u16, Ca); 3] =
@@ -17,19 +15,13 @@ pub const SERVERS: [(&str, u16, Ca); 3] =
 /// not show that they are in use.
 pub async fn in_use(plan: &Plan, keyring: &Keyring) -> Result<(), OpError> {
     let deadline = plan.timers.probe_deadline() * 4;
-    let result = wait::until(
-        "every renewed certificate to be in use",
-        deadline,
-        Duration::from_secs(1),
-        |_| (),
-        || async {
-            match not_served(plan, keyring).await {
-                Ok(wrong) if wrong.is_empty() => Readiness::Ready(Ok(())),
-                Ok(wrong) => Readiness::NotYet(wrong.join("; ")),
-                Err(error) => Readiness::Ready(Err(error)),
-            }
-        },
-    );
+    let result = wait::retry("every renewed certificate to be in use", deadline, || async {
+        match not_served(plan, keyring).await {
+            Ok(wrong) if wrong.is_empty() => Readiness::Ready(Ok(())),
+            Ok(wrong) => Readiness::NotYet(wrong.join("; ")),
+            Err(error) => Readiness::Ready(Err(error)),
+        }
+    });
     match result.await {
         Ok(answer) => answer,
         Err(late) => Err(OpError::failed(late)
@@ -46,14 +38,10 @@ pub async fn not_served(plan: &Plan, keyring: &Keyring) -> Result<Vec<String>, O
         let Some((_, port, ca)) = SERVERS.iter().find(|(of, ..)| *of == row) else { continue };
         let Some(ip) = cert.node.as_ref().and_then(|node| plan.node(node)).map(|node| node.ip) else { continue };
         let kept = item(keyring, &PkiItem::Cert { id: cert.id.clone() })?;
-        let trusted = item(keyring, &PkiItem::CaCert { ca: *ca })?;
-        let client = if *ca == Ca::Etcd { "etcd-admin" } else { "admin" };
-        let (own, key) = (PkiItem::Cert { id: client.to_owned() }, PkiItem::Key { id: client.to_owned() });
-        let (own, key) = (item(keyring, &own)?, item(keyring, &key)?);
-        let identity = Secret::new(format!("{}\n{}", own.expose(), key.expose()));
-        match kube::served_certificate(trusted.expose(), &identity, ip, *port, timeout).await {
-            Ok(shown) if kube::is_certificate(kept.expose(), &shown) => {}
-            Ok(_) => wrong.push(format!("{}: the server uses another certificate", cert.id)),
+        let served = cluster_time::timeout(timeout, admin(keyring, *ca)?.is_served((ip, *port).into(), kept.expose())).await;
+        match served.unwrap_or_else(|late| Err(late.into())) {
+            Ok(true) => {}
+            Ok(false) => wrong.push(format!("{}: the server uses another certificate", cert.id)),
             Err(error) => wrong.push(format!("{}: {error}", cert.id)),
         }
     }

@@ -1,12 +1,24 @@
 //! Reads one key or certificate that the cluster directory holds.
 
 use crate::error::OpError;
-use ktcw_model::plan::PkiItem;
+use ktcw_clients::tls::Tls;
+use ktcw_model::plan::{Ca, PkiItem};
 use ktcw_model::secret::Secret;
 use ktcw_pki::Keyring;
 
 pub fn item(keyring: &Keyring, what: &PkiItem) -> Result<Secret, OpError> {
     keyring.item(what).cloned().ok_or_else(|| {
         OpError::failed(format!("{what} is not in the key store")).hint("ktcw-vm up creates missing keys and certificates")
+    })
+}
+
+/// This computer's client certificate for the servers of a CA.
+pub fn admin(keyring: &Keyring, ca: Ca) -> Result<Tls, OpError> {
+    let id = if ca == Ca::Etcd { "etcd-admin" } else { "admin" }.to_owned();
+    let public = |what| item(keyring, &what).map(|pem| pem.expose().to_owned());
+    Ok(Tls {
+        ca: public(PkiItem::CaCert { ca })?,
+        cert: public(PkiItem::Cert { id: id.clone() })?,
+        key: item(keyring, &PkiItem::Key { id })?,
     })
 }

@@ -1,5 +1,6 @@
 //! Opens and locks an existing cluster, and checks whether an operation may run in its state.
 
+pub mod firewall;
 pub mod fork_namespace;
 pub mod locked;
 pub mod memory_sharing;

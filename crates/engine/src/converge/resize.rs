@@ -105,7 +105,7 @@ impl Run {
                 self.resize(dir, plan, node, world, events).await?;
             }
             if plan.node(&name).is_some_and(NodePlan::has_kubelet) {
-                allow_pods(plan, &name, world).await?;
+                allow_pods(&name, world).await?;
             }
             self.journal.done(NodeStep::Resize.of(&name), Some(&name))?;
         }
@@ -135,7 +135,7 @@ impl Run {
                 after: Vec::new(),
             };
             if let Err(error) = self.run_steps(plan, vec![drain], world, events).await {
-                allow_pods(plan, name, world).await?;
+                allow_pods(name, world).await?;
                 let hint = format!("to continue once its pods can move: ktcw-vm up -c {}", plan.cluster);
                 let left = format!("{name} keeps its size, and runs new pods again.");
                 return Err(OpError { left: Some(left), hint: Some(hint), ..error });
@@ -160,8 +160,8 @@ impl Run {
 }
 
 /// Ends the drain of a worker.
-pub(super) async fn allow_pods(plan: &Plan, worker: &NodeName, world: &World) -> Result<(), OpError> {
-    Ok(world.api.cordon(plan.network.vip, worker, false, plan.timers.probe_deadline()).await?)
+pub(super) async fn allow_pods(worker: &NodeName, world: &World) -> Result<(), OpError> {
+    Ok(world.api.cordon(worker, false).await?)
 }
 
 /// Fails if etcd would lose its quorum while this member is off.

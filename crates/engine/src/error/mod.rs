@@ -11,6 +11,8 @@ use ktcw_image::ImageError;
 use ktcw_image::bundle::BundleError;
 use ktcw_image::distro::{self, Init};
 use ktcw_model::host::{Cause, HostError};
+use ktcw_model::sanitize::chain;
+use ktcw_model::wait::TimedOut;
 use ktcw_pki::PkiError;
 use ktcw_state::StoreError;
 use ktcw_state::journal::JournalError;
@@ -96,20 +98,6 @@ impl OpError {
             None => self,
         }
     }
-}
-
-/// An error and its causes in one line, without repetitions.
-pub fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(inner) = cause {
-        let inner_text = inner.to_string();
-        if !text.contains(&inner_text) {
-            text = format!("{text}: {inner_text}");
-        }
-        cause = inner.source();
-    }
-    text
 }
 
 impl From<StoreError> for OpError {
@@ -221,6 +209,12 @@ impl From<ImageError> for OpError {
             _ => None,
         };
         OpError { reason, hint: error.hint(), ..OpError::new(kind, chain(&error)) }
+    }
+}
+
+impl From<TimedOut> for OpError {
+    fn from(error: TimedOut) -> Self {
+        OpError::failed(error)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::cluster::preconditions::{self, ClusterState, Command};
 use crate::cluster::session::Session;
-use crate::env::{self, Env};
+use crate::env::Env;
 use crate::error::reason::Reason;
 use crate::error::{Kind, OpError};
 use crate::power::state::Power;
@@ -25,7 +25,6 @@ use ktcw_model::plan::Plan;
 use ktcw_model::wait::{self, Readiness};
 use ktcw_state::{ClusterDir, Lock};
 use std::sync::Arc;
-use std::time::Duration;
 
 pub struct DrillContext {
     pub env: Env,
@@ -52,7 +51,7 @@ impl DrillContext {
     fn with(session: Session, lock: &Lock, host: Arc<dyn Host>, verb: &str) -> Result<DrillContext, OpError> {
         let guest: Arc<dyn Guest> = session.guests()?;
         let (plan, owner) = (session.plan.clone(), session.owner());
-        let (kept, fresh) = (session.api()?, env::unpooled_api(&plan, &session.keyring)?);
+        let (kept, fresh) = (session.api()?, session.api()?.unpooled());
         let (load, cpus) = host_load_and_cpus();
         let etcd_cluster = etcd_cluster(&plan, &session.keyring, load, cpus).ok_or_else(|| {
             OpError::failed("etcd's CA or the host's client certificate is not in the key store")
@@ -105,14 +104,9 @@ impl DrillContext {
     pub async fn forget_probes(&self, after_a_fault: bool) {
         let mut gone = self.kube.forget().await;
         if gone.is_err() && after_a_fault {
-            let again = || async {
-                match self.kube.forget().await {
-                    Ok(()) => Readiness::Ready(()),
-                    Err(why) => Readiness::NotYet(why),
-                }
-            };
+            let again = || self.kube.forget();
             let timeout = self.plan.timers.apiserver_deadline() / 3;
-            let waited = wait::until("the API", timeout, Duration::from_secs(1), |_| (), again).await;
+            let waited = wait::retry("the API", timeout, again).await;
             gone = waited.map_err(|error| error.to_string());
         }
         if let Err(why) = gone {
@@ -169,23 +163,19 @@ impl DrillContext {
         let timeout = self.plan.timers.node_ready_deadline();
         await_healthy(&self.etcd_cluster, timeout).await.map_err(OpError::failed)?;
         let ask = || async {
-            let deadline = self.plan.timers.probe_deadline();
             for node in self.plan.control_planes() {
-                if let Err(error) = self.kube.fresh.ready(node.ip, deadline).await {
+                if let Err(error) = self.kube.fresh.ready(node.ip).await {
                     return Readiness::NotYet(format!("{}: {error}", node.name));
                 }
             }
             for node in self.plan.kubelets().filter(|_| self.plan.spec.network.cni.is_built_in()) {
-                if let Err(error) = self.kube.fresh.node_ready(self.plan.network.vip, &node.name, deadline).await {
+                if let Err(error) = self.kube.fresh.node_ready(&node.name).await {
                     return Readiness::NotYet(format!("{}: {error}", node.name));
                 }
             }
-            match self.kube.fresh.leaders_elected(self.plan.network.vip, deadline).await {
-                Ok(()) => Readiness::Ready(()),
-                Err(error) => Readiness::NotYet(error.to_string()),
-            }
+            Readiness::from(self.kube.fresh.leaders_elected().await)
         };
-        let waited = wait::until("all API servers and nodes to be ready", timeout, Duration::from_secs(1), |_| (), ask);
+        let waited = wait::retry("all API servers and nodes to be ready", timeout, ask);
         waited.await.map_err(|error| OpError::failed(error).hint(format!("ktcw-vm verify -c {}", self.plan.cluster)))
     }
 }

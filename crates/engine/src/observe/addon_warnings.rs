@@ -5,12 +5,11 @@ use ktcw_clients::kube::Api;
 use ktcw_model::plan::Plan;
 use ktcw_model::sanitize::one_line;
 use serde_json::Value;
-use std::time::Duration;
 
 /// A warning for each add-on that the user has changed.
 pub async fn changed(api: &Api, plan: &Plan) -> Vec<Warning> {
     let warnings = plan.addons.iter().map(|addon| async move {
-        let changes = api.addon_changes(plan.network.vip, addon, plan.timers.probe_deadline()).await.ok()?;
+        let changes = api.addon_changes(addon).await.ok()?;
         (!changes.is_empty()).then(|| Warning {
             summary: format!("add-on {}: {}", addon.name, changes.join(", ")),
             hint: format!("to undo that: ktcw-vm addon reset {} -c {}", addon.name, plan.cluster),
@@ -87,13 +86,11 @@ impl Need {
 }
 
 /// A warning for each missing add-on that an object needs. None if the API does not answer, which the callers report anyway.
-pub async fn missing(api: &Api, plan: &Plan, timeout: Duration) -> Vec<Warning> {
+pub async fn missing(api: &Api, plan: &Plan) -> Vec<Warning> {
     let absent = NEEDS.iter().filter(|need| !plan.spec.settings.has_addon(need.addon));
     // Most network plugins enforce policies themselves.
     let absent = absent.filter(|need| need.addon != "network-policies" || plan.spec.network.cni.is_built_in());
-    let warnings = absent.map(|need| async move {
-        need.warning(&api.get_json(plan.network.vip, need.list, timeout).await.ok()?, plan.cluster.as_str())
-    });
+    let warnings = absent.map(|need| async move { need.warning(&api.get_json(need.list).await.ok()?, plan.cluster.as_str()) });
     join_all(warnings).await.into_iter().flatten().collect()
 }
 

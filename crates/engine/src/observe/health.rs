@@ -1,19 +1,20 @@
 //! Runs the health checks, once or until they pass.
 
+use crate::certs::stored::admin;
 use crate::error::OpError;
 use crate::power::state::Power;
 use jiff::Timestamp;
 use ktcw_clients::ssh::Guest;
 use ktcw_health::certs::{Problem, Trust};
 use ktcw_health::vms::FREE_DISK_SPACE;
-use ktcw_health::{Check, Group, Identity, ObservedMember, Report, Since, Tunnels};
+use ktcw_health::{Check, Group, ObservedMember, Report, Since, Tunnels};
 use ktcw_model::cluster_time;
 use ktcw_model::event::{Event, Events, Verdict};
 use ktcw_model::host::DomainState;
 use ktcw_model::plan::{Ca, CertPlan, Plan};
 use ktcw_model::spec::{ClusterName, NodeName};
 use ktcw_model::wait::{Readiness, until};
-use ktcw_pki::{KeyCert, Keyring};
+use ktcw_pki::Keyring;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,12 +43,7 @@ pub const INTERRUPTED_STOP: &str = "its stop was interrupted: it is off, or will
 
 /// HTTP access to services on the nodes, with the host's client certificates.
 pub fn web<'a>(keyring: &Keyring, guests: &'a dyn Guest) -> Tunnels<'a> {
-    let ours = [(Ca::Etcd, "etcd-admin"), (Ca::Kubernetes, "admin")].map(|(ca, id)| (ca, keyring.identity(id)));
-    let known = ours.iter().filter_map(|(ca, pair)| {
-        let KeyCert { cert, key } = pair.as_ref()?;
-        Some((*ca, Identity { ca: keyring.ca_pem(*ca)?, cert, key }))
-    });
-    Tunnels::new(guests, known)
+    Tunnels::new(guests, [Ca::Etcd, Ca::Kubernetes].into_iter().filter_map(|ca| Some((ca, admin(keyring, ca).ok()?))))
 }
 
 /// Runs all checks once.

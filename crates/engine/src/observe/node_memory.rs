@@ -1,12 +1,10 @@
 //! The memory of a node, and when `status`, `top` and `doctor --running` warn about it.
 
+use ktcw_health::thresholds::{NODE_MEMORY_PERCENT, Severity};
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::spec::Role;
 use serde::Serialize;
 use std::fmt;
-
-/// Shell line whose output [`Memory::parse`] reads.
-pub const QUERY: &str = "grep -E '^(Mem|Swap)' /proc/meminfo\n";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Memory {
@@ -27,14 +25,13 @@ impl Memory {
         Some(Memory { total_mib: mib("MemTotal:")?, available_mib: mib("MemAvailable:")?, swap_mib: mib("SwapTotal:")? })
     }
 
-    /// Less than 20 % is available. That includes the cached code of running programs, so a node slows down long before it reaches 0.
-    pub fn is_low(self) -> bool {
-        self.available_mib * 5 < self.total_mib
+    /// By `NODE_MEMORY_PERCENT`.
+    pub fn severity(self) -> Severity {
+        NODE_MEMORY_PERCENT.judge_share(self.total_mib.saturating_sub(self.available_mib), self.total_mib)
     }
 
-    /// Less than 5 % is available: the node is about to stop answering.
-    pub fn is_exhausted(self) -> bool {
-        self.available_mib * 20 < self.total_mib
+    pub fn is_low(self) -> bool {
+        self.severity() != Severity::Pass
     }
 }
 
@@ -57,7 +54,7 @@ mod tests {
     #[test]
     fn memory_is_low_long_before_it_is_exhausted() {
         let answer = |mib: u32| format!("active\nMemTotal:  1024000 kB\nMemAvailable: {} kB\nSwapTotal: 0 kB\n", mib << 10);
-        let graded = |mib| Memory::parse(&answer(mib)).map(|memory| (memory.is_low(), memory.is_exhausted()));
+        let graded = |mib| Memory::parse(&answer(mib)).map(|memory| (memory.is_low(), memory.severity() == Severity::Fail));
         assert_eq!([200, 199, 50, 49].map(graded), [(false, false), (true, false), (true, false), (true, true)].map(Some));
         assert_eq!(Memory::parse("MemTotal:  1024000 kB\nMemAvailable: 12"), None, "the answer is truncated");
     }

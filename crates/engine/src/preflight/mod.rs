@@ -1,6 +1,5 @@
 //! Checks whether this host can run a cluster: memory, disk space, names and subnets. Reports all problems at once.
 
-pub mod firewall;
 pub mod hosts;
 pub mod memory;
 pub mod network;

@@ -1,69 +1,14 @@
-//! Reads this host's packet filter and routes, and finds rules and routes that would block a cluster.
+//! Finds routes and ports that conflict with a cluster's network.
 
-use crate::cluster::routes::route;
-use crate::error::OpError;
-use crate::preflight::firewall::{Obstacle, Setting};
+use crate::cluster::routes::route_of;
 use crate::preflight::{self, Refusal, Subject};
 use ipnet::Ipv4Net;
-use ktcw_clients::hosts::firewall::{self, Backend};
 use ktcw_clients::hosts::route::RouteConflict;
-use ktcw_clients::hosts::subnet::{host_routes, interface_exists};
-use ktcw_clients::hosts::{links, overlay};
-use ktcw_clients::libvirt::client::is_local;
-use ktcw_clients::libvirt::{Host, HostFacts};
-use ktcw_clients::netns;
+use ktcw_clients::libvirt::HostFacts;
 use ktcw_model::event::{Event, Events};
-use ktcw_model::host::ObservedNetwork;
+use ktcw_model::host::{ObservedHost, ObservedNetwork};
 use ktcw_model::plan::Plan;
 use std::sync::Arc;
-
-/// Packets of the cluster that this host's packet filter would drop. Empty if that is unknown, because libvirt runs on another
-/// host or in another network namespace.
-pub fn obstacles(facts: &HostFacts, networks: &[ObservedNetwork], plan: &Plan) -> Vec<Obstacle> {
-    if !facts.members.is_empty() {
-        return obstacles_of_hosts(facts, networks, plan);
-    }
-    // Only libvirt's QEMU driver creates bridges on this host.
-    if !is_local(&facts.uri) || !facts.uri.starts_with("qemu") {
-        return Vec::new();
-    }
-    let uplink = host_routes().into_iter().find(|route| route.net.prefix_len() == 0).map(|route| route.interface);
-    let mut active = networks.iter().filter(|network| network.active);
-    let setting = Setting {
-        backend: Backend::read(&facts.libvirt_version),
-        active: active.clone().any(|network| network.name == plan.network.name),
-        uplink: uplink.as_deref(),
-    };
-    let obstacles = netns::in_original_namespace(|| {
-        let here = active.all(|network| network.bridge.as_deref().is_none_or(interface_exists));
-        here.then(|| preflight::firewall::judge(plan, &firewall::read(), setting))
-    });
-    obstacles.ok().flatten().unwrap_or_default()
-}
-
-/// The same for each host of a fleet, and for the packets that the hosts send to each other.
-fn obstacles_of_hosts(facts: &HostFacts, networks: &[ObservedNetwork], plan: &Plan) -> Vec<Obstacle> {
-    let mut sources: Vec<_> = facts.members.values().map(|member| member.endpoint.address).collect();
-    sources.extend(links::own_address(&sources).ok().flatten());
-    let mut all = Vec::new();
-    for (name, member) in &facts.members {
-        let setting = Setting {
-            backend: Backend::of(&member.libvirt.libvirt_version, Some(&member.system.network_conf)),
-            active: networks.iter().any(|network| network.active && network.name == plan.network.name),
-            uplink: member.system.routes.iter().find(|route| route.net.prefix_len() == 0).map(|route| route.interface.as_str()),
-        };
-        // Packets from the VMs of other hosts cross this host's bridge too.
-        let seen_from_host = Plan { network: plan.network.on_host(name), ..plan.clone() };
-        let mut found = preflight::firewall::judge(&seen_from_host, &member.system.rules, setting);
-        found.extend(preflight::firewall::between_hosts(member, &sources, overlay::port(&plan.network)));
-        for Obstacle { refusal, .. } in &mut found {
-            refusal.message.insert_str(0, &format!("{name}: "));
-            refusal.hint.insert_str(0, &format!("on {name}: "));
-        }
-        all.extend(found);
-    }
-    all
-}
 
 /// WireGuard's port and addresses are derived from the third number of the subnet. libvirt does not show which clusters are encrypted.
 fn wireguard_conflict(networks: &[ObservedNetwork], plan: &Plan) -> Option<Refusal> {
@@ -78,33 +23,14 @@ fn wireguard_conflict(networks: &[ObservedNetwork], plan: &Plan) -> Option<Refus
     })
 }
 
-pub fn refusal(conflict: RouteConflict) -> Refusal {
-    Refusal { about: Subject::Route, message: conflict.message, hint: conflict.hint }
-}
-
-/// Firewall rules and routes that prevent the cluster from working. Lesser problems are sent as notes.
-/// `existing`: the cluster exists, so its subnet is fixed and routes matter.
-pub async fn refusals(
-    host: &Arc<dyn Host>,
-    facts: &HostFacts,
-    networks: &[ObservedNetwork],
-    plan: &Plan,
-    existing: bool,
-    events: &Events,
-) -> Result<Vec<Refusal>, OpError> {
+/// `existing`: the cluster exists, so its subnet is fixed and routes matter. Also sends notes about other hosts.
+pub async fn refusal(facts: &HostFacts, seen: &ObservedHost, plan: &Plan, existing: bool, events: &Events) -> Option<Refusal> {
     preflight::hosts::notes(facts).into_iter().for_each(|text| events.send(Event::Note { text }));
-    let port_conflict = if existing { None } else { wireguard_conflict(networks, plan) };
-    let (uri, facts, networks, plan) = (host.uri().to_owned(), facts.clone(), networks.to_vec(), plan.clone());
-    let check = move || {
-        let conflict = if existing { route(Some(&uri), &plan) } else { None };
-        (obstacles(&facts, &networks, &plan), conflict)
-    };
-    let (obstacles, conflict) = tokio::task::spawn_blocking(check).await.map_err(OpError::failed)?;
-    let (refusals, notes): (Vec<Obstacle>, Vec<Obstacle>) = obstacles.into_iter().partition(|obstacle| obstacle.prevents);
-    for Obstacle { refusal: Refusal { message, hint, .. }, .. } in notes {
-        events.send(Event::Note { text: format!("{message}; {hint}") });
+    if !existing {
+        return wireguard_conflict(&seen.networks, plan);
     }
-    Ok(refusals.into_iter().map(|obstacle| obstacle.refusal).chain(conflict.map(refusal)).chain(port_conflict).collect())
+    let RouteConflict { message, hint, .. } = route_of(Some(facts.uri.clone()), Arc::new(plan.clone())).await?;
+    Some(Refusal { about: Subject::Route, message, hint })
 }
 
 #[cfg(test)]

@@ -11,8 +11,8 @@ use ktcw_model::spec::{ClusterName, NodeName};
 /// Lists everything that is lost with the worker. Fails if some of it exists only there and `--force` is not given.
 pub async fn check(session: &Session, args: &RemoveRequest) -> Result<(), OpError> {
     let (env, plan, node) = (&session.env, &session.plan, &args.node);
-    let (api, deadline) = (session.api()?, plan.timers.probe_deadline());
-    let data = match retry_read(|| api.data_on(plan.network.vip, node, deadline)).await {
+    let api = session.api()?;
+    let data = match retry_read(|| api.data_on(node)).await {
         Ok(data) => data,
         Err(error) if args.force => {
             env.status(&format!("could not list the data on {node}, which will be deleted: {error}"));

@@ -116,7 +116,7 @@ pub async fn create_or_update(
         return match (kernel.or_else(|| golden::restore_obstacle(record.as_ref(), old, &draft, &facts, &parts)), record) {
             (None, Some(record)) => {
                 let mut refusals = preflight::judge_start(&draft, &facts, &seen, owner.as_ref(), &Measured::of(&record), None);
-                refusals.extend(network::refusals(&host, &facts, &seen.networks, &draft, true, events).await?);
+                refusals.extend(network::refusal(&facts, &seen, &draft, true, events).await);
                 refuse(&refusals)?;
                 stage.done(false);
                 let restore = golden::RestoreRequest { dir, lock: held, plan: Arc::new(draft), host, verify: request.verify };
@@ -177,7 +177,7 @@ pub async fn create_or_update(
     let measured = existing.as_ref().map(Measured::of_cluster).transpose()?.unwrap_or_default();
     refusals.extend(preflight::judge(&draft, &facts, &seen, owner.as_ref(), &measured, base_mib, host.free_disk_mib()));
     refusals.extend(old.as_ref().and_then(|old| resize::memory_refusal(old, &draft, &facts)));
-    refusals.extend(network::refusals(&host, &facts, &seen.networks, &draft, old.is_some(), events).await?);
+    refusals.extend(network::refusal(&facts, &seen, &draft, old.is_some(), events).await);
     // For an existing cluster, the image stage reports a damaged image if it needs one.
     if old.is_none() {
         let (storage, seen) = (draft.storage.clone(), seen.clone());

@@ -3,9 +3,10 @@
 use crate::apply;
 use crate::cluster::fork_namespace;
 use crate::env::Env;
-use crate::error::{OpError, chain};
+use crate::error::OpError;
 use ktcw_clients::libvirt::Host;
 use ktcw_model::plan::Ca;
+use ktcw_model::sanitize::chain;
 use ktcw_model::spec::ClusterName;
 use ktcw_model::step::ClusterStep;
 use ktcw_pki::{Keyring, kubeconfig};

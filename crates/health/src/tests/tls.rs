@@ -1,11 +1,12 @@
 //! HTTPS requests and `exec` through a tunnel to a TLS server with the cluster's certificates, including timeouts, truncated and
 //! oversized responses, and wrong certificates.
 
-use crate::{BatchReply, Endpoint, Exec, ExecResult, Identity, NodeHttp, Request, RequestBatch, Timeouts, Tunnels};
+use crate::{BatchReply, Endpoint, Exec, ExecResult, NodeHttp, Request, RequestBatch, Timeouts, Tunnels};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, SinkExt as _};
 use ktcw_clients::ssh::systemd::Units;
 use ktcw_clients::ssh::{Cmd, Guest, GuestError, Output, Tunnel};
+use ktcw_clients::tls::Tls;
 use ktcw_model::plan::{Ca, Plan};
 use ktcw_model::spec::NodeName;
 use ktcw_pki::{KeyCert, Keyring, Lifetimes};
@@ -51,7 +52,7 @@ impl Node {
 
     fn web<'a>(&'a self, pair: &'a KeyCert, ca: Ca) -> Tunnels<'a> {
         let ca = self.keyring.ca_pem(ca).expect("made");
-        Tunnels::new(self, [(Ca::Kubernetes, Identity { ca, cert: &pair.cert, key: &pair.key })])
+        Tunnels::new(self, [(Ca::Kubernetes, Tls { ca: ca.to_owned(), cert: pair.cert.to_owned(), key: pair.key.to_owned() })])
     }
 
     async fn ask(&self, names: &[&str]) -> BatchReply {

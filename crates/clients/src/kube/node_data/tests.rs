@@ -1,4 +1,13 @@
 use super::*;
+use serde_json::{Value, json};
+
+/// Takes lists as the API returns them.
+fn judge(node: &str, pods: &Value, volumes: &Value, nodes: &Value) -> serde_json::Result<NodeData> {
+    fn items<K: serde::de::DeserializeOwned>(list: &Value) -> serde_json::Result<Vec<K>> {
+        serde_json::from_value(list["items"].clone())
+    }
+    Ok(super::judge(node, &items(pods)?, &items(volumes)?, &items(nodes)?))
+}
 
 fn node(name: &str, labels: Value) -> Value {
     let mut node =
@@ -182,13 +191,4 @@ fn an_ephemeral_volume_is_temporary_although_it_has_a_claim() {
     volume["spec"]["claimRef"]["name"] = "web-1-tmp".into();
     let data = judged(&[pod], &[volume]);
     assert_eq!((data.volumes, data.scratch), (Vec::new(), vec!["default/web-1 (tmp)".to_owned()]));
-}
-
-#[test]
-fn a_response_without_items_is_an_error() {
-    let (good, bad) = (list(&[]), json!({ "kind": "Status" }));
-    assert_eq!(judge("worker-1", &good, &good, &good), Ok(NodeData::default()));
-    for (pods, volumes, nodes) in [(&bad, &good, &good), (&good, &bad, &good), (&good, &good, &bad)] {
-        assert!(judge("worker-1", pods, volumes, nodes).is_err());
-    }
 }

@@ -2,7 +2,7 @@
 
 use super::connection::{invalid_xml, is_local, libvirt_error};
 use crate::faketime;
-use crate::hosts::program;
+use crate::hosts::Shell;
 use crate::libvirt::{HostFacts, xml};
 use ktcw_model::host::HostError;
 use std::collections::BTreeMap;
@@ -23,8 +23,7 @@ pub fn facts(conn: &Connect, uri: &str) -> Result<HostFacts, HostError> {
         emulator: emulator(conn).map_err(failed)?,
         kvm_listed: xml::kvm_listed(&capabilities).map_err(|reason| invalid_xml("the capabilities of", uri, reason))?,
         // `Member::facts` tests other hosts.
-        faketime: !is_local(uri)
-            || program::output("/bin/sh", &["-c", &faketime::test_command()]).is_some_and(|test| test.success),
+        faketime: !is_local(uri) || Shell::Local.run("test libfaketime", &faketime::test_command()).is_ok(),
         bridges: nix::unistd::geteuid().is_root() || !is_session(uri),
         memory_mib,
         free_memory_mib: available_kib(conn, uri).map_err(failed)?.map_or(memory_mib, |kib| kib >> 10),

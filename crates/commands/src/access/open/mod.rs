@@ -2,7 +2,9 @@
 
 pub mod routes;
 
-use ktcw_clients::kube::{ApiError, retry_read};
+use k8s_openapi::api::core::v1::Service;
+use ktcw_clients::kube::objects::load_balancer_address;
+use ktcw_clients::kube::retry_read;
 use ktcw_clients::netns;
 use ktcw_clients::ssh::quote;
 use ktcw_engine::cluster::session::Session;
@@ -13,55 +15,10 @@ use ktcw_engine::port_forward::{ForwardTarget, forward_all, listen_for_user};
 use ktcw_model::cluster_time;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
-use ktcw_model::wait::{Readiness, until};
-use serde::Deserialize;
+use ktcw_model::wait::{Readiness, retry};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
-
-/// The part of a Service that says where it is.
-#[derive(Debug, Deserialize)]
-struct Service {
-    spec: ServiceSpec,
-    #[serde(default)]
-    status: ServiceStatus,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct ServiceSpec {
-    #[serde(default, rename = "type")]
-    kind: String,
-    #[serde(default, rename = "clusterIP")]
-    cluster_ip: String,
-    #[serde(default)]
-    ports: Vec<Port>,
-}
-
-#[derive(Debug, Clone, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Port {
-    port: u16,
-    #[serde(default)]
-    node_port: u16,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct ServiceStatus {
-    load_balancer: LoadBalancer,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct LoadBalancer {
-    ingress: Vec<Ingress>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Ingress {
-    ip: Option<Ipv4Addr>,
-}
 
 /// An open service.
 pub struct Opened {
@@ -77,38 +34,28 @@ pub struct Forward {
     target: ForwardTarget,
 }
 
-const NO_ADDRESS: &str = "has no IP address yet";
-
 /// Finds where the user reaches a port of a Service. `port`: the Service's own; `None`: its first.
 pub async fn open(env: &Env, namespace: &str, name: &str, port: Option<u16>) -> Result<Opened, OpError> {
     let session = Session::open(env)?;
     let plan = session.plan.clone();
     let flag = format!("-c {} -n {}", plan.cluster, quote(namespace));
-    let path = format!("/api/v1/namespaces/{namespace}/services/{name}");
+
     let api = session.api()?;
     let find = || async {
-        let object = match retry_read(|| api.get_json(plan.network.vip, &path, plan.timers.probe_deadline())).await {
-            Ok(object) => object,
-            Err(ApiError::Status { status: 404, .. }) => {
-                let missing = format!("there is no service {name} in namespace {namespace}");
-                return Readiness::Ready(Err(OpError::usage(missing)
-                    .reason(Reason::NotFound)
-                    .hint(format!("ktcw-vm kubectl {flag} get services"))));
-            }
-            Err(error) => return Readiness::Ready(Err(error.into())),
+        let found = async {
+            let missing =
+                || OpError::usage(format!("there is no service {name} in namespace {namespace}")).reason(Reason::NotFound);
+            let service = retry_read(|| api.service(namespace, name)).await?;
+            let service = service.ok_or_else(|| missing().hint(format!("ktcw-vm kubectl {flag} get services")))?;
+            target(&service, port, &plan).map_err(|why| OpError::failed(format!("service {name} {why}")))
         };
-        let found =
-            serde_json::from_value(object).map_err(|error| error.to_string()).and_then(|service| target(&service, port, &plan));
-        match found {
-            Err(why) if why == NO_ADDRESS => Readiness::NotYet(why),
-            found => Readiness::Ready(found.map_err(|why| OpError::failed(format!("service {name} {why}")))),
-        }
+        found.await.transpose().ok_or("no address")
     };
     // A new service gets its address after a moment.
-    let waited = until("an IP address", Duration::from_secs(30), Duration::from_millis(500), |_| (), find).await;
+    let waited = retry("an IP address", Duration::from_secs(30), find).await;
     let target = waited.unwrap_or_else(|_| {
         let hint = format!("ktcw-vm kubectl {flag} describe service {}", quote(name));
-        Err(OpError::failed(format!("service {name} {NO_ADDRESS}")).hint(hint))
+        Err(OpError::failed(format!("service {name} has no IP address yet")).hint(hint))
     })?;
     let at = SocketAddr::from((target.address, target.port));
     if target.direct && netns::runs_in_caller_network() {
@@ -119,7 +66,7 @@ pub async fn open(env: &Env, namespace: &str, name: &str, port: Option<u16>) -> 
                 Err(_) => Readiness::NotYet("no answer".to_owned()),
             }
         };
-        let answered = until("an answer", Duration::from_secs(30), Duration::from_millis(500), |_| (), connect).await;
+        let answered = retry("an answer", Duration::from_secs(30), connect).await;
         return answered.map(|()| Opened { at, forward: None }).map_err(|_| {
             OpError::failed(format!("service {name} does not answer at {at}"))
                 .hint(format!("to see whether its pods are ready: ktcw-vm kubectl {flag} get pods"))
@@ -138,32 +85,34 @@ pub async fn serve(env: &Env, forward: Forward) -> Result<(), OpError> {
     forward_all(env, &session, listener, target).await
 }
 
-/// The best address: of the load balancer, a node port, or inside the cluster. The error completes a sentence.
-fn target(service: &Service, port: Option<u16>, plan: &Plan) -> Result<ForwardTarget, String> {
-    let ports = &service.spec.ports;
+/// The best address: of the load balancer, a node port, or inside the cluster. `None`: it has none yet. The error completes a sentence.
+fn target(service: &Service, port: Option<u16>, plan: &Plan) -> Result<Option<ForwardTarget>, String> {
+    let spec = service.spec.clone().unwrap_or_default();
+    let ports = spec.ports.unwrap_or_default();
     let listed = || ports.iter().map(|port| port.port.to_string()).collect::<Vec<_>>().join(", ");
     let chosen = match port {
         None => ports.first().ok_or("has no ports")?,
-        Some(port) => {
-            ports.iter().find(|own| own.port == port).ok_or_else(|| format!("has no port {port}; its ports: {}", listed()))?
-        }
+        Some(port) => ports
+            .iter()
+            .find(|own| own.port == i32::from(port))
+            .ok_or_else(|| format!("has no port {port}; its ports: {}", listed()))?,
     };
     let via: Vec<NodeName> = plan.kubelets().map(|node| node.name.clone()).collect();
-    let balanced = service.status.load_balancer.ingress.iter().find_map(|ingress| ingress.ip);
+
     let worker = plan.kubelets().next().map(|node| node.ip);
-    let (address, port, direct) = match (service.spec.kind.as_str(), balanced, worker) {
-        ("LoadBalancer", Some(address), _) => (address, chosen.port, true),
-        ("LoadBalancer", None, _) if plan.addons.iter().any(|addon| addon.name == "load-balancer") => {
-            return Err(NO_ADDRESS.to_owned());
-        }
-        (_, _, Some(worker)) if chosen.node_port != 0 => (worker, chosen.node_port, true),
-        _ => {
-            let address = service.spec.cluster_ip.parse();
-            let address = address.map_err(|_| "cannot be opened: it is headless (clusterIP: None) or of type ExternalName")?;
-            (address, chosen.port, false)
-        }
-    };
-    Ok(ForwardTarget { address, port, direct, via })
+    let (address, port, direct) =
+        match (spec.type_.as_deref().unwrap_or_default(), load_balancer_address(service), worker.zip(chosen.node_port)) {
+            ("LoadBalancer", Some(address), _) => (address, chosen.port, true),
+            ("LoadBalancer", None, _) if plan.addons.iter().any(|addon| addon.name == "load-balancer") => return Ok(None),
+            (_, _, Some((worker, node_port))) if node_port != 0 => (worker, node_port, true),
+            _ => {
+                let address = spec.cluster_ip.unwrap_or_default().parse();
+                let address =
+                    address.map_err(|_| "cannot be opened: it is headless (clusterIP: None) or of type ExternalName")?;
+                (address, chosen.port, false)
+            }
+        };
+    Ok(Some(ForwardTarget { address, port: u16::try_from(port).map_err(|_| "has an invalid port")?, direct, via }))
 }
 
 #[cfg(test)]
@@ -182,10 +131,10 @@ mod tests {
                 "status": { "loadBalancer": { "ingress": ingress } },
             });
             let found = target(&serde_json::from_value(service).expect("a service"), port, &plan);
-            found.map(|target| format!("{}:{}", target.address, target.port))
+            found.map(|found| found.map_or("none yet".to_owned(), |target| format!("{}:{}", target.address, target.port)))
         };
         assert_eq!(find("LoadBalancer", json!([{ "ip": "192.168.77.201" }]), 30080, None).as_deref(), Ok("192.168.77.201:80"));
-        assert_eq!(find("LoadBalancer", json!([]), 30080, None), Err(NO_ADDRESS.to_owned()));
+        assert_eq!(find("LoadBalancer", json!([]), 30080, None), Ok("none yet".to_owned()));
         assert_eq!(find("NodePort", json!([]), 30080, None).as_deref(), Ok("192.168.77.101:30080"));
         assert_eq!(find("ClusterIP", json!([]), 0, Some(443)).as_deref(), Ok("10.96.0.7:443"));
         insta::assert_snapshot!(find("ClusterIP", json!([]), 0, Some(8080)).expect_err("no such port"));

@@ -30,7 +30,7 @@ pub async fn list(env: &Env) -> Result<Vec<Route>, OpError> {
         return Err(OpError::usage("name a service; without the add-on ingress, there are no routes to list")
             .hint(format!("to install it: ktcw-vm up -c {} --addons ingress", plan.cluster)));
     }
-    let get = async |path| retry_read(|| api.get_json(plan.network.vip, path, plan.timers.probe_deadline())).await;
+    let get = async |path| retry_read(|| api.get_json(path)).await;
     let ingresses = get("/apis/networking.k8s.io/v1/ingresses").await?;
     let http_routes = get("/apis/gateway.networking.k8s.io/v1/httproutes").await?;
     Ok(elements(&ingresses["items"])

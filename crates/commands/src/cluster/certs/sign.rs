@@ -69,18 +69,17 @@ pub async fn keep_signing(env: &Env, session: &Session, report: impl Fn(Answered
 
 /// Issues or fails every approved request of the built-in signers. Calls `report` for each.
 pub async fn answer_all(session: &Session, mut report: impl FnMut(Answered)) -> Result<(), OpError> {
-    let (api, plan) = (session.api()?, &session.plan);
-    let (vip, deadline) = (plan.network.vip, plan.timers.probe_deadline());
+    let api = session.api()?;
     for _ in 0..ATTEMPTS {
         let mut conflicts = false;
-        for request in retry_read(|| api.waiting_requests(vip, deadline)).await? {
+        for request in retry_read(|| api.waiting_requests()).await? {
             let Some(signer) = Signer::from_name(&request.signer) else { continue };
             let now = jiff::Timestamp::now();
             let (written, answer) = match issue(session, signer, &request, now) {
-                Ok((certificate, answer)) => (api.issue_certificate(vip, &request, &certificate, deadline).await?, answer),
+                Ok((certificate, answer)) => (api.answer_request(&request, Ok(&certificate)).await?, answer),
                 Err(RequestError::Refused(refusal)) => {
                     let reason = refusal.to_string();
-                    (api.fail_request(vip, &request, &reason, now, deadline).await?, Answer::Failed { reason })
+                    (api.answer_request(&request, Err(&reason)).await?, Answer::Failed { reason })
                 }
                 Err(RequestError::Pki(error)) => return Err(error.into()),
             };

@@ -19,10 +19,9 @@ use ktcw_engine::records::upgrade::Upgrade;
 use ktcw_model::plan::{Content, Plan, QUADLETS};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
-use ktcw_model::wait::{Readiness, until};
+use ktcw_model::wait::retry;
 use std::collections::BTreeSet;
 use std::fmt::Display;
-use std::time::Duration;
 
 pub struct NodeUpgrader<'a> {
     pub cluster: &'a LockedCluster,
@@ -54,38 +53,39 @@ impl NodeUpgrader<'_> {
         if step.to.minor < self.plan.releases_of(node).etcd.minor {
             // An interrupted step may have stopped it.
             self.run(node, "systemctl start --no-block etcd").await?;
-            wait("etcd to downgrade its data", deadline, || etcd::lower_storage_version(context, node, step.to.minor)).await?;
+            retry("etcd to downgrade its data", deadline, || etcd::lower_storage_version(context, node, step.to.minor)).await?;
         }
         // The node's API server cannot answer without this member.
         if context.kube.vip_holder().await.as_ref() == Some(node) {
             self.release_vip(node).await?;
         }
-        wait(format!("etcd on {node} to be safe to stop"), deadline, || etcd::release(context, node)).await?;
+        retry(format!("etcd on {node} to be safe to stop"), deadline, || etcd::release(context, node)).await?;
         self.replace_containers(step).await?;
         await_healthy(&context.etcd_cluster, deadline).await.map_err(OpError::failed)?;
         let planned = self.cluster.session.node(node)?;
         if planned.control_plane {
             self.run(node, "systemctl start keepalived").await?;
-            let ready = || context.kube.fresh.ready(planned.ip, context.plan.timers.probe_deadline());
-            wait(format!("the API server on {node} to reconnect to etcd"), deadline, ready).await?;
+            let ready = || context.kube.fresh.ready(planned.ip);
+            retry(format!("the API server on {node} to reconnect to etcd"), deadline, ready).await?;
         }
         let oldest = self.plan.controllers().map(|member| self.plan.releases_of(&member.name).etcd.minor).min();
-        wait(format!("{node} to run etcd {}", step.to), deadline, || async {
+        retry(format!("{node} to run etcd {}", step.to), deadline, || async {
             let now = etcd::versions(context, node).await?;
             let evidence = format!("etcd {}, storage version {}", now.server, now.storage.minor);
             if now.server == step.to && Some(now.storage.minor) == oldest { Ok(evidence) } else { Err(evidence) }
         })
         .await
+        .map_err(OpError::from)
     }
 
     /// The node's other components use only its own API server, so they are never newer than it.
     async fn control_plane(&mut self, step: &Step) -> Result<String, OpError> {
-        let (api, node, timers) = (&self.context.kube.fresh, &step.node, &self.context.plan.timers);
+        let (api, node) = (&self.context.kube.fresh, &step.node);
         self.release_vip(node).await?;
         self.replace_containers(step).await?;
         self.run(node, "systemctl start keepalived").await?;
-        let address = self.cluster.session.node(node)?.ip;
-        self.await_version("API server", step, || api.get_json(address, "/version", timers.probe_deadline()), "/gitVersion").await
+        let server = api.at(self.cluster.session.node(node)?.ip);
+        self.await_version("API server", step, || server.get_json("/version"), "/gitVersion").await
     }
 
     /// Stops keepalived and waits until another node answers at the virtual IP, unless there is no other.
@@ -93,37 +93,37 @@ impl NodeUpgrader<'_> {
         let (api, timers) = (&self.context.kube.fresh, &self.plan.timers);
         let others: Vec<_> = self.plan.control_planes().filter(|other| other.name != *node).map(|other| other.ip).collect();
         if !others.is_empty() {
-            let ready = |address| api.ready(address, timers.probe_deadline());
-            wait("the other API servers to be ready", timers.apiserver_deadline(), || {
+            let ready = |address| api.ready(address);
+            retry("the other API servers to be ready", timers.apiserver_deadline(), || {
                 try_join_all(others.iter().copied().map(ready))
             })
             .await?;
             self.run(node, "systemctl stop keepalived").await?;
-            wait("the virtual IP to move", timers.apiserver_deadline(), || ready(self.plan.network.vip)).await?;
+            retry("the virtual IP to move", timers.apiserver_deadline(), || ready(self.plan.network.vip)).await?;
         }
         Ok(())
     }
 
     async fn node_with_pods(&mut self, step: &Step) -> Result<String, OpError> {
         let (context, node) = (self.context, &step.node);
-        let (api, vip) = (&context.kube.fresh, context.plan.network.vip);
+        let (api, path) = (&context.kube.fresh, format!("/api/v1/nodes/{node}"));
         let (timeout, deadline) = (context.plan.timers.probe_deadline(), context.plan.timers.node_ready_deadline());
         let ready_pods = || async { context.kube.pods().await.map(|pods| pods.iter().filter(|pod| !pod.ailing).count()) };
-        let cordon =
-            |cordoned| wait(format!("the API to update node {node}"), deadline, move || api.cordon(vip, node, cordoned, timeout));
+        let cordon = |cordoned| retry(format!("the API to update node {node}"), deadline, move || api.cordon(node, cordoned));
         let was_cordoned = self.upgrade.cordoned.contains(node);
 
-        let ready_before = wait("the list of pods", deadline, ready_pods).await?;
+        let ready_before = retry("the list of pods", deadline, ready_pods).await?;
         // The plan changes after the drain. So either that is done, or a rollback finds the node unchanged.
         if self.plan.releases_of(node).kubernetes != step.to && self.upgrade.drains(&self.plan, node) {
             context.env.status("      draining");
             cordon(true).await?;
             let drain = || async {
-                let left = api.evict(vip, node, Pods::Managed, timeout).await.map_err(|error| error.to_string())?;
+                let left = api.evict(node, Pods::Managed).await.map_err(|error| error.to_string())?;
                 if left.is_empty() { Ok(()) } else { Err(left.join("; ")) }
             };
-            if let Err(error) = wait(format!("{node} to be drained"), deadline, drain).await {
-                return cordon(was_cordoned).await.and(Err(error));
+            if let Err(error) = retry(format!("{node} to be drained"), deadline, drain).await {
+                cordon(was_cordoned).await?;
+                return Err(error.into());
             }
         }
         if step.phase == Phase::ControlPlane {
@@ -131,20 +131,19 @@ impl NodeUpgrader<'_> {
         } else {
             self.replace_containers(step).await?;
         }
-        let evidence =
-            self.await_version("kubelet", step, || api.node(vip, node, timeout), "/status/nodeInfo/kubeletVersion").await?;
+        let evidence = self.await_version("kubelet", step, || api.get_json(&path), "/status/nodeInfo/kubeletVersion").await?;
         if self.plan.spec.network.cni.is_built_in() {
-            wait(format!("{node} to be Ready"), deadline, || api.node_ready(vip, node, timeout)).await?;
+            retry(format!("{node} to be Ready"), deadline, || api.node_ready(node)).await?;
         }
         cordon(was_cordoned).await?;
 
         // Otherwise the next drain could evict the last ready replica of a workload without a disruption budget.
-        let replaced = wait("the evicted pods to be replaced", timeout * 3, || async {
+        let replaced = retry("the evicted pods to be replaced", timeout * 3, || async {
             let ready = ready_pods().await?;
             if ready >= ready_before { Ok(()) } else { Err(format!("{ready} of {ready_before} pods are ready")) }
         });
         if let Err(error) = replaced.await {
-            context.env.status(&format!("{}; continuing", error.message));
+            context.env.status(&format!("{}; continuing", error));
         }
         Ok(evidence)
     }
@@ -204,7 +203,7 @@ impl NodeUpgrader<'_> {
         let (vms, timers) = (&self.context.vms, &self.plan.timers);
         vms.perform(&Act::PowerOn { node: node.clone() }).await.map_err(OpError::failed)?;
         let booted = || run_ok(&*vms.guest, node, Cmd::new("test -e /run/cloud-init/result.json", timers.probe_deadline()));
-        wait(format!("{node} to boot"), timers.boot_deadline(), booted).await?;
+        retry(format!("{node} to boot"), timers.boot_deadline(), booted).await?;
         vms.perform(&Act::SetClock { node: node.clone() }).await.map_err(OpError::failed)
     }
 
@@ -214,26 +213,17 @@ impl NodeUpgrader<'_> {
         F: Future<Output = Result<serde_json::Value, E>>,
         E: Display,
     {
-        wait(format!("{} to run {server} {}", step.node, step.to), self.plan.timers.node_ready_deadline(), || async {
+        retry(format!("{} to run {server} {}", step.node, step.to), self.plan.timers.node_ready_deadline(), || async {
             let object = get().await.map_err(|error| error.to_string())?;
             let version = object.pointer(field).and_then(|version| version.as_str()).unwrap_or_default();
             let evidence = format!("{server} {version}");
             if version.parse() == Ok(step.to) { Ok(evidence) } else { Err(evidence) }
         })
         .await
+        .map_err(OpError::from)
     }
 
     async fn run(&self, node: &NodeName, line: &str) -> Result<(), OpError> {
         Ok(run_ok(&*self.context.vms.guest, node, Cmd::new(line, self.plan.timers.etcd_deadline())).await.map(drop)?)
     }
-}
-
-/// Repeats `attempt` until it succeeds.
-async fn wait<T, E: Display, F>(what: impl Display, deadline: Duration, attempt: impl Fn() -> F) -> Result<T, OpError>
-where
-    F: Future<Output = Result<T, E>>,
-{
-    let probe =
-        || async { attempt().await.map_or_else(|error| Readiness::NotYet(one_line(&error.to_string())), Readiness::Ready) };
-    until(what, deadline, Duration::from_millis(500), |_| (), probe).await.map_err(OpError::failed)
 }

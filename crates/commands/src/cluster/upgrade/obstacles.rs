@@ -167,9 +167,9 @@ impl Inspection<'_> {
     }
 
     async fn disruption_budgets(&self) -> Found {
-        let (api, plan) = (self.cluster.session.api()?, &self.cluster.session.plan);
+        let api = self.cluster.session.api()?;
         let path = "/apis/policy/v1/poddisruptionbudgets";
-        let list = retry_read(|| api.get_json(plan.network.vip, path, plan.timers.probe_deadline())).await?;
+        let list = retry_read(|| api.get_json(path)).await?;
         let budgets = list["items"].as_array().into_iter().flatten();
         let obstacle = |budget: &serde_json::Value| {
             let [namespace, name] =

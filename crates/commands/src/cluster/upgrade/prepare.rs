@@ -3,6 +3,7 @@
 use crate::cluster::upgrade::etcd;
 use crate::cluster::upgrade::obstacles::Inspection;
 use crate::cluster::upgrade::steps::{Leaders, Phase, Step, Wanted, steps};
+use ktcw_clients::kube::objects::node_name;
 use ktcw_clients::kube::retry_read;
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
 use ktcw_engine::cluster::preconditions::{self, ClusterState, Command};
@@ -185,9 +186,11 @@ fn check_settled(plan: &Plan, history: &History) -> Result<(), OpError> {
 }
 
 async fn cordoned_workers(session: &Session) -> Result<BTreeSet<NodeName>, OpError> {
-    let (plan, path) = (&session.plan, "/api/v1/nodes?fieldSelector=spec.unschedulable%3Dtrue");
     let api = session.api()?;
-    let list = retry_read(|| api.get_json(plan.network.vip, path, plan.timers.probe_deadline())).await?;
-    let nodes = list["items"].as_array().into_iter().flatten();
-    Ok(nodes.filter_map(|node| NodeName::parse(node["metadata"]["name"].as_str()?).ok()).collect())
+    let nodes = retry_read(|| api.nodes()).await?;
+    Ok(nodes
+        .iter()
+        .filter(|node| node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true)))
+        .filter_map(node_name)
+        .collect())
 }

@@ -1,7 +1,7 @@
 //! `ktcw-vm host add`: pins a host's SSH key, checks the host, and records it if it can run VMs. For a known host it repeats the checks.
 
 use ktcw_clients::hosts::links::{self, Endpoint};
-use ktcw_clients::hosts::{self, HostEntry, HostKey, Shell, SshUri, overlay, stored_state};
+use ktcw_clients::hosts::{self, HostEntry, HostKey, Shell, SshUri, stored_state};
 use ktcw_clients::libvirt::MemberFacts;
 use ktcw_clients::libvirt::client::system_pool_root;
 use ktcw_clients::libvirt::fleet::Member;
@@ -179,14 +179,10 @@ fn network(facts: &MemberFacts) -> Result<Vec<Finding>, OpError> {
         return Ok(vec![Finding::missing("network", refusal.message, refusal.hint)]);
     }
     let path = links::path_mtu(&[facts.endpoint.clone(), Endpoint { shell: Shell::Local, address }])?;
-    let mut findings = vec![Finding::ok("network", format!("MTU {path}, so VMs get an MTU of {}", overlay_mtu(path, false)))];
-    // Only a note: an encrypted cluster uses another port.
-    let blocked = preflight::firewall::between_hosts(facts, &[address], overlay::VXLAN_PORT);
-    findings.extend(blocked.map(|obstacle| Finding::note("firewall", obstacle.refusal.message, obstacle.refusal.hint)));
-    Ok(findings)
+    Ok(vec![Finding::ok("network", format!("MTU {path}, so VMs get an MTU of {}", overlay_mtu(path, false)))])
 }
 
-/// Refuses a reinstalled or different VM under a name that clusters use: they would create empty VMs with the old identities on it.
+/// Refuses a reinstalled or different computer under a name that clusters use: they would create empty VMs with the old identities on it.
 fn ensure_same_host(env: &Env, member: &Member) -> Result<(), OpError> {
     let (name, seen) = (member.name(), member.call(|host| host.observe())?);
     for dir in host_registry::placed_clusters(&env.state_dir)? {

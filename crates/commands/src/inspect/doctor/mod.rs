@@ -7,10 +7,9 @@ use ktcw_engine::cluster::preconditions::command_to_finish;
 use ktcw_engine::cluster::routes;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
-use ktcw_engine::preflight::firewall::Obstacle;
 use ktcw_engine::preflight::memory::Measured;
 use ktcw_engine::preflight::refusal::Finding;
-use ktcw_engine::preflight::{self, Refusal, Subject, network, resolve};
+use ktcw_engine::preflight::{self, Subject, resolve};
 use ktcw_engine::records::lab::load_lab_records;
 use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::records::snapshot::{Record, State};
@@ -18,8 +17,7 @@ use ktcw_image::accel::{self, Verdict};
 use ktcw_image::distro::{self, Family, Init};
 use ktcw_model::event::Events;
 use ktcw_model::host::HostError;
-use ktcw_model::host::ObservedHost;
-use ktcw_model::plan::{Accel, CpuModel, Plan, plan};
+use ktcw_model::plan::{Accel, CpuModel, plan};
 use ktcw_model::spec::{AccelChoice, ClusterName, ClusterSpec};
 use ktcw_state::ClusterDir;
 
@@ -142,33 +140,14 @@ fn libvirt(
         findings.push(Finding::note("golden", text, "free disk space, or use up --no-golden"));
     }
     findings.extend(refusals.into_iter().map(|refusal| Finding::missing(refusal.about.as_str(), refusal.message, refusal.hint)));
-    findings.extend(reachability(env, &plan, &facts, &seen, host)?);
+    findings.extend(dir.as_ref().and_then(|dir| route_conflict(dir, &*host)));
     Ok(findings)
 }
 
-/// Checks whether the host's packet filter or routes block the cluster's network.
-fn reachability(
-    env: &Env,
-    plan: &Plan,
-    facts: &HostFacts,
-    seen: &ObservedHost,
-    host: &dyn Host,
-) -> Result<Vec<Finding>, OpError> {
-    let finding = |Obstacle { prevents, refusal: Refusal { about, message, hint }, .. }: Obstacle| match prevents {
-        true => Finding::missing(about.as_str(), message, hint),
-        false => Finding::note(about.as_str(), message, hint),
-    };
-    let mut findings: Vec<Finding> = network::obstacles(facts, &seen.networks, plan).into_iter().map(finding).collect();
-    // A new cluster gets a free subnet, so only an existing one can conflict with a route.
-    let parent = &env.state_dir;
-    let existing = match ClusterDir::exists(parent, &plan.cluster) {
-        true => ClusterDir::open(parent, &plan.cluster)?.load_plan()?,
-        false => None,
-    };
-    if let Some(route_conflict) = existing.and_then(|existing| routes::route(Some(host.uri()), &existing)) {
-        findings.push(Finding::missing("route", route_conflict.message, route_conflict.hint));
-    }
-    Ok(findings)
+/// A new cluster gets a free subnet, so only an existing one can conflict with a route.
+fn route_conflict(dir: &ClusterDir, host: &dyn Host) -> Option<Finding> {
+    let conflict = routes::route(Some(host.uri()), &dir.load_plan().ok()??)?;
+    Some(Finding::missing("route", conflict.message, conflict.hint))
 }
 
 /// Required programs: name, alternatives to look for, and purpose.

@@ -3,19 +3,15 @@
 mod pending;
 
 use futures::future::join_all;
-use ktcw_clients::etcd::etcdctl::parse_status;
 pub use ktcw_clients::hosts::route::RouteConflict;
-use ktcw_clients::kube::ApiError;
-use ktcw_clients::kube::objects::{LEASES, LIST_ADDRESSES, has_vip, lease_identity, vip_holder};
-use ktcw_clients::libvirt::blocking;
-use ktcw_clients::ssh::{Cmd, Guest};
+use ktcw_clients::kube::objects::vip_holder;
 use ktcw_engine::cluster::preconditions::{is_being_deleted, is_interrupted_fork};
-use ktcw_engine::cluster::routes::{self, route_of};
-use ktcw_engine::cluster::session::Session;
+use ktcw_engine::cluster::routes;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::observe::addon_warnings;
 use ktcw_engine::observe::node_memory::{self, Memory};
+use ktcw_engine::observe::observer::{Observer, System};
 use ktcw_engine::power;
 use ktcw_engine::power::state::{ClusterPower, Power};
 use ktcw_engine::records::golden_record;
@@ -24,13 +20,11 @@ use ktcw_model::cluster_time::{self, Instant};
 use ktcw_model::dilation::Dilation;
 pub use ktcw_model::host::DomainState;
 use ktcw_model::host::Outage;
-use ktcw_model::plan::{ELECTIONS, NodePlan, lease_holder};
-use ktcw_model::sanitize::one_line;
+use ktcw_model::plan::{ELECTIONS, NodePlan};
 use ktcw_model::spec::{HostName, NodeName, Role};
 use ktcw_model::version::Releases;
 use serde::Serialize;
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -118,9 +112,6 @@ pub struct EtcdStatus {
     pub db_bytes: i64,
 }
 
-/// Timeout for each answer. On a busy host a healthy VM may need several seconds.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(12);
-
 /// The timeout for all answers if a host is unreachable, which takes up to 3 s to find out. API servers may stall for half a minute
 /// after losing a host.
 const TIMEOUT_IN_AN_OUTAGE: Duration = Duration::from_millis(4300);
@@ -128,48 +119,25 @@ const TIMEOUT_IN_AN_OUTAGE: Duration = Duration::from_millis(4300);
 pub const WORKER: &str = "worker";
 
 pub async fn status(env: &Env) -> Result<Status, OpError> {
-    let session = Session::open(env)?;
-    let plan = &session.plan;
-    let host = env.connect_to_reachable(&session.dir)?;
-    let detour = route_of(Some(host.uri().to_owned()), plan.clone()).await;
-    let (guests, api) = (session.guests()?, session.api()?);
-    let timeout = QUERY_TIMEOUT;
+    let observer = &Observer::open(env)?;
+    let (session, plan) = (&observer.session, &observer.session.plan);
+    let detour = observer.route_conflict().await;
 
     // Do not wait for VMs that are off or paused. Other hosts may take seconds to time out, so their VMs are asked meanwhile.
     let (known, power) = watch::channel(None::<Power>);
-    let asker = &Asker { power, asks_early: host.fleet().is_some(), began: Instant::now() };
-    let observed = async move {
-        let seen = blocking(move || host.observe()).await?;
-        known.send_replace(Some(Power::of(plan, &seen)));
-        Ok::<_, OpError>(seen)
-    };
-    let (guests, api, vip) = (&*guests, &api, plan.network.vip);
-    let nodes = join_all(plan.nodes.iter().map(|node| async move {
-        let answer = asker.ask_if(|power| power.is_running(&node.name), ask(node, vip, guests, timeout)).await;
-        answer.unwrap_or_else(|| (NodeStatus::of(node), None))
-    }));
-    let leases = join_all(ELECTIONS.map(|name| async move {
-        let path = format!("{LEASES}/{name}");
-        (name.to_owned(), asker.ask_if(Power::runs, api.get_json(vip, &path, timeout)).await.and_then(holder))
-    }));
-    let readiness = join_all(plan.nodes.iter().map(|node| async move {
-        match node.has_kubelet() {
-            true => asker.ask_if(Power::runs, api.node_ready(vip, &node.name, timeout)).await.and_then(ready),
-            false => None,
-        }
-    }));
+    let asker = &Asker { power, asks_early: plan.spec.placement.is_some(), began: Instant::now() };
+    let observed = async move { observer.vms().await.inspect(|(power, _)| drop(known.send_replace(Some(power.clone())))) };
+    let nodes = join_all(plan.nodes.iter().map(|node| asker.node(observer, node)));
+    let leases = asker.ask_if(Power::runs, observer.lease_holders());
     let optional = plan.addons.iter().filter(|addon| ktcw_model::addons::optional().any(|optional| optional.name == addon.name));
     let addons = join_all(optional.map(|addon| async move {
-        let answer = api.addon_ready(vip, addon, plan.kubelets().count() as u64, timeout);
-        (addon.name.clone(), asker.ask_if(Power::runs, answer).await.and_then(ready))
+        (addon.name.clone(), asker.ask_if(Power::runs, observer.is_addon_ready(addon)).await.flatten())
     }));
-    let missing = asker.ask_if(Power::runs, addon_warnings::missing(api, plan, timeout));
-    let pods = asker.ask_if(Power::runs, api.get_json(vip, pending::UNSCHEDULED_PODS, timeout));
-    let (seen, mut nodes, leases, readiness, addons, missing, pods) =
-        tokio::join!(observed, nodes, leases, readiness, addons, missing, pods);
+    let missing = asker.ask_if(Power::runs, addon_warnings::missing(&observer.api, plan));
+    let pods = asker.ask_if(Power::runs, observer.api.get_json(pending::UNSCHEDULED_PODS));
+    let (vms, mut nodes, leases, addons, missing, pods) = tokio::join!(observed, nodes, leases, addons, missing, pods);
     let pending = pods.and_then(|pods| pending::explain(&plan.spec, &pods.ok()?));
-    let seen = seen?;
-    let power = Power::of(plan, &seen);
+    let (power, seen) = vms?;
     let history = session.dir.history()?;
     let (mut holders, mut warnings) = (Vec::new(), Vec::new());
     warnings
@@ -182,9 +150,9 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
     if is_interrupted_fork(&history) {
         warnings.push("this fork is incomplete; repeating the fork command deletes and recreates it".to_owned());
     }
-    for ((node, (status, holds_vip)), ready) in plan.nodes.iter().zip(&mut nodes).zip(readiness) {
+    for (node, (status, holds_vip)) in plan.nodes.iter().zip(&mut nodes) {
         status.vm = power.get(&node.name);
-        status.kubernetes_ready = ready;
+
         if let Some(memory) = status.memory.filter(|memory| memory.is_low()) {
             let resize = node_memory::resize_command(plan, node);
             warnings.push(format!("{} is low on memory ({memory}); to add more: {resize}", node.name));
@@ -202,7 +170,7 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
         golden_only: golden_record::is_down(&history),
         vip_holder,
         nodes: nodes.into_iter().map(|(status, _)| status).collect(),
-        leases: leases.into_iter().collect(),
+        leases: leases.unwrap_or_else(|| ELECTIONS.map(|name| (name.to_owned(), None)).into()),
         addons: addons.into_iter().collect(),
         detour,
         versions: plan.releases(),
@@ -224,6 +192,27 @@ struct Asker {
 }
 
 impl Asker {
+    /// Also returns whether the node has the VIP, if it answers.
+    async fn node(&self, observer: &Observer, node: &NodePlan) -> (NodeStatus, Option<bool>) {
+        let runs = |power: &Power| power.is_running(&node.name);
+        let (system, etcd, ready) = tokio::join!(
+            self.ask_if(runs, observer.system(node)),
+            self.ask_if(runs, observer.etcd(node)),
+            self.ask_if(|power| power.runs() && node.has_kubelet(), observer.is_ready(node))
+        );
+        let system = system.and_then(Result::ok);
+        let holds_vip = system.as_ref().map(|system| system.holds_vip);
+        let System { units, memory, .. } = system.unwrap_or_default();
+        let etcd = etcd.flatten().and_then(Result::ok).map(|status| EtcdStatus {
+            leader: status.is_leader(),
+            term: status.term,
+            revision: status.revision,
+            db_bytes: status.db_bytes,
+        });
+        let kubernetes_ready = ready.flatten().filter(|_| node.has_kubelet());
+        (NodeStatus { ssh: holds_vip.is_some(), units, etcd, memory, kubernetes_ready, ..NodeStatus::of(node) }, holds_vip)
+    }
+
     /// The answer to `question`, unless the state of the VMs shows that there will be none.
     async fn ask_if<T>(&self, can_answer: impl Fn(&Power) -> bool, question: impl Future<Output = T>) -> Option<T> {
         let mut receiver = self.power.clone();
@@ -240,24 +229,6 @@ impl Asker {
     }
 }
 
-/// Whether a node is Ready: false if the API does not know it, `None` without an answer.
-fn ready(answer: Result<(), ApiError>) -> Option<bool> {
-    match answer {
-        Ok(()) => Some(true),
-        Err(ApiError::NotYet { .. } | ApiError::Status { status: 404, .. }) => Some(false),
-        Err(_) => None,
-    }
-}
-
-/// Holder of a lease; empty: no holder, or no such lease; `None`: no answer.
-fn holder(lease: Result<serde_json::Value, ApiError>) -> Option<String> {
-    match lease {
-        Ok(lease) => Some(one_line(lease_holder(lease_identity(&lease).unwrap_or_default()))),
-        Err(ApiError::Status { status: 404, .. }) => Some(String::new()),
-        Err(_) => None,
-    }
-}
-
 /// Which node has the VIP; empty: none; `None`: unknown. A node's flag is `None` if it did not answer.
 fn holder_of(nodes: &[(&str, Option<bool>)]) -> Option<String> {
     match vip_holder(nodes.iter().map(|(name, holds)| (*name, *holds == Some(true)))) {
@@ -266,90 +237,16 @@ fn holder_of(nodes: &[(&str, Option<bool>)]) -> Option<String> {
     }
 }
 
-/// Asks a node for its units, its etcd status, and whether it has the VIP (`None`: no answer).
-async fn ask(node: &NodePlan, vip: Ipv4Addr, guests: &dyn Guest, timeout: Duration) -> (NodeStatus, Option<bool>) {
-    let mut script = format!("systemctl is-active {} | paste -sd' '\n{LIST_ADDRESSES}\n", node.units.join(" "));
-    if node.role == Role::Controller {
-        script.push_str(&format!("ETCDCTL_ENDPOINTS=https://{}:2379 etcdctl endpoint status -w json\n", node.ip));
-    }
-    script.push_str(node_memory::QUERY);
-    let output = guests.run(&node.name, Cmd::script(script, timeout)).await.ok();
-    let text = output.map(|output| output.stdout_text()).unwrap_or_default();
-    let mut lines = text.lines();
-    let states = lines.next().unwrap_or_default().split_whitespace();
-    let units = node.units.iter().cloned().zip(states.map(one_line)).collect();
-    let addresses = lines.next().filter(|line| line.starts_with("eth0"));
-    let holds_vip = addresses.map(|line| has_vip(line, vip));
-    let etcd = lines.next().and_then(etcd_status);
-    let status = NodeStatus { ssh: !text.is_empty(), units, etcd, memory: Memory::parse(&text), ..NodeStatus::of(node) };
-    (status, holds_vip)
-}
-
-fn etcd_status(output: &str) -> Option<EtcdStatus> {
-    let status = parse_status(output).ok()?;
-    Some(EtcdStatus { leader: status.is_leader(), term: status.term, revision: status.revision, db_bytes: status.db_bytes })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use ktcw_model::plan::{Accel, Plan, samples};
 
-    fn planned() -> Plan {
-        samples::plan("ktcw", 3, 1, Accel::Tcg)
-    }
-
     #[test]
-    fn without_an_answer_from_the_api_readiness_and_leases_are_unknown() {
-        let address = std::net::Ipv4Addr::new(192, 168, 77, 10);
-        let silent = || ApiError::NoAnswer { address, reason: "timed out".to_owned() };
-        let refused = |status| ApiError::Status { address, status, body: "no".to_owned() };
-        assert_eq!(ready(Ok(())), Some(true));
-        assert_eq!(ready(Err(ApiError::NotYet { what: "not Ready: m".to_owned() })), Some(false));
-        assert_eq!(ready(Err(refused(404))), Some(false), "it is not registered");
-        assert_eq!((ready(Err(silent())), ready(Err(refused(503)))), (None, None));
-
-        let lease = |identity: &str| Ok(serde_json::json!({ "spec": { "holderIdentity": identity } }));
-        assert_eq!(holder(lease("controller-1_0a1b")).as_deref(), Some("controller-1"));
-        assert_eq!(holder(lease("")).as_deref(), Some(""));
-        assert_eq!(holder(Ok(serde_json::json!({ "spec": {} }))).as_deref(), Some(""));
-        assert_eq!(holder(Err(refused(404))).as_deref(), Some(""));
-        assert_eq!((holder(Err(silent())), holder(Err(refused(500)))), (None, None));
-    }
-
-    #[tokio::test]
-    async fn the_vip_holder_is_unknown_until_all_controllers_answer() {
-        let plan = planned();
-        let [first, second, ..] = plan.nodes.as_slice() else { panic!("{:?}", plan.nodes) };
-        let line = |address: &str| ktcw_clients::ssh::fake::Reply::ok(format!("active\neth0 UP {address}\n"));
-        let silent = second.name.clone();
-        let guests = ktcw_clients::ssh::fake::FakeGuests::new().with("is-active", move |node, _| match *node == silent {
-            true => ktcw_clients::ssh::fake::Reply::unreachable(node),
-            false => line("192.168.77.11/24 192.168.77.10/32"),
-        });
-        let (status, holds) = ask(first, plan.network.vip, &guests, QUERY_TIMEOUT).await;
-        assert_eq!((status.ssh, holds), (true, Some(true)));
-        let (status, holds) = ask(second, plan.network.vip, &guests, QUERY_TIMEOUT).await;
-        assert_eq!((status.ssh, holds), (false, None));
-        for cut in ["active\n", "active\n[{\"Endpoint\":\"https://x:2379\"}]\n"] {
-            let guests = ktcw_clients::ssh::fake::FakeGuests::new().on("is-active", ktcw_clients::ssh::fake::Reply::ok(cut));
-            assert_eq!(ask(first, plan.network.vip, &guests, QUERY_TIMEOUT).await.1, None, "{cut}");
-        }
+    fn the_vip_holder_is_unknown_until_all_controllers_answer() {
         assert_eq!(holder_of(&[("a", Some(false)), ("b", Some(true)), ("c", None)]).as_deref(), Some("b"));
         assert_eq!(holder_of(&[("a", Some(true)), ("b", Some(true))]).as_deref(), Some("a"));
         assert_eq!(holder_of(&[("a", Some(false)), ("b", Some(false))]).as_deref(), Some(""));
         assert_eq!(holder_of(&[("a", Some(false)), ("b", None)]), None);
-    }
-
-    #[tokio::test]
-    async fn control_characters_from_a_node_are_removed() {
-        let plan = samples::plan("ktcw", 3, 2, Accel::Tcg);
-        let node = plan.nodes.iter().find(|node| node.units.len() > 1).expect("a node with units");
-        let message = format!("active \u{1b}]0;mine\u{7}{}\neth0 UP\n", "x".repeat(1 << 20));
-        let guests = ktcw_clients::ssh::fake::FakeGuests::new().on("is-active", ktcw_clients::ssh::fake::Reply::ok(message));
-        let (status, _) = ask(node, plan.network.vip, &guests, QUERY_TIMEOUT).await;
-        let [first, second, ..] = node.units.as_slice() else { panic!("{:?}", node.units) };
-        assert_eq!(status.units[first], "active");
-        assert!(status.units[second].starts_with("]0;minexx") && status.units[second].len() < 400, "{:?}", status.units);
     }
 }

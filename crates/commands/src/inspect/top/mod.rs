@@ -2,26 +2,18 @@
 
 use futures::future::join_all;
 use jiff::Timestamp;
-use ktcw_clients::etcd::link::Link;
 use ktcw_clients::etcd::{Id, Status};
-use ktcw_clients::kube::objects::{LEASES, LIST_ADDRESSES, has_vip, lease_identity, ready_condition};
-use ktcw_clients::kube::{Api, ApiError};
-use ktcw_clients::libvirt::{Host, blocking};
-use ktcw_clients::ssh::{Cmd, Guest};
-use ktcw_drill::inject::etcd_cluster::etcd_cluster;
+use ktcw_clients::kube::ApiError;
 use ktcw_drill::inject::log;
-use ktcw_drill::run::etcd::EtcdCluster;
-use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
-use ktcw_engine::observe::node_memory::{self, Memory};
-use ktcw_engine::power::state::{Power, word};
+use ktcw_engine::observe::observer::Observer;
+use ktcw_engine::power::state::word;
 use ktcw_engine::records::lab::LabRecords;
-use ktcw_model::cluster_time::{self, Instant};
+use ktcw_model::cluster_time;
 use ktcw_model::host::DomainState;
-use ktcw_model::plan::{ELECTIONS, NodePlan, Plan, lease_holder};
+use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::spec::Role;
-use ktcw_state::ClusterDir;
 pub use state::{Etcd, Node, Reading, State};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -39,12 +31,7 @@ const ROUNDS_PER_SSH_POLL: u64 = 4;
 /// Connections to all sources, and the last known state.
 pub struct Poller {
     plan: Arc<Plan>,
-    host: Arc<dyn Host>,
-    guests: Arc<dyn Guest>,
-    api: Api,
-    links: BTreeMap<String, Arc<Link>>,
-    dir: ClusterDir,
-    timeout: Duration,
+    observer: Observer,
     seen: Mutex<State>,
 }
 
@@ -89,18 +76,9 @@ fn pace(every: Duration) -> tokio::time::Interval {
 
 impl Poller {
     pub fn new(env: &Env) -> Result<Poller, OpError> {
-        let session = Session::open(env)?;
-        let host = env.connect_to_reachable(&session.dir)?;
-        let plan = session.plan.clone();
-        let etcd_cluster: EtcdCluster = etcd_cluster(&plan, &session.keyring, 0.0, 1).ok_or_else(|| {
-            OpError::failed("etcd's CA or the host's client certificate is not in the key store")
-                .hint(format!("ktcw-vm up -c {} creates missing keys and certificates", plan.cluster))
-        })?;
-        let links = etcd_cluster
-            .members
-            .iter()
-            .enumerate()
-            .filter_map(|(i, member)| Some((member.node.to_string(), etcd_cluster.link(i)?)));
+        let observer = Observer::open(env)?;
+        observer.host()?;
+        let plan = observer.session.plan.clone();
         let node = |node: &NodePlan| Node {
             name: node.name.to_string(),
             member: node.role == Role::Controller,
@@ -123,9 +101,7 @@ impl Poller {
             open: vec![],
             events: VecDeque::new(),
         };
-        let timeout = Duration::from_secs(8);
-        let (links, guests, api, dir) = (links.collect(), session.guests()?, session.api()?, session.dir.clone());
-        Ok(Poller { plan, host, guests, api, links, dir, timeout, seen: Mutex::new(seen) })
+        Ok(Poller { plan, observer, seen: Mutex::new(seen) })
     }
 
     pub fn state(&self) -> State {
@@ -156,10 +132,9 @@ impl Poller {
     }
 
     async fn vms(&self) {
-        let host = self.host.clone();
         // If libvirt hangs, the states are unknown.
-        let asked = cluster_time::timeout(self.timeout * 2, blocking(move || host.observe())).await;
-        let power = asked.ok().and_then(Result::ok).map(|seen| Power::of(&self.plan, &seen));
+        let asked = cluster_time::timeout(Duration::from_secs(16), self.observer.vms()).await;
+        let power = asked.ok().and_then(Result::ok).map(|(power, _)| power);
         let mut seen = self.seen();
         for (node, shown) in self.plan.nodes.iter().zip(&mut seen.nodes) {
             shown.vm = power.as_ref().map_or_else(|| "?".to_owned(), |power| word(power.get(&node.name)).to_owned());
@@ -169,75 +144,59 @@ impl Poller {
         }
     }
 
-    /// Polls the etcd member and the API server of a VM; with `itself` also the VM over SSH.
-    async fn node(&self, node: &NodePlan, itself: bool) {
+    /// Polls the etcd member and the API server of a VM; with `with_ssh` also the VM over SSH.
+    async fn node(&self, node: &NodePlan, with_ssh: bool) {
         let name = node.name.to_string();
         if !self.seen().nodes.iter().any(|seen| seen.name == name && should_poll(seen)) {
             return;
         }
         let etcd = async {
-            let Some(link) = self.links.get(&name) else { return };
-            let reading = link.status(self.timeout).await.map_or(Reading::NoAnswer, |status| Reading::Value(member(&status)));
+            let Some(status) = self.observer.etcd(node).await else { return };
+            let reading = status.map_or(Reading::NoAnswer, |status| Reading::Value(member(&status)));
             self.change(node, |seen| seen.etcd = reading);
         };
         let api = async {
             if !node.control_plane {
                 return;
             }
-            let asked = Instant::now();
-            let reading = match self.api.ready(node.ip, self.timeout).await {
-                Ok(()) => Reading::Value(Ok(u64::try_from(asked.elapsed().as_millis()).unwrap_or(u64::MAX))),
+            let reading = match self.observer.api_server(node).await {
+                Ok(took) => Reading::Value(Ok(u64::try_from(took.as_millis()).unwrap_or(u64::MAX))),
                 Err(ApiError::NoAnswer { .. }) => Reading::NoAnswer,
                 Err(error) => Reading::Value(Err(error.to_string())),
             };
             self.change(node, |seen| seen.api = reading);
         };
         let ready = async {
-            if !node.has_kubelet() || !itself {
+            if !node.has_kubelet() || !with_ssh {
                 return;
             }
-            let answer = self.api.node(self.plan.network.vip, &node.name, self.timeout).await;
-            let reading = answer.map_or(Reading::NoAnswer, |node| Reading::Value(is_ready(&node)));
+            let reading = self.observer.is_ready(node).await.map_or(Reading::NoAnswer, Reading::Value);
             self.change(node, |seen| seen.ready = reading);
         };
         let ssh = async {
-            if !itself {
+            if !with_ssh {
                 return;
             }
-            let script = format!("systemctl is-active {} | paste -sd' '\n{LIST_ADDRESSES}\n", node.units.join(" "));
-            let output = self.guests.run(&node.name, Cmd::script(script + node_memory::QUERY, self.timeout)).await;
-            let text = output.map(|output| output.stdout_text()).unwrap_or_default();
-            let mut lines = text.lines();
-            let states: Vec<String> = lines.next().unwrap_or_default().split_whitespace().map(str::to_owned).collect();
-            let vip = has_vip(lines.next().unwrap_or_default(), self.plan.network.vip);
+            let system = self.observer.system(node).await.ok();
             self.change(node, |seen| {
-                let answered = states.len() == node.units.len();
-                seen.units =
-                    if answered { Reading::Value(node.units.iter().cloned().zip(states).collect()) } else { Reading::NoAnswer };
-                seen.holds_vip = vip;
-                seen.memory = Memory::parse(&text);
+                seen.holds_vip = system.as_ref().is_some_and(|system| system.holds_vip);
+                seen.memory = system.as_ref().and_then(|system| system.memory);
+                seen.units = system.map_or(Reading::NoAnswer, |system| Reading::Value(system.units));
             });
         };
         tokio::join!(etcd, api, ready, ssh);
     }
 
     async fn leases(&self) {
-        let vip = self.plan.network.vip;
-        let asked = ELECTIONS.map(|name| async move {
-            let path = format!("{LEASES}/{name}");
-            let lease = self.api.get_json(vip, &path, self.timeout).await.ok();
-            let holder = lease.as_ref().and_then(lease_identity).map(|identity| lease_holder(identity).to_owned());
-            (name.to_owned(), holder)
-        });
-        let leases: BTreeMap<String, Option<String>> = join_all(asked).await.into_iter().collect();
-        self.seen().leases = leases;
+        let holders = self.observer.lease_holders().await.into_iter();
+        self.seen().leases = holders.map(|(lease, holder)| (lease, holder.filter(|holder| !holder.is_empty()))).collect();
     }
 
     /// Reads active faults and the open lab. An unreadable file is tried again in the next round.
     fn open(&self) {
-        let faults = self.dir.history().ok().and_then(|history| log::open(&history).ok()).unwrap_or_default();
+        let faults = self.observer.session.dir.history().ok().and_then(|history| log::open(&history).ok()).unwrap_or_default();
         let mut open: Vec<String> = faults.iter().map(|fault| format!("drill {}", fault.drill)).collect();
-        let lab_records: Option<LabRecords> = self.dir.load_labs().ok().flatten();
+        let lab_records: Option<LabRecords> = self.observer.session.dir.load_labs().ok().flatten();
         open.extend(lab_records.and_then(|lab_records| lab_records.open).map(|open| format!("lab {}", open.lab.name)));
         self.seen().open = open;
     }
@@ -257,22 +216,5 @@ fn member(status: &Status) -> Etcd {
         index: status.index,
         db_bytes: status.db_bytes,
         errors: status.errors.clone(),
-    }
-}
-
-fn is_ready(node: &serde_json::Value) -> bool {
-    ready_condition(node).is_some_and(|ready| ready.is_true())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_node_is_ready_when_its_condition_says_so() {
-        let node = |status: &str| serde_json::json!({ "status": { "conditions": [{ "type": "DiskPressure", "status": "True" }, { "type": "Ready", "status": status }] } });
-        assert!(is_ready(&node("True")));
-        assert!(!is_ready(&node("Unknown")));
-        assert!(!is_ready(&serde_json::json!({})));
     }
 }

@@ -2,7 +2,7 @@
 //! An existing cluster keeps the recorded values. `up` may build the image and boot a guest to test KVM; everything else only
 //! reads.
 
-use crate::error::{OpError, chain};
+use crate::error::OpError;
 use crate::images::progress;
 use crate::preflight::{Refusal, Subject, judge_accel};
 use ipnet::Ipv4Net;
@@ -13,6 +13,7 @@ use ktcw_image::{Image, ImageError};
 use ktcw_model::event::{Event, Events, Stage};
 use ktcw_model::host::{ObservedHost, ObservedNetwork};
 use ktcw_model::plan::{Accel, CpuModel, ImageRef, Plan, Resolved, StoragePlan, Versions};
+use ktcw_model::sanitize::chain;
 use ktcw_model::spec::{AccelChoice, ClusterSpec};
 use std::path::PathBuf;
 

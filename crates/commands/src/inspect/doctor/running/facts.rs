@@ -2,24 +2,17 @@
 
 use ktcw_clients::hosts::route::RouteConflict;
 use ktcw_clients::libvirt::HostFacts;
-use ktcw_engine::observe::node_memory::Memory;
-use ktcw_engine::preflight::firewall::Obstacle;
+use ktcw_engine::cluster::firewall::Blocked;
+use ktcw_engine::observe::observer::System;
 use ktcw_engine::records::lab::LabRecords;
 use ktcw_engine::records::snapshot::Record;
+pub use ktcw_health::thresholds::Severity;
 use ktcw_model::host::ObservedPool;
 use ktcw_model::spec::NodeName;
 use ktcw_pki::check::Row;
 use ktcw_state::journal::History;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Severity {
-    Pass,
-    Warn,
-    Fail,
-}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Line {
@@ -38,15 +31,10 @@ pub struct Line {
 pub struct NodeFacts {
     /// Why there is no answer.
     pub silent: Option<String>,
-    /// Seconds that its clock is ahead, and the uncertainty in seconds.
-    pub clock: Option<(f64, f64)>,
-    pub memory: Option<Memory>,
-    /// (mount point, total bytes, used bytes)
-    pub disks: Vec<(String, u64, u64)>,
+    pub system: System,
     /// Controllers only: (size of the database in bytes, alarms of all members).
     pub etcd: Option<Result<(u64, String), String>>,
-    /// Whether its kernel reseeds its random numbers by itself after a restore.
-    pub generation_id: bool,
+
     /// Certificates that differ from those in the cluster directory; `None`: not compared.
     pub others: Option<BTreeSet<String>>,
 }
@@ -61,8 +49,8 @@ pub struct Facts {
     pub free_disk_mib: Option<u64>,
     pub pool: Option<ObservedPool>,
     pub snapshots: Vec<Record>,
-    /// Rules of the host's packet filter that block the cluster's network.
-    pub obstacles: Vec<Obstacle>,
+    /// Test connections that did not get through.
+    pub blocked: Vec<Blocked>,
     /// Routes that send the host's packets for the VMs elsewhere.
     pub route_conflict: Option<RouteConflict>,
 }

@@ -4,6 +4,7 @@ use crate::state::snapshot::etcd_only::{has_valid_checksum, hex, remove_incomple
 use futures::future::try_join_all;
 use jiff::Timestamp;
 use ktcw_clients::kube::ApiError;
+use ktcw_clients::kube::objects::node_name;
 use ktcw_clients::ssh::{Cmd, run_ok};
 use ktcw_drill::model::drill::Process;
 use ktcw_drill::model::injector::Injector as _;
@@ -31,10 +32,9 @@ use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::spec::NodeName;
 use ktcw_model::step::ClusterStep;
 use ktcw_model::version::{Product, Releases};
-use ktcw_model::wait::{self, Readiness};
+use ktcw_model::wait;
 use ktcw_state::ClusterDir;
 use serde_json::json;
-use std::time::Duration;
 
 /// Gives every etcd member the data of a snapshot. Returns the checks, if asked for.
 pub async fn restore(env: &Env, snapshot: &EtcdSnapshot, verify: bool) -> Result<Option<Report>, OpError> {
@@ -144,10 +144,8 @@ async fn restart_node_agents(context: &DrillContext) -> Result<(), OpError> {
         let line = format!("systemctl restart kube-proxy.service{}", if is_done { "" } else { " kubelet.service" });
         run_ok(guest, &node.name, Cmd::new(&line, deadline)).await.map_err(OpError::failed)?;
         if node.has_kubelet() {
-            let label = || async { apply::seen(api.label_node(plan, node, plan.timers.probe_deadline()).await) };
-            wait::until(format!("{} to register", node.name), deadline, Duration::from_secs(1), |_| (), label)
-                .await
-                .map_err(OpError::failed)?;
+            let label = || api.label_node(plan, node);
+            wait::retry(format!("{} to register", node.name), deadline, label).await.map_err(OpError::failed)?;
         }
         Ok::<_, OpError>(())
     };
@@ -161,17 +159,8 @@ async fn update_addons(context: &DrillContext) -> Result<(), OpError> {
     let (plan, api) = (&context.plan, &context.kube.fresh);
     for addon in &plan.addons {
         let definitions = addons::definitions(addon);
-        let install = || async {
-            apply::seen(api.install_addon(plan.network.vip, addon, &definitions, plan.timers.probe_deadline()).await)
-        };
-        let installed = wait::until(
-            "the API to accept the add-ons",
-            plan.timers.apiserver_deadline(),
-            Duration::from_secs(1),
-            |_| (),
-            install,
-        )
-        .await;
+        let install = || api.install_addon(addon, &definitions);
+        let installed = wait::retry("the API to accept the add-ons", plan.timers.apiserver_deadline(), install).await;
         installed.map_err(|error| {
             OpError::failed(error).left("etcd's data is restored.").hint(format!("ktcw-vm up -c {}", plan.cluster))
         })?;
@@ -182,20 +171,15 @@ async fn update_addons(context: &DrillContext) -> Result<(), OpError> {
 /// Deletes the Node objects of the workers that were removed after the snapshot.
 async fn delete_removed_nodes(env: &Env, context: &DrillContext) -> Result<(), OpError> {
     let (plan, api) = (&context.plan, &context.kube.fresh);
-    let (vip, deadline) = (plan.network.vip, plan.timers.probe_deadline());
     let forget = || async {
-        let forgotten = async {
-            for node in unplanned_nodes(plan, api.nodes(vip, deadline).await?) {
-                api.unregister(vip, &node, deadline).await?;
-                env.status(&format!("deleted Node object {node}: the node was removed after the snapshot"));
-            }
-            Ok::<_, ApiError>(())
-        };
-        forgotten.await.map_or_else(|error| Readiness::NotYet(error.to_string()), Readiness::Ready)
+        for node in unplanned_nodes(plan, api.nodes().await?.iter().filter_map(node_name).collect()) {
+            api.unregister(&node).await?;
+            env.status(&format!("deleted Node object {node}: the node was removed after the snapshot"));
+        }
+        Ok::<_, ApiError>(())
     };
     let timeout = plan.timers.apiserver_deadline();
-    let waited =
-        wait::until("the Node objects of removed nodes to be deleted", timeout, Duration::from_secs(1), |_| (), forget).await;
+    let waited = wait::retry("the Node objects of removed nodes to be deleted", timeout, forget).await;
     waited.map_err(|error| {
         OpError::failed(error)
             .left("etcd's data is restored, but the API may list nodes that were removed after the snapshot.")

@@ -1,8 +1,6 @@
 //! The simulated API servers. They answer only while their services are running and etcd has quorum.
 
 use super::Lab;
-use futures::FutureExt;
-use futures::future::{BoxFuture, ready};
 use ktcw_clients::kube::{ApiError, ApiServers, Pods};
 use ktcw_model::plan::{AddonPlan, NodePlan, Plan};
 use ktcw_model::spec::NodeName;
@@ -10,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// A node's object at the API.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
@@ -23,8 +20,8 @@ pub struct Registered {
 pub(super) struct Servers(pub(super) Arc<Lab>);
 
 impl Servers {
-    fn when(&self, holds: bool, what: &str) -> BoxFuture<'_, Result<(), ApiError>> {
-        ready(if holds { Ok(()) } else { Err(ApiError::NotYet { what: format!("not yet: {what}") }) }).boxed()
+    fn when(&self, holds: bool, what: &str) -> Result<(), ApiError> {
+        if holds { Ok(()) } else { Err(ApiError::NotYet { what: format!("not yet: {what}") }) }
     }
 
     /// Whether an API server answers at the address of a controller or at the VIP.
@@ -46,30 +43,37 @@ impl Servers {
     }
 }
 
+#[async_trait::async_trait]
 impl ApiServers for Servers {
-    fn ready(&self, address: Ipv4Addr, _: Duration) -> BoxFuture<'_, Result<(), ApiError>> {
+    async fn ready(&self, address: Ipv4Addr) -> Result<(), ApiError> {
         self.when(self.answers(address), "an API server")
     }
-    fn node_ready<'a>(&'a self, address: Ipv4Addr, node: &'a NodeName, _: Duration) -> BoxFuture<'a, Result<(), ApiError>> {
+    async fn node_ready(&self, node: &NodeName) -> Result<(), ApiError> {
         let joined = self.0.plan.node(node).is_some_and(|node| self.joined(node));
-        self.when(self.answers(address) && joined, "the node")
+        self.when(self.0.vip_answers() && joined, "the node")
     }
-    fn leaders_elected(&self, address: Ipv4Addr, _: Duration) -> BoxFuture<'_, Result<(), ApiError>> {
+    async fn leaders_elected(&self) -> Result<(), ApiError> {
         let somewhere = |unit: &str| self.0.plan.control_planes().any(|node| self.0.active(node, unit));
         let elected = somewhere("kube-controller-manager.service") && somewhere("kube-scheduler.service");
-        self.when(self.answers(address) && elected && !self.0.broken("leaders"), "leaders")
+        self.when(self.0.vip_answers() && elected && !self.0.broken("leaders"), "leaders")
     }
-    fn workloads_ready<'a>(&'a self, address: Ipv4Addr, _: &'a Plan, _: Duration) -> BoxFuture<'a, Result<(), ApiError>> {
+    /// Leaders renew their leases between any two requests, unless that is broken.
+    async fn lease_renewals(&self) -> Result<Vec<jiff::Timestamp>, ApiError> {
+        let renewed = if self.0.broken("renewals") { jiff::Timestamp::UNIX_EPOCH } else { jiff::Timestamp::now() };
+        self.leaders_elected().await.map(|()| vec![renewed; 2])
+    }
+
+    async fn workloads_ready(&self, _: &Plan) -> Result<(), ApiError> {
         let all = self.0.plan.kubelets().all(|node| self.joined(node));
-        self.when(self.answers(address) && self.present() && all && !self.0.broken("workloads"), "workloads")
+        self.when(self.0.vip_answers() && self.present() && all && !self.0.broken("workloads"), "workloads")
     }
-    fn addons_present<'a>(&'a self, address: Ipv4Addr, _: &'a Plan, _: Duration) -> BoxFuture<'a, bool> {
-        ready(self.answers(address) && self.present()).boxed()
+    async fn addons_present(&self, _: &Plan) -> bool {
+        self.0.vip_answers() && self.present()
     }
-    fn is_labelled<'a>(&'a self, _: &'a Plan, node: &'a NodePlan, _: Duration) -> BoxFuture<'a, bool> {
-        ready(self.0.lock().registered.get(&node.name).is_some_and(|known| known.labelled)).boxed()
+    async fn is_labelled(&self, _: &Plan, node: &NodePlan) -> bool {
+        self.0.lock().registered.get(&node.name).is_some_and(|known| known.labelled)
     }
-    fn label_node<'a>(&'a self, plan: &'a Plan, node: &'a NodePlan, _: Duration) -> BoxFuture<'a, Result<(), ApiError>> {
+    async fn label_node(&self, plan: &Plan, node: &NodePlan) -> Result<(), ApiError> {
         let known = self.0.lock().registered.contains_key(&node.name);
         let answered = known
             && !self.0.broken(&format!("labels {}", node.name))
@@ -79,14 +83,8 @@ impl ApiServers for Servers {
             });
         self.when(answered, "the node")
     }
-    fn install_addon<'a>(
-        &'a self,
-        address: Ipv4Addr,
-        addon: &'a AddonPlan,
-        _: &'a str,
-        _: Duration,
-    ) -> BoxFuture<'a, Result<(), ApiError>> {
-        if !self.answers(address) || self.0.broken("addons") {
+    async fn install_addon(&self, addon: &AddonPlan, _: &str) -> Result<(), ApiError> {
+        if !self.0.vip_answers() || self.0.broken("addons") {
             return self.when(false, "the namespace");
         }
         let answered = self.0.change("manifest".to_owned(), |inside| {
@@ -94,18 +92,12 @@ impl ApiServers for Servers {
         });
         self.when(answered, "an answer")
     }
-    fn registered<'a>(&'a self, address: Ipv4Addr, node: &'a NodeName, _: Duration) -> BoxFuture<'a, Result<bool, ApiError>> {
+    async fn registered(&self, node: &NodeName) -> Result<bool, ApiError> {
         let known = self.0.lock().registered.contains_key(node);
-        ready(if self.answers(address) { Ok(known) } else { Err(ApiError::NotYet { what: "no API".to_owned() }) }).boxed()
+        if self.0.vip_answers() { Ok(known) } else { Err(ApiError::NotYet { what: "no API".to_owned() }) }
     }
-    fn cordon<'a>(
-        &'a self,
-        address: Ipv4Addr,
-        node: &'a NodeName,
-        cordoned: bool,
-        _: Duration,
-    ) -> BoxFuture<'a, Result<(), ApiError>> {
-        let answered = self.answers(address)
+    async fn cordon(&self, node: &NodeName, cordoned: bool) -> Result<(), ApiError> {
+        let answered = self.0.vip_answers()
             && self.0.change(format!("cordon {node}"), |inside| {
                 if let Some(known) = inside.registered.get_mut(node) {
                     known.cordoned = cordoned;
@@ -114,36 +106,30 @@ impl ApiServers for Servers {
         self.when(answered, "an answer")
     }
     /// Each call evicts one pod. More than two pods are protected by a budget and never evicted.
-    fn evict<'a>(
-        &'a self,
-        address: Ipv4Addr,
-        node: &'a NodeName,
-        _: Pods,
-        _: Duration,
-    ) -> BoxFuture<'a, Result<Vec<String>, ApiError>> {
-        let Some(known) = self.0.lock().registered.get(node).copied() else { return ready(Ok(Vec::new())).boxed() };
+    async fn evict(&self, node: &NodeName, _: Pods) -> Result<Vec<String>, ApiError> {
+        let Some(known) = self.0.lock().registered.get(node).copied() else { return Ok(Vec::new()) };
         let refused = ApiError::NotYet { what: "no API".to_owned() };
-        if !self.answers(address) {
-            return ready(Err(refused)).boxed();
+        if !self.0.vip_answers() {
+            return Err(refused);
         }
         assert!(known.cordoned, "{node} must be cordoned first");
         if known.pods > 2 {
-            return ready(Ok(vec!["default/web may not go yet: its budget".to_owned()])).boxed();
+            return Ok(vec!["default/web may not go yet: its budget".to_owned()]);
         }
         if known.pods == 0 {
-            return ready(Ok(Vec::new())).boxed();
+            return Ok(Vec::new());
         }
         let answered = self.0.change(format!("evict {node}"), |inside| {
             if let Some(known) = inside.registered.get_mut(node) {
                 known.pods -= 1;
             }
         });
-        ready(if answered { Ok(vec!["default/web is ending".to_owned()]) } else { Err(refused) }).boxed()
+        if answered { Ok(vec!["default/web is ending".to_owned()]) } else { Err(refused) }
     }
     /// Has no effect while the VM is running, because the kubelet would register the node again.
-    fn unregister<'a>(&'a self, address: Ipv4Addr, node: &'a NodeName, _: Duration) -> BoxFuture<'a, Result<(), ApiError>> {
+    async fn unregister(&self, node: &NodeName) -> Result<(), ApiError> {
         let still = self.0.runs(node);
-        let answered = self.answers(address)
+        let answered = self.0.vip_answers()
             && self.0.change(format!("unregister {node}"), |inside| {
                 if !still {
                     inside.registered.remove(node);

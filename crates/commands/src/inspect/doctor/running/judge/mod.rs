@@ -1,40 +1,21 @@
-//! Judges the facts about a running cluster. Has all thresholds, and asks nothing itself.
+//! Judges the facts about a running cluster, and asks nothing itself.
 
-use crate::inspect::doctor::running::facts::{Facts, Line, NodeFacts, Severity};
+use crate::inspect::doctor::running::facts::{Facts, Line, NodeFacts};
 use ktcw_drill::inject;
 use ktcw_engine::cluster::preconditions::{self, ClusterState, Command, Condition};
 use ktcw_engine::error::OpError;
 use ktcw_engine::observe::node_memory;
-use ktcw_engine::preflight::firewall::Obstacle;
 use ktcw_engine::records::lab::Refused;
 use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::records::snapshot::State;
 use ktcw_engine::records::upgrade::Upgrade;
-use ktcw_model::plan::{Content, Plan};
+use ktcw_health::thresholds::{self, ETCD_QUOTA_PERCENT, HOST_MEMORY_PERCENT, NODE_DISK_PERCENT, Severity, percent};
+use ktcw_model::plan::Plan;
 use ktcw_model::plural::counted;
 use ktcw_model::spec::{NodeName, failure_tolerance};
 use ktcw_model::step::{ClusterStep, NamedStep, NodeStep, StepId};
 use ktcw_state::journal::Entry;
 use std::collections::BTreeSet;
-
-/// Value of `--quota-backend-bytes` in etcd's planned unit file.
-fn quota_bytes(plan: &Plan) -> Option<u64> {
-    let files = plan.controllers().flat_map(|node| &node.files);
-    let texts = files.filter_map(|file| match &file.content {
-        Content::Text { text } if file.path.ends_with("/etcd.container") => Some(text),
-        _ => None,
-    });
-    let flag = |text: &String| {
-        let rest = text.split("--quota-backend-bytes=").nth(1)?;
-        rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
-    };
-    texts.into_iter().find_map(flag)
-}
-
-/// Percentage, rounded down; 100 if `all` is 0.
-fn percent(used: u64, all: u64) -> u64 {
-    used.saturating_mul(100).checked_div(all).unwrap_or(100)
-}
 
 const SOON_DAYS: i64 = 30;
 
@@ -52,11 +33,7 @@ pub fn judge(plan: &Plan, facts: &Facts) -> Result<Vec<Line>, OpError> {
         message: text,
         next: (state != Severity::Pass).then_some(next),
     };
-    let grade = |warn: bool, fail: bool| match (warn, fail) {
-        (_, true) => Severity::Fail,
-        (true, _) => Severity::Warn,
-        _ => Severity::Pass,
-    };
+    let grade = Severity::of;
     // If `start` would be refused, suggest the command that the refusal suggests.
     let (history, cluster) = (&facts.history, plan.cluster.as_str());
     let refused = ClusterState::recorded(&plan.spec, history, &facts.labs)
@@ -68,9 +45,8 @@ pub fn judge(plan: &Plan, facts: &Facts) -> Result<Vec<Line>, OpError> {
     if let Some(route_conflict) = &facts.route_conflict {
         lines.push(line("route", None, Severity::Fail, route_conflict.message.clone(), route_conflict.hint.clone()));
     }
-    for Obstacle { prevents, refusal, .. } in &facts.obstacles {
-        let state = if *prevents { Severity::Fail } else { Severity::Warn };
-        lines.push(line(refusal.about.as_str(), None, state, refusal.message.clone(), refusal.hint.clone()));
+    for blocked in &facts.blocked {
+        lines.push(line("firewall", None, grade(true, blocked.is_fatal), blocked.message.clone(), blocked.hint.clone()));
     }
     for node in &plan.nodes {
         let silent = NodeFacts { silent: Some("not checked".to_owned()), ..NodeFacts::default() };
@@ -80,7 +56,7 @@ pub fn judge(plan: &Plan, facts: &Facts) -> Result<Vec<Line>, OpError> {
             lines.push(line("answer", name, Severity::Fail, why.clone(), next_command.clone()));
             continue;
         }
-        match seen.clock {
+        match &seen.system.clock {
             None => lines.push(line(
                 "clock",
                 name,
@@ -88,32 +64,32 @@ pub fn judge(plan: &Plan, facts: &Facts) -> Result<Vec<Line>, OpError> {
                 "could not read the clock".to_owned(),
                 inside(&format!("ssh {} -- date", node.name)),
             )),
-            Some((ahead, uncertain)) => {
-                let off = (ahead.abs() - uncertain).max(0.0);
+            Some(offset) => {
+                let ahead = offset.ahead_s;
                 let text = format!("{:.2} s {} the host's clock", ahead.abs(), if ahead < 0.0 { "behind" } else { "ahead of" });
-                lines.push(line("clock", name, grade(off > 0.5, off > 1.0), text, typed("up")));
+                lines.push(line("clock", name, thresholds::clock(offset, plan.resolved.dilation), text, typed("up")));
             }
         }
-        lines.push(match seen.memory {
+        lines.push(match seen.system.memory {
             Some(memory) => {
                 let text = format!("{memory}, {} MiB of compressed swap", memory.swap_mib);
-                line("memory", name, grade(memory.is_low(), memory.is_exhausted()), text, node_memory::resize_command(plan, node))
+                line("memory", name, memory.severity(), text, node_memory::resize_command(plan, node))
             }
             None => {
                 let next = inside(&format!("ssh {} -- free", node.name));
                 line("memory", name, Severity::Fail, "could not read /proc/meminfo".to_owned(), next)
             }
         });
-        if seen.disks.is_empty() {
+        if seen.system.disks.is_empty() {
             lines.push(line(
                 "disk",
                 name,
                 Severity::Fail,
-                "no output from df".to_owned(),
+                "could not read the disks".to_owned(),
                 inside(&format!("ssh {} -- df", node.name)),
             ));
         }
-        for (at, all, used) in &seen.disks {
+        for (at, all, used) in &seen.system.disks {
             let full = percent(*used, *all);
             let text = format!("{at}: {full} % of {} MiB used", all >> 20);
             let store = seen.etcd.as_ref().and_then(|etcd| etcd.as_ref().ok()).map_or(0, |(size, _)| *size);
@@ -126,11 +102,11 @@ pub fn judge(plan: &Plan, facts: &Facts) -> Result<Vec<Line>, OpError> {
                 }
                 _ => inside(&format!("ssh {} -- journalctl --vacuum-size=100M", node.name)),
             };
-            lines.push(line("disk", name, grade(full >= 80, full >= 95), text, next));
+            lines.push(line("disk", name, NODE_DISK_PERCENT.judge_share(*used, *all), text, next));
         }
-        match (&seen.etcd, quota_bytes(plan)) {
-            (None, _) => {}
-            (Some(Err(why)), _) => {
+        match &seen.etcd {
+            None => {}
+            Some(Err(why)) => {
                 lines.push(line(
                     "etcd",
                     name,
@@ -139,14 +115,20 @@ pub fn judge(plan: &Plan, facts: &Facts) -> Result<Vec<Line>, OpError> {
                     typed(&format!("logs {} etcd", node.name)),
                 ));
             }
-            (Some(Ok((size, _))), quota) => {
-                let quota = quota.unwrap_or(2 << 30);
+            Some(Ok((size, _))) => {
+                let quota = u64::from(plan.etcd_quota_mib()) << 20;
                 let full = percent(*size, quota);
                 let text = format!("{} of {} MiB used: {full} %", size >> 20, quota >> 20);
-                lines.push(line("etcd quota", name, grade(full >= 70, full >= 95), text, inside("etcdctl defrag --cluster")));
+                lines.push(line(
+                    "etcd quota",
+                    name,
+                    ETCD_QUOTA_PERCENT.judge_share(*size, quota),
+                    text,
+                    inside("etcdctl defrag --cluster"),
+                ));
             }
         }
-        if !seen.generation_id {
+        if !seen.system.generation_id {
             let text = "the kernel has no VM generation ID, so after a restore its random numbers are reseeded late, over SSH"
                 .to_owned();
             let next =
@@ -224,8 +206,8 @@ pub fn judge(plan: &Plan, facts: &Facts) -> Result<Vec<Line>, OpError> {
     lines.push(line("snapshots", None, grade(halves || large, false), text, typed("snapshot list")));
     let (free_memory, memory) = (facts.host.free_memory_mib, facts.host.memory_mib);
     let text = format!("{free_memory} MiB free of {memory}");
-    let left = percent(free_memory, memory);
-    lines.push(line("host memory", None, grade(left < 10, left < 3), text, "stop other programs, or use fewer VMs".to_owned()));
+    let severity = HOST_MEMORY_PERCENT.judge_share(memory.saturating_sub(free_memory), memory);
+    lines.push(line("host memory", None, severity, text, "stop other programs, or use fewer VMs".to_owned()));
     // Disks grow up to their capacity, so not all free space stays free.
     let growth: u64 =
         facts.pool.iter().flat_map(|pool| &pool.volumes).map(|v| v.capacity.saturating_sub(v.allocation) >> 20).sum();

@@ -1,11 +1,12 @@
 //! Findings about a healthy cluster and about single problems.
 
-use super::super::read;
 use super::*;
 use ktcw_clients::hosts::route::RouteConflict;
 use ktcw_clients::libvirt::HostFacts;
+use ktcw_clients::ssh::clock::ClockOffset;
+use ktcw_engine::cluster::firewall::Blocked;
 use ktcw_engine::lab_format::catalogue;
-use ktcw_engine::preflight::firewall::Traffic;
+use ktcw_engine::observe::observer::System;
 use ktcw_engine::preflight::{Refusal, Subject};
 use ktcw_engine::records::lab::{LabRecords, Open, Phase};
 use ktcw_model::host::{ObservedPool, ObservedVolume};
@@ -36,11 +37,14 @@ fn row(id: &str, days_left: i64) -> Row {
 fn healthy(plan: &Plan) -> Facts {
     let node = |role: Role| NodeFacts {
         silent: None,
-        clock: Some((0.02, 0.01)),
-        memory: Some(node_memory::Memory { total_mib: 1000, available_mib: 500, swap_mib: 500 }),
-        disks: vec![("/".to_owned(), 10 << 30, 1 << 30)],
+        system: System {
+            clock: Some(ClockOffset { ahead_s: 0.02, uncertain_s: 0.01 }),
+            memory: Some(node_memory::Memory { total_mib: 1000, available_mib: 500, swap_mib: 500 }),
+            disks: vec![("/".to_owned(), 10 << 30, 1 << 30)],
+            generation_id: true,
+            ..System::default()
+        },
         etcd: (role == Role::Controller).then_some(Ok((4 << 20, String::new()))),
-        generation_id: true,
         others: Some(BTreeSet::new()),
     };
     Facts {
@@ -64,7 +68,7 @@ fn healthy(plan: &Plan) -> Facts {
         free_disk_mib: Some(50_000),
         pool: None,
         snapshots: Vec::new(),
-        obstacles: Vec::new(),
+        blocked: Vec::new(),
         route_conflict: None,
     }
 }
@@ -91,15 +95,15 @@ fn a_healthy_cluster_passes_and_each_problem_gives_one_finding() {
         Box::new(move |facts| harm(facts.nodes.get_mut(&node).expect("there")))
     };
     let cases: Vec<(Harm, &str, Severity)> = vec![
-        (of(|node| node.clock = Some((0.7, 0.0))), "clock", Severity::Warn),
-        (of(|node| node.clock = Some((-7.0, 0.1))), "clock", Severity::Fail),
-        (of(|node| node.clock = None), "clock", Severity::Fail),
-        (of(|node| node.disks[0].2 = 9 << 30), "disk", Severity::Warn),
-        (of(|node| node.disks[0].2 = 10 << 30), "disk", Severity::Fail),
-        (of(|node| node.disks.clear()), "disk", Severity::Fail),
+        (of(|node| node.system.clock = Some(ClockOffset { ahead_s: 0.7, uncertain_s: 0.0 })), "clock", Severity::Warn),
+        (of(|node| node.system.clock = Some(ClockOffset { ahead_s: -7.0, uncertain_s: 0.1 })), "clock", Severity::Fail),
+        (of(|node| node.system.clock = None), "clock", Severity::Fail),
+        (of(|node| node.system.disks[0].2 = 9 << 30), "disk", Severity::Warn),
+        (of(|node| node.system.disks[0].2 = 10 << 30), "disk", Severity::Fail),
+        (of(|node| node.system.disks.clear()), "disk", Severity::Fail),
         (of(|node| node.etcd = Some(Ok((1600 << 20, String::new())))), "etcd quota", Severity::Fail),
         (of(|node| node.etcd = Some(Ok((1, "memberID:1 alarm:NOSPACE".into())))), "alarms", Severity::Fail),
-        (of(|node| node.generation_id = false), "random", Severity::Warn),
+        (of(|node| node.system.generation_id = false), "random", Severity::Warn),
         (of(|node| node.others = None), "certificates", Severity::Fail),
         (of(|node| node.others = Some(BTreeSet::from(["/etc/etcd/pki/peer.pem".into()]))), "certificates", Severity::Warn),
         (Box::new(|facts| facts.certs[0].days_left = 20), "certificates", Severity::Warn),
@@ -231,7 +235,7 @@ fn the_command_for_a_full_disk_frees_space_on_that_disk() {
     let next = |at: &str, store: u64| {
         let mut facts = healthy(&plan);
         let node = facts.nodes.get_mut(&NodeName::controller(0)).expect("there");
-        (node.disks, node.etcd) = (vec![(at.to_owned(), 2000 << 20, 1990 << 20)], Some(Ok((store, String::new()))));
+        (node.system.disks, node.etcd) = (vec![(at.to_owned(), 2000 << 20, 1990 << 20)], Some(Ok((store, String::new()))));
         let lines = judge(&plan, &facts).expect("judged");
         lines.into_iter().find(|line| line.what == "disk" && line.state == Severity::Fail).and_then(|line| line.next)
     };
@@ -240,21 +244,6 @@ fn the_command_for_a_full_disk_frees_space_on_that_disk() {
     let look = "ktcw-vm -c ktcw ssh controller-0 -- du -ah /var/lib/etcd";
     assert_eq!(next("/var/lib/etcd", 1), message(look));
     assert_eq!(next("/var/lib/etcd", 1200 << 20), message(&format!("{look}; ktcw-vm -c ktcw etcdctl defrag --cluster")));
-}
-
-#[test]
-fn a_truncated_answer_of_a_node_is_not_used() {
-    let plan = sample();
-    let node = plan.controllers().next().expect("one");
-    let text = "df /dev/vda 10464022528 1046402252 9417620276 10% /\ndf /dev/vdc 2080374784 1024 2080373760 1% /var/lib/etcd\n\
-                status [{\"Endpoint\":\"x\",\"Status\":{\"header\":{\"cluster_id\":9,\"member_id\":1},\"version\":\"3.6.16\",\"dbSize\":20480}}]\nalarms \ngeneration-id yes\nend\n";
-    let facts = read(text, node);
-    assert_eq!((facts.disks.len(), facts.etcd.clone()), (2, Some(Ok((20480, String::new())))));
-    assert!(facts.generation_id && !read(&text.replace("id yes", "id no"), node).generation_id);
-    assert_eq!(facts.disks[1], ("/var/lib/etcd".to_owned(), 2_080_374_784, 1024));
-    assert!(read(&text[..60], node).silent.is_some());
-    assert!(matches!(read("status Error: refused\nend\n", node).etcd, Some(Err(_))));
-    assert_eq!(quota_bytes(&plan), Some(1_717_986_916));
 }
 
 #[test]
@@ -267,12 +256,7 @@ fn problems_of_routes_and_packet_filter_come_first() {
         message: "vpn0 has the route".to_owned(),
         hint: "disconnect it".to_owned(),
     };
-    let obstacle = |prevents| Obstacle {
-        traffic: Traffic::BetweenVms,
-        prevents,
-        refusal: Refusal { about: Subject::Firewall, message: "dropped".to_owned(), hint: "accept it".to_owned() },
-    };
-    let facts =
-        Facts { route_conflict: Some(route_conflict), obstacles: vec![obstacle(true), obstacle(false)], ..healthy(&plan) };
+    let blocked = |is_fatal| Blocked { is_fatal, message: "dropped".to_owned(), hint: "accept it".to_owned() };
+    let facts = Facts { route_conflict: Some(route_conflict), blocked: vec![blocked(true), blocked(false)], ..healthy(&plan) };
     assert_eq!(bad(&plan, &facts), [("route", Severity::Fail), ("firewall", Severity::Fail), ("firewall", Severity::Warn)]);
 }

@@ -1,0 +1,208 @@
+//! The one reader of a running cluster. `status`, `top`, `verify` and `doctor --running` present what it finds.
+//! Each source has its own method, so that a source that does not answer delays no other.
+
+use super::health;
+use super::node_memory::Memory;
+use crate::certs::stored::admin;
+use crate::cluster::routes::route_of;
+use crate::cluster::session::Session;
+use crate::env::Env;
+use crate::error::OpError;
+use crate::power::state::Power;
+use crate::records::restore::last_restore;
+use jiff::Timestamp;
+use ktcw_clients::etcd::Status;
+use ktcw_clients::etcd::link::{EtcdError, Link};
+use ktcw_clients::hosts::route::RouteConflict;
+use ktcw_clients::kube::objects::local_addresses;
+use ktcw_clients::kube::{Api, ApiError};
+use ktcw_clients::libvirt::{Host, blocking};
+use ktcw_clients::ssh::Guest;
+use ktcw_clients::ssh::clock::ClockOffset;
+use ktcw_health::observe::{Link as SshLink, ObservedNode, observe_system};
+use ktcw_health::{Report, Since};
+use ktcw_model::cluster_time::{self, Instant};
+use ktcw_model::event::Events;
+use ktcw_model::host::ObservedHost;
+use ktcw_model::plan::{AddonPlan, Ca, ELECTIONS, NodePlan, lease_holder};
+use ktcw_model::sanitize::one_line;
+use ktcw_model::spec::NodeName;
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+/// For each answer. On a busy host a healthy VM may need several seconds.
+const TIMEOUT: Duration = Duration::from_secs(12);
+
+pub struct Observer {
+    pub session: Session,
+    pub api: Api,
+    pub guests: Arc<dyn Guest>,
+    host: OnceLock<Arc<dyn Host>>,
+    members: BTreeMap<NodeName, Link>,
+}
+
+/// What a node's operating system reports.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct System {
+    /// Planned unit → systemd's state.
+    pub units: BTreeMap<String, String>,
+    pub holds_vip: bool,
+    pub clock: Option<ClockOffset>,
+    pub memory: Option<Memory>,
+    /// (mount point, total bytes, used bytes)
+    pub disks: Vec<(String, u64, u64)>,
+    /// Whether its kernel reseeds its random numbers by itself after a restore.
+    pub generation_id: bool,
+}
+
+impl Observer {
+    /// Does not connect to anything yet.
+    pub fn open(env: &Env) -> Result<Observer, OpError> {
+        let session = Session::open(env)?;
+        let tls = admin(&session.keyring, Ca::Etcd)?;
+        let link = |node: &NodePlan| Link::new(&format!("https://{}:2379", node.ip), Some(&tls), TIMEOUT / 3, TIMEOUT / 2);
+        let members = session.plan.controllers().map(|node| (node.name.clone(), link(node))).collect();
+        Ok(Observer { api: session.api()?.within(TIMEOUT), guests: session.guests()?, host: OnceLock::new(), members, session })
+    }
+
+    /// The cluster's libvirt, or those of its hosts that answer.
+    pub fn host(&self) -> Result<Arc<dyn Host>, OpError> {
+        let host = self.host.get().cloned().map_or_else(|| self.session.env.connect_to_reachable(&self.session.dir), Ok)?;
+        Ok(self.host.get_or_init(|| host).clone())
+    }
+
+    /// The state of the VMs, and everything else that libvirt has.
+    pub async fn vms(&self) -> Result<(Power, ObservedHost), OpError> {
+        let host = self.host()?;
+        let seen = blocking(move || host.observe()).await?;
+        Ok((Power::of(&self.session.plan, &seen), seen))
+    }
+
+    /// Routes that send this computer's packets for the VMs elsewhere.
+    pub async fn route_conflict(&self) -> Option<RouteConflict> {
+        let Session { env, dir, plan, .. } = &self.session;
+        route_of(env.libvirt.as_deref().or(dir.libvirt()).map(str::to_owned), plan.clone()).await
+    }
+
+    /// The error says why the node did not answer.
+    pub async fn system(&self, node: &NodePlan) -> Result<System, String> {
+        let plan = &self.session.plan;
+        let seen = cluster_time::timeout(TIMEOUT, observe_system(plan, node, &*self.guests, &Timestamp::now)).await;
+        System::read(seen.map_err(|_| format!("no answer within {}", cluster_time::describe(TIMEOUT)))?, node, plan.network.vip)
+    }
+
+    /// `None`: the node is not a member.
+    pub async fn etcd(&self, node: &NodePlan) -> Option<Result<Status, EtcdError>> {
+        Some(self.members.get(&node.name)?.status(TIMEOUT).await)
+    }
+
+    /// The response time of the node's API server, if that is ready.
+    pub async fn api_server(&self, node: &NodePlan) -> Result<Duration, ApiError> {
+        let sent = Instant::now();
+        self.api.ready(node.ip).await.map(|()| sent.elapsed())
+    }
+
+    /// Whether the Node is Ready. `None`: the API does not answer.
+    pub async fn is_ready(&self, node: &NodePlan) -> Option<bool> {
+        readiness(self.api.node_ready(&node.name).await)
+    }
+
+    /// Like `is_ready`, for all workloads of an add-on.
+    pub async fn is_addon_ready(&self, addon: &AddonPlan) -> Option<bool> {
+        readiness(self.api.addon_ready(addon, self.session.plan.kubelets().count() as u64).await)
+    }
+
+    /// Lease → the node that holds it, which is empty if there is none. `None`: the API does not answer.
+    pub async fn lease_holders(&self) -> BTreeMap<String, Option<String>> {
+        let mut holders = BTreeMap::from(ELECTIONS.map(|name| (name.to_owned(), None)));
+        for (name, lease) in self.api.leases().await.into_iter().flatten() {
+            holders.insert(name.to_owned(), Some(one_line(lease_holder(&lease.holder_identity.unwrap_or_default()))));
+        }
+        holders
+    }
+
+    /// Reads what `system` reads from all nodes, sends requests from each of them, and judges the answers.
+    pub async fn health_checks(&self) -> Result<Report, OpError> {
+        let Session { dir, plan, keyring, .. } = &self.session;
+        let since = Since { leases: None, restored: last_restore(&dir.history()?) };
+        Ok(health::run_checks_since(plan, keyring, &*self.guests, since, &Events::discard()).await)
+    }
+}
+
+/// An object that does not exist is not ready.
+fn readiness(answer: Result<(), ApiError>) -> Option<bool> {
+    match answer {
+        Ok(()) => Some(true),
+        Err(ApiError::NotYet { .. } | ApiError::Status { status: 404, .. }) => Some(false),
+        Err(_) => None,
+    }
+}
+
+impl System {
+    fn read(seen: ObservedNode, node: &NodePlan, vip: Ipv4Addr) -> Result<System, String> {
+        if let SshLink::Down(why) = seen.link {
+            return Err(why);
+        }
+        let (probe, units) = (seen.probe?, seen.units?);
+        let state = |name: &String| one_line(units.get(name).map_or("unknown", |unit| &unit.active));
+        let disk = |line: &str| {
+            let mut words = line.split(' ');
+            let path = one_line(words.next()?);
+            let mut number = || words.next()?.parse::<u64>().ok();
+            let (block, total, free) = (number()?, number()?, number()?);
+            Some((path, total.checked_mul(block)?, total.checked_sub(free)? * block))
+        };
+        Ok(System {
+            units: node.units.iter().map(|name| (name.clone(), state(name))).collect(),
+            holds_vip: local_addresses(probe.ok("addresses")?).contains(vip.to_string().as_str()),
+            clock: seen.clock.ok(),
+            memory: Memory::parse(&probe.ok("memory")?.replace("/proc/meminfo:", "")),
+            disks: probe.get("disks")?.body.lines().filter_map(disk).collect(),
+            generation_id: probe.ok("generation-id")?.trim() == "yes",
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ktcw_clients::ssh::systemd::Unit;
+    use ktcw_health::sections::Sections;
+    use ktcw_model::plan::{Accel, samples};
+
+    #[test]
+    fn without_an_answer_from_the_api_readiness_is_unknown() {
+        let refused = |status| readiness(Err(ApiError::Status { address: Ipv4Addr::LOCALHOST, status, body: String::new() }));
+        assert_eq!([readiness(Ok(())), refused(404), refused(503)], [Some(true), Some(false), None]);
+    }
+
+    #[test]
+    fn a_node_is_read_only_from_a_complete_answer_and_without_control_characters() {
+        let plan = samples::plan("ktcw", 1, 0, Accel::Tcg);
+        let (node, vip) = (&plan.nodes[0], plan.network.vip);
+        let addresses = format!("|-- {vip}\n/32 host LOCAL");
+        let sections =
+            [("addresses", addresses.as_str()), ("memory", ""), ("disks", "/ 4096 10 3\n/odd 1 1 2"), ("generation-id", "yes")];
+        let output = sections.map(|(name, body)| format!("@@t begin {name}\n{body}\n@@t end {name} 0\n")).concat();
+        let read = |output: &str| {
+            let unit =
+                Unit { load: String::new(), active: "act\u{7}ive".to_owned(), sub: String::new(), since_us: 0, service: None };
+            let seen = ObservedNode {
+                link: SshLink::Up,
+                clock: Err(String::new()),
+                probe: Ok(Sections::parse(output.as_bytes(), "t", false)),
+                units: Ok([(node.units[0].clone(), unit)].into()),
+                asked: Timestamp::UNIX_EPOCH,
+                answers: BTreeMap::new(),
+            };
+            System::read(seen, node, vip)
+        };
+        let system = read(&output).expect("complete");
+        assert!(system.holds_vip && system.generation_id);
+        assert_eq!(system.disks, [("/".to_owned(), 40960, 28672)]);
+        assert_eq!([&system.units[&node.units[0]], &system.units[&node.units[1]]], ["active", "unknown"]);
+        assert!((0..output.len()).all(|end| read(&output[..end]).is_err()));
+    }
+}
