@@ -17,6 +17,7 @@ pub mod power;
 pub mod preflight;
 pub mod provision;
 pub mod records;
+#[cfg(any(test, feature = "testing"))]
 pub mod samples;
 pub mod snapshot;
 

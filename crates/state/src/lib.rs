@@ -7,6 +7,7 @@ mod checked_json;
 mod cluster;
 mod container_images;
 mod copy_keys;
+#[cfg(any(test, feature = "testing"))]
 pub mod crash;
 mod etcd_snapshots;
 pub mod failpoint;

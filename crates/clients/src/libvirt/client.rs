@@ -19,6 +19,7 @@ use super::watch::{self, tracked_call};
 use super::xml::{self, Layout};
 use super::{Console, Host, HostFacts, Progress};
 use crate::faketime;
+use crate::libvirt::{Domains, Networks, Snapshots, Volumes};
 use crate::netns::{Namespace, NetnsError};
 pub use address::check as check_address;
 use connection::Connections;
@@ -108,14 +109,6 @@ impl Host for LibvirtHost {
         self.connections.uri()
     }
 
-    fn free_disk_mib(&self) -> Option<u64> {
-        self.is_local().then(|| pools::free_mib_at(&self.pool_root())).flatten()
-    }
-
-    fn networks(&self) -> Result<Vec<ObservedNetwork>, HostError> {
-        self.call("networks", networks::observe)
-    }
-
     fn facts(&self) -> Result<HostFacts, HostError> {
         self.call("facts", |conn| facts::facts(conn, self.uri()))
     }
@@ -129,6 +122,21 @@ impl Host for LibvirtHost {
                 ..ObservedHost::default()
             })
         })
+    }
+
+    fn definitions(&self, owner: &Owner) -> Result<Vec<(String, String)>, HostError> {
+        self.call("definitions", |conn| {
+            let mut all = domains::definitions(conn, owner)?;
+            all.extend(networks::definitions(conn, owner)?);
+            all.extend(pools::definitions(conn, owner)?);
+            Ok(all)
+        })
+    }
+}
+
+impl Networks for LibvirtHost {
+    fn networks(&self) -> Result<Vec<ObservedNetwork>, HostError> {
+        self.call("networks", networks::observe)
     }
 
     fn ensure_network(&self, plan: &NetworkPlan, owner: &Owner) -> Result<Done, HostError> {
@@ -147,6 +155,12 @@ impl Host for LibvirtHost {
 
     fn remove_network(&self, name: &str, owner: &Owner) -> Result<Done, HostError> {
         self.call("remove network", |conn| networks::remove(conn, name, owner))
+    }
+}
+
+impl Volumes for LibvirtHost {
+    fn free_disk_mib(&self) -> Option<u64> {
+        self.is_local().then(|| pools::free_mib_at(&self.pool_root())).flatten()
     }
 
     fn ensure_pools(&self, plan: &StoragePlan, owner: &Owner) -> Result<Done, HostError> {
@@ -212,31 +226,12 @@ impl Host for LibvirtHost {
         self.long_call("download disk", |conn| volumes::download_disk(conn, plan, volume, to, owner))
     }
 
-    fn copy_snapshot(
-        &self,
-        from: &StoragePlan,
-        to: &StoragePlan,
-        volume: &str,
-        snapshot: &str,
-        owner: &Owner,
-    ) -> Result<Done, HostError> {
-        self.long_call("copy snapshot", |conn| copies::copy(conn, from, to, volume, &snapshots::full_name(snapshot), owner))
-    }
-
-    fn snapshot_size(&self, plan: &StoragePlan, volume: &str, snapshot: &str) -> Result<SnapshotSize, HostError> {
-        self.call("snapshot size", |conn| copies::size(conn, plan, volume, &snapshots::full_name(snapshot)))
-    }
-
-    fn discard_saved_memory(&self, plan: &StoragePlan, volume: &str, snapshot: &str, owner: &Owner) -> Result<Done, HostError> {
-        self.long_call("discard saved memory", |conn| {
-            copies::discard_memory(conn, plan, volume, &snapshots::full_name(snapshot), owner)
-        })
-    }
-
     fn remove_volume(&self, plan: &StoragePlan, volume: &str, owner: &Owner) -> Result<Done, HostError> {
         self.call("remove volume", |conn| volumes::remove(conn, plan, volume, owner))
     }
+}
 
+impl Domains for LibvirtHost {
     fn ensure_domain(&self, plan: &DomainPlan, storage: &StoragePlan, node: &NodeName, owner: &Owner) -> Result<Done, HostError> {
         self.call("ensure domain", |conn| {
             let (pool_dir, image_dir) = pools::directories(conn, storage)?;
@@ -266,6 +261,45 @@ impl Host for LibvirtHost {
         self.call("resume", |conn| domains::resume(conn, domain, owner))
     }
 
+    fn remove_domain(&self, name: &str, uuid: Uuid, owner: &Owner) -> Result<Done, HostError> {
+        self.call("remove domain", |conn| domains::remove(conn, name, uuid, owner))
+    }
+
+    fn resident_bytes(&self, domain: &DomainPlan) -> Result<u64, HostError> {
+        self.call("resident bytes", |conn| domains::resident_bytes(conn, domain))
+    }
+
+    fn console_tail(&self, storage: &StoragePlan, domain: &DomainPlan, lines: usize) -> Result<String, HostError> {
+        self.call("console tail", |conn| console::tail(conn, storage, &domain.name, lines))
+    }
+
+    fn open_console(&self, domain: &DomainPlan, owner: &Owner) -> Result<Arc<dyn Console>, HostError> {
+        self.call("open console", |conn| console::open(conn, domain, owner))
+    }
+}
+
+impl Snapshots for LibvirtHost {
+    fn copy_snapshot(
+        &self,
+        from: &StoragePlan,
+        to: &StoragePlan,
+        volume: &str,
+        snapshot: &str,
+        owner: &Owner,
+    ) -> Result<Done, HostError> {
+        self.long_call("copy snapshot", |conn| copies::copy(conn, from, to, volume, &snapshots::full_name(snapshot), owner))
+    }
+
+    fn snapshot_size(&self, plan: &StoragePlan, volume: &str, snapshot: &str) -> Result<SnapshotSize, HostError> {
+        self.call("snapshot size", |conn| copies::size(conn, plan, volume, &snapshots::full_name(snapshot)))
+    }
+
+    fn discard_saved_memory(&self, plan: &StoragePlan, volume: &str, snapshot: &str, owner: &Owner) -> Result<Done, HostError> {
+        self.long_call("discard saved memory", |conn| {
+            copies::discard_memory(conn, plan, volume, &snapshots::full_name(snapshot), owner)
+        })
+    }
+
     fn snapshots(&self, domain: &DomainPlan, owner: &Owner) -> Result<Vec<String>, HostError> {
         self.call("snapshots", |conn| snapshots::list(conn, domain, owner))
     }
@@ -284,30 +318,5 @@ impl Host for LibvirtHost {
 
     fn remove_snapshot(&self, domain: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
         self.long_call("remove snapshot", |conn| snapshots::remove(conn, domain, name, owner))
-    }
-
-    fn remove_domain(&self, name: &str, uuid: Uuid, owner: &Owner) -> Result<Done, HostError> {
-        self.call("remove domain", |conn| domains::remove(conn, name, uuid, owner))
-    }
-
-    fn resident_bytes(&self, domain: &DomainPlan) -> Result<u64, HostError> {
-        self.call("resident bytes", |conn| domains::resident_bytes(conn, domain))
-    }
-
-    fn console_tail(&self, storage: &StoragePlan, domain: &DomainPlan, lines: usize) -> Result<String, HostError> {
-        self.call("console tail", |conn| console::tail(conn, storage, &domain.name, lines))
-    }
-
-    fn definitions(&self, owner: &Owner) -> Result<Vec<(String, String)>, HostError> {
-        self.call("definitions", |conn| {
-            let mut all = domains::definitions(conn, owner)?;
-            all.extend(networks::definitions(conn, owner)?);
-            all.extend(pools::definitions(conn, owner)?);
-            Ok(all)
-        })
-    }
-
-    fn open_console(&self, domain: &DomainPlan, owner: &Owner) -> Result<Arc<dyn Console>, HostError> {
-        self.call("open console", |conn| console::open(conn, domain, owner))
     }
 }

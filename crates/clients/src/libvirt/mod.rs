@@ -2,6 +2,7 @@
 //! Names, sizes and addresses come from the plan. Resources without the cluster's ownership mark are never changed.
 
 pub mod client;
+#[cfg(any(test, feature = "testing"))]
 pub mod fake;
 pub mod fleet;
 mod owner;
@@ -51,7 +52,7 @@ pub struct HostFacts {
 
 /// The host that runs libvirt. All calls block, so async code has to go through [`blocking`]. Every call is idempotent.
 /// Every change first checks the ownership mark and fails with `NotOurs` if the resource belongs to another owner.
-pub trait Host: Send + Sync {
+pub trait Host: Networks + Volumes + Domains + Snapshots + Send + Sync {
     /// The URI as resolved by libvirt.
     fn uri(&self) -> &str;
     /// Whether libvirt runs on this host, so that its files, routes and emulator can be read directly.
@@ -62,25 +63,31 @@ pub trait Host: Send + Sync {
     fn fleet(&self) -> Option<&Fleet> {
         None
     }
-    /// Free MiB in the directory where pools are created; works before any pool exists. `None`: libvirt is remote.
-    fn free_disk_mib(&self) -> Option<u64>;
-    /// Only the networks. Cheaper than `observe`, which may have to list many volumes.
-    fn networks(&self) -> Result<Vec<ObservedNetwork>, HostError> {
-        Ok(self.observe()?.networks)
-    }
     fn facts(&self) -> Result<HostFacts, HostError>;
     fn observe(&self) -> Result<ObservedHost, HostError>;
 
+    /// libvirt's XML of all resources of the cluster, by kind and name (`domain lab-worker-0`). Passwords are omitted.
+    fn definitions(&self, owner: &Owner) -> Result<Vec<(String, String)>, HostError>;
+}
+
+/// The networks of a host.
+pub trait Networks {
+    /// Only the networks. Cheaper than `observe`, which may have to list many volumes.
+    fn networks(&self) -> Result<Vec<ObservedNetwork>, HostError>;
     /// Defines and starts the network. It is not autostarted, so that a reboot of the host does not start half a cluster.
     fn ensure_network(&self, plan: &NetworkPlan, owner: &Owner) -> Result<Done, HostError>;
     fn remove_network(&self, name: &str, owner: &Owner) -> Result<Done, HostError>;
+}
 
+/// The storage pools of a host, with their images and disks.
+pub trait Volumes {
+    /// Free MiB in the directory where pools are created; works before any pool exists. `None`: libvirt is remote.
+    fn free_disk_mib(&self) -> Option<u64>;
     /// Creates and starts the cluster's pool, which carries the mark, and the shared image pool.
     fn ensure_pools(&self, plan: &StoragePlan, owner: &Owner) -> Result<Done, HostError>;
     /// Deletes the cluster's pool, its volumes and its directory. If the pool contains other files (see `is_cluster_volume`),
     /// only the cluster's volumes are deleted; the pool and its mark are kept. The image pool is never deleted.
     fn remove_pool(&self, name: &str, owner: &Owner) -> Result<Done, HostError>;
-
     /// Uploads a file to the image pool, under a volume name that contains the file's digest. Volumes of interrupted uploads are
     /// recognised as incomplete. If another process is uploading the same image, waits for it. All clusters share the pool, so
     /// there is no ownership mark.
@@ -116,6 +123,35 @@ pub trait Host: Send + Sync {
     fn upload_disk(&self, plan: &StoragePlan, volume: &str, file: &Path, owner: &Owner) -> Result<Done, HostError>;
     /// Reads the qcow2 file of a VM that is off.
     fn download_disk(&self, plan: &StoragePlan, volume: &str, to: &mut dyn Write, owner: &Owner) -> Result<(), HostError>;
+    /// Deletes a volume from the cluster's pool.
+    fn remove_volume(&self, plan: &StoragePlan, volume: &str, owner: &Owner) -> Result<Done, HostError>;
+}
+
+/// The VMs of a host, which libvirt calls domains.
+pub trait Domains {
+    /// Defines or redefines the domain. A running VM is not restarted and keeps its old definition until its next start.
+    fn ensure_domain(&self, plan: &DomainPlan, storage: &StoragePlan, node: &NodeName, owner: &Owner) -> Result<Done, HostError>;
+    /// Starts the VM, or resumes it if it is paused.
+    fn ensure_running(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError>;
+    /// Powers the VM off immediately, without a shutdown.
+    fn power_off(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError>;
+    /// Sends an ACPI shutdown request. Does not wait until the VM is off.
+    fn shutdown(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError>;
+    fn suspend(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError>;
+    fn resume(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError>;
+    /// Powers the VM off and undefines it with its snapshots and saved memory. Takes the name and UUID from `observe`, because
+    /// `down` has to work without a plan. The disks are deleted with the pool.
+    fn remove_domain(&self, name: &str, uuid: Uuid, owner: &Owner) -> Result<Done, HostError>;
+    /// Resident memory of the VM's QEMU process in bytes; 0 if it is off.
+    fn resident_bytes(&self, domain: &DomainPlan) -> Result<u64, HostError>;
+    /// The last lines of the serial console log; empty if the VM never ran. Also works with a remote libvirt.
+    fn console_tail(&self, storage: &StoragePlan, domain: &DomainPlan, lines: usize) -> Result<String, HostError>;
+    /// Opens the serial console of a running VM.
+    fn open_console(&self, domain: &DomainPlan, owner: &Owner) -> Result<Arc<dyn Console>, HostError>;
+}
+
+/// The snapshots of single VMs.
+pub trait Snapshots {
     /// Copies a disk of another cluster, which may be running, in its state at `snapshot`. The copy has that snapshot and no other.
     /// Not atomic. This and the next two calls open the files, so they require root and a local libvirt.
     fn copy_snapshot(
@@ -129,19 +165,6 @@ pub trait Host: Send + Sync {
     fn snapshot_size(&self, plan: &StoragePlan, volume: &str, snapshot: &str) -> Result<SnapshotSize, HostError>;
     /// Frees the disk space of a snapshot's memory. The snapshot must be deleted next.
     fn discard_saved_memory(&self, plan: &StoragePlan, volume: &str, snapshot: &str, owner: &Owner) -> Result<Done, HostError>;
-    /// Deletes a volume from the cluster's pool.
-    fn remove_volume(&self, plan: &StoragePlan, volume: &str, owner: &Owner) -> Result<Done, HostError>;
-
-    /// Defines or redefines the domain. A running VM is not restarted and keeps its old definition until its next start.
-    fn ensure_domain(&self, plan: &DomainPlan, storage: &StoragePlan, node: &NodeName, owner: &Owner) -> Result<Done, HostError>;
-    /// Starts the VM, or resumes it if it is paused.
-    fn ensure_running(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError>;
-    /// Powers the VM off immediately, without a shutdown.
-    fn power_off(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError>;
-    /// Sends an ACPI shutdown request. Does not wait until the VM is off.
-    fn shutdown(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError>;
-    fn suspend(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError>;
-    fn resume(&self, domain: &DomainPlan, owner: &Owner) -> Result<Done, HostError>;
     /// Names of the VM's snapshots that ktcw-vm created.
     fn snapshots(&self, domain: &DomainPlan, owner: &Owner) -> Result<Vec<String>, HostError>;
     /// Saves memory and all writable disks of a paused VM. It stays paused. `Unchanged` if a snapshot of that name exists.
@@ -152,18 +175,6 @@ pub trait Host: Send + Sync {
     fn revert(&self, domain: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError>;
     /// Deletes one snapshot; later ones are kept. `Unchanged` if the snapshot or the VM does not exist.
     fn remove_snapshot(&self, domain: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError>;
-    /// Powers the VM off and undefines it with its snapshots and saved memory. Takes the name and UUID from `observe`, because
-    /// `down` has to work without a plan. The disks are deleted with the pool.
-    fn remove_domain(&self, name: &str, uuid: Uuid, owner: &Owner) -> Result<Done, HostError>;
-
-    /// Resident memory of the VM's QEMU process in bytes; 0 if it is off.
-    fn resident_bytes(&self, domain: &DomainPlan) -> Result<u64, HostError>;
-    /// The last lines of the serial console log; empty if the VM never ran. Also works with a remote libvirt.
-    fn console_tail(&self, storage: &StoragePlan, domain: &DomainPlan, lines: usize) -> Result<String, HostError>;
-    /// libvirt's XML of all resources of the cluster, by kind and name (`domain lab-worker-0`). Passwords are omitted.
-    fn definitions(&self, owner: &Owner) -> Result<Vec<(String, String)>, HostError>;
-    /// Opens the serial console of a running VM.
-    fn open_console(&self, domain: &DomainPlan, owner: &Owner) -> Result<Arc<dyn Console>, HostError>;
 }
 
 /// Upload progress callback: bytes sent, total bytes.

@@ -2,6 +2,7 @@
 
 pub mod client;
 pub mod clock;
+#[cfg(any(test, feature = "testing"))]
 pub mod fake;
 mod put;
 pub mod reseed;

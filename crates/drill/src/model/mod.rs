@@ -13,6 +13,7 @@ pub mod kube;
 pub mod packets;
 pub mod record;
 pub mod restore_limits;
+#[cfg(any(test, feature = "testing"))]
 pub mod sample_record;
 pub mod script;
 pub mod script_actions;

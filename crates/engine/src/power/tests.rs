@@ -2,8 +2,8 @@
 
 use super::state::{ClusterPower, Power};
 use super::*;
-use ktcw_clients::libvirt::Host;
 use ktcw_clients::libvirt::fake::{FailurePoint, FakeHost};
+use ktcw_clients::libvirt::{Domains, Host, Volumes};
 use ktcw_clients::ssh::Cmd;
 use ktcw_clients::ssh::fake::{FakeGuests, Reply};
 use ktcw_model::host::{DomainState, Owner};

@@ -101,10 +101,11 @@ mod tests {
     use crate::error::Kind;
     use crate::preflight::Subject;
     use crate::samples;
-    use ktcw_clients::libvirt::Host;
     use ktcw_clients::libvirt::fake::FakeHost;
+    use ktcw_clients::libvirt::{Domains, Host, Volumes};
     use ktcw_model::event::Events;
-    use ktcw_model::plan::{Accel, samples::plan as sample};
+    use ktcw_model::plan::Accel;
+    use ktcw_model::plan::samples::plan as sample;
     use ktcw_model::spec::{AccelChoice, RawSpec, validate};
     use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Plans the certificates and kubeconfigs of a cluster from the table in `crates/pki/certificates.toml`. Contains no keys or dates.
+//! Plans the certificates and kubeconfigs of a cluster from the table in `certs/certificates.toml`. Contains no keys or dates.
 
 use super::AddressPlan;
 use crate::spec::{ClusterSpec, NodeName, Role};
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::Ipv4Addr;
 
-const TABLE: &str = include_str!("../../../pki/certificates.toml");
+const TABLE: &str = include_str!("../../../../certs/certificates.toml");
 
 /// A certificate authority of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -165,7 +165,7 @@ pub(super) fn expand(spec: &ClusterSpec, addresses: &AddressPlan) -> (Vec<CertPl
 
 #[expect(clippy::expect_used, reason = "the table is compiled in; a test parses it")]
 fn table() -> Table {
-    let table: Table = toml::from_str(TABLE).expect("crates/pki/certificates.toml is checked by a test");
+    let table: Table = toml::from_str(TABLE).expect("certs/certificates.toml is checked by a test");
     debug_assert!(table.ca.iter().all(|row| row.cn == row.id.common_name()));
     table
 }

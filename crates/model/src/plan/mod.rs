@@ -9,6 +9,7 @@ mod content;
 mod files;
 pub mod identity;
 pub mod overlay;
+#[cfg(any(test, feature = "testing"))]
 pub mod samples;
 mod storage;
 mod units;
@@ -137,7 +138,7 @@ pub struct Plan {
     /// The node being removed. Its files and units are empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leaving: Option<NodePlan>,
-    /// Every leaf certificate, in the order of the table in `crates/pki/certificates.toml`.
+    /// Every leaf certificate, in the order of the table in `certs/certificates.toml`.
     pub certs: Vec<CertPlan>,
     pub kubeconfigs: Vec<KubeconfigPlan>,
     /// Installed once the API server is ready.

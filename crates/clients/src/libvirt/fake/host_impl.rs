@@ -2,6 +2,7 @@
 
 use super::{Echo, FakeDomain, FakeHost, FakeNetwork, FakePool, FakeVolume, RESIDENT_BYTES, ensure_disk, libvirt_error, missing};
 use crate::libvirt::{Console, Host, HostFacts, MARK_VOLUME, Progress, check_owner, is_cluster_volume};
+use crate::libvirt::{Domains, Networks, Snapshots, Volumes};
 use ktcw_model::host::HostError;
 use ktcw_model::host::{
     DomainState, Done, ObservedDomain, ObservedHost, ObservedNetwork, ObservedPool, ObservedVolume, Owner, SnapshotSize,
@@ -17,10 +18,6 @@ use uuid::Uuid;
 impl Host for FakeHost {
     fn uri(&self) -> &str {
         &self.facts.uri
-    }
-
-    fn free_disk_mib(&self) -> Option<u64> {
-        None
     }
 
     fn facts(&self) -> Result<HostFacts, HostError> {
@@ -61,6 +58,22 @@ impl Host for FakeHost {
         })
     }
 
+    fn definitions(&self, owner: &Owner) -> Result<Vec<(String, String)>, HostError> {
+        self.read(|world| {
+            let ours = |found: &Option<Owner>| found.as_ref().is_some_and(|found| owner.owns(found));
+            let domains = world.domains.iter().filter(|(_, domain)| ours(&domain.owner));
+            Ok(domains
+                .map(|(name, domain)| (format!("domain {name}"), format!("<domain><uuid>{}</uuid></domain>", domain.uuid)))
+                .collect())
+        })
+    }
+}
+
+impl Networks for FakeHost {
+    fn networks(&self) -> Result<Vec<ObservedNetwork>, HostError> {
+        Ok(self.observe()?.networks)
+    }
+
     fn ensure_network(&self, plan: &NetworkPlan, owner: &Owner) -> Result<Done, HostError> {
         self.change("ensure_network", &plan.name, |world| {
             if let Some(other) =
@@ -98,6 +111,12 @@ impl Host for FakeHost {
             world.networks.remove(name);
             Ok(Done::Changed)
         })
+    }
+}
+
+impl Volumes for FakeHost {
+    fn free_disk_mib(&self) -> Option<u64> {
+        None
     }
 
     fn ensure_pools(&self, plan: &StoragePlan, owner: &Owner) -> Result<Done, HostError> {
@@ -219,35 +238,15 @@ impl Host for FakeHost {
         serde_json::to_writer(to, &disk).map_err(|error| libvirt_error("download", "volume", volume, &error.to_string()))
     }
 
-    fn copy_snapshot(
-        &self,
-        from: &StoragePlan,
-        to: &StoragePlan,
-        volume: &str,
-        _: &str,
-        owner: &Owner,
-    ) -> Result<Done, HostError> {
-        self.change("copy_snapshot", volume, |world| {
-            let source = world.pools.get(&from.pool).and_then(|pool| pool.volumes.get(volume)).cloned();
-            ensure_disk(world.own_pool(to, owner)?, volume, source.ok_or_else(|| missing("volume", volume))?)
-        })
-    }
-
-    fn snapshot_size(&self, _: &StoragePlan, _: &str, _: &str) -> Result<SnapshotSize, HostError> {
-        self.read(|_| Ok(SnapshotSize { disk: 0, memory: RESIDENT_BYTES }))
-    }
-
-    fn discard_saved_memory(&self, plan: &StoragePlan, volume: &str, _: &str, owner: &Owner) -> Result<Done, HostError> {
-        self.change("discard_saved_memory", volume, |world| world.own_pool(plan, owner).map(|_| Done::Changed))
-    }
-
     fn remove_volume(&self, plan: &StoragePlan, volume: &str, owner: &Owner) -> Result<Done, HostError> {
         self.change("remove_volume", volume, |world| match world.own_pool(plan, owner)?.volumes.remove(volume) {
             Some(_) => Ok(Done::Changed),
             None => Ok(Done::Unchanged),
         })
     }
+}
 
+impl Domains for FakeHost {
     fn ensure_domain(&self, plan: &DomainPlan, storage: &StoragePlan, node: &NodeName, owner: &Owner) -> Result<Done, HostError> {
         self.change("ensure_domain", &plan.name, |world| {
             world.own_pool(storage, owner)?;
@@ -357,6 +356,70 @@ impl Host for FakeHost {
         })
     }
 
+    fn remove_domain(&self, name: &str, uuid: Uuid, owner: &Owner) -> Result<Done, HostError> {
+        self.change("remove_domain", name, |world| {
+            let Some(found) = world.domains.get(name) else { return Ok(Done::Unchanged) };
+            check_owner("domain", name, found.owner.as_ref(), owner)?;
+            if found.uuid != uuid {
+                let what = format!("its UUID is {}, not {uuid}", found.uuid);
+                return Err(HostError::Differs { kind: "domain", name: name.to_owned(), what });
+            }
+            world.domains.remove(name);
+            Ok(Done::Changed)
+        })
+    }
+
+    fn resident_bytes(&self, domain: &DomainPlan) -> Result<u64, HostError> {
+        self.read(|world| {
+            let found = world.domains.get(&domain.name).ok_or_else(|| missing("domain", &domain.name))?;
+            Ok(if matches!(found.state, DomainState::ShutOff | DomainState::Crashed) { 0 } else { RESIDENT_BYTES })
+        })
+    }
+
+    fn console_tail(&self, storage: &StoragePlan, domain: &DomainPlan, lines: usize) -> Result<String, HostError> {
+        self.read(|world| {
+            world.pools.get(&storage.pool).ok_or_else(|| missing("storage pool", &storage.pool))?;
+            let defined = world.domains.get(&domain.name).and_then(|found| found.plan.as_ref());
+            let is_captured = defined.is_some_and(|(plan, _)| plan.cmdline.contains("ktcw-memory-image"));
+            let last_line = if is_captured { "ktcw: ready for the memory image" } else { "login:" };
+            let text = format!("fake console of {}\n{last_line}", domain.name);
+            Ok(text.lines().rev().take(lines).collect::<Vec<_>>().into_iter().rev().collect::<Vec<_>>().join("\n"))
+        })
+    }
+
+    fn open_console(&self, domain: &DomainPlan, owner: &Owner) -> Result<Arc<dyn Console>, HostError> {
+        let mut world = self.lock();
+        world.check_reachable()?;
+        match world.domain(domain, owner)?.state {
+            DomainState::Running => Ok(Arc::new(Echo::default())),
+            _ => Err(libvirt_error("open the console of", "domain", &domain.name, "it is not running")),
+        }
+    }
+}
+
+impl Snapshots for FakeHost {
+    fn copy_snapshot(
+        &self,
+        from: &StoragePlan,
+        to: &StoragePlan,
+        volume: &str,
+        _: &str,
+        owner: &Owner,
+    ) -> Result<Done, HostError> {
+        self.change("copy_snapshot", volume, |world| {
+            let source = world.pools.get(&from.pool).and_then(|pool| pool.volumes.get(volume)).cloned();
+            ensure_disk(world.own_pool(to, owner)?, volume, source.ok_or_else(|| missing("volume", volume))?)
+        })
+    }
+
+    fn snapshot_size(&self, _: &StoragePlan, _: &str, _: &str) -> Result<SnapshotSize, HostError> {
+        self.read(|_| Ok(SnapshotSize { disk: 0, memory: RESIDENT_BYTES }))
+    }
+
+    fn discard_saved_memory(&self, plan: &StoragePlan, volume: &str, _: &str, owner: &Owner) -> Result<Done, HostError> {
+        self.change("discard_saved_memory", volume, |world| world.own_pool(plan, owner).map(|_| Done::Changed))
+    }
+
     fn snapshots(&self, domain: &DomainPlan, owner: &Owner) -> Result<Vec<String>, HostError> {
         let mut world = self.lock();
         world.check_reachable()?;
@@ -404,55 +467,5 @@ impl Host for FakeHost {
             Err(HostError::Missing { .. }) => Ok(Done::Unchanged),
             found => Ok(if found?.snapshots.remove(name).is_some() { Done::Changed } else { Done::Unchanged }),
         })
-    }
-
-    fn remove_domain(&self, name: &str, uuid: Uuid, owner: &Owner) -> Result<Done, HostError> {
-        self.change("remove_domain", name, |world| {
-            let Some(found) = world.domains.get(name) else { return Ok(Done::Unchanged) };
-            check_owner("domain", name, found.owner.as_ref(), owner)?;
-            if found.uuid != uuid {
-                let what = format!("its UUID is {}, not {uuid}", found.uuid);
-                return Err(HostError::Differs { kind: "domain", name: name.to_owned(), what });
-            }
-            world.domains.remove(name);
-            Ok(Done::Changed)
-        })
-    }
-
-    fn resident_bytes(&self, domain: &DomainPlan) -> Result<u64, HostError> {
-        self.read(|world| {
-            let found = world.domains.get(&domain.name).ok_or_else(|| missing("domain", &domain.name))?;
-            Ok(if matches!(found.state, DomainState::ShutOff | DomainState::Crashed) { 0 } else { RESIDENT_BYTES })
-        })
-    }
-
-    fn console_tail(&self, storage: &StoragePlan, domain: &DomainPlan, lines: usize) -> Result<String, HostError> {
-        self.read(|world| {
-            world.pools.get(&storage.pool).ok_or_else(|| missing("storage pool", &storage.pool))?;
-            let defined = world.domains.get(&domain.name).and_then(|found| found.plan.as_ref());
-            let is_captured = defined.is_some_and(|(plan, _)| plan.cmdline.contains("ktcw-memory-image"));
-            let last_line = if is_captured { "ktcw: ready for the memory image" } else { "login:" };
-            let text = format!("fake console of {}\n{last_line}", domain.name);
-            Ok(text.lines().rev().take(lines).collect::<Vec<_>>().into_iter().rev().collect::<Vec<_>>().join("\n"))
-        })
-    }
-
-    fn definitions(&self, owner: &Owner) -> Result<Vec<(String, String)>, HostError> {
-        self.read(|world| {
-            let ours = |found: &Option<Owner>| found.as_ref().is_some_and(|found| owner.owns(found));
-            let domains = world.domains.iter().filter(|(_, domain)| ours(&domain.owner));
-            Ok(domains
-                .map(|(name, domain)| (format!("domain {name}"), format!("<domain><uuid>{}</uuid></domain>", domain.uuid)))
-                .collect())
-        })
-    }
-
-    fn open_console(&self, domain: &DomainPlan, owner: &Owner) -> Result<Arc<dyn Console>, HostError> {
-        let mut world = self.lock();
-        world.check_reachable()?;
-        match world.domain(domain, owner)?.state {
-            DomainState::Running => Ok(Arc::new(Echo::default())),
-            _ => Err(libvirt_error("open the console of", "domain", &domain.name, "it is not running")),
-        }
     }
 }

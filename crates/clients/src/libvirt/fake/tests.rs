@@ -1,8 +1,8 @@
 //! The fake host enforces the same rules as libvirt.
 
 use super::*;
-use crate::libvirt::Host;
 use crate::libvirt::samples::{controller, network, owner_in, storage};
+use crate::libvirt::{Domains, Host, Networks, Volumes};
 use ktcw_model::host::{ObservedHost, VolumeFormat};
 use ktcw_model::plan::Accel;
 use std::path::Path;

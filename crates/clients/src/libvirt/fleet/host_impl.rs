@@ -6,9 +6,8 @@ use crate::hosts::links::Endpoint;
 use crate::hosts::overlay::{self, Peer};
 use crate::libvirt::client::lock_for_upload;
 use crate::libvirt::watch::{CALL_TIMEOUT, LONG_CALL_TIMEOUT, tracked_call};
-use crate::libvirt::{Console, Host, HostFacts, Progress};
-use ktcw_model::host::HostError;
-use ktcw_model::host::{Done, ObservedHost, Owner, SnapshotSize, VolumeFormat};
+use crate::libvirt::{Console, Domains, Host, HostFacts, Networks, Progress, Snapshots, Volumes};
+use ktcw_model::host::{Done, HostError, ObservedHost, ObservedNetwork, Owner, SnapshotSize, VolumeFormat};
 use ktcw_model::plan::{DomainPlan, NetworkPlan, StoragePlan};
 use ktcw_model::spec::{HostName, NodeName};
 use std::collections::BTreeMap;
@@ -70,10 +69,6 @@ impl Host for Fleet {
         Some(self)
     }
 
-    fn free_disk_mib(&self) -> Option<u64> {
-        None
-    }
-
     fn facts(&self) -> Result<HostFacts, HostError> {
         let (members, _) = tracked_call("facts", &self.label, CALL_TIMEOUT, || self.on_all(|member| member.facts()))?;
         Ok(merge_facts(&self.label, members))
@@ -82,6 +77,20 @@ impl Host for Fleet {
     fn observe(&self) -> Result<ObservedHost, HostError> {
         let observe = || self.on_all(|member| member.call(|host| host.observe()));
         tracked_call("observe", &self.label, CALL_TIMEOUT, observe).map(merge_observations)
+    }
+
+    fn definitions(&self, owner: &Owner) -> Result<Vec<(String, String)>, HostError> {
+        let (found, _) = self.on_all(|member| member.call(|host| host.definitions(owner)))?;
+        let named = |(host, all): (HostName, Vec<(String, String)>)| {
+            all.into_iter().map(move |(name, xml)| (format!("{host} {name}"), xml))
+        };
+        Ok(found.into_iter().flat_map(named).collect())
+    }
+}
+
+impl Networks for Fleet {
+    fn networks(&self) -> Result<Vec<ObservedNetwork>, HostError> {
+        Ok(self.observe()?.networks)
     }
 
     fn ensure_network(&self, plan: &NetworkPlan, owner: &Owner) -> Result<Done, HostError> {
@@ -109,6 +118,12 @@ impl Host for Fleet {
         let done = self.change_all("remove network", |host| host.remove_network(name, owner))?;
         self.on_all(|member| overlay::remove(&member.shell, owner))?;
         overlay::remove(&Shell::Local, owner).map(|()| done)
+    }
+}
+
+impl Volumes for Fleet {
+    fn free_disk_mib(&self) -> Option<u64> {
+        None
     }
 
     fn ensure_pools(&self, plan: &StoragePlan, owner: &Owner) -> Result<Done, HostError> {
@@ -190,22 +205,12 @@ impl Host for Fleet {
         self.on_volume(plan, volume, |host| host.download_disk(plan, volume, to, owner))
     }
 
-    fn copy_snapshot(&self, _: &StoragePlan, _: &StoragePlan, volume: &str, _: &str, _: &Owner) -> Result<Done, HostError> {
-        Err(needs_local_file(volume))
-    }
-
-    fn snapshot_size(&self, _: &StoragePlan, volume: &str, _: &str) -> Result<SnapshotSize, HostError> {
-        Err(needs_local_file(volume))
-    }
-
-    fn discard_saved_memory(&self, _: &StoragePlan, volume: &str, _: &str, _: &Owner) -> Result<Done, HostError> {
-        Err(needs_local_file(volume))
-    }
-
     fn remove_volume(&self, plan: &StoragePlan, volume: &str, owner: &Owner) -> Result<Done, HostError> {
         self.on_volume(plan, volume, |host| host.remove_volume(plan, volume, owner))
     }
+}
 
+impl Domains for Fleet {
     fn ensure_domain(&self, plan: &DomainPlan, storage: &StoragePlan, node: &NodeName, owner: &Owner) -> Result<Done, HostError> {
         self.on_domain(plan, |host| host.ensure_domain(plan, storage, node, owner))
     }
@@ -230,6 +235,36 @@ impl Host for Fleet {
         self.on_domain(domain, |host| host.resume(domain, owner))
     }
 
+    fn remove_domain(&self, name: &str, uuid: Uuid, owner: &Owner) -> Result<Done, HostError> {
+        self.change_all("remove domain", |host| host.remove_domain(name, uuid, owner))
+    }
+
+    fn resident_bytes(&self, domain: &DomainPlan) -> Result<u64, HostError> {
+        self.on_domain(domain, |host| host.resident_bytes(domain))
+    }
+
+    fn console_tail(&self, storage: &StoragePlan, domain: &DomainPlan, lines: usize) -> Result<String, HostError> {
+        self.on_domain(domain, |host| host.console_tail(storage, domain, lines))
+    }
+
+    fn open_console(&self, domain: &DomainPlan, owner: &Owner) -> Result<Arc<dyn Console>, HostError> {
+        self.on_domain(domain, |host| host.open_console(domain, owner))
+    }
+}
+
+impl Snapshots for Fleet {
+    fn copy_snapshot(&self, _: &StoragePlan, _: &StoragePlan, volume: &str, _: &str, _: &Owner) -> Result<Done, HostError> {
+        Err(needs_local_file(volume))
+    }
+
+    fn snapshot_size(&self, _: &StoragePlan, volume: &str, _: &str) -> Result<SnapshotSize, HostError> {
+        Err(needs_local_file(volume))
+    }
+
+    fn discard_saved_memory(&self, _: &StoragePlan, volume: &str, _: &str, _: &Owner) -> Result<Done, HostError> {
+        Err(needs_local_file(volume))
+    }
+
     fn snapshots(&self, domain: &DomainPlan, owner: &Owner) -> Result<Vec<String>, HostError> {
         self.on_domain(domain, |host| host.snapshots(domain, owner))
     }
@@ -248,30 +283,6 @@ impl Host for Fleet {
 
     fn remove_snapshot(&self, domain: &DomainPlan, name: &str, owner: &Owner) -> Result<Done, HostError> {
         self.on_domain(domain, |host| host.remove_snapshot(domain, name, owner))
-    }
-
-    fn remove_domain(&self, name: &str, uuid: Uuid, owner: &Owner) -> Result<Done, HostError> {
-        self.change_all("remove domain", |host| host.remove_domain(name, uuid, owner))
-    }
-
-    fn resident_bytes(&self, domain: &DomainPlan) -> Result<u64, HostError> {
-        self.on_domain(domain, |host| host.resident_bytes(domain))
-    }
-
-    fn console_tail(&self, storage: &StoragePlan, domain: &DomainPlan, lines: usize) -> Result<String, HostError> {
-        self.on_domain(domain, |host| host.console_tail(storage, domain, lines))
-    }
-
-    fn definitions(&self, owner: &Owner) -> Result<Vec<(String, String)>, HostError> {
-        let (found, _) = self.on_all(|member| member.call(|host| host.definitions(owner)))?;
-        let named = |(host, all): (HostName, Vec<(String, String)>)| {
-            all.into_iter().map(move |(name, xml)| (format!("{host} {name}"), xml))
-        };
-        Ok(found.into_iter().flat_map(named).collect())
-    }
-
-    fn open_console(&self, domain: &DomainPlan, owner: &Owner) -> Result<Arc<dyn Console>, HostError> {
-        self.on_domain(domain, |host| host.open_console(domain, owner))
     }
 }
 

@@ -1,8 +1,8 @@
 //! A fleet of fake hosts: where calls go, and what an unreachable host looks like.
 
 use super::*;
-use crate::libvirt::ensure_disks;
 use crate::libvirt::fake::{FakeHost, fleet};
+use crate::libvirt::{Domains, Volumes, ensure_disks};
 use ktcw_model::host::{DomainState, Owner, VolumeFormat};
 use ktcw_model::plan::samples::{self, host};
 use ktcw_model::plan::{Plan, plan};

@@ -119,8 +119,8 @@ fn user(cluster: ClusterName, opened: Result<ClusterDir, ktcw_state::StoreError>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_clients::libvirt::Host;
     use ktcw_clients::libvirt::fake::FakeHost;
+    use ktcw_clients::libvirt::{Domains, Host, Volumes};
     use ktcw_model::plan::{Accel, samples};
 
     fn cluster(parent: &Path, name: &str) -> ClusterDir {

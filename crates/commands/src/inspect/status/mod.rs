@@ -240,7 +240,6 @@ fn holder_of(nodes: &[(&str, Option<bool>)]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_model::plan::{Accel, Plan, samples};
 
     #[test]
     fn the_vip_holder_is_unknown_until_all_controllers_answer() {

@@ -4,6 +4,7 @@ use super::*;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use ktcw_clients::libvirt::fake::FakeHost;
+use ktcw_clients::libvirt::{Domains, Volumes};
 use ktcw_clients::ssh::fake::FakeGuests;
 use ktcw_engine::error::Kind;
 use ktcw_engine::samples::cluster_dir;

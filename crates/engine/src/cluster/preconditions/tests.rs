@@ -120,3 +120,76 @@ fn an_upgrade_waits_for_an_unfinished_change() {
         assert_eq!(refusal(), None, "{step}");
     }
 }
+
+/// The table as Markdown: a row for each command, a column for each condition.
+fn markdown() -> String {
+    let mut text = String::from("| command |");
+    for (name, _) in samples() {
+        text.push_str(&format!(" {name} |"));
+    }
+    text.push_str(&format!("\n|---|{}\n", "---|".repeat(samples().len())));
+    for command in Command::ALL {
+        text.push_str(&format!("| `{}` |", command.words()));
+        for (_, condition) in samples() {
+            text.push_str(if refuses(&condition, command) { " no |" } else { "  |" });
+        }
+        text.push('\n');
+    }
+    text
+}
+
+/// One condition of each kind, with its name in the documentation.
+fn samples() -> [(&'static str, Condition); 15] {
+    let one = || "one".to_owned();
+    [
+        ("deleted on some hosts", Condition::PartlyDeleted),
+        ("only the golden snapshot is left", Condition::GoldenOnly),
+        ("interrupted fork", Condition::InterruptedFork),
+        ("interrupted import", Condition::InterruptedImport),
+        ("interrupted restore", Condition::InterruptedRestore(one())),
+        ("interrupted lab reset", Condition::InterruptedLabReset(one())),
+        ("interrupted etcd restore", Condition::InterruptedEtcdRestore(one())),
+        ("unfinished upgrade", Condition::UnfinishedUpgrade),
+        ("unfinished change", Condition::UnfinishedChange("changing the settings")),
+        ("active fault", Condition::ActiveFault { drill: one(), run: one() }),
+        ("open lab", Condition::OpenLab(Refused::Open(one()))),
+        ("paused", Condition::Paused),
+        ("off", Condition::Off),
+        ("VMs down unexpectedly", Condition::PartlyRunning(ClusterPower::Mixed("2 running, 1 off".to_owned()))),
+        ("nodes that you stopped", Condition::StoppedNodes { nodes: vec![one()], all_paused: false }),
+    ]
+}
+
+impl Command {
+    const ALL: [Command; 29] = [
+        Command::Up,
+        Command::ChangeCluster,
+        Command::Start,
+        Command::Stop,
+        Command::Pause,
+        Command::Resume,
+        Command::AddNode,
+        Command::RemoveNode,
+        Command::DrainHost,
+        Command::RenewCerts,
+        Command::Upgrade,
+        Command::UndoUpgrade,
+        Command::SaveSnapshot,
+        Command::RestoreSnapshot,
+        Command::DeleteSnapshot,
+        Command::Fork,
+        Command::Export,
+        Command::Import,
+        Command::LoadImage,
+        Command::ResetAddon,
+        Command::SaveEtcd,
+        Command::RestoreEtcd,
+        Command::RunDrill,
+        Command::RepairDrill,
+        Command::StartLab,
+        Command::CheckLab,
+        Command::ResetLab,
+        Command::DownKeepGolden,
+        Command::Down,
+    ];
+}

@@ -406,8 +406,8 @@ fn planned_versions() -> Versions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_clients::libvirt::Host;
     use ktcw_clients::libvirt::fake::FakeHost;
+    use ktcw_clients::libvirt::{Host, Volumes};
     use ktcw_model::host::Owner;
     use ktcw_model::spec::{RawSpec, validate};
 

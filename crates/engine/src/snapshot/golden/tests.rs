@@ -6,6 +6,7 @@ use crate::records::golden_record::is_down;
 use crate::records::lab::{Open, Phase};
 use crate::records::snapshot::State;
 use ktcw_clients::libvirt::fake::FakeHost;
+use ktcw_clients::libvirt::{Domains, Networks, Volumes};
 use ktcw_model::host::VolumeFormat;
 use ktcw_model::plan::{Accel, samples};
 use ktcw_model::spec::{RawSpec, validate};

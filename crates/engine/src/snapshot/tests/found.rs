@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::records::restore::open_restore;
+use ktcw_clients::libvirt::{Domains, Volumes};
 
 /// The size is filled in, and the snapshot becomes the current one unless a later one exists.
 #[test]

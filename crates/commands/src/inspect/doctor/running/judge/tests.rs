@@ -7,7 +7,6 @@ use ktcw_clients::ssh::clock::ClockOffset;
 use ktcw_engine::cluster::firewall::Blocked;
 use ktcw_engine::lab_format::catalogue;
 use ktcw_engine::observe::observer::System;
-use ktcw_engine::preflight::{Refusal, Subject};
 use ktcw_engine::records::lab::{LabRecords, Open, Phase};
 use ktcw_model::host::{ObservedPool, ObservedVolume};
 use ktcw_model::plan::samples;
