@@ -149,6 +149,10 @@ impl Events {
     pub fn discard() -> Events {
         Events::channel().0
     }
+    pub fn note(&self, text: impl Into<String>) {
+        self.send(Event::Note { text: text.into() });
+    }
+
     pub fn send(&self, event: Event) {
         let _ = self.0.send(event);
     }

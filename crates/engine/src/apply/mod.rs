@@ -9,7 +9,7 @@ mod inventory;
 mod membership_steps;
 pub mod outcome;
 mod perform;
-mod remove;
+pub mod remove;
 pub mod render;
 mod rollout_effects;
 mod run;

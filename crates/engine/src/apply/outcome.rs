@@ -23,3 +23,9 @@ pub enum Golden {
     Used,
     Kept { took: Duration, bytes: u64 },
 }
+
+impl Outcome {
+    pub fn unchanged(plan: Arc<Plan>) -> Outcome {
+        Outcome { plan, changed: 0, report: None, golden: None, as_recorded: true, replaced: None }
+    }
+}

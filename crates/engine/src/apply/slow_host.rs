@@ -3,7 +3,7 @@
 use super::action::{Action, Step};
 use ktcw_model::cluster_time;
 use ktcw_model::dilation::Dilation;
-use ktcw_model::event::{Event, Events};
+use ktcw_model::event::Events;
 use ktcw_model::plan::{Accel, Plan};
 use std::pin::pin;
 use std::sync::Once;
@@ -45,7 +45,7 @@ pub(super) async fn watch<T>(plan: &Plan, step: &Step, warning: &Once, events: &
             return result;
         }
         let text = format!("warning: still {} after {}; {advice}", step.action.what(), cluster_time::describe(limit));
-        warning.call_once(|| events.send(Event::Note { text }));
+        warning.call_once(|| events.note(text));
     }
     work.await
 }

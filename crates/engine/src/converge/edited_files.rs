@@ -4,7 +4,7 @@ use crate::apply;
 use crate::env::Env;
 use crate::error::OpError;
 use ktcw_clients::ssh::{Cmd, quote, run_ok};
-use ktcw_model::event::{Event, Events};
+use ktcw_model::event::Events;
 use ktcw_model::plan::Plan;
 use ktcw_pki::Keyring;
 use ktcw_state::ClusterDir;
@@ -20,8 +20,7 @@ pub(super) async fn keep_copies(env: &Env, dir: &ClusterDir, stored: &Plan, even
         for path in paths {
             let copy = format!("[ ! -e {0} ] || cp --preserve --verbose {0} {0}.edited", quote(&path));
             if !run_ok(&*guests, &node, Cmd::new(copy, stored.timers.probe_deadline())).await?.stdout.is_empty() {
-                events
-                    .send(Event::Note { text: format!("{node}: replacing the edited {path}; your version is in {path}.edited") });
+                events.note(format!("{node}: replacing the edited {path}; your version is in {path}.edited"));
             }
         }
     }

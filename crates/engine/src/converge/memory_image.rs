@@ -150,7 +150,7 @@ impl MemoryStart<'_> {
         let step = match &result {
             Ok(()) => format!("{what} {name}"),
             Err(error) => {
-                self.events.send(Event::Note { text: format!("{name}: could not {what}; booting normally: {}", error.message) });
+                self.events.note(format!("{name}: could not {what}; booting normally: {}", error.message));
                 self.on_vm(node, |vm| vm.discard()).await?;
                 format!("no usable memory image, booting {name}")
             }
@@ -162,8 +162,7 @@ impl MemoryStart<'_> {
 
     /// Borrows the node's own VM, so that `down` finds whatever an interruption leaves.
     async fn capture(&self, node: &NodePlan, image: &MemoryImage) -> Result<(), OpError> {
-        self.events
-            .send(Event::Note { text: format!("{}: capturing a memory image, from which VMs of this size start", node.name) });
+        self.events.note(format!("{}: capturing a memory image, from which VMs of this size start", node.name));
         self.on_vm(node, |vm| vm.boot_for_capture()).await?;
         let is_ready = || async {
             match self.on_vm(node, |vm| vm.host.console_tail(vm.storage, &vm.node.domain, 100)).await {

@@ -1,4 +1,4 @@
-//! Applies plans in order until the cluster matches the last one: keys, observation, steps, then verify.
+//! The phases that change a cluster until it matches its plan. `provision::converge` runs them in order.
 
 mod drain;
 mod edited_files;
@@ -8,12 +8,12 @@ mod run;
 
 pub use run::{StageTimer, ensure_ssh};
 
-use crate::apply;
 use crate::apply::outcome::{Golden, Outcome};
+use crate::apply::{self, World};
 use crate::cluster::preconditions::{self, Command};
 use crate::env::Env;
 use crate::error::OpError;
-use crate::observe::health::await_healthy;
+use crate::observe::health;
 use crate::power::state::ClusterPower;
 use crate::power::{self, Vms};
 use crate::preflight::resolve;
@@ -22,15 +22,18 @@ use crate::records::snapshot::Record;
 use crate::records::unfinished;
 use crate::snapshot;
 use crate::snapshot::golden::{self, SaveOutcome};
+use crate::snapshot::vms::SnapshotContext;
 use ktcw_clients::libvirt::{Host, blocking};
 use ktcw_clients::ssh::reseed::reseed;
 use ktcw_health::Since;
-use ktcw_model::event::{Event, Events, Stage, Verdict};
+use ktcw_model::event::{Events, Stage, Verdict};
+use ktcw_model::host::HostError;
 use ktcw_model::host_time;
 use ktcw_model::plan::Plan;
-use ktcw_model::spec::NodeName;
+use ktcw_model::spec::{ClusterSpec, NodeName};
 use ktcw_model::step::ClusterStep;
 use ktcw_pki::Keyring;
+use ktcw_state::journal::History;
 use ktcw_state::{ClusterDir, Lock};
 use run::{Run, or_stop};
 use std::sync::Arc;
@@ -52,161 +55,200 @@ pub struct ConvergeRequest {
     pub golden: bool,
 }
 
-/// Applies the plans, then verifies the cluster and saves a golden snapshot if requested.
-pub async fn converge(env: &Env, request: ConvergeRequest, events: &Events) -> Result<Outcome, OpError> {
-    let ConvergeRequest { mut dir, lock, plans, mut host, files, command, only, verify, golden } = request;
-    let (journal, history) = dir.journal(&lock, ktcw_state::random_id(), command.words())?;
-    preconditions::check(command, &dir)?;
-    let needs_cleanup = snapshot::unfinished(&history) || !dir.load_snapshots::<Record>()?.is_empty();
-    // The plan that the existing VMs were created from. `None` before the first `up`.
-    let stored = dir.load_plan()?.map(Arc::new);
-    // Only `start` gets here while a host is unreachable. It cannot finish a change that concerns every node.
-    let mut outage = None;
-    if let Some(fleet) = host.fleet().cloned() {
-        let is_changing = dir.spec().membership.is_changing()
-            || unfinished::settings_pending(&history)
-            || unfinished::certificates_pending(&history);
-        let needs_all = is_changing && only.is_none();
-        if needs_all {
-            // A host may also fail later.
-            host = Arc::new(fleet.complete());
-        }
-        outage = blocking(move || fleet.check_reachable()).await.err();
-        if let Some(outage) = outage.take_if(|_| needs_all) {
-            return Err(OpError::from(outage).left("An interrupted change needs all hosts. `start --node` starts single VMs."));
-        }
-    }
-    if let Some(plan) = &stored {
-        let vms = Vms { plan: plan.clone(), host: host.clone(), owner: dir.owner() };
-        let on_progress = |text: &str| events.send(Event::Note { text: text.to_owned() });
-        if needs_cleanup && outage.is_none() && !has_lost_host(&dir) {
-            let context =
-                snapshot::SnapshotContext { vms: &vms, dir: &dir, lock: &lock, journal: &journal, on_progress: &on_progress };
-            snapshot::remove_incomplete(&context).await?;
-        }
-        if !power::interrupted_stops(&history).is_empty() {
-            let names: Vec<NodeName> = plan.nodes.iter().map(|node| node.name.clone()).collect();
-            let guests = env.systems.nodes(plan, &dir.ssh(&names)?)?;
-            power::finish_stops(&vms, &*guests, (&journal, &history), only.as_ref(), &on_progress).await?;
-        }
-    }
-    let goal = plans.last();
-    let changes_settings = stored.as_ref().zip(goal).is_some_and(|(old, new)| old.spec.settings != new.spec.settings)
-        || unfinished::settings_pending(&history);
-    let mut run = Run {
-        env: env.clone(),
-        journal: Arc::new(journal),
-        history,
-        changes_settings,
-        host,
-        files,
-        only,
-        stop: env.frontend.interrupted(),
-        applied: apply::Applied::default(),
-    };
-    if let (Some(old), Some(new)) = (&stored, plans.last()) {
-        if run.changes_files(new) && !unfinished::settings_pending(&run.history) && !old.spec.membership.is_changing() {
-            edited_files::keep_copies(env, &dir, old, events).await?;
-        }
-        unfinished::journal_new_nodes(&run.journal, &run.history, old, new)?;
-        resize::journal_resized_nodes(&run.journal, std::iter::once(old).chain(&plans), new)?;
-    }
-    // Before the new settings are stored: afterwards, nothing else would show that nodes still have the old ones.
-    if changes_settings {
-        run.journal.begin(ClusterStep::ChangeSettings, None)?;
-    }
-    let mut last = None;
-    for plan in plans {
-        let before = dir.spec().clone();
-        dir.save_target(&lock, &plan)?;
-        let world = match run.apply_plan(&dir, &lock, &plan, events).await {
-            Ok(world) => world,
-            Err(error) => {
-                let error = run.undo_unfinished_drain(&mut dir, &lock, &plan, before, error).await;
-                return Err(blame_open_lab(&dir, error));
-            }
+/// A locked cluster on its way to the requested plans.
+pub struct Convergence<'a> {
+    request: ConvergeRequest,
+    run: Run,
+    events: &'a Events,
+    /// Only `start` continues while a host is unreachable.
+    outage: Option<HostError>,
+    /// The last plan that was applied, with its clients unless a node has joined or left.
+    reached: Option<(Arc<Plan>, Option<Arc<World>>)>,
+    /// The specification that the current plan has replaced.
+    replaced: ClusterSpec,
+}
+
+impl<'a> Convergence<'a> {
+    /// Finishes interrupted stops and snapshots, and journals the changes that will span several steps.
+    pub async fn begin(env: &Env, request: ConvergeRequest, events: &'a Events) -> Result<Self, OpError> {
+        let ConvergeRequest { dir, lock, plans, command, only, .. } = &request;
+        let (journal, history) = dir.journal(lock, ktcw_state::random_id(), command.words())?;
+        preconditions::check(*command, dir)?;
+        let (host, outage) = reach_hosts(&request, &history).await?;
+        // The plan that the existing VMs were created from. `None` before the first `up`.
+        let stored = dir.load_plan()?.map(Arc::new);
+        let change = stored.as_ref().zip(plans.last());
+        let changes_settings =
+            change.is_some_and(|(old, new)| old.spec.settings != new.spec.settings) || unfinished::settings_pending(&history);
+        let run = Run {
+            env: env.clone(),
+            journal: Arc::new(journal),
+            history,
+            changes_settings,
+            host,
+            files: request.files.clone(),
+            only: only.clone(),
+            stop: env.frontend.interrupted(),
+            applied: apply::Applied::default(),
         };
-        last = Some(match plan.spec.membership.is_changing() && run.only.is_none() {
-            true => (Arc::new(dir.finish_membership_change(&lock, &plan)?), None),
-            false => (plan, Some(world)),
-        });
-    }
-    let Some((plan, world)) = last else { return Err(OpError::failed("no plan to apply")) };
-    if let Some(outage) = outage.filter(|_| run.only.is_none()) {
-        return Err(OpError::from(outage).left("The VMs on the other hosts are running."));
-    }
-    let world = match world {
-        Some(world) => world,
-        None => run.world(&dir, &lock, &plan)?.0,
-    };
-    if run.only.is_none() {
-        if command == Command::Up {
-            run.resize_nodes(&dir, &plan, &world, events).await?;
+        let (journal, history, on_progress) = (&*run.journal, &run.history, &|text: &str| events.note(text));
+        if let Some((old, new)) = change {
+            let vms = &Vms { plan: old.clone(), host: run.host.clone(), owner: dir.owner() };
+            let has_snapshots = snapshot::unfinished(history) || !dir.load_snapshots::<Record>()?.is_empty();
+            if has_snapshots && outage.is_none() && !has_lost_host(dir) {
+                snapshot::remove_incomplete(&SnapshotContext { vms, dir, lock, journal, on_progress }).await?;
+            }
+            if !power::interrupted_stops(history).is_empty() {
+                let names: Vec<NodeName> = old.nodes.iter().map(|node| node.name.clone()).collect();
+                let guests = env.systems.nodes(old, &dir.ssh(&names)?)?;
+                power::finish_stops(vms, &*guests, (journal, history), only.as_ref(), on_progress).await?;
+            }
+            if run.changes_files(new) && !unfinished::settings_pending(history) && !old.spec.membership.is_changing() {
+                edited_files::keep_copies(env, dir, old, events).await?;
+            }
+            unfinished::journal_new_nodes(journal, history, old, new)?;
+            resize::journal_resized_nodes(journal, std::iter::once(old).chain(plans), new)?;
         }
-        let history = dir.history()?;
-        let renewed = unfinished::certificates_pending(&history);
-        if renewed || changes_settings {
-            env.systems.await_certificates(&plan, &world.keyring).await?;
-        }
-        if renewed {
-            run.journal.done(ClusterStep::RenewCertificates, None)?;
-        }
+        // Before the new settings are stored: afterwards, nothing else would show that nodes still have the old ones.
         if changes_settings {
-            run.journal.done(ClusterStep::ChangeSettings, None)?;
-            let files: Vec<&str> = plan.spec.settings.files.iter().map(|file| file.sha256.as_str()).collect();
-            Keyring::prune_user_files(&dir.pki(), &files)?;
+            journal.begin(ClusterStep::ChangeSettings, None)?;
         }
-        unfinished::mark_nodes_added(&run.journal, &history)?;
-        if history.is_unfinished(&ClusterStep::Clocks.into()) || history.is_unfinished(&ClusterStep::ResumeAfterSnapshot.into()) {
-            // A restore may have been interrupted. The steps have corrected the clocks, but not reseeded the VMs.
-            for node in plan.nodes.iter().filter(|_| !has_lost_host(&dir)) {
-                let reseeded = reseed(&*world.guest, &node.name, plan.timers.probe_deadline()).await?;
-                reseeded.map_err(|why| OpError::failed(format!("{}: {why}", node.name)))?;
+        Ok(Convergence { replaced: dir.spec().clone(), request, run, events, outage, reached: None })
+    }
+
+    pub fn plans(&self) -> Vec<Arc<Plan>> {
+        self.request.plans.clone()
+    }
+
+    /// Stores the plan, creates its missing keys, and returns clients that use them.
+    pub fn keys(&mut self, plan: &Plan) -> Result<Arc<World>, OpError> {
+        let ConvergeRequest { dir, lock, .. } = &mut self.request;
+        self.replaced = dir.spec().clone();
+        dir.save_target(lock, plan)?;
+        let timer = StageTimer::begin(self.events, Stage::Keys);
+        let (world, created) = self.run.world(dir, lock, plan)?;
+        timer.done(created);
+        Ok(world)
+    }
+
+    pub async fn apply(&mut self, plan: &Arc<Plan>, world: Arc<World>) -> Result<(), OpError> {
+        let ConvergeRequest { dir, lock, only, .. } = &mut self.request;
+        if let Err(error) = self.run.apply_plan(dir, plan, world.clone(), self.events).await {
+            let error = self.run.undo_unfinished_drain(dir, lock, plan, self.replaced.clone(), error).await;
+            return Err(blame_open_lab(dir, error));
+        }
+        self.reached = Some(match plan.spec.membership.is_changing() && only.is_none() {
+            true => (Arc::new(dir.finish_membership_change(lock, plan)?), None),
+            false => (plan.clone(), Some(world)),
+        });
+        Ok(())
+    }
+
+    /// Resizes VMs, and closes the changes that have now reached every node.
+    pub async fn finish(self) -> Result<Converged<'a>, OpError> {
+        let Convergence { request, mut run, events, outage, reached, .. } = self;
+        let (dir, (plan, world)) = (&request.dir, reached.ok_or_else(|| OpError::failed("no plan to apply"))?);
+        if let Some(outage) = outage.filter(|_| run.only.is_none()) {
+            return Err(OpError::from(outage).left("The VMs on the other hosts are running."));
+        }
+        let world = world.map_or_else(|| run.world(dir, &request.lock, &plan).map(|(world, _)| world), Ok)?;
+        if run.only.is_none() {
+            if request.command == Command::Up {
+                run.resize_nodes(dir, &plan, &world, events).await?;
             }
+            close_changes(&run, dir, &plan, &world).await?;
         }
-        power::mark_clocks_synced(&run.journal, &history)?;
+        let vms = Vms { plan, host: run.host.clone(), owner: dir.owner() };
+        Ok(Converged { request, run, events, vms, world, report: None })
     }
-    let Run { host, only, stop, applied, journal, .. } = run;
-    let vms = Vms { plan: plan.clone(), host: host.clone(), owner: dir.owner() };
-    // With `--node`, the other VMs may be off, and verification would fail.
-    let power = vms.power().await?;
-    let partial = only.is_some() && power.summary() != ClusterPower::Running;
-    if partial {
-        events.send(Event::Note { text: format!("skipping verification: not all VMs are running ({})", power.summary()) });
+}
+
+/// A locked cluster that matches its plan.
+pub struct Converged<'a> {
+    request: ConvergeRequest,
+    run: Run,
+    events: &'a Events,
+    vms: Vms,
+    world: Arc<World>,
+    report: Option<ktcw_health::Report>,
+}
+
+impl Converged<'_> {
+    /// Waits for a stable result even if nothing was changed: a controller may just be restarting.
+    pub async fn verify(&mut self) -> Result<(), OpError> {
+        let (plan, power) = (&self.vms.plan, self.vms.power().await?.summary());
+        if self.run.only.is_some() && power != ClusterPower::Running {
+            self.events.note(format!("skipping verification: not all VMs are running ({power})"));
+        } else if self.request.verify {
+            let timer = StageTimer::begin(self.events, Stage::Verify);
+            let verifying = health::await_healthy(plan, &self.world.keyring, &*self.world.guest, Since::default(), self.events);
+            self.report = Some(or_stop(plan, self.run.stop.clone(), verifying).await??);
+            timer.done(false);
+        }
+        Ok(())
     }
-    let mut report = if !verify || partial {
-        None
-    } else {
-        let stage = StageTimer::begin(events, Stage::Verify);
-        // Wait for a stable result even if nothing was changed: a controller may just be restarting.
-        let verifying = await_healthy(&plan, &world.keyring, &*world.guest, Since::default(), events);
-        let report = or_stop(&plan, stop.clone(), verifying).await??;
-        stage.done(false);
-        Some(report)
-    };
-    let passed = report.as_ref().is_some_and(|report| report.verdict() == Verdict::Pass);
-    let mut saved_golden = None;
-    if golden && passed {
-        let began = host_time::now();
-        let stage = StageTimer::begin(events, Stage::Golden);
-        let on_progress = |text: &str| events.send(Event::Note { text: text.to_owned() });
-        let context =
-            snapshot::SnapshotContext { vms: &vms, dir: &dir, lock: &lock, journal: &journal, on_progress: &on_progress };
-        let outcome = golden::keep(&context, &world.keyring, &*world.guest, &host, events).await?;
-        stage.done(matches!(outcome, SaveOutcome::Attempted { saved: Some(_), .. }));
-        if let SaveOutcome::Attempted { saved: record, healthy } = outcome {
-            saved_golden = record.map(|record| Golden::Kept { took: began.elapsed(), bytes: record.bytes });
-            if !healthy {
+
+    pub async fn snapshot(mut self) -> Result<Outcome, OpError> {
+        let (events, mut golden) = (self.events, None);
+        if self.request.golden && self.report.as_ref().is_some_and(|report| report.verdict() == Verdict::Pass) {
+            let (began, timer) = (host_time::now(), StageTimer::begin(events, Stage::Golden));
+            let (dir, lock, journal) = (&self.request.dir, &self.request.lock, &*self.run.journal);
+            let context = SnapshotContext { vms: &self.vms, dir, lock, journal, on_progress: &|text| events.note(text) };
+            let outcome = golden::keep(&context, &self.world.keyring, &*self.world.guest, &self.run.host, events).await?;
+            timer.done(matches!(outcome, SaveOutcome::Attempted { saved: Some(_), .. }));
+            if let SaveOutcome::Attempted { saved, healthy } = outcome {
+                golden = saved.map(|record| Golden::Kept { took: began.elapsed(), bytes: record.bytes });
                 // Pausing the VMs for the snapshot changed the cluster, so the earlier result no longer counts.
-                let stage = StageTimer::begin(events, Stage::Verify);
-                let verifying = await_healthy(&plan, &world.keyring, &*world.guest, Since::default(), events);
-                report = Some(or_stop(&plan, stop, verifying).await??);
-                stage.done(false);
+                if !healthy {
+                    self.verify().await?;
+                }
             }
         }
+        Ok(Outcome { changed: self.run.applied.changed, report: self.report, golden, ..Outcome::unchanged(self.vms.plan) })
     }
-    drop(lock);
-    Ok(Outcome { plan, changed: applied.changed, report, golden: saved_golden, as_recorded: true, replaced: None })
+}
+
+/// Also returns why a host is unreachable. That is an error during a change that concerns every node.
+async fn reach_hosts(request: &ConvergeRequest, history: &History) -> Result<(Arc<dyn Host>, Option<HostError>), OpError> {
+    let Some(fleet) = request.host.fleet().cloned() else { return Ok((request.host.clone(), None)) };
+    let is_changing = request.dir.spec().membership.is_changing()
+        || unfinished::settings_pending(history)
+        || unfinished::certificates_pending(history);
+    let complete = Arc::new(fleet.complete());
+    match (is_changing && request.only.is_none(), blocking(move || fleet.check_reachable()).await.err()) {
+        (false, outage) => Ok((request.host.clone(), outage)),
+        // A host may also fail later.
+        (true, None) => Ok((complete, None)),
+        (true, Some(outage)) => {
+            Err(OpError::from(outage).left("An interrupted change needs all hosts. `start --node` starts single VMs."))
+        }
+    }
+}
+
+async fn close_changes(run: &Run, dir: &ClusterDir, plan: &Plan, world: &World) -> Result<(), OpError> {
+    let history = dir.history()?;
+    let renewed = unfinished::certificates_pending(&history);
+    if renewed || run.changes_settings {
+        run.env.systems.await_certificates(plan, &world.keyring).await?;
+    }
+    if renewed {
+        run.journal.done(ClusterStep::RenewCertificates, None)?;
+    }
+    if run.changes_settings {
+        run.journal.done(ClusterStep::ChangeSettings, None)?;
+        let files: Vec<&str> = plan.spec.settings.files.iter().map(|file| file.sha256.as_str()).collect();
+        Keyring::prune_user_files(&dir.pki(), &files)?;
+    }
+    unfinished::mark_nodes_added(&run.journal, &history)?;
+    if history.is_unfinished(&ClusterStep::Clocks.into()) || history.is_unfinished(&ClusterStep::ResumeAfterSnapshot.into()) {
+        // A restore may have been interrupted. The steps have corrected the clocks, but not reseeded the VMs.
+        for node in plan.nodes.iter().filter(|_| !has_lost_host(dir)) {
+            let reseeded = reseed(&*world.guest, &node.name, plan.timers.probe_deadline()).await?;
+            reseeded.map_err(|why| OpError::failed(format!("{}: {why}", node.name)))?;
+        }
+    }
+    power::mark_clocks_synced(&run.journal, &history)?;
+    Ok(())
 }
 
 /// Its nodes never answer again, so work on every node has to wait until they are replaced.

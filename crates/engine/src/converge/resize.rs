@@ -10,7 +10,7 @@ use crate::preflight::{Refusal, Subject, hosts};
 use crate::records::unfinished;
 use ktcw_clients::kube::Pods;
 use ktcw_clients::libvirt::{HostFacts, blocking};
-use ktcw_model::event::{Event, Events, Stage};
+use ktcw_model::event::{Events, Stage};
 use ktcw_model::host::ObservedHost;
 use ktcw_model::plan::{DiskKind, DiskPlan, DomainPlan, NodePlan, Plan};
 use ktcw_model::plural::counted;
@@ -94,14 +94,12 @@ impl Run {
             let host = self.host.clone();
             let seen = blocking(move || host.observe()).await?;
             if let Some(node) = plan.node(&name).filter(|node| !has_size(node, plan, &seen)) {
-                events.send(Event::Note {
-                    text: format!(
-                        "resizing {name} to {}, {} MiB of memory and a root disk of {} GiB",
-                        counted(node.domain.cpus.into(), "CPU"),
-                        node.domain.memory_mib,
-                        plan.spec.vms.root_disk_gib
-                    ),
-                });
+                events.note(format!(
+                    "resizing {name} to {}, {} MiB of memory and a root disk of {} GiB",
+                    counted(node.domain.cpus.into(), "CPU"),
+                    node.domain.memory_mib,
+                    plan.spec.vms.root_disk_gib
+                ));
                 self.resize(dir, plan, node, world, events).await?;
             }
             if plan.node(&name).is_some_and(NodePlan::has_kubelet) {
@@ -142,7 +140,7 @@ impl Run {
             }
         }
         let vms = Vms { plan: plan.clone(), host: self.host.clone(), owner: world.owner.clone() };
-        let on_progress = |text: &str| events.send(Event::Note { text: text.to_owned() });
+        let on_progress = |text: &str| events.note(text);
         power::stop(&vms, &*world.guest, (&self.journal, &dir.history()?), Some(name), &on_progress).await?;
         let (host, owner, storage, own) = (self.host.clone(), world.owner.clone(), plan.storage.clone(), node.clone());
         blocking(move || {

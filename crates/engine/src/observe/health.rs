@@ -9,7 +9,7 @@ use ktcw_health::certs::{Problem, Trust};
 use ktcw_health::vms::FREE_DISK_SPACE;
 use ktcw_health::{Check, Group, ObservedMember, Report, Since, Tunnels};
 use ktcw_model::cluster_time;
-use ktcw_model::event::{Event, Events, Verdict};
+use ktcw_model::event::{Events, Verdict};
 use ktcw_model::host::DomainState;
 use ktcw_model::plan::{Ca, CertPlan, Plan};
 use ktcw_model::spec::{ClusterName, NodeName};
@@ -75,9 +75,7 @@ pub async fn await_healthy(
     let timeout = Duration::from_secs(u64::from(plan.timers.probe_deadline_s * 2).max(120));
     let last = RefCell::new(None);
     let message = |status: &str| {
-        events.send(Event::Note {
-            text: format!("not yet: {status}; retrying for up to {} s", cluster_time::to_host(timeout).as_secs()),
-        });
+        events.note(format!("not yet: {status}; retrying for up to {} s", cluster_time::to_host(timeout).as_secs()));
     };
     let asked = until("all checks to pass", timeout, Duration::from_secs(1), message, || async {
         let report = run_checks_since(plan, keyring, guests, since, events).await;

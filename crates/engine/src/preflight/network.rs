@@ -5,7 +5,7 @@ use crate::preflight::{self, Refusal, Subject};
 use ipnet::Ipv4Net;
 use ktcw_clients::hosts::route::RouteConflict;
 use ktcw_clients::libvirt::HostFacts;
-use ktcw_model::event::{Event, Events};
+use ktcw_model::event::Events;
 use ktcw_model::host::{ObservedHost, ObservedNetwork};
 use ktcw_model::plan::Plan;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ fn wireguard_conflict(networks: &[ObservedNetwork], plan: &Plan) -> Option<Refus
 
 /// `existing`: the cluster exists, so its subnet is fixed and routes matter. Also sends notes about other hosts.
 pub async fn refusal(facts: &HostFacts, seen: &ObservedHost, plan: &Plan, existing: bool, events: &Events) -> Option<Refusal> {
-    preflight::hosts::notes(facts).into_iter().for_each(|text| events.send(Event::Note { text }));
+    preflight::hosts::notes(facts).into_iter().for_each(|text| events.note(text));
     if !existing {
         return wireguard_conflict(&seen.networks, plan);
     }

@@ -19,7 +19,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 /// Contents of files, by their SHA-256.
-type Contents = BTreeMap<String, Secret>;
+pub type Contents = BTreeMap<String, Secret>;
 
 /// What `read_files` found beside the specification.
 #[derive(Debug, Clone, Default)]

@@ -4,13 +4,14 @@
 use crate::apply::outcome::Outcome;
 use crate::cluster::preconditions::Command;
 use crate::cluster::session::{MIGRATE, Session, check_same_program};
-use crate::converge::{ConvergeRequest, converge};
+use crate::converge::ConvergeRequest;
 use crate::env::Env;
 use crate::error::OpError;
 use crate::error::reason::Reason;
 use crate::faults::context::DrillContext;
 use crate::observe::health::members;
 use crate::preflight::resolve;
+use crate::provision::converge;
 use crate::provision::data_loss::{self, RemoveRequest};
 use crate::records::golden_record;
 use ktcw_clients::libvirt::Host;

@@ -1,4 +1,6 @@
+use super::prepare::create_dir;
 use super::*;
+use crate::preflight::settings::SettingsFiles;
 use ktcw_model::plan::{Accel, samples};
 use ktcw_model::spec::{RawSpec, validate};
 use ktcw_state::crash;

@@ -20,7 +20,7 @@ use ktcw_engine::provision::data_loss::{self, RemoveRequest};
 use ktcw_engine::provision::{self, create_or_update, remove_node};
 use ktcw_engine::records::host_registry::{self, Abandoned, Registry};
 use ktcw_engine::snapshot::lookup::node_change_warning;
-use ktcw_model::event::{Event, Events};
+use ktcw_model::event::Events;
 use ktcw_model::host_time;
 use ktcw_model::plural::counted;
 use ktcw_model::spec::{
@@ -234,7 +234,7 @@ pub async fn finish(env: &Env, request: &Evacuation, events: &Events) -> Result<
 }
 
 async fn moves(env: &Env, request: &Evacuation, events: &Events) -> Result<Outcome, OpError> {
-    let (note, mut changed) = (|text: String| events.send(Event::Note { text }), 0);
+    let (note, mut changed) = (|text: String| events.note(text), 0);
     for _ in 0..=2 * (MAX_ETCD + MAX_WORKERS) + 1 {
         let (dir, lock) = ClusterDir::open_locked(&env.state_dir, &env.cluster, request.words())?;
         let spec = dir.spec().clone();

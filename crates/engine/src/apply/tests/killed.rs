@@ -8,7 +8,7 @@ use crate::env::Env;
 use crate::error::{Kind, OpError};
 use crate::preflight::resolve::Files;
 use crate::preflight::settings::SettingsFiles;
-use crate::provision::{CheckedPlan, UpRequest, apply_checked_plan, existing, teardown};
+use crate::provision::{CheckedPlan, UpRequest, converge, existing, teardown};
 use crate::samples;
 use ktcw_model::event::Events;
 use ktcw_model::host::{ObservedHost, Owner};
@@ -104,8 +104,16 @@ impl TestHost {
             preflight_only: false,
             files: &SettingsFiles::default(),
         };
-        let checked = CheckedPlan { existing, was_planned, bootstrap_etcd, plan, host: lab.host.clone(), files };
-        super::block_on(async { apply_checked_plan(&env, &request, checked, &self.events()).await })
+        let checked = CheckedPlan {
+            inherited_files: Default::default(),
+            existing,
+            was_planned,
+            bootstrap_etcd,
+            plan,
+            host: lab.host.clone(),
+            files,
+        };
+        super::block_on(async { converge(&env, checked.open(&env, &request).await?, &self.events()).await })
             .map(|outcome| outcome.changed)
     }
 

@@ -71,14 +71,11 @@ impl Run {
     pub async fn apply_plan(
         &mut self,
         dir: &ClusterDir,
-        lock: &Lock,
         plan: &Arc<Plan>,
+        world: Arc<World>,
         events: &Events,
-    ) -> Result<Arc<World>, OpError> {
-        let stage = StageTimer::begin(events, Stage::Keys);
-        let (world, created) = self.world(dir, lock, plan)?;
-        stage.done(created);
-        events.send(Event::Note { text: "checking the current state of the cluster".to_owned() });
+    ) -> Result<(), OpError> {
+        events.note("checking the current state of the cluster");
         self.prepare_hosts(dir, plan, &world, events).await?;
         let journal = self.journal.clone();
         let from_memory = MemoryStart { plan, world: &world, journal: &journal, events };
@@ -135,13 +132,13 @@ impl Run {
             steps = apply::steps(plan, &inventory);
         }
         if steps.is_empty() {
-            events.send(Event::Note { text: format!("cluster {} is up to date", plan.cluster) });
+            events.note(format!("cluster {} is up to date", plan.cluster));
         }
         self.run_steps(plan, steps, &world, events).await?;
         if self.changes_files(plan) {
             self.run_steps(plan, apply::seed_steps(plan), &world, events).await?;
         }
-        Ok(world)
+        Ok(())
     }
 
     /// For a cluster on other hosts. libvirt does not show whether they are connected to each other and to this computer, and nodes cannot
@@ -314,7 +311,7 @@ impl StageTimer {
         events.send(Event::StageStarted { stage });
         Self { events: events.clone(), stage, begin: host_time::now() }
     }
-    pub fn done(self, changed: bool) {
+    pub fn done(&self, changed: bool) {
         self.events.send(Event::StageFinished { stage: self.stage, elapsed: self.begin.elapsed(), changed });
     }
 }

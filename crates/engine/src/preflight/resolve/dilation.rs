@@ -67,16 +67,14 @@ pub fn assume(spec: &ClusterSpec, accel: &Accel) -> Dilation {
 pub fn choose(spec: &ClusterSpec, accel: &Accel, facts: &HostFacts, events: &Events) -> Result<Dilation, OpError> {
     if *accel != Accel::Tcg {
         if spec.time_dilation.is_some_and(|wanted| !wanted.is_none()) {
-            events.send(Event::Note {
-                text: "ignoring --time-dilation, because KVM works; to emulate anyway: --accel tcg".to_owned(),
-            });
+            events.note("ignoring --time-dilation, because KVM works; to emulate anyway: --accel tcg");
         }
         return Ok(Dilation::NONE);
     }
     let host = slowest_host(spec, facts)?;
     let dilation = decide(spec, host);
     for text in explain(spec, host, dilation) {
-        events.send(Event::Note { text });
+        events.note(text);
     }
     events.send(Event::Estimate { remaining: START_PER_NODE.mul_f64(host.slowdown()) + dilation.to_host(WAITING) });
     Ok(dilation)
@@ -95,7 +93,7 @@ pub fn review_growth(plan: &Plan, facts: &HostFacts, events: &Events) -> Result<
     if plan.resolved.accel == Accel::Tcg
         && let Some(text) = growth_warning(slowest_host(&plan.spec, facts)?, dilation)
     {
-        events.send(Event::Note { text });
+        events.note(text);
     }
     estimate_start(dilation, events);
     Ok(())

@@ -170,7 +170,7 @@ pub fn accel(spec: &ClusterSpec, facts: &HostFacts, files: &Files, events: &Even
         choice => {
             let verdict = probe_kvm(spec, facts, files, events)?;
             if let Some(text) = accel_note(choice, &verdict) {
-                events.send(Event::Note { text });
+                events.note(text);
             }
             choose_accel(choice, &verdict, facts.kvm_listed)
                 .map_err(|refusal| OpError::host(format!("--accel kvm: {}", refusal.message)).hint(refusal.hint))?
@@ -308,7 +308,7 @@ pub fn resolve_new(
     let files = files(spec, Some(image));
     let subnet = subnet(spec, Some(facts), &seen.networks).map_err(subnet_error)?;
     for text in unreachable_networks(spec, &host_routes()) {
-        events.send(Event::Note { text });
+        events.note(text);
     }
     let accel = accel(spec, facts, &files, events)?;
     let dilation = dilation::choose(spec, &accel, facts, events)?;

@@ -67,7 +67,7 @@ pub async fn keep(
     events: &Events,
 ) -> Result<SaveOutcome, OpError> {
     let plan = &context.vms.plan;
-    let note = |text: String| events.send(Event::Note { text });
+    let note = |text: String| events.note(text);
     if let Some(text) = name_conflict(context.dir).unwrap_or_default() {
         note(text);
         return Ok(SaveOutcome::Skipped);
@@ -260,9 +260,9 @@ pub async fn restore_golden(
         events.send(Event::StepFinished { stage, step, node: None, elapsed, changed: true });
         events.send(Event::StageFinished { stage, elapsed, changed: true });
     };
-    events.send(Event::Note { text: format!("restoring the golden snapshot of {}", shown_time(record.taken)) });
+    events.note(format!("restoring the golden snapshot of {}", shown_time(record.taken)));
     let began = stage(Stage::Vms);
-    let on_progress = |text: &str| events.send(Event::Note { text: text.to_owned() });
+    let on_progress = |text: &str| events.note(text);
     let context = SnapshotContext { vms: &vms, dir, lock, journal: &journal, on_progress: &on_progress };
     snapshot::restore(&context, record).await.map_err(|error| match error {
         SnapshotError::MissingParts { .. } => error.into(),
@@ -280,7 +280,7 @@ pub async fn restore_golden(
     let left = format!("Cluster {cluster} is restored from its golden snapshot, but not verified.");
     over(Stage::Etcd, "clocks and etcd members", began);
     for text in or_interrupted(&stop, &left, containers::reload(dir, &plan, &*guests)).await?? {
-        events.send(Event::Note { text });
+        events.note(text);
     }
     let report = match verify {
         false => None,
@@ -293,7 +293,7 @@ pub async fn restore_golden(
         }
     };
     if !after.is_healthy() {
-        after.lines().into_iter().for_each(|text| events.send(Event::Note { text }));
+        after.lines().into_iter().for_each(|text| events.note(text));
     }
     Ok(Outcome {
         changed: plan.nodes.len(),

@@ -18,7 +18,7 @@ use ktcw_engine::preflight::{placement, resolve};
 use ktcw_engine::provision::{UpRequest, create_or_update, existing};
 use ktcw_engine::records::restore::open_restore;
 use ktcw_image::release;
-use ktcw_model::event::{Event, Events};
+use ktcw_model::event::Events;
 use ktcw_model::secret::Secret;
 use ktcw_model::spec::versions::VersionSpec;
 use ktcw_model::spec::{ClusterName, ClusterSpec, RawSpec, validate_existing};
@@ -43,7 +43,7 @@ pub async fn import(env: &Env, file: &Path, passphrase: &Secret, options: RawSpe
             OpError { reason, ..OpError::usage(format!("{}: {error}", file.display())) }
         })
     };
-    events.send(Event::Note { text: format!("checking {}", file.display()) });
+    events.note(format!("checking {}", file.display()));
     let manifest = read(None).map_err(unchanged)?;
     let spec = spec_for_host(&manifest, name, options.clone()).map_err(unchanged)?;
     let spec = placement::choose(env, &options, spec, None)?;
@@ -53,7 +53,7 @@ pub async fn import(env: &Env, file: &Path, passphrase: &Secret, options: RawSpe
     let restored = async {
         let planned = dir.load_plan()?.is_some();
         if planned {
-            events.send(Event::Note { text: "continuing the interrupted import with its original options".to_owned() });
+            events.note("continuing the interrupted import with its original options");
         } else {
             read(Some(dir.path()))?;
             dir.save_images(&lock, &manifest.images)?;
@@ -152,7 +152,7 @@ async fn restore(
         drop(lock);
     } else {
         changed = create_or_update(env, &request(spec, &SettingsFiles::default()), Some((dir, lock)), events).await?.changed;
-        events.send(Event::Note { text: "restoring the volumes".to_owned() });
+        events.note("restoring the volumes");
         let (session, _lock) = Session::open(env)?.lock(Command::Import.words(), |_| Ok(()))?;
         let guests = session.guests()?;
         try_join_all(session.plan.kubelets().map(|worker| volumes::upload(&*guests, &worker.name, session.dir.path()))).await?;

@@ -1,0 +1,431 @@
+//! The phases before the first change: resolve, preflight and image.
+
+use super::decision::{Decision, Found, decide};
+use super::{UpRequest, immutable_fields, teardown};
+use crate::apply;
+use crate::apply::outcome::Outcome;
+use crate::apply::remove::Removed;
+use crate::cluster::preconditions::{self, Command};
+use crate::cluster::tools::users_kubeconfig;
+use crate::converge::{ConvergeRequest, StageTimer, resize};
+use crate::env::Env;
+use crate::error::OpError;
+use crate::error::reason::Reason;
+use crate::faults::context::DrillContext;
+use crate::images::containers::LoadedArchive;
+use crate::images::{addons, progress, versions};
+use crate::power::Vms;
+use crate::preflight::memory::Measured;
+use crate::preflight::settings::{self, Contents};
+use crate::preflight::{self, Refusal, network, refuse, resolve};
+use crate::records::adoptions::ensure_not_adopted;
+use crate::records::etcd_snapshot::count_suffix;
+use crate::records::golden_record;
+use crate::records::snapshot::Record;
+use crate::snapshot::lookup::node_change_warning;
+use crate::snapshot::{self, golden};
+use ktcw_clients::libvirt::{Host, HostFacts, blocking};
+use ktcw_model::cluster_time;
+use ktcw_model::event::{Events, Stage};
+use ktcw_model::host::{ObservedHost, Owner};
+use ktcw_model::plan::{Plan, plan};
+use ktcw_model::spec::{ClusterName, ClusterSpec};
+use ktcw_model::version::Product;
+use ktcw_pki::Keyring;
+use ktcw_state::{ClusterDir, Lock, StoreError};
+use std::path::Path;
+use std::sync::Arc;
+
+/// A request, and what is known about the cluster and its host.
+pub(super) struct Preparation<'a> {
+    env: &'a Env,
+    request: &'a UpRequest<'a>,
+    events: &'a Events,
+    existing: Option<(ClusterDir, Lock)>,
+    host: Arc<dyn Host>,
+    facts: HostFacts,
+    /// Without the old cluster, if that will be deleted.
+    seen: ObservedHost,
+    /// The stored plan, unless that cluster will be deleted.
+    old: Option<Plan>,
+    golden: Option<Record>,
+    /// All etcd disks are gone: bootstrap a new etcd cluster with every member.
+    bootstrap_etcd: bool,
+    refusals: Vec<Refusal>,
+    timer: StageTimer,
+    pub decision: Decision,
+    /// For a new cluster, its image and acceleration are only estimates.
+    pub draft: Arc<Plan>,
+}
+
+impl<'a> Preparation<'a> {
+    pub async fn resolve(
+        env: &'a Env,
+        request: &'a UpRequest<'a>,
+        existing: Option<(ClusterDir, Lock)>,
+        events: &'a Events,
+    ) -> Result<Self, OpError> {
+        let (spec, dir) = (request.spec, existing.as_ref().map(|(dir, _)| dir));
+        let host = connect(env, spec, dir)?;
+        let (timer, observer) = (StageTimer::begin(events, Stage::Preflight), host.clone());
+        let (facts, mut seen) = blocking(move || Ok((observer.facts()?, observer.observe()?))).await?;
+        let mut old = dir.map(ClusterDir::load_plan).transpose()?.flatten();
+        let (found, golden) = match dir.zip(old.as_ref()) {
+            Some((dir, old)) => examine(dir, old, spec, &host, &facts).await?,
+            None => (Found::default(), None),
+        };
+        let decision = decide(found);
+        if let (Decision::Recreate { .. }, Some(dir)) = (&decision, dir) {
+            (old, seen) = (None, without_cluster(seen, &dir.owner()));
+        }
+        let (resolved, refusals) = match &old {
+            Some(old) => (resolve::recorded(old), Vec::new()),
+            None => resolve::draft(spec, &facts, &seen, ktcw_image::find(&ktcw_image::cache_dir()).ok().flatten().as_ref()),
+        };
+        cluster_time::set_dilation(resolved.dilation);
+        let draft = plan(spec, &resolved);
+        let bootstrap_etcd = matches!(decision, Decision::Recreate { .. }) || apply::etcd_data_lost(&draft, &seen);
+        let draft = Arc::new(match &old {
+            Some(old) if decision == Decision::Restore => plan_to_restore(old, spec),
+            _ if bootstrap_etcd => plan(&spec.as_initial_cluster(), &resolved),
+            _ => draft,
+        });
+        Ok(Preparation {
+            env,
+            request,
+            events,
+            existing,
+            host,
+            facts,
+            seen,
+            old,
+            golden,
+            bootstrap_etcd,
+            refusals,
+            timer,
+            decision,
+            draft,
+        })
+    }
+
+    fn dir(&self) -> Option<&ClusterDir> {
+        self.existing.as_ref().map(|(dir, _)| dir)
+    }
+
+    fn owner(&self) -> Option<Owner> {
+        self.dir().map(ClusterDir::owner)
+    }
+
+    /// Tells the user that the old cluster was not deleted.
+    fn with_what_is_left(&self, error: OpError) -> OpError {
+        match self.decision {
+            Decision::Recreate { .. } | Decision::RefuseFork { .. } => error.left(unchanged(&self.draft.cluster)),
+            _ => error,
+        }
+    }
+
+    /// Checks the request and the host, and asks the user before a cluster is recreated.
+    pub async fn preflight(&self) -> Result<(), OpError> {
+        let checks = async {
+            self.check_change()?;
+            refuse(&self.host_refusals().await?)?;
+            if self.decision != Decision::Restore && !self.draft.network.isolated {
+                let urls = self.request.files.registries.clone();
+                tokio::task::spawn_blocking(move || settings::check_registries(&urls)).await.map_err(OpError::failed)??;
+            }
+            self.confirm_deletion()
+        };
+        checks.await.map_err(|error| self.with_what_is_left(error))?;
+        self.timer.done(false);
+        Ok(())
+    }
+
+    fn check_change(&self) -> Result<(), OpError> {
+        let (request, name) = (self.request, &self.draft.cluster);
+        if let Decision::RefuseFork { why } = &self.decision {
+            let hint = format!(
+                "to restore it: ktcw-vm up -c {name} with its original flags; to create an ordinary cluster instead: \
+                 ktcw-vm down -c {name}, then the same `up` again"
+            );
+            return Err(OpError::failed(format!("cluster {name} is a fork, and `up` cannot recreate a fork ({why})"))
+                .reason(Reason::IsFork)
+                .hint(hint));
+        }
+        let (Decision::Update, Some(old), Some(dir)) = (&self.decision, &self.old, self.dir()) else { return Ok(()) };
+        immutable_fields::check(old, dir.spec(), &self.draft)?;
+        if request.kernel_given {
+            resolve::same_kernel(old, request.spec)?;
+        }
+        if *old != *self.draft {
+            preconditions::check(Command::ChangeCluster, dir)?;
+            node_change_warning(dir, request.golden && request.verify)?.into_iter().for_each(|text| self.events.note(text));
+        }
+        Ok(())
+    }
+
+    async fn host_refusals(&self) -> Result<Vec<Refusal>, OpError> {
+        let Preparation { facts, seen, old, draft, events, .. } = self;
+        let mut refusals = self.refusals.clone();
+        let cache = ktcw_image::cache_dir();
+        let image =
+            old.as_ref().map_or_else(|| ktcw_image::find(&cache), |old| ktcw_image::find_key(&cache, &old.resolved.image.key));
+        let base_mib = resolve::base_mib(image.as_ref().ok().and_then(Option::as_ref));
+        refusals.extend(self.capacity(draft, base_mib)?);
+        refusals.extend(old.as_ref().and_then(|old| resize::memory_refusal(old, draft, facts)));
+        refusals.extend(network::refusal(facts, seen, draft, old.is_some(), events).await);
+        // For an existing cluster, the image phase reports a damaged image if it needs one.
+        if old.is_none() {
+            refusals.extend(resolve::damaged(&image, &draft.storage, seen));
+            let shortage = preflight::golden(draft, seen, self.owner().as_ref(), base_mib, self.host.free_disk_mib());
+            if let Some(text) = shortage.filter(|_| self.request.golden && refusals.is_empty()) {
+                events.note(format!("{text}; to skip it: --no-golden"));
+            }
+        }
+        Ok(refusals)
+    }
+
+    fn capacity(&self, plan: &Plan, base_mib: u64) -> Result<Vec<Refusal>, OpError> {
+        let (facts, seen, owner) = (&self.facts, &self.seen, self.owner());
+        let measured = match (&self.decision, &self.golden, self.dir()) {
+            (Decision::Restore, Some(golden), _) => {
+                return Ok(preflight::judge_start(plan, facts, seen, owner.as_ref(), &Measured::of(golden), None));
+            }
+            (Decision::Update, _, Some(dir)) => Measured::of_cluster(dir)?,
+            _ => Measured::default(),
+        };
+        Ok(preflight::judge(plan, facts, seen, owner.as_ref(), &measured, base_mib, self.host.free_disk_mib()))
+    }
+
+    fn confirm_deletion(&self) -> Result<(), OpError> {
+        let (Decision::Recreate { why }, Some(dir)) = (&self.decision, self.dir()) else { return Ok(()) };
+        let has_images = dir.load_images::<Vec<LoadedArchive>>()?.is_some_and(|archives| !archives.is_empty());
+        let (name, snapshots, images) = (dir.name(), count_suffix(dir), if has_images { ", loaded images" } else { "" });
+        let question =
+            format!("delete cluster {name} (golden snapshot, disks{snapshots}{images} and keys) and create a new one? ({why})");
+        if self.env.frontend.approves(&question)? {
+            return Ok(());
+        }
+        Err(OpError::failed("the cluster was not recreated").hint(format!(
+            "to restore it: ktcw-vm up -c {name} with its original flags; to recreate it without a question: --yes"
+        )))
+    }
+
+    pub async fn restore_golden(self) -> Result<Outcome, OpError> {
+        let (Some((dir, lock)), Some(record)) = (&self.existing, &self.golden) else { return Err(OpError::failed(NO_GOLDEN)) };
+        let request = golden::RestoreRequest { dir, lock, plan: self.draft, host: self.host, verify: self.request.verify };
+        golden::restore_golden(self.env, request, record, self.events).await
+    }
+
+    /// Returns the final plan, and the files of its image if this computer has them.
+    pub fn image(&self) -> Result<(Plan, Option<resolve::Files>), OpError> {
+        let timer = StageTimer::begin(self.events, Stage::Image);
+        let built = self.build().map_err(|error| self.with_what_is_left(error))?;
+        timer.done(false);
+        Ok(built)
+    }
+
+    fn build(&self) -> Result<(Plan, Option<resolve::Files>), OpError> {
+        let (spec, old, events) = (&self.draft.spec, self.old.as_ref(), self.events);
+        let (resolved, image) = match old {
+            Some(old) => (resolve::recorded(old), resolve::kept_image(old, &self.seen, events)?),
+            None => {
+                let image = resolve::ensure_image(events)?;
+                (resolve::resolve_new(spec, &self.facts, &self.seen, &image, events)?, Some(image))
+            }
+        };
+        let plan = plan(spec, &resolved);
+        if old.is_none_or(|old| old.kubelets().count() < plan.kubelets().count() || old.addons != plan.addons) {
+            addons::build_missing(&plan, &|text| progress::report(events, text))
+                .map_err(|error| error.left("No changes were made."))?;
+        }
+        // Existing nodes already have their versions.
+        if old.is_none_or(|old| old.nodes.len() < plan.nodes.len()) {
+            build_releases(&plan, events)?;
+        }
+        if old.is_some_and(|old| old.nodes.len() < plan.nodes.len()) {
+            resolve::dilation::review_growth(&plan, &self.facts, events)?;
+        }
+        if old.is_none_or(|old| old.spec.settings.args != spec.settings.args) {
+            check_args(&plan, events)?;
+        }
+        if old.is_none_or(|old| old.spec.settings.debian != spec.settings.debian) {
+            download_packages(&plan, events)?;
+        }
+        refuse(&self.capacity(&plan, image.as_ref().map_or(0, |image| image.size_bytes >> 20))?)?;
+        Ok((plan, image.map(|image| resolve::files(spec, Some(&image)))))
+    }
+
+    /// Deletes the old cluster if it is to be recreated, and returns what was deleted.
+    pub async fn make_room(self, plan: Plan, files: Option<resolve::Files>) -> Result<(CheckedPlan, Option<Removed>), OpError> {
+        let Preparation { env, mut existing, host, bootstrap_etcd, .. } = self;
+        let (mut inherited_files, mut removed) = (Contents::new(), None);
+        if let Decision::Recreate { why } = self.decision
+            && let Some((dir, lock)) = existing.take()
+        {
+            self.events.note(format!("deleting the cluster and its golden snapshot, and creating a new one: {why}"));
+            inherited_files = Keyring::user_files(&dir.pki())?;
+            removed = Some(teardown::remove(env, dir, lock, host.clone(), users_kubeconfig().ok().as_deref()).await?);
+        }
+        let (was_planned, plan) = (self.old.is_some(), Arc::new(plan));
+        Ok((CheckedPlan { existing, was_planned, bootstrap_etcd, inherited_files, plan, host, files }, removed))
+    }
+}
+
+/// A plan that passed all checks on this host.
+pub struct CheckedPlan {
+    /// The cluster's directory and lock, if it exists.
+    pub existing: Option<(ClusterDir, Lock)>,
+    /// The cluster has a stored plan, so it may have VMs.
+    pub was_planned: bool,
+    /// All etcd data is gone: bootstrap a new etcd cluster.
+    pub bootstrap_etcd: bool,
+    /// Files of the settings that the deleted cluster had.
+    pub inherited_files: Contents,
+    pub plan: Arc<Plan>,
+    pub host: Arc<dyn Host>,
+    pub files: Option<resolve::Files>,
+}
+
+impl CheckedPlan {
+    /// Creates the directory of a new cluster, or repairs what a crashed drill left in an existing one.
+    pub async fn open(self, env: &Env, request: &UpRequest<'_>) -> Result<ConvergeRequest, OpError> {
+        let CheckedPlan { existing, was_planned, bootstrap_etcd, inherited_files, plan, host, files } = self;
+        cluster_time::set_dilation(plan.resolved.dilation);
+        let (verify, golden, command) = (request.verify, request.golden, request.command);
+        let (mut dir, lock) = match existing {
+            Some(existing) => existing,
+            None => create_dir(&env.state_dir, &plan.spec)?,
+        };
+        if host.fleet().is_none() {
+            dir.save_libvirt(&lock, host.uri())?;
+        }
+        Keyring::store_user_files(&dir.pki(), &inherited_files)?;
+        Keyring::store_user_files(&dir.pki(), &request.files.contents)?;
+        if was_planned {
+            preconditions::check(command, &dir)?;
+            // A crashed drill may have left an active fault, which must be repaired before any step runs.
+            DrillContext::repair_after_a_crash(env, &dir, &lock, host.clone(), command.words()).await?;
+        }
+        let plans = match was_planned && !bootstrap_etcd {
+            // Members join one at a time: each is promoted before the next is added.
+            true => dir.spec().steps_to(&plan.spec).iter().map(|spec| Arc::new(self::plan(spec, &plan.resolved))).collect(),
+            false => vec![plan],
+        };
+        Ok(ConvergeRequest { dir, lock, plans, host, files, command, only: None, verify, golden })
+    }
+}
+
+const NO_GOLDEN: &str = "the golden snapshot is missing";
+
+fn connect(env: &Env, spec: &ClusterSpec, existing: Option<&ClusterDir>) -> Result<Arc<dyn Host>, OpError> {
+    let host = match existing {
+        // The request may add hosts.
+        Some(_) if spec.placement.is_some() => env.connect_for(spec).map_err(|error| suggest_start(error, spec))?,
+        Some(dir) => env.connect_to(dir)?,
+        // The request assumes a new cluster; applying it to this one would change it by accident.
+        None if ClusterDir::exists(&env.state_dir, &spec.name) => return Err(created_meanwhile(&env.state_dir, spec)),
+        None => env.connect_for(spec)?,
+    };
+    existing.map_or(Ok(()), |dir| ensure_not_adopted(dir, &*host)).map(|()| host)
+}
+
+/// Also returns the golden snapshot of a cluster that is shut down to it.
+async fn examine(
+    dir: &ClusterDir,
+    old: &Plan,
+    spec: &ClusterSpec,
+    host: &Arc<dyn Host>,
+    facts: &HostFacts,
+) -> Result<(Found, Option<Record>), OpError> {
+    let is_golden_only = golden_record::is_down(&dir.history()?);
+    let found = Found { has_plan: true, is_golden_only, is_fork: old.network.namespace, restore_obstacle: None };
+    if !is_golden_only {
+        return Ok((found, None));
+    }
+    let record = golden_record::record(dir)?;
+    let parts = snapshot::parts(&Vms { plan: Arc::new(old.clone()), host: host.clone(), owner: dir.owner() }).await?;
+    let restore_obstacle = (resolve::same_kernel(old, spec).err().map(|error| error.message))
+        .or_else(|| golden::restore_obstacle(record.as_ref(), old, &plan_to_restore(old, spec), facts, &parts))
+        .or_else(|| record.is_none().then(|| NO_GOLDEN.to_owned()));
+    Ok((Found { restore_obstacle, ..found }, record))
+}
+
+/// Another version of ktcw-vm may plan other files, but the restored memory matches only the stored plan.
+fn plan_to_restore(old: &Plan, spec: &ClusterSpec) -> Plan {
+    if old.spec == *spec { old.clone() } else { plan(spec, &resolve::recorded(old)) }
+}
+
+fn unchanged(name: &ClusterName) -> String {
+    format!("Cluster {name} is still shut down and its golden snapshot is unchanged.")
+}
+
+/// The host as it will be without a cluster: its VMs and volumes are gone, and their disk space is free.
+fn without_cluster(mut seen: ObservedHost, owner: &Owner) -> ObservedHost {
+    let ours = |theirs: &Option<Owner>| theirs.as_ref().is_some_and(|theirs| owner.owns(theirs));
+    seen.members = std::mem::take(&mut seen.members).into_iter().map(|(host, own)| (host, without_cluster(own, owner))).collect();
+    seen.domains.retain(|domain| !ours(&domain.owner));
+    for pool in seen.pools.iter_mut().filter(|pool| ours(&pool.owner)) {
+        let freed: u64 = std::mem::take(&mut pool.volumes).iter().map(|volume| volume.allocation).sum();
+        pool.available = pool.available.map(|available| available.saturating_add(freed));
+    }
+    seen
+}
+
+/// `up` needs all hosts, but `start` does not.
+fn suggest_start(error: OpError, spec: &ClusterSpec) -> OpError {
+    let start = |hint| format!("{hint}; to start only the VMs on the other hosts: ktcw-vm start -c {}", spec.name);
+    OpError { hint: error.hint.map(start), ..error }
+}
+
+/// Builds the chosen versions, if they differ from those in the node image.
+fn build_releases(plan: &Plan, events: &Events) -> Result<(), OpError> {
+    let Some(releases) = plan.spec.versions.cluster else { return Ok(()) };
+    versions::ensure_built(&plan.resolved.image, releases, &|text| progress::report(events, text)).map(drop)
+}
+
+fn check_args(plan: &Plan, events: &Events) -> Result<(), OpError> {
+    if plan.spec.settings.args.is_empty() {
+        return Ok(());
+    }
+    for product in Product::ALL {
+        let Some(programs) = versions::programs(&plan.resolved.image, product, plan.releases().get(product)) else {
+            let text = "could not check the arguments of the components: the cluster's image is not on this computer".to_owned();
+            events.note(text);
+            return Ok(());
+        };
+        settings::rejected_args(&plan.spec, product, &programs).into_iter().next().map_or(Ok(()), Err)?;
+    }
+    Ok(())
+}
+
+/// Downloads the user's packages now, so that a wrong name is found before anything changes.
+fn download_packages(plan: &Plan, events: &Events) -> Result<(), OpError> {
+    let wanted = &plan.spec.settings.debian;
+    if wanted.packages.is_empty() {
+        return Ok(());
+    }
+    progress::report(events, &format!("downloading {}", wanted.packages.join(", ")));
+    let downloaded = ktcw_image::packages::download(&ktcw_image::cache_dir(), &plan.resolved.image.key, wanted);
+    downloaded.map(drop).map_err(|error| OpError::from(error).left("No changes were made."))
+}
+
+/// Creates and locks the directory of a new cluster. If several processes try at once, one succeeds and the others name it in
+/// their error.
+pub(super) fn create_dir(parent: &Path, spec: &ClusterSpec) -> Result<(ClusterDir, Lock), OpError> {
+    match ClusterDir::create(parent, spec, "up", jiff::Timestamp::now()) {
+        Err(StoreError::Exists { .. }) => Err(created_meanwhile(parent, spec)),
+        created => Ok(created?),
+    }
+}
+
+/// The error for a cluster that another process has just created. Names that process while it still holds the lock.
+fn created_meanwhile(parent: &Path, spec: &ClusterSpec) -> OpError {
+    match ClusterDir::open_locked(parent, &spec.name, "up") {
+        Err(error) => error.into(),
+        Ok(_) => OpError::busy(format!("another process has just created cluster {}", spec.name))
+            .hint(format!("ktcw-vm up -c {}", spec.name)),
+    }
+}
+
+#[cfg(test)]
+mod tests;
