@@ -131,9 +131,10 @@ newest: ## try newer releases of Kubernetes, etcd, containerd and CoreDNS (resul
 	@setup/newest.sh
 
 .PHONY: lint
-lint: ## check formatting, lints and licences
+lint: ## check formatting, layers, lints and licences
 	@setup/install.sh build test
 	cargo fmt --all --check
+	setup/layers.sh
 	cargo clippy --locked --workspace --all-targets -- -D warnings
 	cargo clippy --locked --test e2e --test drills_native -- -D warnings # `--all-targets` leaves them out, as `cargo test` does
 	@setup/go.sh fmt

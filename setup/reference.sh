@@ -8,7 +8,7 @@ program=$(realpath -- "${1:?usage: setup/reference.sh PROGRAM}")
 # An empty environment, so that the caller's settings and terminal do not change the text.
 help_of() { env -i KTCW_STATE_DIR=/nonexistent "$program" "$@" -h </dev/null 2>/dev/null; }
 
-global_options() { help_of | sed -n '/^Global options:/,/^$/p' | sed '1d; /^$/d'; }
+global_options() { help_of | sed -n '/^Global options:/,/^$/p' | sed '1d; /^$/d; /^  -[hV], /d'; }
 
 # Removes the options that every command has, and an "Options:" heading without options.
 without_common() {
@@ -38,4 +38,4 @@ $(global_options)
   -h, --help               Print help
 $fence
 END
-while read -r name; do section "$name"; done < <(help_of | subcommands)
+while read -r name; do section "$name"; done < <(help_of | sed -n '/^Global options:/q; s/^  \([a-z][a-z]*\) .*/\1/p')

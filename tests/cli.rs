@@ -57,7 +57,7 @@ fn cases(glob: &str, connect: &str, cache: &Path) -> TestCases {
 fn cache_with_image(disk: &str) -> TempDir {
     let cache = tempfile::tempdir().expect("a directory");
     // Without a toolchain on PATH, its version is not part of the key.
-    let keys = Inputs::embedded("", Suite::default()).keys();
+    let keys = Inputs::embedded("").keys();
     let dir = cache.path().join("images").join(&keys.image);
     std::fs::create_dir_all(&dir).expect("a directory");
     let mut files = BTreeMap::new();

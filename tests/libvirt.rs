@@ -435,43 +435,48 @@ fn a_vm_reverts_to_a_snapshot_and_stays_paused() {
         let error = host.ensure_snapshot(domain, "early", owner).expect_err("it is off");
         assert!(matches!(error, HostError::Libvirt { .. }), "{error}");
         messages.push(error.to_string());
+        if !real {
+            // Unlike the test driver, the fake starts only VMs whose files exist.
+            for volume in VOLUMES {
+                host.ensure_image_volume(&lab.storage, volume, VolumeFormat::Raw, Path::new(file!()), &mut |_, _| ())
+                    .expect("an image");
+            }
+            ensure_disks(host, &lab.storage, domain, b"seed", owner).expect("disks");
+        }
+        host.ensure_running(domain, owner).expect("running");
         if real {
-            host.ensure_running(domain, owner).expect("running");
             let theirs = conn.lookup_domain_by_name(&domain.name).expect("it exists");
             theirs.create_snapshot_xml("<domainsnapshot><name>theirs</name></domainsnapshot>", 0).expect("snapshot");
-            host.suspend(domain, owner).expect("paused");
-            assert_eq!(host.snapshots(domain, owner).expect("listed"), Vec::<String>::new());
-            for name in ["one", "two"] {
-                assert_eq!(host.ensure_snapshot(domain, name, owner).expect(name), Done::Changed);
-                assert_eq!(host.ensure_snapshot(domain, name, owner).expect(name), Done::Unchanged);
-            }
-            assert_eq!(
-                (host.snapshots(domain, owner).expect("listed"), state()),
-                (vec!["one".into(), "two".into()], Some(DomainState::Paused))
-            );
-            host.resume(domain, owner).expect("running");
-            host.revert(domain, "one", owner).expect("from running");
-            assert_eq!(state(), Some(DomainState::Paused));
-            host.power_off(domain, owner).expect("off");
-            host.revert(domain, "two", owner).expect("from off");
-            if real {
-                // Simulate a managed save, which libvirt-guests performs when the host shuts down.
-                host.resume(domain, owner).expect("resumed");
-                let theirs = conn.lookup_domain_by_name(&domain.name).expect("it exists");
-                theirs.managed_save(0).expect("saved");
-                host.revert(domain, "two", owner).expect("from saved");
-                assert!(
-                    !theirs.has_managed_save(0).expect("managed save state"),
-                    "the next start would load a stale managed save"
-                );
-            }
-            assert_eq!(state(), Some(DomainState::Paused));
-            for expected in [Done::Changed, Done::Unchanged] {
-                assert_eq!(host.remove_snapshot(domain, "one", owner).expect("removed"), expected);
-            }
-            assert_eq!(host.snapshots(domain, owner).expect("listed"), ["two"]);
-            host.resume(domain, owner).expect("running");
         }
+        host.suspend(domain, owner).expect("paused");
+        assert_eq!(host.snapshots(domain, owner).expect("listed"), Vec::<String>::new());
+        for name in ["one", "two"] {
+            assert_eq!(host.ensure_snapshot(domain, name, owner).expect(name), Done::Changed);
+            assert_eq!(host.ensure_snapshot(domain, name, owner).expect(name), Done::Unchanged);
+        }
+        assert_eq!(
+            (host.snapshots(domain, owner).expect("listed"), state()),
+            (vec!["one".into(), "two".into()], Some(DomainState::Paused))
+        );
+        host.resume(domain, owner).expect("running");
+        host.revert(domain, "one", owner).expect("from running");
+        assert_eq!(state(), Some(DomainState::Paused));
+        host.power_off(domain, owner).expect("off");
+        host.revert(domain, "two", owner).expect("from off");
+        if real {
+            // Simulate a managed save, which libvirt-guests performs when the host shuts down.
+            host.resume(domain, owner).expect("resumed");
+            let theirs = conn.lookup_domain_by_name(&domain.name).expect("it exists");
+            theirs.managed_save(0).expect("saved");
+            host.revert(domain, "two", owner).expect("from saved");
+            assert!(!theirs.has_managed_save(0).expect("managed save state"), "the next start would load a stale managed save");
+        }
+        assert_eq!(state(), Some(DomainState::Paused));
+        for expected in [Done::Changed, Done::Unchanged] {
+            assert_eq!(host.remove_snapshot(domain, "one", owner).expect("removed"), expected);
+        }
+        assert_eq!(host.snapshots(domain, owner).expect("listed"), ["two"]);
+        host.resume(domain, owner).expect("running");
         let error = host.revert(domain, "nowhere", owner).expect_err("unknown");
         assert!(matches!(&error, HostError::Missing { name, .. } if name.contains("nowhere")), "{error}");
         assert_eq!(host.remove_domain(&domain.name, domain.uuid, owner).expect("removed"), Done::Changed);

@@ -237,7 +237,7 @@ fn full_vm_lifecycle_on_a_real_libvirt() {
         }
     };
     let error = host.ensure_image_volume(&storage, "taken", VolumeFormat::Raw, &base, &mut take_over).expect_err("not ours");
-    assert!(matches!(&error, HostError::Libvirt { reason, .. } if reason.starts_with(UPLOAD_TAKEN_OVER)), "{error}");
+    assert!(matches!(&error, HostError::UploadTakenOver { .. }), "{error}");
     assert!(error.hint().is_some(), "{error}");
     assert!(taken.exists() && !completion_mark.exists());
     assert_eq!(upload("taken", VolumeFormat::Raw, &base).0, Done::Changed);

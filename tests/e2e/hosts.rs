@@ -131,13 +131,15 @@ fn obstacles_on_a_host_are_named_and_can_be_overcome() {
     up(Reason::HostUnfit).mentions("nuc3");
     lan.on("nuc3", "umount /var/lib/libvirt/images");
 
+    assert_eq!(lan.all_contents(), before, "a refused `up` changes nothing");
+
     step("a firewall like that of ufw");
     let rules =
         "chain input { type filter hook input priority 0; policy drop; ct state established accept; tcp dport 22 accept; }";
     lan.on("nuc1", &format!("nft 'table ip wall {{ {rules}; }}'"));
-    up(Reason::HostUnfit).mentions("nuc1").mentions("udp dport 4789");
+    rig.up(&THREE).exits(1).mentions("nuc1").mentions("ufw allow 4789/udp");
+    rig.run(&["down", "--yes"]).exits(0);
     lan.on("nuc1", "nft delete table ip wall");
-    assert_eq!(lan.all_contents(), before, "a refused `up` changes nothing");
 
     step("`up` is killed, and a host is unreachable");
     let accel: Vec<&str> = rig.accel().iter().map(String::as_str).collect();

@@ -8,7 +8,7 @@ use super::report::{Check, Finding, Group, list};
 use super::requests::API;
 use jiff::Timestamp;
 use ktcw_clients::kube::objects::LeaseSpec;
-use ktcw_model::plan::{ELECTIONS, Plan, lease_holder};
+use ktcw_model::plan::{ELECTIONS, NodePlan, Plan, lease_holder};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
 use serde::Deserialize;
@@ -93,10 +93,12 @@ fn one(plan: &Plan, seen: &Observed, name: &'static str) -> Finding {
     }
     let look = hint(plan, &format!("logs {name}"));
     // If every API server answers 404, the lease does not exist.
-    let no_lease = || match reasons.iter().find(|why| why.starts_with("HTTP 404")) {
-        Some(why) if reasons.iter().all(|other| other.starts_with("HTTP 404")) => {
-            Finding::fail(format!("the lease does not exist: {why}"))
-        }
+    let is_missing = |node: &NodePlan| {
+        let reply = seen.answers(&node.name, API).ok().and_then(|replies| replies.get(&format!("lease/{name}")));
+        reply.is_some_and(|reply| matches!(reply.answer, Ok((404, _))))
+    };
+    let no_lease = || match reasons.first() {
+        Some(why) if plan.control_planes().all(is_missing) => Finding::fail(format!("the lease does not exist: {why}")),
         _ => Finding::unknown(format!(
             "could not read the lease: {}",
             reasons.first().map_or("no API server was queried", String::as_str)

@@ -1,8 +1,8 @@
 //! The programs of the add-ons. Each has a Go module below `images/`, and a container image of its own. What runs them is described in
 //! `crates/model/src/plan/addons.rs`.
 
+use crate::cache;
 use crate::inputs::{GoModule, IMAGE_PREFIX, Inputs, Target};
-use crate::{Suite, cache};
 use std::path::{Path, PathBuf};
 
 /// The add-ons that are not in the node image. Each is built when a cluster first asks for it, and workers load it.
@@ -72,7 +72,7 @@ pub(crate) fn definitions(addon: &str) -> Option<(&'static str, &'static str)> {
 impl Program {
     /// The pinned version, such as `v0.8.1`.
     pub fn version(&self) -> String {
-        Inputs::embedded("", Suite::default()).version_of(self.module, self.source)
+        Inputs::embedded("").version_of(self.module, self.source)
     }
 
     /// Full name of its container image.
@@ -110,7 +110,7 @@ pub(crate) fn stage_name(addon: &str) -> String {
 }
 
 pub(crate) fn key(addon: &'static str) -> String {
-    Inputs::embedded("", Suite::default()).addon_key(addon)
+    Inputs::embedded("").addon_key(addon)
 }
 
 /// The Go module in `images/<name>`, with all its programs.

@@ -2,16 +2,6 @@
 //! container images and the disk. Each stage except the last two is cached under its own key, so that a change rebuilds only what
 //! depends on it.
 
-use ktcw_model::host_time;
-use std::collections::BTreeMap;
-use std::panic::resume_unwind;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
-use std::{fs, io};
-
-use ktcw_model::version::{Product, Version};
-use serde_json::json;
-
 use super::cache::{self, Cache};
 use super::command::{Namespaces, Tool};
 use super::go::{self, PINNED};
@@ -22,6 +12,15 @@ use super::{
     BuildOptions, ContainerImage, FileRecord, Image, ImageError, ImageEvent, Versions, addons, container, mirror, recipes,
     release, toolchain,
 };
+use crate::SUITE;
+use ktcw_model::host_time;
+use ktcw_model::version::{Product, Version};
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::panic::resume_unwind;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
 
 /// Free disk space needed by a build, in MiB, without Go's own build cache.
 const ROOM_MIB: u64 = 6 * 1024;
@@ -51,7 +50,7 @@ pub fn build(opts: &BuildOptions, on: &mut dyn FnMut(ImageEvent)) -> Result<Imag
     }
     cache::check_disk_space(&opts.cache, ROOM_MIB)?;
 
-    let inputs = Inputs::embedded(go, opts.suite);
+    let inputs = Inputs::embedded(go);
     let keys = inputs.keys();
     let steps = steps::of_image(&inputs, |name, key| !opts.force && cache.stage(name, key).is_some());
     let started = host_time::now();
@@ -115,7 +114,7 @@ pub fn build_addon(opts: &BuildOptions, addon: &'static str, on: &mut dyn FnMut(
         return Ok(dir);
     }
     let title = format!("add-on {addon}");
-    let inputs = Inputs::embedded(go_version(&title)?, opts.suite);
+    let inputs = Inputs::embedded(go_version(&title)?);
     let cache = Cache::open(&opts.cache, on)?;
     cache::check_disk_space(&opts.cache, ROOM_MIB)?;
     let seconds = if addon == "ingress" { 480 } else { 170 };
@@ -142,9 +141,9 @@ fn go_version(wanted: &str) -> Result<String, ImageError> {
 /// accepted.
 fn existing_image(opts: &BuildOptions) -> Result<Option<Image>, ImageError> {
     match toolchain::version() {
-        Err(_) if opts.suite == super::Suite::default() => cache::find(&opts.cache),
+        Err(_) => cache::find(&opts.cache),
         go => {
-            let keys = Inputs::embedded(go.unwrap_or_default(), opts.suite).keys();
+            let keys = Inputs::embedded(go.unwrap_or_default()).keys();
             cache::load(&opts.cache.join("images").join(keys.image))
         }
     }
@@ -308,7 +307,7 @@ impl<'a> Run<'a> {
             .arg(work.join("base/debian.sh"))
             .arg(variant)
             .arg(work.join(packages))
-            .args([mirror::find(self.mirror.as_deref())?.as_str(), self.inputs.suite.name()])
+            .args([mirror::find(self.mirror.as_deref())?.as_str(), SUITE])
             .arg(keyring)
             .arg(fresh)
             // Unpack in our own directory, so that the next build can clean up after an interruption.
@@ -436,7 +435,7 @@ impl<'a> Run<'a> {
             }
         }
         let sbom = json!({
-            "suite": self.inputs.suite,
+            "suite": SUITE,
             "go": versions.go,
             "guest_packages": package_versions(guest),
             "container_packages": package_versions(&container),

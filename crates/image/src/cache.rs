@@ -9,20 +9,17 @@
 //!       logs/NAME.log      output of the tools of the last build
 //! ```
 
-use ktcw_model::host_time;
+use super::command::Namespaces;
+use super::{FileRecord, Image, ImageError, ImageEvent, Inputs, addons, bundle, release, toolchain};
 use ktcw_model::version::Product;
+use ktcw_model::{digest, host_time};
+use nix::fcntl::{Flock, FlockArg};
 use serde::Serialize;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-
-use nix::fcntl::{Flock, FlockArg};
-
-use super::command::Namespaces;
-use super::{FileRecord, Image, ImageError, ImageEvent, Inputs, Suite, addons, bundle, release, toolchain};
-use ktcw_model::digest;
 
 /// How long a build waits for another one in the same cache.
 const LOCK_DEADLINE: Duration = Duration::from_secs(30 * 60);
@@ -52,7 +49,7 @@ fn cache_dir_from(variable: impl Fn(&str) -> Option<PathBuf>) -> PathBuf {
 /// [`ImageError::Damaged`] if the only such image has missing, truncated or unreadable files. Does not compute checksums, see
 /// [`verify_image`].
 pub fn find(cache: &Path) -> Result<Option<Image>, ImageError> {
-    let sources = Inputs::embedded("", Suite::default()).keys().sources;
+    let sources = Inputs::embedded("").keys().sources;
     let mut same_sources = Vec::new();
     let mut any_damaged = false;
     for dir in directories(&cache.join("images"))? {
@@ -66,7 +63,7 @@ pub fn find(cache: &Path) -> Result<Option<Image>, ImageError> {
         return Ok(newest);
     }
     // The damaged image is ours if it has the key that a build would use now. Checked last, because running Go takes a while.
-    let keys = Inputs::embedded(toolchain::version().unwrap_or_default(), Suite::default()).keys();
+    let keys = Inputs::embedded(toolchain::version().unwrap_or_default()).keys();
     load(&cache.join("images").join(&keys.image))
 }
 
@@ -75,7 +72,7 @@ fn current_key(cache: &Path) -> Result<String, ImageError> {
     match find(cache) {
         Ok(Some(image)) => Ok(image.key),
         Err(ImageError::Damaged { key, .. }) => Ok(key),
-        Ok(None) => Ok(Inputs::embedded(toolchain::version().unwrap_or_default(), Suite::default()).keys().image),
+        Ok(None) => Ok(Inputs::embedded(toolchain::version().unwrap_or_default()).keys().image),
         Err(error) => Err(error),
     }
 }
@@ -160,7 +157,7 @@ pub fn prune(cache: &Path, keep_current: bool, in_use: &[String]) -> Result<Prun
     let mut keep = in_use.to_vec();
     if keep_current {
         let go = toolchain::version().ok();
-        let keys = Inputs::embedded(go.as_deref().unwrap_or_default(), Suite::default()).keys();
+        let keys = Inputs::embedded(go.as_deref().unwrap_or_default()).keys();
         keep.push(current_key(&cache.root)?);
         keep.extend(addons::ON_DEMAND.map(addons::key));
         // Without Go, these were imported and cannot be built again.

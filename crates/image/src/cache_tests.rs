@@ -188,7 +188,7 @@ fn an_image_in_the_directory_of_another_key_is_damaged() {
 #[test]
 fn pruning_keeps_the_current_image_and_its_stages() {
     let directory = tempfile::tempdir().unwrap();
-    let keys = Inputs::embedded(toolchain::version().unwrap_or_default(), Suite::default()).keys();
+    let keys = Inputs::embedded(toolchain::version().unwrap_or_default()).keys();
     let cache = open(directory.path());
     store_image(&cache, &keys.image, "mine");
     store_image(&cache, "old", "old");
@@ -229,7 +229,7 @@ fn a_missing_cache_directory_is_empty_and_not_created() {
 fn an_image_is_found_by_its_sources_for_any_go_version() {
     let directory = tempfile::tempdir().unwrap();
     let cache = open(directory.path());
-    let keys = Inputs::embedded("", Suite::default()).keys();
+    let keys = Inputs::embedded("").keys();
     let other = store_image(&cache, "other", "disk");
     assert!(find(directory.path()).unwrap().is_none());
     let dir = store_image(&cache, "mine", "disk");
@@ -244,7 +244,7 @@ fn an_image_is_found_by_its_sources_for_any_go_version() {
 fn find_reports_damage_of_the_current_image() {
     let directory = tempfile::tempdir().unwrap();
     let cache = open(directory.path());
-    let keys = Inputs::embedded(toolchain::version().unwrap_or_default(), Suite::default()).keys();
+    let keys = Inputs::embedded(toolchain::version().unwrap_or_default()).keys();
     let dir = store_image(&cache, &keys.image, "disk");
     fs::write(dir.join("image.json"), "{").unwrap();
     assert!(matches!(find(directory.path()), Err(ImageError::Damaged { .. })));
@@ -255,7 +255,7 @@ fn find_reports_damage_of_the_current_image() {
 fn the_image_that_up_uses_is_listed_as_current_and_never_pruned() {
     let directory = tempfile::tempdir().unwrap();
     let cache = open(directory.path());
-    let keys = Inputs::embedded("", Suite::default()).keys();
+    let keys = Inputs::embedded("").keys();
     let built = |key: &str, at: &str| {
         let dir = store_image(&cache, key, "disk");
         let text = fs::read_to_string(dir.join("image.json")).unwrap();
@@ -314,7 +314,7 @@ fn only_one_build_can_use_the_cache_at_a_time() {
 #[test]
 fn building_an_existing_image_does_nothing() {
     let directory = tempfile::tempdir().unwrap();
-    let keys = Inputs::embedded(toolchain::version().unwrap_or_default(), Suite::default()).keys();
+    let keys = Inputs::embedded(toolchain::version().unwrap_or_default()).keys();
     let cache = open(directory.path());
     store_image(&cache, &keys.image, "disk");
     let first = load(&cache.image_dir(&keys.image)).unwrap().unwrap();

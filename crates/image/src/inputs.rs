@@ -1,11 +1,11 @@
 //! The inputs of an image: the sources under `images/`, which are embedded in the program, and the hash keys derived from them.
 //! No I/O.
 
+use super::{Versions, addons};
+use crate::SUITE;
 use ktcw_model::digest::hex;
 use ktcw_model::version::Product;
 use sha2::{Digest, Sha256};
-
-use super::{Suite, Versions, addons};
 
 /// The code that decides what a stage contains, by file name. It is part of the keys, without its comments and tests.
 const CODE: [Source; 4] = [
@@ -71,7 +71,6 @@ pub struct Inputs {
     code: [Source; 4],
     /// Output of `go env GOVERSION`; empty if Go is not installed.
     pub go_version: String,
-    pub suite: Suite,
 }
 
 /// The keys of all stages. Each is the SHA-256 of the stage's inputs, in hex.
@@ -89,9 +88,9 @@ pub struct Keys {
 
 impl Inputs {
     /// The inputs embedded in this program, with the default versions.
-    pub fn embedded(go_version: impl Into<String>, suite: Suite) -> Self {
+    pub fn embedded(go_version: impl Into<String>) -> Self {
         let sources = SOURCES.iter().filter(|source| !source.path.contains("/older/")).copied().collect();
-        Self { sources, code: CODE, go_version: go_version.into(), suite }
+        Self { sources, code: CODE, go_version: go_version.into() }
     }
 
     /// The text of a source file; empty if it does not exist.
@@ -235,7 +234,7 @@ impl Inputs {
         let mut hash = Hash::new("debian");
         self.hash_code(&mut hash, &["build.rs"]);
         hash.field("purpose", purpose);
-        hash.field("suite", self.suite.name());
+        hash.field("suite", SUITE);
         hash.field("packages", &package_list(self.text(packages)).join(" "));
         hash.field("debian.sh", self.text("base/debian.sh"));
         hash.field("initramfs.sh", self.text("base/initramfs.sh"));
@@ -329,7 +328,7 @@ mod tests {
     use super::*;
 
     fn inputs() -> Inputs {
-        Inputs::embedded("go1.26.8", Suite::Trixie)
+        Inputs::embedded("go1.26.8")
     }
 
     /// The inputs with the text of one source file replaced.
@@ -372,22 +371,13 @@ mod tests {
     #[test]
     fn the_go_version_changes_the_image_key_but_not_the_sources_key() {
         let before = inputs().keys();
-        let after = Inputs::embedded("go1.27.0", Suite::Trixie).keys();
+        let after = Inputs::embedded("go1.27.0").keys();
         assert_ne!(before.image, after.image);
         assert_eq!(before.sources, after.sources);
         assert_eq!(before.guest_os, after.guest_os, "Debian does not depend on Go");
         for ((_, old), (_, new)) in before.modules.iter().zip(&after.modules) {
             assert_ne!(old, new);
         }
-    }
-
-    #[test]
-    fn the_suite_changes_the_keys_of_both_debian_stages() {
-        let before = inputs().keys();
-        let after = Inputs::embedded("go1.26.8", Suite::Forky).keys();
-        assert_ne!(before.guest_os, after.guest_os);
-        assert_ne!(before.container_os, after.container_os);
-        assert_ne!(before.image, after.image);
     }
 
     #[test]

@@ -121,41 +121,19 @@ pub enum Store {
     Containerd,
 }
 
-/// The Debian release of the node image.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Suite {
-    /// Debian 13.
-    #[default]
-    Trixie,
-    /// Debian 14, the next release, for testing.
-    Forky,
-}
-
-impl Suite {
-    /// The suite's name on a Debian mirror.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Trixie => "trixie",
-            Self::Forky => "forky",
-        }
-    }
-}
-
 /// Options for [`build`].
 #[derive(Debug, Clone)]
 pub struct BuildOptions {
     pub cache: PathBuf,
     /// URL of a Debian mirror, `http://…/debian`. Default: the one configured for apt on this host.
     pub mirror: Option<String>,
-    pub suite: Suite,
     /// Rebuild everything, even if it is cached.
     pub force: bool,
 }
 
 impl BuildOptions {
     pub fn new(cache: impl Into<PathBuf>) -> Self {
-        Self { cache: cache.into(), mirror: None, suite: Suite::default(), force: false }
+        Self { cache: cache.into(), mirror: None, force: false }
     }
 }
 
@@ -332,3 +310,6 @@ pub fn short(key: &str) -> &str {
 fn tail(lines: &[String]) -> String {
     lines.iter().map(|line| format!("\n  {line}")).collect()
 }
+
+/// The Debian release of the node image.
+pub const SUITE: &str = "trixie";

@@ -3,7 +3,7 @@
 use crate::cache::{self, Cache};
 use crate::command::{Tool, installed};
 use crate::preflight::keyring;
-use crate::{ImageError, Suite, mirror};
+use crate::{ImageError, SUITE, mirror};
 use ktcw_model::digest::hex;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::settings::Debian;
@@ -37,7 +37,7 @@ pub fn download(cache: &Path, image_key: &str, wanted: &Debian) -> Result<PathBu
     let made = cache.make_stage(STAGE, &key, |fresh| {
         let script = Tool::new("sh").args(["-c", include_str!("packages.sh"), "packages.sh"]).args(&wanted.packages);
         let script = script.env("WORK", &work).env("STATUS", image.dir.join("dpkg-status")).env("OUT", fresh.join(ARCHIVE));
-        let script = script.env("MIRROR", mirror).env("SUITE", Suite::default().name()).env("KEYRING", keyring);
+        let script = script.env("MIRROR", mirror).env("SUITE", SUITE).env("KEYRING", keyring);
         let script = mirror::proxies().into_iter().fold(script, |script, (name, proxy)| script.env(name, proxy));
         script.run(STAGE, &cache.log("added-packages"), &mut |_| {}).map_err(|error| match error {
             ImageError::Tool { last, .. } => failed(&last.join(" ")),

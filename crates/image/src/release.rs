@@ -4,7 +4,7 @@
 
 use crate::command::Tool;
 use crate::inputs::{Inputs, SOURCES, Source, module_version};
-use crate::{ImageError, Suite, cache};
+use crate::{ImageError, cache};
 use ktcw_model::version::{Product, Releases, Version, VersionRequest};
 use std::path::{Path, PathBuf};
 
@@ -79,7 +79,7 @@ pub fn key(product: Product, version: Version) -> Result<String, ImageError> {
 pub(crate) fn inputs(product: Product, version: Version, go_version: &str) -> Result<Inputs, ImageError> {
     let pin = pins(product).find(|(pin, _)| pin.minor == version.minor);
     let (pin, directory) = pin.ok_or(ImageError::UnknownVersion { product, minor: version.minor })?;
-    let mut inputs = Inputs::embedded(go_version, Suite::default());
+    let mut inputs = Inputs::embedded(go_version);
     let pinned_text = |file: &str| {
         let path = format!("{directory}/{file}");
         SOURCES.iter().find(|source| source.path == path).map_or("", |source| source.text)
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn the_node_image_has_the_newest_pins() {
-        let versions = Inputs::embedded("", Suite::default()).versions();
+        let versions = Inputs::embedded("").versions();
         assert_eq!((versions.kubernetes.parse(), versions.etcd.parse()), (Ok(defaults().kubernetes), Ok(defaults().etcd)));
     }
 

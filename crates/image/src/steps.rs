@@ -1,5 +1,6 @@
 //! The steps of a build as the user sees them, and the estimate of the remaining time. No I/O.
 
+use crate::SUITE;
 use crate::inputs::Inputs;
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ impl Step {
 
 /// The steps of the node image, in order. `is_cached` gets the name and key of a stage.
 pub fn of_image(inputs: &Inputs, is_cached: impl Fn(&str, &str) -> bool) -> Vec<Step> {
-    let (keys, versions, suite) = (inputs.keys(), inputs.versions(), inputs.suite.name());
+    let (keys, versions, suite) = (inputs.keys(), inputs.versions(), SUITE);
     let stage = |(name, key): (&str, String)| {
         let (title, seconds) = match name {
             "hyperkube" => (format!("Kubernetes {}", versions.kubernetes), 480),

@@ -6,7 +6,7 @@ mod paths;
 use super::check::{self, Finding, Problem, Row};
 use super::kubeconfig::{self, Credentials, KubeconfigError, Names};
 use super::make::{self, Authority, KeyCert, Lifetimes};
-use super::{Mismatch, PkiError, encryption, tree};
+use super::{Mismatch, PkiError, encryption};
 use jiff::Timestamp;
 use ktcw_model::plan::{Ca, CertPlan, KubeconfigPlan, PkiItem};
 use ktcw_model::secret::Secret;
@@ -432,8 +432,7 @@ impl Keyring {
         let old = existing.as_ref().map_or("", Secret::expose);
         let unusable = |error: KubeconfigError| PkiError::Unusable { path: path.clone(), what: error.to_string() };
         let new = kubeconfig::put(old, &Names::planned(plan), &plan.server, credentials, existing.is_none()).map_err(unusable)?;
-        // Compare parsed content, so that different quoting does not cause a write.
-        if existing.is_some() && tree::parse(old) == tree::parse(new.expose()) {
+        if old == new.expose() {
             done.kept += 1;
         } else {
             files::write_atomic(&path, new.expose().as_bytes(), SECRET)?;

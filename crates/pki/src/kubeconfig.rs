@@ -1,12 +1,13 @@
 //! Renders kubeconfigs and merges a cluster into the user's own kubeconfig or removes it again.
 //! Entries of other clusters stay unchanged. Comments are lost, as with `kubectl config`.
 
-use super::tree::{self, Tree};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ktcw_model::plan::KubeconfigPlan;
 use ktcw_model::secret::Secret;
 use ktcw_model::spec::ClusterName;
+use kube::config::{AuthInfo, Cluster, Kubeconfig};
+use serde_json::json;
 
 /// Certificates and key for a kubeconfig, PEM.
 #[derive(Debug, Clone, Copy)]
@@ -64,20 +65,16 @@ pub fn merge(
 /// name. `None`: there was nothing to remove.
 pub fn remove(existing: &str, cluster: &ClusterName, ca: &str) -> Result<Option<Secret>, KubeconfigError> {
     let names = Names::merged(cluster.as_str());
-    let mut config = Config::parse(existing)?;
-    if !existing.contains(&STANDARD.encode(ca)) {
-        return Ok(None);
-    }
-    let mut found = config.remove("clusters", &names.cluster)?;
-    found |= config.remove("users", &names.user)?;
-    found |= config.remove("contexts", &names.context)?;
-    if config.get("current-context").and_then(Tree::as_text) == Some(&names.context) {
-        config.set("current-context", Tree::text(""));
-        found = true;
-    }
-    if found { config.write().map(Some) } else { Ok(None) }
+    let mut config = parse(existing)?;
+    let before = json!(config);
+    config.clusters.retain(|cluster| cluster.name != names.cluster);
+    config.auth_infos.retain(|user| user.name != names.user);
+    config.contexts.retain(|context| context.name != names.context);
+    config.current_context.take_if(|current| *current == names.context);
+    (existing.contains(&STANDARD.encode(ca)) && json!(config) != before).then(|| to_yaml(&config)).transpose()
 }
 
+/// Returns `existing` byte for byte if it already has these entries.
 pub(super) fn put(
     existing: &str,
     names: &Names,
@@ -85,109 +82,48 @@ pub(super) fn put(
     credentials: Credentials<'_>,
     make_current: bool,
 ) -> Result<Secret, KubeconfigError> {
-    let data = |pem: &str| Tree::text(STANDARD.encode(pem));
-    let mut config = Config::parse(existing)?;
-    let cluster = Tree::map([("certificate-authority-data", data(credentials.ca)), ("server", Tree::text(server))]);
-    config.put("clusters", &names.cluster, "cluster", cluster)?;
-    let user =
-        Tree::map([("client-certificate-data", data(credentials.cert)), ("client-key-data", data(credentials.key.expose()))]);
-    config.put("users", &names.user, "user", user)?;
+    let mut config = parse(existing)?;
+    let before = json!(config);
+    let [ca, cert, key] = [credentials.ca, credentials.cert, credentials.key.expose()].map(|pem| Some(STANDARD.encode(pem)));
+    let cluster = Cluster { server: Some(server.to_owned()), certificate_authority_data: ca, ..Cluster::default() };
+    let user = AuthInfo { client_certificate_data: cert, client_key_data: key.map(Into::into), ..AuthInfo::default() };
+    entry(&mut config.clusters, &names.cluster, |entry| &mut entry.name).cluster = Some(cluster);
+    entry(&mut config.auth_infos, &names.user, |entry| &mut entry.name).auth_info = Some(user);
     // Keep other fields of the context, such as a namespace that the user chose.
-    let mut context = match config.find("contexts", &names.context)?.and_then(|entry| entry.get("context")) {
-        Some(Tree::Map(entries)) => entries.clone(),
-        _ => Vec::new(),
-    };
-    set(&mut context, "cluster", Tree::text(&names.cluster));
-    set(&mut context, "user", Tree::text(&names.user));
-    config.put("contexts", &names.context, "context", Tree::Map(context))?;
+    let context = entry(&mut config.contexts, &names.context, |entry| &mut entry.name).context.get_or_insert_default();
+    (context.cluster, context.user) = (names.cluster.clone(), Some(names.user.clone()));
     if make_current {
-        config.set("current-context", Tree::text(&names.context));
+        config.current_context = Some(names.context.clone());
     }
-    config.write()
+    if json!(config) == before { Ok(Secret::new(existing)) } else { to_yaml(&config) }
 }
 
-/// The top level of a kubeconfig.
-struct Config(Vec<(String, Tree)>);
-
-impl Config {
-    /// Like kubectl, accepts an empty file as an empty kubeconfig.
-    fn parse(text: &str) -> Result<Config, KubeconfigError> {
-        let tree = if text.trim().is_empty() { Tree::Null } else { tree::parse(text).map_err(KubeconfigError::Unreadable)? };
-        let mut config = match tree {
-            Tree::Map(entries) => Config(entries),
-            Tree::Null => Config(Vec::new()),
-            _ => return Err(KubeconfigError::Shape("its top level is not a map".to_owned())),
-        };
-        for (key, expected) in [("apiVersion", "v1"), ("kind", "Config")] {
-            match config.get(key) {
-                None => config.0.push((key.to_owned(), Tree::text(expected))),
-                Some(Tree::Text(found)) if found == expected => {}
-                Some(_) => return Err(KubeconfigError::Shape(format!("{key} is not {expected}"))),
-            }
-        }
-        for list in ["clusters", "users", "contexts"] {
-            match config.get(list) {
-                None | Some(Tree::Null) => config.set(list, Tree::List(Vec::new())),
-                Some(Tree::List(items)) if items.iter().all(|item| item.get("name").is_some()) => {}
-                Some(Tree::List(_)) => return Err(KubeconfigError::Shape(format!("an entry of {list} has no name"))),
-                Some(_) => return Err(KubeconfigError::Shape(format!("{list} is not a list"))),
-            }
-        }
-        Ok(config)
-    }
-
-    fn write(self) -> Result<Secret, KubeconfigError> {
-        tree::write(&Tree::Map(self.0)).map(Secret::from).map_err(KubeconfigError::Unreadable)
-    }
-
-    fn get(&self, key: &str) -> Option<&Tree> {
-        self.0.iter().find(|(name, _)| name == key).map(|(_, value)| value)
-    }
-
-    fn set(&mut self, key: &str, value: Tree) {
-        set(&mut self.0, key, value);
-    }
-
-    fn list(&mut self, key: &str) -> Result<&mut Vec<Tree>, KubeconfigError> {
-        match self.0.iter_mut().find(|(name, _)| name == key) {
-            Some((_, Tree::List(items))) => Ok(items),
-            _ => Err(KubeconfigError::Shape(format!("{key} is not a list"))),
-        }
-    }
-
-    fn find(&mut self, list: &str, name: &str) -> Result<Option<&Tree>, KubeconfigError> {
-        Ok(self.list(list)?.iter().find(|item| named(item, name)))
-    }
-
-    /// Replaces the entry with this name, or adds one at the end.
-    fn put(&mut self, list: &str, name: &str, kind: &str, value: Tree) -> Result<(), KubeconfigError> {
-        let items = self.list(list)?;
-        let entry = Tree::map([(kind, value), ("name", Tree::text(name))]);
-        match items.iter().position(|item| named(item, name)) {
-            Some(at) => items[at] = entry,
-            None => items.push(entry),
-        }
-        Ok(())
-    }
-
-    fn remove(&mut self, list: &str, name: &str) -> Result<bool, KubeconfigError> {
-        let items = self.list(list)?;
-        let before = items.len();
-        items.retain(|item| !named(item, name));
-        Ok(items.len() < before)
-    }
+/// The entry with this name. Adds it if it is missing.
+fn entry<'a, T: Default>(list: &'a mut Vec<T>, name: &str, name_of: fn(&mut T) -> &mut String) -> &'a mut T {
+    let at = list.iter_mut().position(|entry| name_of(entry) == name).unwrap_or(list.len());
+    list.resize_with(list.len().max(at + 1), T::default);
+    *name_of(&mut list[at]) = name.to_owned();
+    &mut list[at]
 }
 
-/// Replaces the value of this key, or adds the key at the end.
-fn set(entries: &mut Vec<(String, Tree)>, key: &str, value: Tree) {
-    match entries.iter_mut().find(|(name, _)| name == key) {
-        Some((_, old)) => *old = value,
-        None => entries.push((key.to_owned(), value)),
+/// Like kubectl, accepts an empty file. `Kubeconfig` keeps the fields that it does not know.
+fn parse(text: &str) -> Result<Kubeconfig, KubeconfigError> {
+    let parsed = serde_saphyr::from_str::<Option<Kubeconfig>>(text).map_err(|error| {
+        KubeconfigError::Shape(error.location().map_or("invalid YAML".to_owned(), |at| format!("see line {}", at.line())))
+    });
+    let mut config = parsed?.unwrap_or_default();
+    for (key, value, expected) in [("apiVersion", &mut config.api_version, "v1"), ("kind", &mut config.kind, "Config")] {
+        if value.get_or_insert_with(|| expected.to_owned()) != expected {
+            return Err(KubeconfigError::Shape(format!("{key} is not {expected}")));
+        }
     }
+    Ok(config)
 }
 
-fn named(item: &Tree, name: &str) -> bool {
-    item.get("name").and_then(Tree::as_text) == Some(name)
+/// One line for each scalar. Quotes strings that a YAML 1.1 parser, such as kubectl's, would read as another type.
+pub(crate) fn to_yaml(value: &impl serde::Serialize) -> Result<Secret, KubeconfigError> {
+    let text = serde_saphyr::to_string_with_options(value, serde_saphyr::ser_options! { prefer_block_scalars: false });
+    text.map(Secret::from).map_err(|error| KubeconfigError::Unreadable(error.to_string()))
 }
 
 #[cfg(test)]
@@ -227,6 +163,7 @@ contexts:
     cluster: work
     namespace: 'on'
     user: me
+    unknown-field: kept
   name: work
 current-context: work
 kind: Config
@@ -248,52 +185,19 @@ extensions:
     #[test]
     fn a_rendered_kubeconfig_is_complete() {
         let text = with("CERT\n", |credentials| render(&plan(), credentials)).expect("rendered");
-        let expected = "\
-apiVersion: v1
-kind: Config
-clusters:
-- cluster:
-    certificate-authority-data: Q0EK
-    server: https://192.168.77.10:6443
-  name: lab
-users:
-- user:
-    client-certificate-data: Q0VSVAo=
-    client-key-data: S0VZCg==
-  name: kubernetes-admin
-contexts:
-- context:
-    cluster: lab
-    user: kubernetes-admin
-  name: lab
-current-context: lab
-";
-        assert_eq!(text.expose(), expected);
+        insta::assert_snapshot!(text.expose());
     }
 
     #[test]
     fn merging_and_removing_leaves_other_entries_unchanged() {
-        let before = tree::parse(OTHERS).expect("YAML");
         let text = merged(OTHERS, "CERT", true).expect("merged");
-        let after = tree::parse(&text).expect("YAML");
-        assert_eq!(after.get("current-context").and_then(Tree::as_text), Some("ktcw-lab"));
-        for list in ["clusters", "users", "contexts"] {
-            let (Some(Tree::List(before)), Some(Tree::List(after))) = (before.get(list), after.get(list)) else {
-                panic!("{list}")
-            };
-            assert_eq!((&after[..1], after.len()), (&before[..], 2), "{list}");
-            assert!(named(&after[1], "ktcw-lab"));
-        }
+        assert!(text.contains("current-context: ktcw-lab"));
         assert!(
             text.contains("namespace: \"on\"") || text.contains("namespace: 'on'"),
             "a YAML 1.1 reader must not see true: {text}"
         );
         let removed = remove(&text, &lab(), CA).expect("removed").expect("changed");
-        let mut expected = before.clone();
-        if let Tree::Map(entries) = &mut expected {
-            entries.iter_mut().filter(|(key, _)| key == "current-context").for_each(|(_, value)| *value = Tree::text(""));
-        }
-        assert_eq!(tree::parse(removed.expose()).expect("YAML"), expected);
+        insta::assert_snapshot!(removed.expose());
         assert_eq!(remove(removed.expose(), &lab(), CA).expect("fine"), None, "already removed");
         assert_eq!(remove(OTHERS, &lab(), CA).expect("fine"), None);
         assert_eq!(remove("", &lab(), CA).expect("fine"), None);

@@ -9,7 +9,6 @@ mod keyring;
 pub mod kubeconfig;
 mod make;
 mod request;
-mod tree;
 
 pub use issue::{Issued, Request, RequestError, User};
 pub use keyring::{Ensured, Keyring};

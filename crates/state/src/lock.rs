@@ -139,11 +139,6 @@ fn live_holder(file: &mut File) -> Option<Holder> {
     read_holder(file).filter(is_alive)
 }
 
-/// Whether the file has an entry of this program whose process is dead. `false` for a file without an entry.
-pub(super) fn holder_is_dead(file: &mut File) -> bool {
-    read_holder(file).is_some_and(|holder| !is_alive(&holder))
-}
-
 fn read_holder(file: &mut File) -> Option<Holder> {
     let mut text = Vec::new();
     file.rewind().ok()?;

@@ -2,16 +2,13 @@
 //! (`<path>.lock`), follows symbolic links and keeps the file's owner.
 
 use super::files::{FileError, FileKind, if_exists};
-use super::lock::{Holder, holder_is_dead, write_holder};
 use super::parent_dir::{ensure_dir, inherit_owner, is_missing, parent_of};
 use super::{Class, StoreError, failpoint};
-use jiff::Timestamp;
 use ktcw_model::secret::Secret;
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
-use tempfile::NamedTempFile;
 
 /// Reads the file, passes its text to `change` (empty if the file does not exist), and atomically writes the text that `change`
 /// returns. Returns whether the file was written: it is not if `change` returns `None` or the same text.
@@ -22,8 +19,9 @@ use tempfile::NamedTempFile;
 /// [`StoreError::Refused`] with the error of `change`, [`StoreError::Shared`] if another program has the lock.
 pub fn edit(path: &Path, change: impl FnOnce(&str) -> Result<Option<Secret>, String>) -> Result<bool, StoreError> {
     let path = resolve(path)?;
-    let lock_file = LockFile::take(&path)?;
-    remove_leftovers(&path, &lock_file.path)?;
+    let _lock = LockFile::take(&path)?;
+    let temporary = path.with_added_extension("ktcw-new");
+    if_exists(fs::remove_file(&temporary).map_err(io("remove", &temporary)))?;
     let existing = if_exists(fs::metadata(&path).map_err(io("read the metadata of", &path)))?;
     if existing.as_ref().is_some_and(|metadata| !metadata.is_file()) {
         return Err(FileError::Kind { path, found: FileKind::NotRegular, want: FileKind::Regular }.into());
@@ -34,7 +32,11 @@ pub fn edit(path: &Path, change: impl FnOnce(&str) -> Result<Option<Secret>, Str
     };
     let new = change(old.expose()).map_err(|why| StoreError::Refused { path: path.clone(), why })?;
     let Some(new) = new.filter(|new| *new != old) else { return Ok(false) };
-    let mut file = temporary_file(&path)?;
+    let mut file = tempfile::Builder::new()
+        .prefix(temporary.file_name().unwrap_or_default())
+        .rand_bytes(0)
+        .tempfile_in(parent(&path))
+        .map_err(io("create", &temporary))?;
     failpoint::check_space().and_then(|()| file.write_all(new.expose().as_bytes())).map_err(io("write", &path))?;
     match &existing {
         Some(metadata) => {
@@ -69,127 +71,39 @@ fn io<'a>(action: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> Fil
     move |source| FileError::Io { action, path: path.to_owned(), source }
 }
 
-/// Number of random letters and digits in the name of a temporary file.
-const RANDOM_CHARS: usize = 6;
-
-/// Name prefix of temporary files for `path`. Contains the file's name, because the lock covers only that file, and other files
-/// in the same directory may be edited at the same time.
-fn temporary_prefix(path: &Path) -> String {
-    format!(".ktcw-{}-", path.file_name().unwrap_or_default().to_string_lossy())
-}
-
-/// Creates a temporary file, to be renamed to `path`. Only its owner can access it.
-fn temporary_file(path: &Path) -> Result<NamedTempFile, FileError> {
-    let dir = parent(path);
-    tempfile::Builder::new()
-        .prefix(&temporary_prefix(path))
-        .rand_bytes(RANDOM_CHARS)
-        .permissions(Permissions::from_mode(0o600))
-        .tempfile_in(dir)
-        .map_err(io("create a file in", dir))
-}
-
-/// Removes temporary files of interrupted edits, which contain the user's keys. The caller must hold the lock.
-fn remove_leftovers(path: &Path, lock: &Path) -> Result<(), FileError> {
-    let dir = parent(path);
-    let is_temporary = |name: &str, target: &Path| {
-        let random = name.strip_prefix(&temporary_prefix(target)).unwrap_or_default();
-        random.len() == RANDOM_CHARS && random.bytes().all(|byte| byte.is_ascii_alphanumeric())
-    };
-    for entry in fs::read_dir(dir).map_err(io("list", dir))? {
-        let entry = entry.map_err(io("list", dir))?;
-        let (name, at) = (entry.file_name(), entry.path());
-        let name = name.to_string_lossy();
-        if !entry.file_type().is_ok_and(|kind| kind.is_file()) {
-            continue;
-        }
-        if is_temporary(&name, path) {
-            if_exists(fs::remove_file(&at).map_err(io("remove", &at)))?;
-        } else if is_temporary(&name, lock) {
-            // A live process may be trying to take the lock right now: remove only files of dead processes.
-            remove_stale_lock(&at)?;
-        }
-    }
-    Ok(())
-}
-
-/// The lock file `<path>.lock`, removed on drop. If the process crashes, the file remains and names the dead process.
+/// The lock file `<path>.lock`, removed on drop. kubectl's is an empty file, and ours a symbolic link to `OURS`.
 struct LockFile {
     path: PathBuf,
-    /// Also locked with `flock`, so that a live process in another PID namespace is not mistaken for a dead one.
-    file: File,
+    /// Locked with `flock` first. So if a lock file of ours exists nevertheless, its process has died.
+    directory: File,
 }
+
+const OURS: &str = "locked-by-ktcw-vm";
 
 impl LockFile {
     fn take(path: &Path) -> Result<LockFile, StoreError> {
-        let lock = path.with_added_extension("lock");
-        // Retry, because another process may release or take the lock between our attempts.
-        for _ in 0..8 {
-            if let Some(lock_file) = LockFile::create(&lock)? {
-                return Ok(lock_file);
+        let (lock, directory) = (path.with_added_extension("lock"), File::open(parent(path)).map_err(io("open", parent(path)))?);
+        // Not all file systems support `flock`. There, a stale lock file must be removed by hand.
+        let is_stale = directory.lock().is_ok() && fs::read_link(&lock).is_ok_and(|target| target == Path::new(OURS));
+        failpoint(Class::File, "shared/locking");
+        match std::os::unix::fs::symlink(OURS, &lock) {
+            Err(_) if is_stale => {}
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                return Err(StoreError::Shared { path: path.to_owned(), lock });
             }
-            if !remove_stale_lock(&lock)? {
-                break;
-            }
+            created => created.map_err(io("create", &lock))?,
         }
-        Err(StoreError::Shared { path: path.to_owned(), lock })
-    }
-
-    /// Creates the lock file, or returns `None` if it exists. The file names its holder from the moment it appears: an empty one
-    /// is kubectl's.
-    fn create(lock: &Path) -> Result<Option<LockFile>, FileError> {
-        let mut file = temporary_file(lock)?;
-        inherit_owner(file.as_file(), parent(lock))?;
-        let holder = Holder { pid: std::process::id(), command: "ktcw-vm".to_owned(), since: Timestamp::now() };
-        write_holder(file.as_file_mut(), &holder).map_err(io("write", lock))?;
-        // Not all file systems support `flock`. Without it, the entry in the file has to be enough.
-        let _ = file.as_file().try_lock();
-        failpoint(Class::File, "shared/signed");
-        match file.persist_noclobber(lock) {
-            Ok(file) => {
-                failpoint(Class::File, "shared/locked");
-                Ok(Some(LockFile { path: lock.to_owned(), file }))
-            }
-            Err(error) if error.error.kind() == io::ErrorKind::AlreadyExists => Ok(None),
-            Err(error) => Err(io("create", lock)(error.error)),
-        }
+        failpoint(Class::File, "shared/locked");
+        Ok(LockFile { path: lock, directory })
     }
 }
 
 impl Drop for LockFile {
     fn drop(&mut self) {
-        if is_same_file(&self.file, &self.path) {
-            let _ = fs::remove_file(&self.path);
-        }
-        // Closing is not enough: a child process that was just forked may still have the file open.
-        let _ = self.file.unlock();
+        let _ = fs::remove_file(&self.path);
+        // Closing is not enough: a child process that was just forked may still have the directory open.
+        let _ = self.directory.unlock();
     }
-}
-
-/// Removes a lock file of ours whose process is dead. Returns whether it is worth trying to take the lock again. kubectl's lock
-/// files are empty, so nobody can tell whether they are stale: they stay.
-fn remove_stale_lock(lock: &Path) -> Result<bool, FileError> {
-    let flags = (nix::fcntl::OFlag::O_NOFOLLOW | nix::fcntl::OFlag::O_NONBLOCK).bits();
-    let mut file = match OpenOptions::new().read(true).write(true).custom_flags(flags).open(lock) {
-        Ok(file) => file,
-        Err(error) => return Ok(error.kind() == io::ErrorKind::NotFound),
-    };
-    // If two processes find the stale file at once, only the one that gets the `flock` may remove it.
-    if !holder_is_dead(&mut file) || file.try_lock().is_err() {
-        return Ok(false);
-    }
-    // Another process may have replaced the file with its own lock.
-    if is_same_file(&file, lock) {
-        fs::remove_file(lock).map_err(io("remove", lock))?;
-    }
-    Ok(true)
-}
-
-/// Whether `path` still names the open file.
-fn is_same_file(file: &File, path: &Path) -> bool {
-    let id = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
-    let (open, named) = (file.metadata().map(id), fs::symlink_metadata(path).map(id));
-    matches!((open, named), (Ok(open), Ok(named)) if open == named)
 }
 
 #[cfg(test)]
@@ -284,75 +198,6 @@ mod tests {
         fs::write(&path, [0xff, 0xfe]).expect("written");
         assert!(edit(&path, append("x")).is_err(), "not text");
         assert!(edit(dir.path(), append("x")).is_err(), "a directory");
-    }
-
-    /// The content of a lock file as `LockFile` writes it.
-    fn entry(pid: u32, since: Timestamp) -> Vec<u8> {
-        serde_json::to_vec(&Holder { pid, command: "ktcw-vm".to_owned(), since }).expect("JSON")
-    }
-
-    fn dead_pid() -> u32 {
-        let mut child = std::process::Command::new("true").spawn().expect("started");
-        child.wait().expect("ended");
-        child.id()
-    }
-
-    #[test]
-    fn a_stale_lock_file_is_removed_only_if_a_dead_ktcw_vm_wrote_it() {
-        let dir = tempfile::tempdir().expect("dir");
-        let (path, lock) = (dir.path().join("config"), dir.path().join("config.lock"));
-        let (long_ago, own) = (Timestamp::from_second(1_000_000_000).expect("a time"), std::process::id());
-        for (content, stale) in [
-            (entry(dead_pid(), Timestamp::now()), true),
-            // The pid was reused: our own process started much later.
-            (entry(own, long_ago), true),
-            (entry(own, Timestamp::now()), false),
-            (Vec::new(), false),
-            (b"1234".to_vec(), false),
-            (b"{}".to_vec(), false),
-        ] {
-            fs::write(&lock, &content).expect("written");
-            let edited = edit(&path, append("x"));
-            let content = String::from_utf8_lossy(&content).into_owned();
-            assert_eq!((edited.is_ok(), lock.exists()), (stale, !stale), "{content}: {edited:?}");
-            let _ = fs::remove_file(&lock);
-        }
-        // No process has that pid here, but the `flock` shows that the holder is alive, for example in another PID namespace.
-        fs::write(&lock, entry(dead_pid(), Timestamp::now())).expect("written");
-        let elsewhere = File::open(&lock).expect("there");
-        elsewhere.try_lock().expect("free");
-        assert!(matches!(edit(&path, append("x")), Err(StoreError::Shared { .. })) && lock.exists());
-        drop(elsewhere);
-        fs::remove_file(&lock).expect("removed");
-        assert_eq!((fs::read_to_string(&path).expect("read").as_str(), entries(dir.path())), ("xx", 1));
-    }
-
-    #[test]
-    fn an_edit_removes_leftovers_of_this_file_and_nothing_else() {
-        let dir = tempfile::tempdir().expect("dir");
-        let path = dir.path().join("config");
-        let at = |name: &str| dir.path().join(name);
-        fs::write(at(".ktcw-config-aB3dE6"), "keys").expect("written");
-        fs::write(at(".ktcw-config.lock-aB3dE6"), entry(dead_pid(), Timestamp::now())).expect("written");
-        let others = [
-            ".ktcw-config.lock-aaaaaa",
-            ".ktcw-other-aB3dE6",
-            ".ktcw-config-notes",
-            ".ktcw-config-aB3d.6",
-            ".ktcw-support-aB3dE6",
-            "ktcw-config-aB3dE6",
-        ];
-        for name in others {
-            // A live process that tries to take the lock has such a temporary file.
-            fs::write(at(name), entry(std::process::id(), Timestamp::now())).expect("written");
-        }
-        symlink(at("ktcw-config-aB3dE6"), at(".ktcw-config-linked")).expect("linked");
-        assert!(!edit(&path, |_| Ok(None)).expect("nothing to write"), "even if nothing changes");
-        assert!(!at(".ktcw-config-aB3dE6").exists() && !at(".ktcw-config.lock-aB3dE6").exists());
-        for name in others {
-            assert!(at(name).exists(), "{name}");
-        }
-        assert_eq!(entries(dir.path()), others.len() + 1);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod fork;
+mod groups;
 mod hosts;
 mod output;
 mod practice;
@@ -41,7 +42,7 @@ Exit codes:
 
 /// Run highly available Kubernetes clusters on libvirt VMs
 #[derive(Debug, Parser)]
-#[command(name = "ktcw-vm", version, max_term_width = 110)]
+#[command(name = "ktcw-vm", version, max_term_width = 110, help_template = groups::help_template())]
 #[command(after_help = EXAMPLES, after_long_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
 pub struct Cli {
     #[command(flatten)]

@@ -140,3 +140,55 @@ fn whole_clusters_go_to_the_host_with_the_most_room() {
     lan.act("plug", host);
     command("ip", &["neighbour", "flush", "dev", "lan"]).exits(0);
 }
+
+/// Runs `interrupt`, which leaves an operation unfinished, then loses nuc2 and replaces its nodes.
+fn keep_after_losing_a_host(flags: &[&str], interrupt: impl Fn(&Rig), finish: impl Fn(&Rig)) {
+    let (lan, rig) = (Lan::of(4), Rig::native("bereft"));
+    let _guard = Remove(&rig);
+    rig.up(&[&SMALL[..], &["--workers", "0"], flags].concat()).exits(0);
+    put(&rig, "key", "kept");
+    interrupt(&rig);
+    lan.act("power-off", "nuc2");
+    host_command(&["remove", "nuc2", "--lost", "--to", "nuc4"]).exits(0);
+    finish(&rig);
+    rig.verifies();
+    assert_eq!(get(&rig, "key"), "kept");
+}
+
+#[test]
+fn a_host_is_lost_during_a_restore() {
+    let interrupt = |rig: &Rig| {
+        rig.run(&["snapshot", "save", "one"]).exits(0);
+        put(rig, "key", "later");
+        rig.killed_in(&["snapshot", "restore", "one"], ClusterStep::RevertVms);
+    };
+    keep_after_losing_a_host(&[], interrupt, |_| ());
+}
+
+#[test]
+fn a_host_is_lost_during_an_etcd_restore() {
+    let interrupt = |rig: &Rig| {
+        rig.run(&["snapshot", "save", "one", "--etcd-only"]).exits(0);
+        put(rig, "key", "later");
+        rig.killed_at(&["snapshot", "restore", "one"], "restoring the data");
+    };
+    keep_after_losing_a_host(&[], interrupt, |_| ());
+}
+
+#[test]
+fn a_host_is_lost_during_a_lab() {
+    keep_after_losing_a_host(
+        &[],
+        |rig| drop(rig.run(&["lab", "start", "lost-quorum"]).exits(0)),
+        |rig| drop(rig.run(&["lab", "hint"]).exits(2)),
+    );
+}
+
+#[test]
+fn a_host_is_lost_during_an_upgrade() {
+    let interrupt = |rig: &Rig| rig.killed_in(&["upgrade", "--yes"], NodeStep::UpgradeKubernetes.of(&NodeName::controller(2)));
+    keep_after_losing_a_host(&["--kubernetes", "1.36"], interrupt, |rig| {
+        rig.run(&["upgrade", "--yes"]).exits(0);
+        assert!(rig.status()["upgrading_to"].is_null());
+    });
+}

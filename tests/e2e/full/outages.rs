@@ -73,3 +73,21 @@ fn stop_keeps_a_quorum_and_a_snapshot_is_restored_from_off() {
     healthy(&rig);
     rig.run(&["down", "--yes"]).exits(0);
 }
+
+#[test]
+fn a_packet_filter_that_separates_the_vms_is_found_with_real_connections() {
+    let rig = Rig::native("walled");
+    let _guard = Remove(&rig);
+    rig.up(&["--etcd", "1", "--workers", "1", "--addons", "none"]).exits(0);
+    assert!(!rig.run(&["doctor", "--running"]).exits(0).out.contains("firewall"));
+    rig.run(&["stop", "--node", "worker-0"]).exits(0);
+    let rules = "chain forward { type filter hook forward priority 0; policy drop; }; \
+                 chain input { type filter hook input priority 0; tcp dport 53 drop; };";
+    command("sysctl", &["net.bridge.bridge-nf-call-iptables=1"]).exits(0);
+    command("nft", &[&format!("table ip wall {{ {rules} }}")]).exits(0);
+    let (start, doctor) = (rig.run(&["start"]), rig.run(&["doctor", "--running"]));
+    command("nft", &["delete table ip wall"]).exits(0);
+    start.exits(1).mentions("worker-0 cannot connect to controller-0").mentions("Docker or ufw");
+    doctor.exits(3).mentions("cannot connect to worker-0").mentions("DNS server");
+    rig.run(&["start"]).exits(0);
+}

@@ -2,7 +2,7 @@
 //! libvirt's keepalives detect a daemon that is completely stuck. These timeouts also detect one that answers keepalives while
 //! the worker thread of a single call hangs.
 
-use ktcw_model::host::{HostError, TIMED_OUT};
+use ktcw_model::host::HostError;
 use ktcw_model::host_time;
 use std::cell::RefCell;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -65,8 +65,7 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, HostEr
             Err(_) => {
                 let call = slot.lock().unwrap_or_else(PoisonError::into_inner).clone();
                 if let Some(Call { name, uri, timeout, .. }) = call.filter(|call| call.began.elapsed() > call.timeout) {
-                    let reason = format!("{name} {TIMED_OUT} {} s", timeout.as_secs());
-                    return Err(HostError::Unreachable { uri, reason });
+                    return Err(HostError::TimedOut { uri, call: name, seconds: timeout.as_secs() });
                 }
             }
         }
@@ -85,7 +84,7 @@ mod tests {
         let hangs = move || tracked_call("suspend", "qemu:///system", Duration::from_secs(1), move || Ok(waits.recv().is_ok()));
         let error = blocking(hangs).await.expect_err("a timeout");
         assert!(begin.elapsed() < Duration::from_secs(20), "{:?}", begin.elapsed());
-        assert!(matches!(error, HostError::Unreachable { .. }), "{error}");
+        assert!(matches!(error, HostError::TimedOut { .. }), "{error}");
         insta::assert_snapshot!(error.to_string());
         assert!(error.hint().is_some_and(|hint| hint.contains("systemctl restart")), "{:?}", error.hint());
         let slow = || tracked_call("revert", "qemu:///system", LONG_CALL_TIMEOUT, || std::thread::sleep(POLL_INTERVAL * 3));

@@ -77,10 +77,7 @@ pub fn gates(record: &Record) -> Vec<Check> {
         let (from, to) = (from.of(timing), to.of(timing));
         checks.push(Check { expected: Some(format!("{} to {}", human(from), human(to))), ..not_ready(record, from, to) });
     }
-    // A cluster without workers has no pods.
-    if let Some(fate) = expect.pods.filter(|_| !record.before.workers.is_empty()) {
-        checks.push(pods(record, fate));
-    }
+    checks.extend(expect.pods.map(|fate| pods(record, fate)));
     checks
 }
 
@@ -111,7 +108,7 @@ fn api_gap(record: &Record, limit: &Limit) -> Check {
                     format!("it did not recover before the repair; it was down for {seen}"),
                 );
             }
-            Check::new("api-gap", title, verdict, seen)
+            Check { too_slow: verdict == Verdict::Fail, ..Check::new("api-gap", title, verdict, seen) }
         }
     }
 }
@@ -151,10 +148,13 @@ fn takeover(record: &Record, limit: &Limit) -> Check {
         .filter(|sample| sample.at > inject)
         .find(|sample| sample.leases.get(lease).is_some_and(|now| !now.holder.is_empty() && elsewhere(&now.holder)));
     match takeover_at.map(|sample| sample.at.since(inject)) {
+        None if !samples.iter().any(|sample| is_conclusive(record, sample.at, limit.limit)) => {
+            unknown("there are no samples from after the time limit".to_owned())
+        }
         None => Check::new("takeover", title, Verdict::Fail, "never"),
         Some(took) => {
             let (verdict, seen) = limit.judge(took);
-            Check::new("takeover", title, verdict, seen)
+            Check { too_slow: verdict == Verdict::Fail, ..Check::new("takeover", title, verdict, seen) }
         }
     }
 }
@@ -178,6 +178,9 @@ fn not_ready(record: &Record, from: Duration, to: Duration) -> Check {
         .filter(|sample| sample.at > inject)
         .find(|sample| sample.nodes.get(&node).is_some_and(|ready| ready != "True"))
         .map(|sample| sample.at.since(inject));
+    if lost.is_none() && !samples.iter().any(|sample| is_conclusive(record, sample.at, to) && sample.nodes.contains_key(&node)) {
+        return Check::new("not-ready", title, Verdict::Unknown, "there are no samples from after the time limit");
+    }
     let verdict = if lost.is_some_and(|lost| lost >= from && lost <= to) { Verdict::Pass } else { Verdict::Fail };
     Check::new("not-ready", title, verdict, lost.map_or("never".to_owned(), human))
 }
@@ -202,7 +205,16 @@ fn pods(record: &Record, fate: PodExpectation) -> Check {
                     dead.map(|pod| format!("pod {} was not restarted", pod.name)).collect()
                 }
             };
-            if before.is_empty() {
+            if record
+                .kube
+                .as_ref()
+                .is_some_and(|kube| !kube.samples.is_empty() && kube.samples.iter().all(|sample| sample.nodes.is_empty()))
+            {
+                Check {
+                    waived: true,
+                    ..Check::new("pods", title, Verdict::Unknown, "not checked: no node of this cluster runs pods")
+                }
+            } else if before.is_empty() {
                 Check::new("pods", title, Verdict::Unknown, format!("there were no pods to check{suffix}"))
             } else if wrong.is_empty() {
                 Check::new("pods", title, Verdict::Pass, format!("{}{suffix}", counted(before.len(), "pod")))
@@ -214,4 +226,9 @@ fn pods(record: &Record, fate: PodExpectation) -> Check {
         _ => Check::new("pods", title, Verdict::Unknown, "the pods were not checked"),
     };
     Check { expected: Some(expected.to_owned()), ..check }
+}
+
+/// Whether a sample is late enough to prove that something did not happen within `limit` of the fault, or before its repair.
+fn is_conclusive(record: &Record, sample: At, limit: Duration) -> bool {
+    sample.since(record.marks.inject) > limit || sample >= record.marks.repair
 }

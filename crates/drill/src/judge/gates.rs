@@ -25,7 +25,11 @@ pub fn gates(record: &Record, figures: &Figures, silence: Duration) -> Vec<Check
         let Some(bound) = bound else { return };
         let limit = Limit::of(bound, record);
         let (verdict, shown) = seen.map_or_else(|| (Verdict::Fail, "it never happened".to_owned()), |seen| limit.judge(seen));
-        checks.push(Check { expected: limit.expected(), ..Check::new(id, title, verdict, shown) });
+        checks.push(Check {
+            expected: limit.expected(),
+            too_slow: seen.is_some() && verdict == Verdict::Fail,
+            ..Check::new(id, title, verdict, shown)
+        });
     };
     let us = Duration::from_micros;
     let total = Some(us(figures.gap_total_us));
@@ -100,7 +104,7 @@ fn write_gap(record: &Record, gap: Gap, bound: &Bound) -> Check {
         (judged, _) => judged,
     };
     let check = Check::new("write-gap", "longest time without a successful write", verdict, seen);
-    Check { expected: limit.expected(), ..check }
+    Check { expected: limit.expected(), too_slow: verdict == Verdict::Fail, ..check }
 }
 
 fn leader_expectation(record: &Record, fate: LeaderExpectation, silence: Duration) -> Check {

@@ -30,13 +30,24 @@ pub struct Check {
     pub seen: String,
     /// What the drill expects, for its own checks.
     pub expected: Option<String>,
-    /// The drill violates this invariant by design: the check is reported, but does not affect the verdict.
+    /// The drill violates this invariant by design, or the cluster has nothing to check: the check is reported, but does not affect the verdict.
     pub waived: bool,
+    /// It failed only because a measured time was too long, not because something never happened.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub too_slow: bool,
 }
 
 impl Check {
     pub fn new(id: &str, title: &str, verdict: Verdict, seen: impl Display) -> Check {
-        Check { id: id.to_owned(), title: title.to_owned(), verdict, seen: seen.to_string(), expected: None, waived: false }
+        Check {
+            id: id.to_owned(),
+            title: title.to_owned(),
+            verdict,
+            seen: seen.to_string(),
+            expected: None,
+            waived: false,
+            too_slow: false,
+        }
     }
 
     /// What was observed and, for a failed check, what was expected instead.

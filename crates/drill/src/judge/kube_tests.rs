@@ -279,3 +279,29 @@ fn expectations_for_the_api_are_checked() {
     });
     assert_eq!(restarted.result, DrillOutcome::Pass, "{:?}", restarted.reasons);
 }
+
+#[test]
+fn without_samples_nothing_is_reported_as_never() {
+    let judgement = judged(|r| {
+        let inject = r.marks.inject;
+        with_api(r).samples.retain(|sample| sample.at <= inject);
+    });
+    for id in ["takeover", "not-ready"] {
+        assert!(judgement.checks.iter().any(|check| check.id == id && check.verdict == Verdict::Unknown), "{id}");
+    }
+}
+
+#[test]
+fn an_expectation_for_pods_is_reported_on_a_cluster_without_workers() {
+    for has_kubelets in [true, false] {
+        let judgement = judged(|r| {
+            let kube = with_api(r);
+            (kube.pods_before, kube.pods_after) = (Some(Ok(Vec::new())), Some(Ok(Vec::new())));
+            kube.samples.iter_mut().for_each(|sample| sample.nodes.retain(|_, _| has_kubelets));
+            r.before.workers.clear();
+            r.drill.expect.pods = Some(PodExpectation::Restart);
+        });
+        let check = judgement.checks.iter().find(|check| check.id == "pods").expect("reported");
+        assert_eq!((check.verdict, check.waived), (Verdict::Unknown, !has_kubelets));
+    }
+}

@@ -13,7 +13,7 @@ pub const TIMING_CHECKS: [&str; 7] = ["write-gap", "gap-total", "new-leader", "m
 pub struct Limit {
     text: String,
     /// The limit. Its latency is capped at a tenth of the election timeout, so that a slow cluster does not relax its own limits.
-    limit: Duration,
+    pub limit: Duration,
     /// The limit with the latency that writes really had before the fault.
     uncapped: Duration,
     p99: Duration,

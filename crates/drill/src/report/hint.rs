@@ -2,7 +2,6 @@
 
 use super::data::Report;
 use crate::judge::invariants::Check;
-use crate::judge::limit::TIMING_CHECKS;
 use crate::judge::{DrillOutcome, fault_proven, violates_guarantee};
 use crate::model::catalogue::find;
 use ktcw_model::event::Verdict;
@@ -31,7 +30,7 @@ fn failed(report: &Report, saved: &str) -> String {
     let ids: Vec<&str> = failures.iter().map(|check| check.id.as_str()).collect();
     let ids = ids.join(", ");
     match (nothing_lost(report), failures.as_slice()) {
-        (Some(kept), [first, ..]) if failures.iter().all(|check| exceeded_time_limit(check)) => format!(
+        (Some(kept), [first, ..]) if failures.iter().all(|check| check.too_slow) => format!(
             "{kept}, but the cluster was slower than the drill allows ({ids}). {}Repeat {} when this host is idle, or allow more time with \
              --gate {}=TIME. To see where the time went: {page}",
             busy(report),
@@ -44,11 +43,6 @@ fn failed(report: &Report, saved: &str) -> String {
             kept.map(|kept| format!("{kept}, but ")).unwrap_or_default()
         ),
     }
-}
-
-/// Whether a check failed because a measured time was too long, not because something never happened.
-fn exceeded_time_limit(check: &Check) -> bool {
-    TIMING_CHECKS.contains(&check.id.as_str()) && check.seen.starts_with(|first: char| first.is_ascii_digit())
 }
 
 fn invalid(report: &Report) -> String {

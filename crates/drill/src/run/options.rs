@@ -50,11 +50,9 @@ pub enum RunError {
     NoTarget(#[from] NoTarget),
     #[error("no fault was injected: the cluster is not healthy: {0}")]
     Unhealthy(String),
-    #[error(
-        "no fault was injected: the earlier drill {drill} (run {run}) is still active or was not repaired\nhint: ktcw-vm drill repair"
-    )]
+    #[error("no fault was injected: the earlier drill {drill} (run {run}) is still active or was not repaired")]
     Active { drill: String, run: String },
-    #[error("no fault was injected: found {0}, probably left by an earlier drill\nhint: ktcw-vm drill repair")]
+    #[error("no fault was injected: found {0}, probably left by an earlier drill")]
     Leftovers(String),
     #[error("no fault was injected: {0}")]
     Injector(#[from] InjectError),
@@ -65,7 +63,7 @@ pub enum RunError {
     #[error("interrupted; the fault was repaired")]
     Interrupted,
     /// The fault stays in the journal. The record covers the run up to the failed repair.
-    #[error("the fault could not be repaired: {why}\nhint: ktcw-vm drill repair")]
+    #[error("the fault could not be repaired: {why}")]
     NotRepaired { why: String, record: Option<Box<Record>> },
     /// The next repair finds nothing to undo and clears it.
     #[error("the fault was repaired, but could not be cleared from the journal: {why}")]

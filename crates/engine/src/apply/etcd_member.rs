@@ -92,7 +92,10 @@ pub(super) async fn remove(plan: &Plan, node: &NodePlan, world: &World) -> Resul
     if status.leader == member.id {
         // Only the leader itself accepts move-leader. If it does not answer, the others elect a new one after its removal.
         let arguments = format!("move-leader {:x}", status.id.0);
-        run_etcdctl(plan, world, via, node.ip, &arguments).await.map_err(text)?;
+        let moved = run_etcdctl(plan, world, via, node.ip, &arguments).await;
+        if moved.is_err() && run_etcdctl(plan, world, via, node.ip, "endpoint status -w json").await.is_ok() {
+            return moved.map(drop).map_err(text);
+        }
     }
     run_etcdctl(plan, world, via, via.ip, &format!("member remove {:x}", member.id.0)).await.map(drop).map_err(text)
 }

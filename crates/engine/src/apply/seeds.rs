@@ -26,7 +26,7 @@ pub fn seed_documents(plan: &Plan, node: &NodePlan, keyring: &Keyring, ssh: &Ssh
 /// Makes the seed of one node, or of all nodes, match `plan`.
 pub async fn update_seeds(cluster: &LockedCluster, plan: &Plan, only: Option<&NodeName>) -> Result<(), OpError> {
     let session = &cluster.session;
-    for node in plan.nodes.iter().filter(|node| only.is_none_or(|only| node.name == *only)) {
+    for node in plan.nodes.iter().filter(|node| !plan.spec.is_lost(&node.name) && only.is_none_or(|only| node.name == *only)) {
         let Some(disk) = node.domain.disks.iter().find(|disk| disk.kind == DiskKind::Seed).cloned() else { continue };
         let seed =
             iso(plan, node, &session.keyring, &session.ssh).map_err(|why| OpError::failed(format!("{}: {why}", node.name)))?;

@@ -149,8 +149,13 @@ pub(super) async fn await_apiserver(
     wait(step, events, format!("the API server on {} to be ready", node.name), plan.timers.apiserver_deadline(), probe).await
 }
 
-/// Waits until the leases of the controller manager and the scheduler name a holder.
+/// Waits until the controller manager and the scheduler have renewed their leases. A lease still names a holder that has stopped.
 pub(super) async fn await_leaders(plan: &Plan, step: &Step, world: &World, events: &Events) -> Result<bool, StepError> {
-    let probe = || world.api.leaders_elected();
+    let first = tokio::sync::OnceCell::new();
+    let probe = || async {
+        let before = first.get_or_try_init(|| world.api.lease_renewals()).await?;
+        let is_renewed = world.api.lease_renewals().await?.iter().zip(before).all(|(now, before)| now != before);
+        if is_renewed { Ok(()) } else { Err(ApiError::NotYet { what: "a lease has not been renewed yet".to_owned() }) }
+    };
     wait(step, events, "the controller manager and scheduler to elect leaders", plan.timers.apiserver_deadline(), probe).await
 }

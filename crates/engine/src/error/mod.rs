@@ -144,6 +144,7 @@ impl From<HostError> for OpError {
                     .reason(Reason::Unreachable)
                     .hint(format!("{solution}; to use another libvirt: --connect URI"))
             }
+            HostError::TimedOut { .. } => OpError::host(&error).reason(Reason::Unreachable).with_hint(error.hint()),
             HostError::HostUnreachable { cause, .. } => {
                 let reason = if *cause == Cause::HostKey { Reason::HostKeyChanged } else { Reason::Unreachable };
                 OpError::host(&error).reason(reason).with_hint(error.hint())

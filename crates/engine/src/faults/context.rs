@@ -224,10 +224,7 @@ fn reason(error: &RunError) -> Option<Reason> {
 
 /// Converts a failed run to an error with hints for this cluster.
 pub fn explain(plan: &Plan, error: RunError) -> OpError {
-    let text = error.to_string();
-    // Replace the library's hint, which lacks the cluster's name.
-    let message = text.split("\nhint: ").next().unwrap_or(&text).to_owned();
-    let output = OpError { reason: reason(&error), ..OpError::new(kind(&error), message) };
+    let output = OpError { reason: reason(&error), ..OpError::new(kind(&error), error.to_string()) };
     let name = &plan.cluster;
     match &error {
         RunError::NoTarget(_) => output.hint(format!("ktcw-vm drill list; ktcw-vm status -c {name}")),

@@ -6,6 +6,7 @@ use jiff::Timestamp;
 use ktcw_model::version::Releases;
 use ktcw_state::{ClusterDir, StoreError};
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 /// Record of one snapshot of etcd.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,4 +51,33 @@ pub fn named(dir: &ClusterDir, name: &Name) -> Result<Option<EtcdSnapshot>, OpEr
 /// Whether there is a record of that name, readable or not.
 pub fn exists(dir: &ClusterDir, name: &str) -> Result<bool, OpError> {
     Ok(dir.load_etcd_snapshots::<EtcdSnapshot>()?.iter().any(|(known, _)| known == name))
+}
+
+/// Checks the SHA-256 digest that etcd appends to a snapshot.
+pub fn has_valid_checksum(bytes: &[u8]) -> bool {
+    let Some((data, sum)) = bytes.len().checked_sub(32).map(|at| bytes.split_at(at)) else { return false };
+    // The database consists of 512-byte pages; the digest follows the last one.
+    data.len() % 512 == 0 && Sha256::digest(data).as_slice() == sum
+}
+
+pub fn hex(bytes: &[u8]) -> String {
+    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_truncated_or_changed_etcd_snapshot_is_detected() {
+        let data = vec![7u8; 1024];
+        let mut whole = data.clone();
+        whole.extend(Sha256::digest(&data));
+        assert!(has_valid_checksum(&whole));
+        for cut in [0, 31, 512, whole.len() - 1] {
+            assert!(!has_valid_checksum(&whole[..cut]), "{cut}");
+        }
+        whole[3] ^= 1;
+        assert!(!has_valid_checksum(&whole));
+    }
 }

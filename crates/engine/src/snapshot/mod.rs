@@ -8,6 +8,7 @@ pub mod lookup;
 pub mod parts;
 pub mod post_resume;
 pub mod restore;
+pub mod restore_etcd;
 pub mod save;
 pub mod vms;
 

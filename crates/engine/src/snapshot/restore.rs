@@ -80,7 +80,7 @@ fn ensure_compatible(record: &Record, now: &Compatibility, cluster: &str) -> Res
 pub async fn restore_record(opened: &LockedCluster, record: Record, verify: bool) -> Result<Restored, OpError> {
     let (env, begin) = (&opened.session.env, host_time::now());
     let plan = Arc::new(record.restored_plan(&opened.session.plan));
-    let (cluster, name) = (&plan.cluster, &record.name);
+    let (cluster, name) = (opened.session.dir.name(), &record.name);
     let (journal, history) = opened.journal("snapshot")?;
     if plan != opened.session.plan || Upgrade::unfinished(&history).is_some() {
         // From here on the plan does not match the VMs, and only a restore may run.
@@ -91,6 +91,7 @@ pub async fn restore_record(opened: &LockedCluster, record: Record, verify: bool
         abandon(&journal, &history)?;
         env.status(&format!("returning to {}", plan.releases()));
     }
+    let plan = Arc::new(plan.without_lost_nodes());
     let window =
         vms::restore(&context(opened, &journal, &|text| env.status(text)), &record).await.map_err(|error| match error {
             SnapshotError::MissingParts { .. } => error.into(),

@@ -12,7 +12,7 @@ mod tests;
 pub use export::export;
 pub use import::import;
 
-use crate::{FileRecord, Inputs, Suite};
+use crate::{FileRecord, Inputs};
 use ktcw_model::sanitize::one_line;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -93,7 +93,7 @@ impl Manifest {
 }
 
 fn sources_key() -> String {
-    Inputs::embedded("", Suite::default()).keys().sources
+    Inputs::embedded("").keys().sources
 }
 
 /// Whether a path names a file of an image, an add-on or a release.

@@ -1,4 +1,4 @@
-//! Errors of the libvirt client, and hints on how to fix them.
+//! Errors of hosts and their libvirt, and hints on how to fix them.
 //! Hints are chosen by libvirt's message text, so the fake host can produce the same errors without libvirt.
 
 use crate::sanitize::one_line;
@@ -10,6 +10,11 @@ use std::io;
 pub enum HostError {
     #[error("libvirt at {uri} cannot be reached: {reason}")]
     Unreachable { uri: String, reason: String },
+    /// The daemon accepts connections, but hangs.
+    #[error("libvirt at {uri} cannot be reached: {call} timed out after {seconds} s")]
+    TimedOut { uri: String, call: &'static str, seconds: u64 },
+    #[error("another upload of volume {volume} took over while this one was stalled")]
+    UploadTakenOver { volume: String },
     #[error("invalid libvirt URI {uri}: {reason}")]
     Address { uri: String, reason: String },
     /// A resource of that name exists without this cluster's ownership mark.
@@ -49,6 +54,9 @@ impl HostError {
     pub fn on_host(self, host: &HostName) -> HostError {
         match self {
             HostError::Unreachable { reason, .. } => Cause::classify(host, &reason),
+            HostError::TimedOut { call, seconds, .. } => {
+                Outage { cause: Cause::NoAnswer, detail: format!("{call} timed out after {seconds} s") }.error(host)
+            }
             HostError::Missing { .. } | HostError::HostUnreachable { .. } | HostError::Script { .. } => self,
             error => HostError::OnHost { host: host.clone(), error: Box::new(error) },
         }
@@ -66,6 +74,11 @@ impl HostError {
     pub fn hint(&self) -> Option<String> {
         match self {
             HostError::Unreachable { uri, reason } => Some(unreachable_hint(uri, reason)),
+            HostError::TimedOut { .. } => Some(
+                "the libvirt daemon hangs; restart it: `systemctl restart libvirtd` (or virtqemud). Running VMs are not affected"
+                    .to_owned(),
+            ),
+            HostError::UploadTakenOver { .. } => Some("run the same command again; it waits for the other upload".to_owned()),
             HostError::Address { .. } => Some(VALID_URIS.to_owned()),
             HostError::NotOurs { kind, name, .. } => Some(format!(
                 "choose another cluster name with --cluster, or delete the {kind} yourself (it is called {name} in virsh)"
@@ -110,11 +123,6 @@ fn unreachable_hint(uri: &str, reason: &str) -> String {
         "is libvirt installed and its daemon running? `systemctl start libvirtd` (or virtqemud.socket); `ktcw-vm doctor` checks the setup".to_owned()
     } else if mentions("permission denied") || mentions("authentication") || mentions("polkit") {
         "this user may not use libvirt: run `sudo usermod -aG libvirt $USER` and log in again, or run as root".to_owned()
-    } else if mentions("no response for") {
-        "the libvirt daemon accepts connections but does not respond; restart it: `systemctl restart libvirtd`".to_owned()
-    } else if mentions(TIMED_OUT) {
-        "the libvirt daemon hangs; restart it: `systemctl restart libvirtd` (or virtqemud). Running VMs are not affected"
-            .to_owned()
     } else if mentions("connection refused") {
         "the socket exists but the daemon is not running: `systemctl restart libvirtd`".to_owned()
     } else if mentions("no connection driver")
@@ -128,12 +136,6 @@ fn unreachable_hint(uri: &str, reason: &str) -> String {
     }
 }
 
-/// Start of the reason when another process replaced the volume during our upload.
-pub const UPLOAD_TAKEN_OVER: &str = "another upload took over";
-
-/// Part of the reason when a call exceeded its timeout.
-pub const TIMED_OUT: &str = "timed out after";
-
 /// What to do about the most likely cause of an error from libvirt.
 fn libvirt_hint(reason: &str) -> Option<&'static str> {
     let mentions = |words: &str| reason.contains(words);
@@ -143,8 +145,6 @@ fn libvirt_hint(reason: &str) -> Option<&'static str> {
         Some("the pool's file system does not support direct I/O; set KTCW_POOL_DIR to a directory on another file system")
     } else if mentions("Cannot allocate memory") || mentions("cannot set up guest memory") {
         Some("the host is out of memory; use fewer or smaller VMs (--controller-mem, --worker-mem)")
-    } else if mentions(UPLOAD_TAKEN_OVER) {
-        Some("run the same command again; it waits for the other upload")
     } else if mentions("No space left") {
         Some("the storage pool's file system is full; `ktcw-vm image prune` deletes unused images")
     } else if mentions("cannot access storage file") && mentions("Permission denied") {
@@ -264,7 +264,7 @@ mod tests {
         assert!(message.contains("No space left"), "{message}");
         let hint = error.hint().expect("a hint");
         assert!(hint.contains("image prune") && hint.contains("virsh vol-delete --pool ktcw.images base"), "{hint}");
-        let taken_over = upload_error(UPLOAD_TAKEN_OVER).hint().expect("a hint");
+        let taken_over = HostError::UploadTakenOver { volume: "base".into() }.hint().expect("a hint");
         insta::assert_snapshot!(format!("{message}\n{taken_over}"));
     }
 }

@@ -2,7 +2,7 @@
 
 mod error;
 
-pub use error::{Cause, HostError, Outage, TIMED_OUT, UPLOAD_TAKEN_OVER};
+pub use error::{Cause, HostError, Outage};
 
 use crate::plan::DomainPlan;
 use crate::spec::{ClusterName, HostName, NodeName};

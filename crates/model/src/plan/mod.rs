@@ -304,6 +304,11 @@ pub enum DiskKind {
 }
 
 impl Plan {
+    /// For work on all nodes that still exist. The result must not be stored.
+    pub fn without_lost_nodes(&self) -> Plan {
+        Plan { nodes: self.nodes.iter().filter(|node| !self.spec.is_lost(&node.name)).cloned().collect(), ..self.clone() }
+    }
+
     /// The cluster's versions. During an upgrade, those from before it.
     pub fn releases(&self) -> Releases {
         self.spec.versions.cluster.unwrap_or_else(|| self.resolved.image.releases())

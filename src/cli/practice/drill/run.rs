@@ -23,8 +23,10 @@ pub async fn run(global: &Global, args: &DrillRun) -> Result<u8, OpError> {
     if !alone && !runs.is_empty() {
         summary(global, &request.drills, &runs, ended.as_ref().err())?;
     }
-    ended?;
-    Ok(exit_code(&runs))
+    match ended {
+        Err(error) => report_error(error, global.format, &runs),
+        Ok(()) => Ok(exit_code(&runs)),
+    }
 }
 
 /// Prints each run as soon as it has a result.
@@ -135,6 +137,15 @@ fn word(result: DrillOutcome) -> &'static str {
     }
 }
 
+/// Results are one JSON document. Once that is printed, an error must not add a second one.
+fn report_error(error: OpError, format: Format, printed: &[RunSummary]) -> Result<u8, OpError> {
+    if format == Format::Text || printed.is_empty() {
+        return Err(error);
+    }
+    render::error(&error);
+    Ok(exit::of(error.kind))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -189,5 +200,12 @@ mod tests {
         let mut broken = value;
         broken["runs"][0]["result"] = "green".into();
         assert!(!validator.is_valid(&broken));
+    }
+
+    #[test]
+    fn an_error_after_the_first_result_prints_no_second_json_document() {
+        let printed = [RunSummary::Skipped { drill: "a".to_owned(), reason: "b".to_owned() }];
+        assert_eq!(report_error(OpError::failed("c"), Format::Json, &printed).ok(), Some(exit::FAILED));
+        assert!(report_error(OpError::failed("c"), Format::Json, &[]).is_err());
     }
 }

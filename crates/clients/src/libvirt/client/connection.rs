@@ -105,9 +105,7 @@ impl Connections {
             match connect(self.wanted.as_deref()) {
                 Ok(conn) => return Ok(conn),
                 // A hanging daemon or a dead host has already used up the connect timeout.
-                Err(HostError::Unreachable { uri, reason }) if reason.starts_with(NO_ANSWER) || !is_local(&self.uri) => {
-                    return Err(HostError::Unreachable { uri, reason });
-                }
+                Err(error) if matches!(error, HostError::TimedOut { .. }) || !is_local(&self.uri) => return Err(error),
                 Err(_) => sleep(delay),
             }
         }
@@ -155,18 +153,16 @@ fn connect(uri: Option<&str>) -> Result<Connect, HostError> {
     let wanted = uri.map(str::to_owned);
     let opened = run_with_timeout(timeout, move || Connect::open(wanted.as_deref()));
     let conn = opened
-        .ok_or_else(|| HostError::Unreachable {
+        .ok_or_else(|| HostError::TimedOut {
             uri: uri.unwrap_or("the default URI").to_owned(),
-            reason: format!("{NO_ANSWER} for {} s", timeout.as_secs()),
+            call: "connecting",
+            seconds: timeout.as_secs(),
         })?
         .map_err(|error| unreachable(uri, &error))?;
     // Drivers that run in this process do not support keepalives and do not need them.
     let _ = conn.set_keep_alive(KEEPALIVE_S, KEEPALIVES);
     Ok(conn)
 }
-
-/// Start of the reason when opening a connection timed out.
-pub const NO_ANSWER: &str = "no response";
 
 /// Runs `work` in a new thread. `None`: it took longer than `timeout`; the thread keeps running.
 fn run_with_timeout<T: Send + 'static>(timeout: Duration, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {

@@ -6,8 +6,7 @@ use super::pools;
 use super::transfer::{self, UploadError};
 use crate::libvirt::Progress;
 use crate::libvirt::xml::{self, NewVolume};
-use ktcw_model::host::{Done, ObservedVolume, Owner, VolumeFormat};
-use ktcw_model::host::{HostError, UPLOAD_TAKEN_OVER};
+use ktcw_model::host::{Done, HostError, ObservedVolume, Owner, VolumeFormat};
 use ktcw_model::host_time;
 use ktcw_model::plan::{StoragePlan, is_image};
 use sha2::{Digest, Sha256};
@@ -107,8 +106,7 @@ pub fn ensure_image(
     let verified = verify_upload(&pool, plan, image, &source);
     if !ends_with_uploaded_bytes(&pool, name, length, &source.end).map_err(failed)? {
         // Another process considered our upload abandoned and replaced the volume. Do not touch it: that upload is still running.
-        let reason = format!("{UPLOAD_TAKEN_OVER} while this one was stalled");
-        return Err(HostError::Libvirt { action: "upload", kind: KIND, name: name.to_owned(), reason });
+        return Err(HostError::UploadTakenOver { volume: name.to_owned() });
     }
     verified.map_err(failed)?;
     let owner = completion_marker(name);

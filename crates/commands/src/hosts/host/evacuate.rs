@@ -3,6 +3,7 @@
 //! The host's state and the cluster's size are stored in the specification first. `ClusterSpec::next_move` derives each change from
 //! them, so the same command continues after an interruption.
 
+use super::lost;
 use futures::future::join_all;
 use ktcw_drill::inject::log::{JournalLog, open as open_faults};
 use ktcw_drill::model::injector::FaultLog as _;
@@ -19,6 +20,7 @@ use ktcw_engine::preflight::{placement, resolve};
 use ktcw_engine::provision::data_loss::{self, RemoveRequest};
 use ktcw_engine::provision::{self, create_or_update, remove_node};
 use ktcw_engine::records::host_registry::{self, Abandoned, Registry};
+use ktcw_engine::records::upgrade::Upgrade;
 use ktcw_engine::snapshot::lookup::node_change_warning;
 use ktcw_model::event::Events;
 use ktcw_model::host_time;
@@ -134,7 +136,11 @@ async fn check(env: &Env, dir: &ClusterDir, request: &Evacuation) -> Result<usiz
         }
         _ => error,
     };
-    preconditions::check(Command::DrainHost, dir).map_err(or_delete)?;
+    if request.lost {
+        lost::check_state(dir).map_err(or_delete)?;
+    } else {
+        preconditions::check(Command::DrainHost, dir)?;
+    }
     let Some(placement) = &spec.placement else { return Ok(0) };
     let nodes: Vec<&NodeName> = request.hosts.iter().flat_map(|host| placement.nodes_on(host)).collect();
     let unallocated = placement::unallocated(env, &env.fleet(placement)?).map_err(|error| match error.reason {
@@ -156,10 +162,16 @@ async fn check(env: &Env, dir: &ClusterDir, request: &Evacuation) -> Result<usiz
     let session = Session::open(env)?;
     check_same_program(&session.plan, MIGRATE)?;
     // A lost host is fenced off for good, so refuse while the cluster may still need its members for a quorum.
-    let (answered, _) = members(&session.plan, &session.keyring, &*session.guests()?).await;
+    let available = match lost::snapshot_to_restore(dir)? {
+        Some(name) => {
+            env.status(&format!("cluster {cluster} will first return to snapshot {name}, which discards all later changes"));
+            session.plan.controllers().filter(|member| !spec.is_lost(&member.name)).count()
+        }
+        None => members(&session.plan, &session.keyring, &*session.guests()?).await.0.len(),
+    };
     let needed = quorum(session.plan.controllers().count());
-    if answered.len() < needed {
-        let why = format!("etcd needs {needed} members for any change, but has {}", answered.len());
+    if available < needed {
+        let why = format!("etcd needs {needed} members for any change, but has {available}");
         return Err(cannot_move(&why, Reason::NotRunning).hint(format!("ktcw-vm start -c {cluster}; {delete}")));
     }
     if !request.to.is_empty() && resolve::cached_files(&session.plan).is_none() {
@@ -235,8 +247,11 @@ pub async fn finish(env: &Env, request: &Evacuation, events: &Events) -> Result<
 
 async fn moves(env: &Env, request: &Evacuation, events: &Events) -> Result<Outcome, OpError> {
     let (note, mut changed) = (|text: String| events.note(text), 0);
+    if request.lost {
+        lost::end_restore_and_lab(env).await?;
+    }
     for _ in 0..=2 * (MAX_ETCD + MAX_WORKERS) + 1 {
-        let (dir, lock) = ClusterDir::open_locked(&env.state_dir, &env.cluster, request.words())?;
+        let (mut dir, lock) = ClusterDir::open_locked(&env.state_dir, &env.cluster, request.words())?;
         let spec = dir.spec().clone();
         let outcome = match (spec.next_move(), spec.membership.joining.clone()) {
             // etcd accepts no new member while another one is unreachable. The node is added again later.
@@ -248,9 +263,11 @@ async fn moves(env: &Env, request: &Evacuation, events: &Events) -> Result<Outco
                 let larger = spec.with_one_more(role).map_err(OpError::failed)?;
                 let placed = placement::place_new_nodes(env, &larger, true)?;
                 for node in larger.unplaced_nodes() {
+                    lost::choose_versions(&mut dir, &lock, &node)?;
                     let host = placed.placement.as_ref().and_then(|placement| placement.nodes.get(&node));
                     note(format!("adding {node} on {}", host.map_or("", HostName::as_str)));
                 }
+                let placed = ClusterSpec { versions: dir.spec().versions.clone(), ..placed };
                 update(env, (dir, lock), &placed, false, events).await
             }
             (Some(Move::Remove(node)), _) => {
@@ -278,7 +295,11 @@ async fn update(
 ) -> Result<Outcome, OpError> {
     let files = SettingsFiles::default();
     let mut request = provision::request(&cluster.0, spec, &files, is_last);
-    request.golden &= is_last;
+    let is_upgrading = Upgrade::unfinished(&cluster.0.history()?).is_some();
+    request.golden &= is_last && !is_upgrading;
+    if is_last && is_upgrading {
+        env.status(&format!("the upgrade is not finished; to continue it afterwards: ktcw-vm upgrade -c {}", env.cluster));
+    }
     Box::pin(create_or_update(env, &request, Some(cluster), events)).await
 }
 

@@ -3,5 +3,6 @@
 pub mod add;
 pub mod evacuate;
 pub mod list;
+mod lost;
 
 pub use ktcw_clients::hosts::SshUri;

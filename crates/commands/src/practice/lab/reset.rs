@@ -9,8 +9,7 @@ use ktcw_engine::cluster::preconditions::{self, Command};
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::{Kind, OpError};
-use ktcw_engine::lab_format::catalogue::Lab;
-use ktcw_engine::records::lab::{LabRecords, Open, Phase, Refused, ResetAction, load_lab_records};
+use ktcw_engine::records::lab::{LabRecords, Open, Phase, Refused, ResetAction, close_fault_step, load_lab_records};
 use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::records::snapshot::Name;
 use ktcw_engine::snapshot;
@@ -18,7 +17,6 @@ use ktcw_engine::snapshot::lookup::context;
 use ktcw_engine::snapshot::restore::{Restored, may_restore, restore_record};
 use ktcw_model::spec::ClusterName;
 use ktcw_state::ClusterDir;
-use ktcw_state::journal::{Entry, History, Journal, JournalError, Record};
 
 /// How a lab was closed.
 pub struct Closed {
@@ -93,14 +91,6 @@ pub async fn reset(env: &Env, keep: bool, verify: bool) -> Result<Closed, OpErro
     Ok(Closed { cluster: dir.name().clone(), lab: lab.name, rewind, restored: back })
 }
 
-/// Closes the journal step of a start that was killed while it injected faults.
-fn close_fault_step(journal: &Journal, history: &History, lab: &Lab) -> Result<(), JournalError> {
-    let own = lab.step();
-    let not_done = history.pending().into_iter().chain(history.failed());
-    let open = |record: &Record| matches!(&record.entry, Entry::Step { step, .. } if *step == own);
-    if not_done.into_iter().any(open) { journal.done(&own, None) } else { Ok(()) }
-}
-
 /// Adds to a refused restore how to close the lab without it.
 fn suggest_keep(error: OpError, dir: &ClusterDir, mixed: bool) -> OpError {
     let cluster = dir.name();
@@ -121,25 +111,4 @@ fn unhealthy_after_restore(lab: &str, name: &Name, dir: &ClusterDir) -> OpError 
             "ktcw-vm verify -c {cluster} shows details; ktcw-vm lab reset -c {cluster} restores it again; \
          ktcw-vm lab reset --keep -c {cluster} closes the lab anyway"
         ))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use ktcw_engine::lab_format::catalogue;
-    use ktcw_state::journal::read;
-
-    #[test]
-    fn a_reset_closes_the_journal_step_of_a_killed_start() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join("journal.jsonl");
-        let lab = catalogue::labs(None).expect("built in").swap_remove(0);
-        let (journal, history) = Journal::open(&path, ktcw_state::random_id(), "lab").expect("opens");
-        close_fault_step(&journal, &history, &lab).expect("nothing to say");
-        assert_eq!(read(&path).expect("reads").records, []);
-        journal.begin(lab.step(), None).expect("written");
-        journal.begin(ktcw_model::step::NamedStep::Lab.of("another"), None).expect("written");
-        close_fault_step(&journal, &read(&path).expect("reads"), &lab).expect("written");
-        assert_eq!(read(&path).expect("reads").pending().len(), 1, "the step of another lab stays open");
-    }
 }

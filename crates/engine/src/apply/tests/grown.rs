@@ -234,3 +234,22 @@ fn after_a_crash_during_renewal_all_nodes_use_the_new_certificates() {
     });
     println!("{}", summary("certs renew", &points));
 }
+
+#[test]
+fn a_leader_that_does_not_answer_clients_is_removed() {
+    let place = temp_dir();
+    let test_host = whole(&place.path().join("whole"));
+    go(&test_host, "add member");
+    test_host.lab().lead(&NodeName::controller(1));
+    test_host.lab().break_step(Some("clients controller-1"));
+    go(&test_host, "remove member");
+    assert_eq!(size(&test_host).0, 1);
+}
+
+#[test]
+fn a_rollout_stops_if_a_lease_has_a_holder_but_is_not_renewed() {
+    let place = temp_dir();
+    let test_host = whole(&place.path().join("whole"));
+    test_host.lab().break_step(Some("renewals"));
+    assert!(test_host.renew().expect_err("no leader").message.contains("not been renewed"));
+}

@@ -300,7 +300,11 @@ pub fn check(command: Command, dir: &ClusterDir) -> Result<(), OpError> {
     // An unreadable lab record must not block commands that do not depend on labs.
     let depends = open_restore(&history).is_some() || refuses(&Condition::OpenLab(Refused::None), command);
     let lab_records = if depends { load_lab_records(dir)? } else { LabRecords::default() };
-    let state = ClusterState::recorded(dir.spec(), &history, &lab_records)?;
+    let mut state = ClusterState::recorded(dir.spec(), &history, &lab_records)?;
+    // The upgrade cannot continue until the lost nodes are replaced.
+    if dir.spec().lost_hosts().next().is_some() && matches!(command.equivalent(), Command::AddNode | Command::RemoveNode) {
+        state.0.retain(|condition| *condition != Condition::UnfinishedUpgrade);
+    }
     allowed(command, &state, dir.name().as_str())
 }
 

@@ -199,6 +199,8 @@ impl Run {
 async fn explain_with_host(plan: &Plan, host: Arc<dyn Host>, error: ApplyError) -> OpError {
     let ApplyError::Failed { failures, .. } = &error else { return explain(plan, error) };
     let timed_out = failures.iter().any(|failure| matches!(failure.error, apply::StepError::TimedOut(_)));
+    let names_outage =
+        failures.iter().any(|failure| matches!(failure.error, apply::StepError::Host(HostError::HostUnreachable { .. })));
     let awaited_addons = failures.iter().any(|failure| failure.step == ClusterStep::Workloads);
     let blames_settings = failures.iter().any(|failure| match failure.error {
         apply::StepError::Unit { .. } => !plan.spec.settings.args.is_empty(),
@@ -223,7 +225,7 @@ async fn explain_with_host(plan: &Plan, host: Arc<dyn Host>, error: ApplyError) 
             prepend_paused(plan, &power, explained)
         }
         // A lost host explains why its VMs do not answer.
-        Err(outage @ HostError::HostUnreachable { .. }) if !explained.message.contains(&outage.to_string()) => {
+        Err(outage @ HostError::HostUnreachable { .. }) if !names_outage => {
             let cause = OpError::from(outage);
             let hint = cause.hint.into_iter().chain(explained.hint).collect::<Vec<_>>().join("; ");
             OpError {

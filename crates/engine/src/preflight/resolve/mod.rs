@@ -390,7 +390,7 @@ fn unknown_image() -> ImageRef {
 
 /// The versions in the image that this program builds.
 fn planned_versions() -> Versions {
-    let pinned = ktcw_image::Inputs::embedded("", ktcw_image::Suite::default()).versions();
+    let pinned = ktcw_image::Inputs::embedded("").versions();
     Versions {
         kubernetes: pinned.kubernetes,
         etcd: pinned.etcd,
@@ -399,7 +399,7 @@ fn planned_versions() -> Versions {
         addons: pinned.addons,
         pause: pinned.pause,
         // The point release is unknown until the image is built.
-        debian: ktcw_image::Suite::default().name().to_owned(),
+        debian: ktcw_image::SUITE.to_owned(),
     }
 }
 

@@ -8,6 +8,7 @@ use crate::lab_format::grade::Score;
 use crate::records::snapshot::Name;
 use jiff::Timestamp;
 use ktcw_model::spec::NodeName;
+use ktcw_state::journal::{Entry, History, Journal, JournalError, Record};
 use ktcw_state::{ClusterDir, Lock};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -253,3 +254,32 @@ pub fn close_with_its_cluster(dir: &ClusterDir, lock: &Lock) -> Result<(), OpErr
 
 #[cfg(test)]
 mod tests;
+
+/// Closes the journal step of a start that was killed while it injected faults.
+pub fn close_fault_step(journal: &Journal, history: &History, lab: &Lab) -> Result<(), JournalError> {
+    let own = lab.step();
+    let not_done = history.pending().into_iter().chain(history.failed());
+    let open = |record: &Record| matches!(&record.entry, Entry::Step { step, .. } if *step == own);
+    if not_done.into_iter().any(open) { journal.done(&own, None) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lab_format::catalogue;
+    use ktcw_state::journal::read;
+
+    #[test]
+    fn a_reset_closes_the_journal_step_of_a_killed_start() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("journal.jsonl");
+        let lab = catalogue::labs(None).expect("built in").swap_remove(0);
+        let (journal, history) = Journal::open(&path, ktcw_state::random_id(), "lab").expect("opens");
+        close_fault_step(&journal, &history, &lab).expect("nothing to say");
+        assert_eq!(read(&path).expect("reads").records, []);
+        journal.begin(lab.step(), None).expect("written");
+        journal.begin(ktcw_model::step::NamedStep::Lab.of("another"), None).expect("written");
+        close_fault_step(&journal, &read(&path).expect("reads"), &lab).expect("written");
+        assert_eq!(read(&path).expect("reads").pending().len(), 1, "the step of another lab stays open");
+    }
+}

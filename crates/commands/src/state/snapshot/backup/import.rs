@@ -3,7 +3,6 @@
 
 use super::archive::{self, Manifest};
 use super::volumes;
-use crate::state::snapshot::etcd_only::restore::restore_for;
 use futures::future::try_join_all;
 use ktcw_clients::libvirt::blocking;
 use ktcw_engine::apply::outcome::Outcome;
@@ -17,6 +16,7 @@ use ktcw_engine::preflight::settings::SettingsFiles;
 use ktcw_engine::preflight::{placement, resolve};
 use ktcw_engine::provision::{UpRequest, create_or_update, existing};
 use ktcw_engine::records::restore::open_restore;
+use ktcw_engine::snapshot::restore_etcd::restore_for;
 use ktcw_image::release;
 use ktcw_model::event::Events;
 use ktcw_model::secret::Secret;

@@ -10,30 +10,17 @@ use ktcw_engine::error::reason::Reason;
 use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::faults::context::DrillContext;
 use ktcw_engine::observe::health::members;
-use ktcw_engine::records::etcd_snapshot::{EtcdSnapshot, named};
+use ktcw_engine::records::etcd_snapshot::{EtcdSnapshot, has_valid_checksum, hex, named};
 use ktcw_engine::records::golden_record;
 use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::records::snapshot::{Name, Record};
+use ktcw_engine::snapshot::restore_etcd::remove_incomplete;
 use ktcw_model::sanitize::chain;
 use ktcw_state::{ClusterDir, Lock};
-use sha2::{Digest, Sha256};
 use std::path::Path;
-
-pub mod restore;
 
 /// Disk space that a save must leave free, for the journal and other state files.
 const RESERVE_MIB: u64 = 64;
-
-/// Checks the SHA-256 digest that etcd appends to a snapshot.
-fn has_valid_checksum(bytes: &[u8]) -> bool {
-    let Some((data, sum)) = bytes.len().checked_sub(32).map(|at| bytes.split_at(at)) else { return false };
-    // The database consists of 512-byte pages; the digest follows the last one.
-    data.len() % 512 == 0 && Sha256::digest(data).as_slice() == sum
-}
-
-fn hex(bytes: &[u8]) -> String {
-    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
-}
 
 fn drill_context(env: &Env, verb: &str) -> Result<(DrillContext, Lock), OpError> {
     let precheck = |session: &Session| preconditions::check(Command::SaveEtcd, &session.dir);
@@ -41,14 +28,6 @@ fn drill_context(env: &Env, verb: &str) -> Result<(DrillContext, Lock), OpError>
     remove_incomplete(env, &session.dir, &lock)?;
     let host = env.connect_to_reachable(&session.dir)?;
     Ok((DrillContext::new(session, &lock, host, verb)?, lock))
-}
-
-/// Removes the files of interrupted saves.
-fn remove_incomplete(env: &Env, dir: &ClusterDir, lock: &Lock) -> Result<(), OpError> {
-    for file in dir.remove_incomplete_etcd_snapshots(lock)? {
-        env.status(&format!("removed {file}, left by an interrupted save"));
-    }
-    Ok(())
 }
 
 /// Saves etcd's data in the cluster's directory.
@@ -181,19 +160,6 @@ mod tests {
         let spec = ktcw_model::spec::validate(&ktcw_model::spec::RawSpec::default()).expect("valid");
         let (dir, _lock) = ClusterDir::create(place.path(), &spec, "up", Timestamp::now()).expect("made");
         assert!(dir.free_bytes().expect("read") > 0, "there was room for the directory");
-    }
-
-    #[test]
-    fn a_truncated_or_changed_etcd_snapshot_is_detected() {
-        let data = vec![7u8; 1024];
-        let mut whole = data.clone();
-        whole.extend(Sha256::digest(&data));
-        assert!(has_valid_checksum(&whole));
-        for cut in [0, 31, 512, whole.len() - 1] {
-            assert!(!has_valid_checksum(&whole[..cut]), "{cut}");
-        }
-        whole[3] ^= 1;
-        assert!(!has_valid_checksum(&whole));
     }
 
     #[tokio::test]

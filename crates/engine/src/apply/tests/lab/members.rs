@@ -135,7 +135,7 @@ impl Lab {
         let endpoint = script.split("ENDPOINTS=https://").nth(1).and_then(|rest| rest.split(':').next()).expect("an endpoint");
         let all = || self.plan.nodes.iter().chain(&self.plan.leaving);
         let asked = all().find(|node| node.ip.to_string() == endpoint).expect("a node of ours").name.clone();
-        if !self.serving(&asked) || !self.lock().members.contains_key(&asked) {
+        if !self.serving(&asked) || self.broken(&format!("clients {asked}")) || !self.lock().members.contains_key(&asked) {
             return failed("context deadline exceeded");
         }
         if !self.quorum() {
@@ -191,7 +191,10 @@ impl Lab {
             }
             ["member", "remove", member] => {
                 let Some(name) = named(member) else { return failed("etcdserver: member not found") };
-                assert_ne!(Some(&name), leader.as_ref(), "leadership must be transferred first");
+                assert!(
+                    Some(&name) != leader.as_ref() || self.broken(&format!("clients {name}")),
+                    "leadership must be transferred first"
+                );
                 let stay: Vec<&NodeName> = members.iter().filter(|(n, m)| **n != name && !m.learner).map(|(n, _)| n).collect();
                 if stay.iter().filter(|name| self.serving(name)).count() <= stay.len() / 2 {
                     return failed("etcdserver: re-configuration failed due to not enough started members");

@@ -280,7 +280,9 @@ impl Lab {
 
     /// Makes the step with this id fail. `None`: no step fails.
     pub fn break_step(&self, id: Option<&str>) {
-        self.lock().broken = id.map(str::to_owned);
+        let mut inside = self.lock();
+        inside.broken = id.map(str::to_owned);
+        self.keep(&inside);
     }
 
     /// The connection is lost during the `k`-th change in a node or in the API from now on.

@@ -1,6 +1,20 @@
 //! Replaces the data of all etcd members with a snapshot, then brings nodes and add-ons in line with it.
 
-use crate::state::snapshot::etcd_only::{has_valid_checksum, hex, remove_incomplete};
+use crate::apply;
+use crate::cluster::preconditions::{self, ClusterState, Command};
+use crate::cluster::session::Session;
+use crate::env::Env;
+use crate::error::OpError;
+use crate::error::reason::Reason;
+use crate::faults::context::DrillContext;
+use crate::images::addons;
+use crate::observe::health::await_healthy;
+use crate::power::{self, Vms};
+use crate::records::adoptions::ensure_not_adopted;
+use crate::records::etcd_snapshot::{EtcdSnapshot, has_valid_checksum, hex};
+use crate::records::lab::LabRecords;
+use crate::records::restore::open_restore;
+use crate::records::snapshot::{self, Name};
 use futures::future::try_join_all;
 use jiff::Timestamp;
 use ktcw_clients::kube::ApiError;
@@ -11,21 +25,6 @@ use ktcw_drill::model::injector::Injector as _;
 use ktcw_drill::model::restore_limits::restorable;
 use ktcw_drill::model::script_actions::Act;
 use ktcw_drill::run::admin;
-use ktcw_engine::apply;
-use ktcw_engine::cluster::preconditions::{self, ClusterState, Command};
-use ktcw_engine::cluster::session::Session;
-use ktcw_engine::env::Env;
-use ktcw_engine::error::OpError;
-use ktcw_engine::error::reason::Reason;
-use ktcw_engine::faults::context::DrillContext;
-use ktcw_engine::images::addons;
-use ktcw_engine::observe::health::await_healthy;
-use ktcw_engine::power::{self, Vms};
-use ktcw_engine::records::adoptions::ensure_not_adopted;
-use ktcw_engine::records::etcd_snapshot::EtcdSnapshot;
-use ktcw_engine::records::lab::LabRecords;
-use ktcw_engine::records::restore::open_restore;
-use ktcw_engine::records::snapshot::{self, Name};
 use ktcw_health::{Report, Since};
 use ktcw_model::event::Events;
 use ktcw_model::plan::{NodePlan, Plan};
@@ -33,8 +32,9 @@ use ktcw_model::spec::NodeName;
 use ktcw_model::step::ClusterStep;
 use ktcw_model::version::{Product, Releases};
 use ktcw_model::wait;
-use ktcw_state::ClusterDir;
+use ktcw_state::{ClusterDir, Lock};
 use serde_json::json;
+use std::sync::Arc;
 
 /// Gives every etcd member the data of a snapshot. Returns the checks, if asked for.
 pub async fn restore(env: &Env, snapshot: &EtcdSnapshot, verify: bool) -> Result<Option<Report>, OpError> {
@@ -42,14 +42,10 @@ pub async fn restore(env: &Env, snapshot: &EtcdSnapshot, verify: bool) -> Result
 }
 
 /// Like `restore`, in the cluster states that allow `command`.
-pub(crate) async fn restore_for(
-    command: Command,
-    env: &Env,
-    snapshot: &EtcdSnapshot,
-    verify: bool,
-) -> Result<Option<Report>, OpError> {
+pub async fn restore_for(command: Command, env: &Env, snapshot: &EtcdSnapshot, verify: bool) -> Result<Option<Report>, OpError> {
     let name = &snapshot.name;
     let (session, lock) = Session::open(env)?.lock(&format!("snapshot restore {name}"), |_| Ok(()))?;
+    let session = Session { plan: Arc::new(session.plan.without_lost_nodes()), ..session };
     let cluster = session.plan.cluster.clone();
     // etcdutl would restore data of a newer version without complaint, and then no member would start.
     let running = session.plan.releases();
@@ -228,11 +224,19 @@ async fn ensure_vms_run(env: &Env, context: &DrillContext, vms: &Vms, name: &Nam
     }
 }
 
+/// Removes the files of interrupted saves.
+pub fn remove_incomplete(env: &Env, dir: &ClusterDir, lock: &Lock) -> Result<(), OpError> {
+    for file in dir.remove_incomplete_etcd_snapshots(lock)? {
+        env.status(&format!("removed {file}, left by an interrupted save"));
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_engine::records::lab::close_with_its_cluster;
-    use ktcw_engine::samples::with_open_lab;
+    use crate::records::lab::close_with_its_cluster;
+    use crate::samples::with_open_lab;
     use ktcw_model::plan::samples;
     use ktcw_state::Lock;
 
