@@ -8,7 +8,7 @@ use kept::kept_cluster;
 use ktcw_engine::lab_format::catalogue::{self, Lab};
 use ktcw_engine::records::lab::{LabRecords, Open, Phase};
 use ktcw_engine::records::snapshot::{Compatibility, Name, Record, State};
-use ktcw_image::{FileRecord, Image, Inputs, Suite, Versions};
+use ktcw_image::{FileRecord, Image, Inputs, Versions};
 use ktcw_model::step::StepId;
 use ktcw_state::ClusterDir;
 use ktcw_state::journal::Journal;

@@ -1,5 +1,5 @@
 //! Checks the documentation: the command reference matches the program's help, links point to existing files, and the book lists
-//! every page. `src/cli/args.rs` tests that the program accepts the documented commands.
+//! every page. `src/cli/args/mod.rs` tests that the program accepts the documented commands.
 
 #![expect(clippy::expect_used, reason = "tests panic on failure")]
 

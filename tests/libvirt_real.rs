@@ -18,7 +18,7 @@ use host_plan::{network, storage};
 use ktcw_clients::libvirt::client::LibvirtHost;
 use ktcw_clients::libvirt::{Console, Domains, Host, Networks, Volumes};
 use ktcw_image::accel::{self, Verdict};
-use ktcw_model::host::{DomainState, Done, HostError, Owner, UPLOAD_TAKEN_OVER, VolumeFormat};
+use ktcw_model::host::{DomainState, Done, HostError, Owner, VolumeFormat};
 use ktcw_model::plan::{Accel, DiskKind, DiskPlan, DomainPlan, identity};
 use ktcw_model::spec::{ClusterName, NodeName};
 use std::path::{Path, PathBuf};

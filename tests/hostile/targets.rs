@@ -10,7 +10,7 @@ use ktcw_engine::lab_format::templates::Placeholders;
 use ktcw_engine::records::lab::LabRecords;
 use ktcw_engine::records::snapshot;
 use ktcw_health::certs::Trust;
-use ktcw_health::observe::{Link, ObservedNode};
+use ktcw_health::observed::{Link, ObservedNode};
 use ktcw_health::sections::Sections;
 use ktcw_health::{BatchReply, Observed, Reply, judge};
 use ktcw_model::event::Verdict;

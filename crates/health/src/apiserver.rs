@@ -3,10 +3,10 @@
 //! cannot reach it, the checks of those nodes fail.
 
 use super::https::Replies;
-use super::observe::Observed;
 use super::report::{Check, Finding, Group, count, list};
 use super::requests::{MATRIX, VIP};
 use super::{hint, script};
+use crate::observed::Observed;
 use ktcw_clients::kube::objects::local_addresses;
 use ktcw_model::plan::{Ca, NodePlan, Plan};
 use ktcw_model::spec::NodeName;

@@ -1,9 +1,9 @@
 //! Checks the certificates on the nodes, in files and kubeconfigs: each planned one is present and valid, and every node has the
 //! cluster's CA certificates. Does not read private keys.
 
-use super::observe::Observed;
 use super::report::{Check, Finding, Group, list};
 use super::{hint, script};
+use crate::observed::Observed;
 use crate::vms::by_path;
 use ktcw_model::event::Verdict;
 use ktcw_model::plan::{Ca, CertPlan, Content, NodePlan, PkiItem, Plan};

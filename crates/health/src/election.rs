@@ -3,9 +3,9 @@
 
 use super::hint;
 use super::https::{Replies, read};
-use super::observe::Observed;
 use super::report::{Check, Finding, Group, list};
 use super::requests::API;
+use crate::observed::Observed;
 use jiff::Timestamp;
 use ktcw_clients::kube::objects::LeaseSpec;
 use ktcw_model::plan::{ELECTIONS, NodePlan, Plan, lease_holder};

@@ -2,9 +2,9 @@
 
 use super::hint;
 use super::https::{BatchReply, Replies, read};
-use super::observe::Observed;
 use super::report::{Check, Finding, Group, list};
 use super::requests::{self, ETCD, ETCD_WRITE};
+use crate::observed::Observed;
 use ktcw_clients::etcd::json::{HashAnswer, Header, MembersAnswer, StatusAnswer, number};
 use ktcw_clients::etcd::{Hash, Id, Member, Status};
 use ktcw_model::plan::{NodePlan, Plan};

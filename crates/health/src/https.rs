@@ -1,7 +1,9 @@
 //! HTTPS requests from a node's point of view: the TCP connection is forwarded through SSH and starts on the node, while TLS and HTTP
 //! run in this process. Starting `curl` on the node instead would take 50 ms of its CPU, and a second under emulation.
 
-use super::exec::{self, Exec, ExecResult};
+pub mod exec;
+
+use exec::{Exec, ExecResult};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Either, select};
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
@@ -117,7 +119,7 @@ pub(super) fn body<'a>(replies: &'a Replies, name: &str) -> Result<&'a str, Stri
 }
 
 /// Parses the JSON of a reply.
-pub(super) fn read<T: DeserializeOwned>(replies: &Replies, name: &str) -> Result<T, String> {
+pub fn read<T: DeserializeOwned>(replies: &Replies, name: &str) -> Result<T, String> {
     serde_json::from_str(body(replies, name)?).map_err(|error| format!("invalid reply to {name}: {error}"))
 }
 

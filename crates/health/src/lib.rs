@@ -7,10 +7,10 @@ mod apiserver;
 pub mod certs;
 pub mod election;
 pub mod etcd;
-mod exec;
-mod https;
+pub mod https;
 mod members;
 pub mod observe;
+pub mod observed;
 pub mod render;
 pub mod report;
 mod requests;
@@ -22,11 +22,12 @@ pub mod thresholds;
 pub mod vms;
 mod workers;
 
-pub use exec::{Exec, ExecResult};
+pub use https::exec::{Exec, ExecResult};
 pub use https::{BatchReply, Endpoint, NodeHttp, Replies, Reply, Request, RequestBatch, Timeouts, Tunnels};
 pub use ktcw_clients::ssh::clock::Clock;
 pub use members::{ObservedMember, members};
-pub use observe::{Observed, Since, observe};
+pub use observe::observe;
+pub use observed::{Observed, Since};
 pub use report::{Check, Group, Report};
 
 use ktcw_clients::ssh::Guest;

@@ -1,9 +1,9 @@
 //! Builds all HTTPS requests: to the etcd members, to every API server from every node, and for Kubernetes objects.
 //! The checks find the replies by the names defined here.
 
-use super::exec::Exec;
 use super::https::{Endpoint, Request, RequestBatch, Timeouts};
 use super::script::{self, Deadlines};
+use crate::https::exec::Exec;
 use ktcw_clients::kube::objects::LEASES;
 use ktcw_clients::ssh::quote;
 use ktcw_model::plan::{Ca, ELECTIONS, NodePlan, Plan, Workload};

@@ -1,9 +1,9 @@
 //! Checks each node on its own: SSH host key, boot, systemd units, clock, and file permissions.
 
 use super::hint;
-use super::observe::{BOOTED, Link, Observed, ObservedNode, TIME_DAEMON};
 use super::report::{Check, Finding, Group, Report, count, list};
 use super::sections::Sections;
+use crate::observed::{BOOTED, Link, Observed, ObservedNode, TIME_DAEMON};
 use crate::thresholds::CLOCK_OFFSET_S;
 use ktcw_clients::ssh::clock::ClockOffset;
 use ktcw_clients::ssh::reseed::{self, Reseeded};

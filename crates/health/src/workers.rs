@@ -1,12 +1,12 @@
 //! Checks the workers with a smoke-test pod (`witness`) on each: node and pod are Ready, logs and exec work, and pods reach each
 //! other, a Service and its DNS name.
 
-use super::exec::ExecResult;
 use super::hint;
 use super::https::{BatchReply, Replies, body, read};
-use super::observe::Observed;
 use super::report::{Check, Finding, Group, count, list};
 use super::requests::{API, LOG, NAMESPACE, WITNESS, WITNESS_NAME, request_name};
+use crate::https::exec::ExecResult;
+use crate::observed::Observed;
 use ktcw_clients::kube::objects::{Condition, find_ready, is_workload_ready};
 use ktcw_model::plan::{AddonPlan, NodePlan, Plan};
 use ktcw_model::sanitize::one_line;

@@ -13,6 +13,7 @@ use super::{
     release, toolchain,
 };
 use crate::SUITE;
+use crate::inputs::addon_programs::{self, go_module, in_node_image, is_module};
 use ktcw_model::host_time;
 use ktcw_model::version::{Product, Version};
 use serde_json::json;
@@ -120,9 +121,9 @@ pub fn build_addon(opts: &BuildOptions, addon: &'static str, on: &mut dyn FnMut(
     let seconds = if addon == "ingress" { 480 } else { 170 };
     let mut run = Run::new(&cache, &inputs, vec![Step::new(title, seconds)], opts, on);
     run.stage(&addons::stage_name(addon), &inputs.addon_key(addon), |run, step, fresh| {
-        run.compile(&addons::go_module(addon), PINNED, step, fresh)?;
+        run.compile(&go_module(addon), PINNED, step, fresh)?;
         let mut modules = BTreeMap::new();
-        for program in addons::programs(addon) {
+        for program in addon_programs::programs(addon) {
             let binary = fresh.join(program.binary);
             modules.insert(program.binary, run.linked_modules(&binary)?);
             container::write(&recipes::addon(program.image_name(), binary.clone()), &program.archive(fresh))?;
@@ -290,7 +291,7 @@ impl<'a> Run<'a> {
             let go = go::command(&self.inputs.go_version, &work.join(module.name));
             self.run(go::build(go, module, target, mode, fresh), step, module.name)?;
         }
-        if let Some((source, wanted)) = addons::definitions(module.name) {
+        if let Some((source, wanted)) = addon_programs::definitions(module.name) {
             let text = read_definitions(go::command(&self.inputs.go_version, &work.join(module.name)), source, wanted);
             write(&fresh.join(addons::DEFINITIONS), &text.map_err(ImageError::io("reading", Path::new(source)))?)?;
         }
@@ -350,7 +351,7 @@ impl<'a> Run<'a> {
             ("pause", recipes::pause(names.pause, binary("pause", "pause"), busybox)),
             ("coredns", recipes::single_program(names.coredns, "/coredns", binary("coredns", "coredns"))),
         ];
-        let addons = addons::in_node_image()
+        let addons = in_node_image()
             .map(|program| (program.binary, recipes::addon(program.image_name(), binary(program.module, program.binary))));
         let all = own.into_iter().chain(addons);
         all.map(|(name, recipe)| container::write(&recipe, &archives.join(format!("{name}.tar")))).collect()
@@ -463,7 +464,7 @@ fn read_definitions(go: Tool, module: &str, wanted: &str) -> io::Result<String> 
 /// Copies the programs that also run on the host to `bin`, and links their other names.
 fn host_programs(stages: &Stages, bin: &Path) -> Result<(), ImageError> {
     fs::create_dir_all(bin).map_err(ImageError::io("creating", bin))?;
-    for (_, dir) in stages.modules.iter().filter(|(module, _)| !addons::is_module(module)) {
+    for (_, dir) in stages.modules.iter().filter(|(module, _)| !is_module(module)) {
         for entry in fs::read_dir(dir).map_err(ImageError::io("reading", dir))? {
             let from = entry.map_err(ImageError::io("reading", dir))?.path();
             let name = from.file_name().unwrap_or_default();

@@ -10,11 +10,9 @@
 //! ```
 
 use super::command::Namespaces;
-use super::{FileRecord, Image, ImageError, ImageEvent, Inputs, addons, bundle, release, toolchain};
-use ktcw_model::version::Product;
+use super::{FileRecord, Image, ImageError, ImageEvent, Inputs, toolchain};
 use ktcw_model::{digest, host_time};
 use nix::fcntl::{Flock, FlockArg};
-use serde::Serialize;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -68,7 +66,7 @@ pub fn find(cache: &Path) -> Result<Option<Image>, ImageError> {
 }
 
 /// The key of the image that [`find`] returns or reports as damaged. If there is none, the key that a build would use.
-fn current_key(cache: &Path) -> Result<String, ImageError> {
+pub fn current_key(cache: &Path) -> Result<String, ImageError> {
     match find(cache) {
         Ok(Some(image)) => Ok(image.key),
         Err(ImageError::Damaged { key, .. }) => Ok(key),
@@ -79,7 +77,7 @@ fn current_key(cache: &Path) -> Result<String, ImageError> {
 
 /// Finds an image by its key. It may have been built from other sources. Fails like [`find`].
 pub fn find_key(cache: &Path, key: &str) -> Result<Option<Image>, ImageError> {
-    if bundle::is_digest(key) { load(&cache.join("images").join(key)) } else { Ok(None) }
+    if is_digest(key) { load(&cache.join("images").join(key)) } else { Ok(None) }
 }
 
 /// Whether a file of the image was modified after the build, or its modification time cannot be read. Then [`verify_image`] is
@@ -136,58 +134,8 @@ pub fn list(cache: &Path) -> Result<Vec<CachedImage>, ImageError> {
     Ok(found)
 }
 
-/// What [`prune`] removed.
-#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize)]
-pub struct Pruned {
-    pub directories: Vec<PathBuf>,
-    /// Freed disk space, in bytes.
-    pub bytes: u64,
-}
-
 /// The directory in an image's directory where `up` keeps its memory images.
 pub const MEMORY_IMAGES: &str = "memory";
-
-/// Removes images, build stages, downloads and all memory images. Keeps those with a key in `in_use` and, with `keep_current`, the image that [`find`] returns
-/// and the stages that the next build can reuse. Does not affect running clusters: their disks are copies in libvirt volumes.
-pub fn prune(cache: &Path, keep_current: bool, in_use: &[String]) -> Result<Pruned, ImageError> {
-    if !cache.exists() {
-        return Ok(Pruned::default());
-    }
-    let cache = Cache::open(cache, &mut |_| {})?;
-    let mut keep = in_use.to_vec();
-    if keep_current {
-        let go = toolchain::version().ok();
-        let keys = Inputs::embedded(go.as_deref().unwrap_or_default()).keys();
-        keep.push(current_key(&cache.root)?);
-        keep.extend(addons::ON_DEMAND.map(addons::key));
-        // Without Go, these were imported and cannot be built again.
-        for product in Product::ALL.into_iter().filter(|_| go.is_none()) {
-            keep.extend(release::built(&cache.root, product).into_iter().flat_map(|version| release::key(product, version)));
-        }
-        keep.extend([keys.container_os, keys.guest_os]);
-        keep.extend(keys.modules.into_iter().map(|(_, key)| key));
-    }
-    let mut pruned = Pruned::default();
-    for below in ["images", "stages"] {
-        for dir in directories(&cache.root.join(below))? {
-            let name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            let is_kept = keep.iter().any(|key| name == *key || name.ends_with(&format!("-{key}")));
-            // Nothing shows which sizes and kernels are still wanted, and `up` captures them again in seconds.
-            let dir = if is_kept { dir.join(MEMORY_IMAGES) } else { dir };
-            if !dir.exists() {
-                continue;
-            }
-            let bytes = disk_bytes(&dir);
-            cache.discard(&dir)?;
-            pruned.directories.push(dir);
-            pruned.bytes += bytes;
-        }
-    }
-    let downloads = cache.root.join(DOWNLOADS);
-    pruned.bytes += disk_bytes(&downloads);
-    remove(&downloads)?;
-    Ok(pruned)
-}
 
 /// Loads an image from its directory; `None` if the directory does not exist.
 pub(super) fn load(dir: &Path) -> Result<Option<Image>, ImageError> {
@@ -241,7 +189,7 @@ pub(super) fn stage_dir(root: &Path, name: &str, key: &str) -> PathBuf {
 
 /// The cache, locked until this value is dropped.
 pub(super) struct Cache {
-    root: PathBuf,
+    pub root: PathBuf,
     _lock: Flock<File>,
 }
 
@@ -450,3 +398,8 @@ pub(super) fn directories(below: &Path) -> Result<Vec<PathBuf>, ImageError> {
 #[cfg(test)]
 #[path = "cache_tests.rs"]
 mod tests;
+
+/// Whether this is a SHA-256 digest in hex.
+pub fn is_digest(text: &str) -> bool {
+    text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}

@@ -1,9 +1,9 @@
 //! Tests the cache with files of a few bytes instead of real images.
 
-use std::collections::BTreeMap;
-
 use super::*;
 use crate::Versions;
+use crate::prune::{Pruned, prune};
+use std::collections::BTreeMap;
 
 fn open(root: &Path) -> Cache {
     Cache::open(root, &mut |_| {}).unwrap()

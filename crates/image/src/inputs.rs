@@ -1,8 +1,11 @@
 //! The inputs of an image: the sources under `images/`, which are embedded in the program, and the hash keys derived from them.
 //! No I/O.
 
-use super::{Versions, addons};
-use crate::SUITE;
+pub mod addon_programs;
+
+use super::Versions;
+use crate::inputs::addon_programs::{go_module, in_node_image};
+use crate::{SUITE, inputs};
 use ktcw_model::digest::hex;
 use ktcw_model::version::Product;
 use sha2::{Digest, Sha256};
@@ -118,7 +121,7 @@ impl Inputs {
                     format!("sigs.k8s.io/cri-tools/pkg/version.Version={}", self.version_of("runtime", "sigs.k8s.io/cri-tools")),
                 ],
             },
-            addons::go_module("storage"),
+            go_module("storage"),
             self.module_of(Product::Etcd),
             GoModule { name: "clock", targets: vec![program("ktcw-clock")], variables: vec![] },
             GoModule { name: "pause", targets: vec![program("pause")], variables: vec![format!("main.version={PAUSE_VERSION}")] },
@@ -132,7 +135,7 @@ impl Inputs {
             etcd: self.version_of("etcd", "go.etcd.io/etcd/server/v3"),
             containerd: self.version_of("runtime", "github.com/containerd/containerd/v2"),
             coredns: self.version_of("coredns", "github.com/coredns/coredns"),
-            addons: addons::in_node_image()
+            addons: in_node_image()
                 .map(|program| (program.binary.to_owned(), self.version_of(program.module, program.source)))
                 .collect(),
             pause: PAUSE_VERSION.to_owned(),
@@ -201,8 +204,8 @@ impl Inputs {
     pub(crate) fn addon_key(&self, addon: &'static str) -> String {
         let mut hash = Hash::new("add-on");
         self.hash_code(&mut hash, &PACKAGING);
-        hash.field("module", &self.module_key(&addons::go_module(addon), ""));
-        hash.field("definitions", &format!("{:?}", addons::definitions(addon)));
+        hash.field("module", &self.module_key(&go_module(addon), ""));
+        hash.field("definitions", &format!("{:?}", inputs::addon_programs::definitions(addon)));
         hash.finish()
     }
 
@@ -323,9 +326,10 @@ impl Hash {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
+    use crate::addons;
+    use crate::inputs::addon_programs::ON_DEMAND;
+    use std::collections::BTreeSet;
 
     fn inputs() -> Inputs {
         Inputs::embedded("go1.26.8")
@@ -345,8 +349,8 @@ mod tests {
         for source in inputs().sources {
             let after = with(source.path, "something else entirely").keys();
             let directory = source.path.split('/').next().unwrap();
-            assert_eq!(before.image == after.image, addons::ON_DEMAND.contains(&directory), "{} and the image key", source.path);
-            for addon in addons::ON_DEMAND {
+            assert_eq!(before.image == after.image, ON_DEMAND.contains(&directory), "{} and the image key", source.path);
+            for addon in ON_DEMAND {
                 assert_eq!(with(source.path, "").addon_key(addon) != addons::key(addon), addon == directory, "{}", source.path);
             }
             for ((name, old), (_, new)) in before.modules.iter().zip(&after.modules) {

@@ -14,7 +14,7 @@ pub mod addons;
 pub mod archive;
 mod build;
 pub mod bundle;
-mod cache;
+pub mod cache;
 mod command;
 mod container;
 pub mod distro;
@@ -23,6 +23,7 @@ mod inputs;
 mod mirror;
 pub mod packages;
 mod preflight;
+mod prune;
 mod recipes;
 pub mod release;
 pub mod seed;
@@ -39,10 +40,11 @@ use ktcw_model::version::{Minor, Product, Version};
 use serde::{Deserialize, Serialize};
 
 pub use build::{build, build_addon, build_release};
-pub use cache::{CachedImage, MEMORY_IMAGES, Pruned, cache_dir, find, find_key, list, modified_since_build, prune, verify_image};
+pub use cache::{CachedImage, MEMORY_IMAGES, cache_dir, find, find_key, list, modified_since_build, verify_image};
 pub use command::installed;
-pub use inputs::{ImageNames, Inputs};
+pub use inputs::{ImageNames, Inputs, addon_programs};
 pub use preflight::{MissingTool, preflight};
+pub use prune::{Pruned, prune};
 
 /// A complete image. Stored in its directory as `image.json`, with relative paths.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -1,4 +1,4 @@
-//! The add-ons: workloads that `up` installs through the API. Their programs are listed in `crates/image/src/addons.rs`.
+//! The add-ons: workloads that `up` installs through the API. Their programs are listed in `crates/image/src/inputs/addon_programs.rs`.
 
 use serde::{Deserialize, Serialize};
 

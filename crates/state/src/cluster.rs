@@ -9,6 +9,7 @@ use super::parent_dir::ensure_parent;
 use super::ssh::{self, SshKey, SshKeys};
 use super::staging::{StagingKind, check_tree, finish_removals, remove_tree};
 use super::{Class, StoreError, failpoint};
+use crate::io_error;
 use jiff::Timestamp;
 use ktcw_model::host::Owner;
 use ktcw_model::plan::Plan;
@@ -456,10 +457,6 @@ impl ClusterDir {
             Err(StoreError::NotOurs { path: self.path.clone(), why: format!("the lock is for {}", lock.dir().display()) })
         }
     }
-}
-
-pub(super) fn io_error(action: &'static str, path: &Path, source: io::Error) -> StoreError {
-    FileError::Io { action, path: path.to_owned(), source }.into()
 }
 
 /// Whether a PEM file has certificates and nothing else.

@@ -2,8 +2,9 @@
 //! restored workers. The caller defines the content of the record.
 
 use super::checked_json::{FORMAT, read_json, write_json};
-use super::cluster::{ClusterDir, io_error};
+use super::cluster::ClusterDir;
 use super::{Lock, StoreError, files};
+use crate::io_error;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File, OpenOptions};

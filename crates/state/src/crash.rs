@@ -7,7 +7,6 @@ use super::{Class, failpoint};
 use ktcw_clients::libvirt::fake::FakeHost;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
@@ -74,27 +73,6 @@ pub fn points(test: &str, env: &[(&str, &dyn AsRef<OsStr>)], log: &Path) -> Vec<
         last = state;
     }
     points
-}
-
-/// A fingerprint of a directory tree, which changes when a file is created, deleted or written.
-pub(super) fn fingerprint(dir: &Path) -> u64 {
-    use std::os::unix::fs::MetadataExt as _;
-    let (mut hasher, mut dirs) = (DefaultHasher::new(), vec![dir.to_owned()]);
-    while let Some(dir) = dirs.pop() {
-        // Ignore errors: other threads may be changing the tree.
-        let mut all: Vec<PathBuf> = std::fs::read_dir(&dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
-        all.sort();
-        for path in all {
-            let Ok(data) = path.symlink_metadata() else { continue };
-            if data.is_dir() {
-                dirs.push(path.clone());
-                (path, data.mode()).hash(&mut hasher);
-            } else {
-                (path, data.mode(), data.ino(), data.len(), data.mtime(), data.mtime_nsec()).hash(&mut hasher);
-            }
-        }
-    }
-    hasher.finish()
 }
 
 /// A summary line for the output of a crash test.

@@ -2,10 +2,11 @@
 //! record is incomplete. A database file contains all of the cluster's secrets.
 
 use super::checked_json::{FORMAT, write_json};
-use super::cluster::{ClusterDir, io_error};
+use super::cluster::ClusterDir;
 use super::files::{self, FileError, if_exists};
 use super::snapshots::{NamedRecord, load_records};
 use super::{Lock, StoreError};
+use crate::io_error;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::fs;

@@ -33,7 +33,8 @@ pub use staging::finish_removals;
 
 use files::FileError;
 use journal::JournalError;
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 
 /// Creates the directory of all clusters, or checks that no other user can change it.
 pub fn ensure_state_dir(path: &std::path::Path) -> Result<(), StoreError> {
@@ -135,4 +136,8 @@ impl StoreError {
             StoreError::NoHome => Some("use --state-dir DIRECTORY or set KTCW_STATE_DIR".to_owned()),
         }
     }
+}
+
+fn io_error(action: &'static str, path: &Path, source: io::Error) -> StoreError {
+    FileError::Io { action, path: path.to_owned(), source }.into()
 }

@@ -1,10 +1,11 @@
 //! A cluster's directory as a list of files, from which another computer can recreate it.
 
-use super::cluster::{ClusterDir, io_error};
+use super::cluster::ClusterDir;
 use super::files::{self, SECRET};
 use super::parent_dir::ensure_parent;
 use super::staging::{StagingKind, remove_tree};
 use super::{StoreError, random_id};
+use crate::io_error;
 use ktcw_model::spec::ClusterName;
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,6 +1,7 @@
 //! Edits a user's file that other programs edit too, such as `~/.kube/config`. Uses the same lock file as kubectl
 //! (`<path>.lock`), follows symbolic links and keeps the file's owner.
 
+use super::files::io_error;
 use super::files::{FileError, FileKind, if_exists};
 use super::parent_dir::{ensure_dir, inherit_owner, is_missing, parent_of};
 use super::{Class, StoreError, failpoint};
@@ -21,13 +22,13 @@ pub fn edit(path: &Path, change: impl FnOnce(&str) -> Result<Option<Secret>, Str
     let path = resolve(path)?;
     let _lock = LockFile::take(&path)?;
     let temporary = path.with_added_extension("ktcw-new");
-    if_exists(fs::remove_file(&temporary).map_err(io("remove", &temporary)))?;
-    let existing = if_exists(fs::metadata(&path).map_err(io("read the metadata of", &path)))?;
+    if_exists(fs::remove_file(&temporary).map_err(io_error("remove", &temporary)))?;
+    let existing = if_exists(fs::metadata(&path).map_err(io_error("read the metadata of", &path)))?;
     if existing.as_ref().is_some_and(|metadata| !metadata.is_file()) {
         return Err(FileError::Kind { path, found: FileKind::NotRegular, want: FileKind::Regular }.into());
     }
     let old = match &existing {
-        Some(_) => Secret::from(fs::read_to_string(&path).map_err(io("read", &path))?),
+        Some(_) => Secret::from(fs::read_to_string(&path).map_err(io_error("read", &path))?),
         None => Secret::new(""),
     };
     let new = change(old.expose()).map_err(|why| StoreError::Refused { path: path.clone(), why })?;
@@ -36,20 +37,20 @@ pub fn edit(path: &Path, change: impl FnOnce(&str) -> Result<Option<Secret>, Str
         .prefix(temporary.file_name().unwrap_or_default())
         .rand_bytes(0)
         .tempfile_in(parent(&path))
-        .map_err(io("create", &temporary))?;
-    failpoint::check_space().and_then(|()| file.write_all(new.expose().as_bytes())).map_err(io("write", &path))?;
+        .map_err(io_error("create", &temporary))?;
+    failpoint::check_space().and_then(|()| file.write_all(new.expose().as_bytes())).map_err(io_error("write", &path))?;
     match &existing {
         Some(metadata) => {
             // Under sudo we are root, but the file must still belong to the user.
-            fchown(&file, Some(metadata.uid()), Some(metadata.gid())).map_err(io("keep the owner of", &path))?;
+            fchown(&file, Some(metadata.uid()), Some(metadata.gid())).map_err(io_error("keep the owner of", &path))?;
             let mode = Permissions::from_mode(metadata.mode() & 0o700);
-            file.as_file().set_permissions(mode).map_err(io("set the mode of", &path))?;
+            file.as_file().set_permissions(mode).map_err(io_error("set the mode of", &path))?;
         }
         None => inherit_owner(file.as_file(), parent(&path))?,
     }
-    file.as_file().sync_all().map_err(io("flush", &path))?;
+    file.as_file().sync_all().map_err(io_error("flush", &path))?;
     failpoint(Class::File, "shared/written");
-    file.persist(&path).map_err(|error| io("rename into place", &path)(error.error))?;
+    file.persist(&path).map_err(|error| io_error("rename into place", &path)(error.error))?;
     super::files::sync_dir(parent(&path))?;
     failpoint(Class::File, "shared/renamed");
     Ok(true)
@@ -60,15 +61,11 @@ fn resolve(path: &Path) -> Result<PathBuf, FileError> {
     if is_missing(path) {
         return Ok(ensure_dir(parent_of(path))?.join(path.file_name().unwrap_or_default()));
     }
-    fs::canonicalize(path).map_err(io("resolve", path))
+    fs::canonicalize(path).map_err(io_error("resolve", path))
 }
 
 fn parent(path: &Path) -> &Path {
     path.parent().unwrap_or(Path::new("/"))
-}
-
-fn io<'a>(action: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> FileError + 'a {
-    move |source| FileError::Io { action, path: path.to_owned(), source }
 }
 
 /// The lock file `<path>.lock`, removed on drop. kubectl's is an empty file, and ours a symbolic link to `OURS`.
@@ -82,7 +79,8 @@ const OURS: &str = "locked-by-ktcw-vm";
 
 impl LockFile {
     fn take(path: &Path) -> Result<LockFile, StoreError> {
-        let (lock, directory) = (path.with_added_extension("lock"), File::open(parent(path)).map_err(io("open", parent(path)))?);
+        let (lock, directory) =
+            (path.with_added_extension("lock"), File::open(parent(path)).map_err(io_error("open", parent(path)))?);
         // Not all file systems support `flock`. There, a stale lock file must be removed by hand.
         let is_stale = directory.lock().is_ok() && fs::read_link(&lock).is_ok_and(|target| target == Path::new(OURS));
         failpoint(Class::File, "shared/locking");
@@ -91,7 +89,7 @@ impl LockFile {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 return Err(StoreError::Shared { path: path.to_owned(), lock });
             }
-            created => created.map_err(io("create", &lock))?,
+            created => created.map_err(io_error("create", &lock))?,
         }
         failpoint(Class::File, "shared/locked");
         Ok(LockFile { path: lock, directory })

@@ -3,14 +3,13 @@
 //! exactly are never touched.
 
 use super::StoreError;
-use super::cluster::io_error;
 use super::files::{FileError, if_exists};
+use crate::io_error;
 use ktcw_model::spec::ClusterName;
-use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
+use std::{fs, io};
 use uuid::Uuid;
 
 /// Creating a directory takes milliseconds. If it is older than this, its creation was interrupted.

@@ -3,6 +3,8 @@
 use super::upgrade::VersionArgs;
 use super::values::{address, count};
 use clap::{Args, Subcommand};
+use ktcw_image::addon_programs::ON_DEMAND;
+use ktcw_image::cache::is_digest;
 use ktcw_model::spec::NodeName;
 use std::path::PathBuf;
 
@@ -169,7 +171,7 @@ pub enum ImageCommand {
         #[command(flatten)]
         versions: VersionArgs,
         /// Also build these add-ons; otherwise `up` builds them when it needs them
-        #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = ktcw_image::addons::ON_DEMAND)]
+        #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = ON_DEMAND)]
         addons: Vec<String>,
         /// Build it even if it exists
         #[arg(long)]
@@ -224,7 +226,7 @@ pub enum ImageCommand {
 }
 
 fn sha256(text: &str) -> Result<String, &'static str> {
-    ktcw_image::bundle::is_digest(text).then(|| text.to_lowercase()).ok_or("expected 64 hexadecimal digits")
+    is_digest(text).then(|| text.to_lowercase()).ok_or("expected 64 hexadecimal digits")
 }
 
 #[derive(Debug, Clone, Args)]

@@ -6,9 +6,6 @@ use crate::model::time_bounds::{Bound, Timing};
 use ktcw_model::event::Verdict;
 use std::time::Duration;
 
-/// Ids of the checks that only limit a time: failing one of them means slow, not incorrect.
-pub const TIMING_CHECKS: [&str; 7] = ["write-gap", "gap-total", "new-leader", "membership", "first-write", "api-gap", "takeover"];
-
 /// A drill's time limit, evaluated with the timers and the latency of one run.
 pub struct Limit {
     text: String,

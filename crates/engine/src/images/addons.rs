@@ -3,16 +3,16 @@
 use crate::error::OpError;
 use crate::images::containers::LoadedArchive;
 use crate::images::progress;
-use ktcw_image::addons::{self, ON_DEMAND, Program};
+use ktcw_image::addon_programs::{self, ON_DEMAND, Program};
 use ktcw_image::archive::ArchivedImage;
-use ktcw_image::{BuildOptions, ImageEvent, cache_dir};
+use ktcw_image::{BuildOptions, ImageEvent, addons, cache_dir};
 use ktcw_model::plan::{AddonPlan, Plan};
 
 /// The programs that workers must load. Older node images contain them, and an older plan may name other versions.
 fn programs_to_load(plan: &Plan) -> impl Iterator<Item = &'static Program> {
     let is_planned = |program: &&Program| plan.addons.iter().any(|addon| addon.manifest.contains(&program.image_name()));
     let is_missing = |program: &&Program| plan.resolved.image.versions.addons.get(program.binary) != Some(&program.version());
-    ON_DEMAND.into_iter().flat_map(addons::programs).filter(is_planned).filter(is_missing)
+    ON_DEMAND.into_iter().flat_map(addon_programs::programs).filter(is_planned).filter(is_missing)
 }
 
 /// Builds what is missing of the plan's add-ons, which can take minutes.
@@ -49,6 +49,7 @@ pub fn definitions(addon: &AddonPlan) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ktcw_image::addon_programs::{self, PROGRAMS};
     use ktcw_model::plan::{plan, samples};
 
     /// Fails if a manifest and its go.mod name different versions.
@@ -58,9 +59,8 @@ mod tests {
         let mut only_storage = all.spec.clone();
         only_storage.settings.addons.retain(|addon| addon == "storage");
         assert_eq!(archives(&plan(&only_storage, &all.resolved)), []);
-        assert_eq!(archives(&all).len(), ON_DEMAND.into_iter().flat_map(addons::programs).count());
-        all.resolved.image.versions.addons =
-            addons::PROGRAMS.map(|program| (program.binary.to_owned(), program.version())).into();
+        assert_eq!(archives(&all).len(), ON_DEMAND.into_iter().flat_map(addon_programs::programs).count());
+        all.resolved.image.versions.addons = PROGRAMS.map(|program| (program.binary.to_owned(), program.version())).into();
         assert_eq!(archives(&all), []);
     }
 }

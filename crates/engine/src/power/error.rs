@@ -12,16 +12,6 @@ pub enum PowerError {
     Journal(#[from] JournalError),
 }
 
-impl PowerError {
-    /// The most likely cause and what to do.
-    pub fn hint(&self) -> Option<String> {
-        match self {
-            PowerError::Host(error) => error.hint(),
-            PowerError::Journal(error) => error.hint(),
-        }
-    }
-}
-
 impl From<PowerError> for OpError {
     fn from(error: PowerError) -> Self {
         match error {

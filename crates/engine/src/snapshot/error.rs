@@ -23,22 +23,6 @@ pub enum SnapshotError {
     MissingParts { cluster: ClusterName, name: Name, nodes: Vec<NodeName> },
 }
 
-impl SnapshotError {
-    /// What to do about it, if known.
-    pub fn hint(&self) -> Option<String> {
-        match self {
-            SnapshotError::Power(error) => error.hint(),
-            SnapshotError::Host(error) => error.hint(),
-            SnapshotError::Store(error) => error.hint(),
-            SnapshotError::Journal(error) => error.hint(),
-            SnapshotError::MissingParts { cluster, name, .. } => Some(format!(
-                "ktcw-vm snapshot list -c {cluster} shows which can be restored; ktcw-vm snapshot delete {name} -c {cluster} deletes \
-                 this one"
-            )),
-        }
-    }
-}
-
 impl From<SnapshotError> for OpError {
     fn from(error: SnapshotError) -> Self {
         match error {
@@ -46,8 +30,9 @@ impl From<SnapshotError> for OpError {
             SnapshotError::Host(error) => error.into(),
             SnapshotError::Store(error) => error.into(),
             SnapshotError::Journal(error) => error.into(),
-            SnapshotError::MissingParts { .. } => {
-                OpError::host(&error).reason(Reason::Incompatible).left("No changes were made.").with_hint(error.hint())
+            SnapshotError::MissingParts { ref cluster, ref name, .. } => {
+                OpError::host(&error).reason(Reason::Incompatible).left("No changes were made.").hint(format!("ktcw-vm snapshot list -c {cluster} shows which can be restored; ktcw-vm snapshot delete {name} -c {cluster} deletes \
+                     this one"))
             }
         }
     }

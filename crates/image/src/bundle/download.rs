@@ -1,8 +1,9 @@
 //! Downloads a bundle with curl, which knows the host's proxies and certificate authorities.
 
-use super::{BundleError, is_digest};
+use super::BundleError;
+use crate::cache::{self, is_digest};
 use crate::command::Tool;
-use crate::{ImageError, ImageEvent, cache};
+use crate::{ImageError, ImageEvent};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};

@@ -12,6 +12,7 @@ mod tests;
 pub use export::export;
 pub use import::import;
 
+use crate::cache::is_digest;
 use crate::{FileRecord, Inputs};
 use ktcw_model::sanitize::one_line;
 use serde::{Deserialize, Serialize};
@@ -109,9 +110,4 @@ fn is_cache_path(path: &str) -> bool {
         _ => false,
     };
     is_known && names.iter().all(is_plain)
-}
-
-/// Whether this is a SHA-256 digest in hex.
-pub fn is_digest(text: &str) -> bool {
-    text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::cache::{self, Cache};
-use crate::{Image, ImageError, Versions, addons, container};
+use crate::{Image, ImageError, Versions, addons, container, prune};
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -96,7 +96,7 @@ fn an_imported_image_has_its_programs_and_add_ons_but_no_memory_images() {
     assert_eq!(cache::find(&fixture.cache).unwrap().as_ref(), Some(&image));
     assert!(!cache::modified_since_build(&image) && !image.dir.join(cache::MEMORY_IMAGES).exists());
     assert_ne!(fs::metadata(image.bin.join("kubectl")).unwrap().permissions().mode() & 0o100, 0);
-    cache::prune(&fixture.cache, true, &[]).unwrap();
+    prune::prune(&fixture.cache, true, &[]).unwrap();
     assert!(addons::find(&fixture.cache, "metrics").is_some());
 }
 

@@ -1,9 +1,9 @@
 //! The failpoints of a build for tests.
 
 use super::Class;
-use crate::crash;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -66,7 +66,7 @@ pub fn at(class: Class, name: &str) {
     });
     let number = armed.passed[class as usize].fetch_add(1, Ordering::SeqCst) + 1;
     if let Some(path) = &armed.count {
-        let (class, look) = (class.word(), armed.look.as_deref().map(|dir| format!("\t{}", crash::fingerprint(dir))));
+        let (class, look) = (class.word(), armed.look.as_deref().map(|dir| format!("\t{}", fingerprint(dir))));
         if let Ok(mut file) = std::fs::OpenOptions::new().append(true).create(true).open(path) {
             let _ = file.write_all(format!("{class}:{name}{}\n", look.unwrap_or_default()).as_bytes());
         }
@@ -131,6 +131,27 @@ impl Class {
             Class::Effect => "effect",
         }
     }
+}
+
+/// A fingerprint of a directory tree, which changes when a file is created, deleted or written.
+pub(super) fn fingerprint(dir: &Path) -> u64 {
+    use std::os::unix::fs::MetadataExt as _;
+    let (mut hasher, mut dirs) = (DefaultHasher::new(), vec![dir.to_owned()]);
+    while let Some(dir) = dirs.pop() {
+        // Ignore errors: other threads may be changing the tree.
+        let mut all: Vec<PathBuf> = std::fs::read_dir(&dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
+        all.sort();
+        for path in all {
+            let Ok(data) = path.symlink_metadata() else { continue };
+            if data.is_dir() {
+                dirs.push(path.clone());
+                (path, data.mode()).hash(&mut hasher);
+            } else {
+                (path, data.mode(), data.ino(), data.len(), data.mtime(), data.mtime_nsec()).hash(&mut hasher);
+            }
+        }
+    }
+    hasher.finish()
 }
 
 #[cfg(test)]

@@ -6,7 +6,8 @@ use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
 use ktcw_engine::records::upgrade::Upgrade;
-use ktcw_image::{BuildOptions, FileRecord, ImageEvent, Pruned, addons, bundle};
+use ktcw_image::addon_programs::ON_DEMAND;
+use ktcw_image::{BuildOptions, FileRecord, ImageEvent, Pruned, bundle};
 use ktcw_model::host::ObservedHost;
 use ktcw_model::spec::ClusterName;
 use ktcw_model::version::{Product, Version};
@@ -45,7 +46,7 @@ pub fn export(
     nix::unistd::access(&file.with_file_name("."), nix::unistd::AccessFlags::W_OK)
         .map_err(|error| OpError::usage(format!("cannot create {}: {}", file.display(), error.desc())))?;
     let image = ktcw_image::find(&options.cache)?.map_or_else(|| ktcw_image::build(options, on), Ok)?;
-    let extras = build_extras(options, releases, addons::ON_DEMAND, on)?;
+    let extras = build_extras(options, releases, ON_DEMAND, on)?;
     Ok(bundle::export(&options.cache, &image, &extras, file, on)?)
 }
 

@@ -252,9 +252,6 @@ pub fn close_with_its_cluster(dir: &ClusterDir, lock: &Lock) -> Result<(), OpErr
     Ok(())
 }
 
-#[cfg(test)]
-mod tests;
-
 /// Closes the journal step of a start that was killed while it injected faults.
 pub fn close_fault_step(journal: &Journal, history: &History, lab: &Lab) -> Result<(), JournalError> {
     let own = lab.step();
@@ -264,22 +261,4 @@ pub fn close_fault_step(journal: &Journal, history: &History, lab: &Lab) -> Resu
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::lab_format::catalogue;
-    use ktcw_state::journal::read;
-
-    #[test]
-    fn a_reset_closes_the_journal_step_of_a_killed_start() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join("journal.jsonl");
-        let lab = catalogue::labs(None).expect("built in").swap_remove(0);
-        let (journal, history) = Journal::open(&path, ktcw_state::random_id(), "lab").expect("opens");
-        close_fault_step(&journal, &history, &lab).expect("nothing to say");
-        assert_eq!(read(&path).expect("reads").records, []);
-        journal.begin(lab.step(), None).expect("written");
-        journal.begin(ktcw_model::step::NamedStep::Lab.of("another"), None).expect("written");
-        close_fault_step(&journal, &read(&path).expect("reads"), &lab).expect("written");
-        assert_eq!(read(&path).expect("reads").pending().len(), 1, "the step of another lab stays open");
-    }
-}
+mod tests;

@@ -1,8 +1,9 @@
 //! Every lab command in every phase of a lab.
 
 use super::*;
-use crate::lab_format::catalogue::labs;
+use crate::lab_format::catalogue::{self, labs};
 use crate::samples::with_open_lab;
+use ktcw_health::https::read;
 
 fn at() -> Timestamp {
     Timestamp::from_second(1_795_000_000).expect("a time")
@@ -150,4 +151,18 @@ fn errors_name_the_open_lab_as_a_possible_cause() {
     assert_eq!(blame_open_lab(&dir, OpError::new(Kind::Interrupted, "interrupted")).hint, None);
     close_with_its_cluster(&dir, &lock).expect("closed");
     assert_eq!(blame_open_lab(&dir, masked()).hint, masked().hint);
+}
+
+#[test]
+fn a_reset_closes_the_journal_step_of_a_killed_start() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("journal.jsonl");
+    let lab = catalogue::labs(None).expect("built in").swap_remove(0);
+    let (journal, history) = Journal::open(&path, ktcw_state::random_id(), "lab").expect("opens");
+    close_fault_step(&journal, &history, &lab).expect("nothing to say");
+    assert_eq!(ktcw_state::journal::read(&path).expect("reads").records, []);
+    journal.begin(lab.step(), None).expect("written");
+    journal.begin(ktcw_model::step::NamedStep::Lab.of("another"), None).expect("written");
+    close_fault_step(&journal, &ktcw_state::journal::read(&path).expect("reads"), &lab).expect("written");
+    assert_eq!(ktcw_state::journal::read(&path).expect("reads").pending().len(), 1, "the step of another lab stays open");
 }

@@ -1,6 +1,7 @@
 //! What later commands repair or refuse: an unfinished save or deletion, and a recreated VM.
 
 use super::*;
+use crate::error::OpError;
 use crate::records::restore::open_restore;
 use ktcw_clients::libvirt::{Domains, Volumes};
 
@@ -67,7 +68,8 @@ fn a_restore_is_refused_if_a_vm_was_recreated() {
     let error = lab.restore("one").expect_err("a VM is missing");
     assert!(matches!(&error, SnapshotError::MissingParts { nodes, .. } if *nodes == [worker.name.clone()]), "{error}");
     assert!(
-        error.to_string().contains("worker-0") && error.hint().is_some_and(|hint| hint.contains("snapshot delete one -c lab"))
+        error.to_string().contains("worker-0")
+            && OpError::from(error).hint.is_some_and(|hint| hint.contains("snapshot delete one -c lab"))
     );
     assert_eq!((open_restore(&lab.history()), lab.states()), (None, BTreeSet::from(["running"])));
     assert_eq!(lab.content(), BTreeSet::from([2]));

@@ -2,6 +2,7 @@
 //! paused, and once there is space again the next commands recover.
 
 use super::*;
+use crate::error::OpError;
 use crate::power::error::PowerError;
 use crate::records::restore::open_restore;
 
@@ -34,7 +35,8 @@ fn each(verb: &str, lab: impl Fn() -> Lab, work: impl Fn(&Lab) -> Result<(), Sna
         let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
         let message = causes.map(ToString::to_string).collect::<Vec<_>>().join(": ");
         assert!(message.contains("No space left on device"), "{about}: {message}");
-        assert!(is_full(&error) && error.hint().is_some(), "{about}: {error:?}");
+        assert!(is_full(&error), "{about}: {error:?}");
+        assert!(OpError::from(error).hint.is_some(), "{about}");
         after(&lab, &about);
     }
     println!("{verb}: tested a full disk at each of {writes} writes");

@@ -150,6 +150,7 @@ pub fn delete(env: &Env, name: &Name) -> Result<String, OpError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use sha2::{Digest, Sha256};
 
     #[test]
     fn etcd_data_is_not_saved_if_it_would_fill_the_disk() {

@@ -15,6 +15,7 @@ use ktcw_clients::libvirt::fake::{FailurePoint, FakeHost};
 use ktcw_clients::libvirt::{Domains, Host, Networks, Volumes};
 use ktcw_clients::ssh::fake::{FakeGuests, Reply};
 use ktcw_clients::ssh::{Cmd, Guest, GuestError, keys};
+use ktcw_image::addon_programs::PROGRAMS;
 use ktcw_model::host::{DomainState, HostError, ObservedHost, Owner};
 use ktcw_model::plan::{NodePlan, Plan, Resolved, plan, samples};
 use ktcw_model::spec::NodeName;
@@ -33,8 +34,7 @@ pub const FILE: &str = "Cargo.toml";
 pub fn sample(name: &str, etcd: u64, workers: u64) -> Arc<Plan> {
     let Plan { spec, mut resolved, .. } = samples::plan(name, etcd, workers, samples::kvm());
     // The simulated node image contains all add-ons, so that the tests need no image cache.
-    resolved.image.versions.addons =
-        ktcw_image::addons::PROGRAMS.map(|program| (program.binary.to_owned(), program.version())).into();
+    resolved.image.versions.addons = PROGRAMS.map(|program| (program.binary.to_owned(), program.version())).into();
     Arc::new(ktcw_model::plan::plan(&spec, &resolved))
 }
 

@@ -1,6 +1,6 @@
 //! Runs a command in a container like `kubectl exec`: over a WebSocket to the API server, which forwards it to the kubelet.
 
-use super::https::{Endpoint, MAX_BYTES, message};
+use crate::https::{Endpoint, MAX_BYTES, message};
 use futures::StreamExt as _;
 use hyper::header::{HeaderValue, SEC_WEBSOCKET_PROTOCOL};
 use ktcw_model::cluster_time::timeout;

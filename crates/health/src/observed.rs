@@ -1,0 +1,120 @@
+//! What the nodes have answered, as plain data. `observe` collects it, and the checks judge it.
+
+use crate::https::exec::ExecResult;
+use crate::https::{BatchReply, Replies};
+use crate::sections::Sections;
+use jiff::Timestamp;
+use ktcw_clients::ssh::clock::ClockOffset;
+use ktcw_clients::ssh::systemd::Units;
+use ktcw_model::spec::NodeName;
+use std::collections::BTreeMap;
+
+/// The output of the probe script, or why there is none.
+pub type Answer = Result<Sections, String>;
+
+/// Synchronizes a node's clock. Not a unit of the plan, but queried together with them.
+pub(super) const TIME_DAEMON: &str = "systemd-timesyncd.service";
+
+/// Active once the node has booted. Queried together with the plan's units.
+pub(super) const BOOTED: &str = "multi-user.target";
+
+/// The SSH connection to a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Link {
+    Up,
+    /// The host key differs from the pinned one.
+    HostKey {
+        addr: String,
+        seen: String,
+        pinned: String,
+    },
+    Down(String),
+}
+
+/// The answers of one node.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ObservedNode {
+    pub link: Link,
+    pub clock: Result<ClockOffset, String>,
+    pub probe: Answer,
+    /// The state of the plan's units, `TIME_DAEMON`, `BOOTED` and all failed units.
+    pub units: Result<Units, String>,
+    /// When the node was queried, by the host's clock.
+    pub asked: Timestamp,
+    /// The replies to its HTTPS requests, by topic (`requests`).
+    pub answers: BTreeMap<&'static str, BatchReply>,
+}
+
+/// The answers of a smoke-test pod.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ObservedPod {
+    /// The control plane node whose API server was used.
+    pub via: NodeName,
+    pub pod: String,
+    pub log: BatchReply,
+    pub exec: Result<ExecResult, String>,
+}
+
+/// All data that one run of `verify` has collected.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Observed {
+    /// Unique for this run: marks the sections of the probe output, and is the value written to etcd.
+    pub token: String,
+    pub nodes: BTreeMap<NodeName, ObservedNode>,
+    /// Rounds of reading etcd hashes: the revision, and the answer of each member.
+    pub rounds: Vec<(i64, BTreeMap<NodeName, BatchReply>)>,
+    /// By worker.
+    pub pods: BTreeMap<NodeName, ObservedPod>,
+    /// Set if VMs were resumed.
+    pub resumed: Option<Resumed>,
+    /// When all VMs were restored from a memory image, if they were.
+    pub restored: Option<Timestamp>,
+}
+
+/// Recent events. Some checks only accept data that is newer.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Since {
+    /// The leaders must have renewed their leases after this.
+    pub leases: Option<Timestamp>,
+    /// All VMs were restored from a memory image at this time. Every kernel must have booted or reseeded its random numbers since.
+    pub restored: Option<Timestamp>,
+}
+
+impl Since {
+    /// VMs were resumed, or their data was replaced.
+    pub fn resumed(at: Timestamp) -> Since {
+        Since { leases: Some(at), restored: None }
+    }
+    pub fn restored(at: Timestamp) -> Since {
+        Since { leases: Some(at), restored: Some(at) }
+    }
+}
+
+/// The leader leases after VMs were resumed. Their clocks jump, and a leader that finds its renewal deadline passed exits a moment
+/// later. Only a lease renewed since then proves that its holder keeps running.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Resumed {
+    pub since: Timestamp,
+    /// The leases after both were renewed, with the queried node and the time of the request. `None`: they were not renewed in time.
+    pub leases: Option<(NodeName, Timestamp, Replies)>,
+}
+
+impl Observed {
+    /// The probe output of a node, or why there is none.
+    pub fn probe(&self, node: &NodeName) -> Result<&Sections, String> {
+        match self.nodes.get(node) {
+            Some(seen) => seen.probe.as_ref().map_err(Clone::clone),
+            None => Err("the node was not checked".to_owned()),
+        }
+    }
+
+    /// The replies to a node's HTTPS requests about a topic, or why it could not send them.
+    pub fn answers(&self, node: &NodeName, about: &str) -> Result<&Replies, String> {
+        let seen = self.nodes.get(node).ok_or("the node was not checked")?;
+        match (seen.answers.get(about), &seen.probe) {
+            (Some(answer), _) => answer.as_ref().map_err(Clone::clone),
+            (None, Err(why)) => Err(why.clone()),
+            (None, Ok(_)) => Err("not tested on this node".to_owned()),
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Deletes the images and build stages that nothing needs.
+
+use crate::cache::{Cache, DOWNLOADS, MEMORY_IMAGES, current_key, directories, disk_bytes, remove};
+use crate::inputs::addon_programs::ON_DEMAND;
+use crate::{ImageError, Inputs, addons, release, toolchain};
+use ktcw_model::version::Product;
+use serde::Serialize;
+use std::path::{Path, PathBuf};
+
+/// What [`prune`] removed.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize)]
+pub struct Pruned {
+    pub directories: Vec<PathBuf>,
+    /// Freed disk space, in bytes.
+    pub bytes: u64,
+}
+
+/// Removes images, build stages, downloads and all memory images. Keeps those with a key in `in_use` and, with `keep_current`, the image that [`find`] returns
+/// and the stages that the next build can reuse. Does not affect running clusters: their disks are copies in libvirt volumes.
+pub fn prune(cache: &Path, keep_current: bool, in_use: &[String]) -> Result<Pruned, ImageError> {
+    if !cache.exists() {
+        return Ok(Pruned::default());
+    }
+    let cache = Cache::open(cache, &mut |_| {})?;
+    let mut keep = in_use.to_vec();
+    if keep_current {
+        let go = toolchain::version().ok();
+        let keys = Inputs::embedded(go.as_deref().unwrap_or_default()).keys();
+        keep.push(current_key(&cache.root)?);
+        keep.extend(ON_DEMAND.map(addons::key));
+        // Without Go, these were imported and cannot be built again.
+        for product in Product::ALL.into_iter().filter(|_| go.is_none()) {
+            keep.extend(release::built(&cache.root, product).into_iter().flat_map(|version| release::key(product, version)));
+        }
+        keep.extend([keys.container_os, keys.guest_os]);
+        keep.extend(keys.modules.into_iter().map(|(_, key)| key));
+    }
+    let mut pruned = Pruned::default();
+    for below in ["images", "stages"] {
+        for dir in directories(&cache.root.join(below))? {
+            let name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            let is_kept = keep.iter().any(|key| name == *key || name.ends_with(&format!("-{key}")));
+            // Nothing shows which sizes and kernels are still wanted, and `up` captures them again in seconds.
+            let dir = if is_kept { dir.join(MEMORY_IMAGES) } else { dir };
+            if !dir.exists() {
+                continue;
+            }
+            let bytes = disk_bytes(&dir);
+            cache.discard(&dir)?;
+            pruned.directories.push(dir);
+            pruned.bytes += bytes;
+        }
+    }
+    let downloads = cache.root.join(DOWNLOADS);
+    pruned.bytes += disk_bytes(&downloads);
+    remove(&downloads)?;
+    Ok(pruned)
+}
