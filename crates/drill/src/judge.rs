@@ -100,7 +100,7 @@ pub fn judge(record: &Record) -> Judgement {
     checks.extend(restored(record));
     checks.extend(gates::gates(record, &figures, silence));
     for check in &mut checks {
-        check.waived = record.drill.expect.waive.contains(&check.id);
+        check.waived |= record.drill.expect.waive.contains(&check.id);
     }
     let (result, reasons) = verdict(record, &proofs, &checks);
     let end = record.marks.end;

@@ -40,7 +40,6 @@ pub struct Check {
     pub id: String,
     pub group: Group,
     /// The checked node; `None`: the cluster.
-    #[schemars(with = "Option<String>")]
     pub node: Option<NodeName>,
     pub verdict: Verdict,
     /// One line.

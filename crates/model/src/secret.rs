@@ -1,6 +1,7 @@
 //! A string type for private keys, kubeconfigs and other secrets. It deliberately does not implement `Serialize`.
 
-pub mod shapes;
+#[cfg(any(test, feature = "testing"))]
+pub mod leak_tests;
 
 use std::fmt;
 

@@ -164,7 +164,7 @@ mod tests {
         let began = serde_json::json!({ "secs": 2, "nanos": 640_000_000 });
         let took = serde_json::json!({ "secs": 15, "nanos": 0 });
         let row = serde_json::json!({
-            "stage": "VMs", "node": "controller-0", "step": "ssh controller-0", "began": began, "took": took,
+            "stage": "vms", "node": "controller-0", "step": "ssh controller-0", "began": began, "took": took,
         });
         assert_eq!(rows[3], row);
         let spans = serde_json::to_value(timings.stages()).expect("JSON");

@@ -1,7 +1,6 @@
 //! The file that tells the API server how to encrypt Secrets in etcd.
 
 use super::PkiError;
-use crate::kubeconfig::to_yaml;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ktcw_model::plan::PkiItem;
@@ -10,12 +9,22 @@ use serde_json::json;
 
 /// Renders the API server's `EncryptionConfiguration`. It encrypts Secrets with `secretbox`; `identity` allows reading
 /// unencrypted ones.
-pub(crate) fn render(key: &[u8; 32]) -> Result<Secret, PkiError> {
-    let secretbox = json!({ "secretbox": { "keys": [{ "name": "key1", "secret": STANDARD.encode(key) }] } });
-    let resource = json!({ "resources": ["secrets"], "providers": [secretbox, { "identity": {} }] });
-    let config =
-        json!({ "apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration", "resources": [resource] });
-    to_yaml(&config).map_err(|error| PkiError::Make { what: PkiItem::EncryptionConfig.to_string(), reason: error.to_string() })
+pub(crate) fn render(key: &[u8; 32]) -> Secret {
+    let key = STANDARD.encode(key);
+    Secret::from(format!(
+        "apiVersion: apiserver.config.k8s.io/v1
+kind: EncryptionConfiguration
+resources:
+- resources:
+  - secrets
+  providers:
+  - secretbox:
+      keys:
+      - name: key1
+        secret: {key}
+  - identity: {{}}
+"
+    ))
 }
 
 /// Checks that the configuration still has a 32-byte key. Without it the API server could not decrypt its Secrets.

@@ -121,7 +121,7 @@ fn parse(text: &str) -> Result<Kubeconfig, KubeconfigError> {
 }
 
 /// One line for each scalar. Quotes strings that a YAML 1.1 parser, such as kubectl's, would read as another type.
-pub(crate) fn to_yaml(value: &impl serde::Serialize) -> Result<Secret, KubeconfigError> {
+fn to_yaml(value: &Kubeconfig) -> Result<Secret, KubeconfigError> {
     let text = serde_saphyr::to_string_with_options(value, serde_saphyr::ser_options! { prefer_block_scalars: false });
     text.map(Secret::from).map_err(|error| KubeconfigError::Unreadable(error.to_string()))
 }

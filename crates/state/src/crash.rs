@@ -119,7 +119,9 @@ pub fn copy_dir(from: &Path, to: &Path) {
     std::fs::DirBuilder::new().mode(mode & 0o777).create(to).expect("made");
     for path in entries(from) {
         let target = to.join(path.file_name().expect("a name"));
-        if path.is_dir() {
+        if let Ok(link) = std::fs::read_link(&path) {
+            std::os::unix::fs::symlink(link, &target).expect("copied");
+        } else if path.is_dir() {
             copy_dir(&path, &target);
         } else {
             std::fs::copy(&path, &target).expect("copied");

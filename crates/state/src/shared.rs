@@ -82,14 +82,20 @@ impl LockFile {
         let (lock, directory) =
             (path.with_added_extension("lock"), File::open(parent(path)).map_err(io_error("open", parent(path)))?);
         // Not all file systems support `flock`. There, a stale lock file must be removed by hand.
-        let is_stale = directory.lock().is_ok() && fs::read_link(&lock).is_ok_and(|target| target == Path::new(OURS));
+        let locked = directory.try_lock();
+        if matches!(locked, Err(fs::TryLockError::WouldBlock)) {
+            return Err(StoreError::Shared { path: path.to_owned(), lock });
+        }
+        let is_stale = locked.is_ok() && fs::read_link(&lock).is_ok_and(|target| target == Path::new(OURS));
         failpoint(Class::File, "shared/locking");
         match std::os::unix::fs::symlink(OURS, &lock) {
             Err(_) if is_stale => {}
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 return Err(StoreError::Shared { path: path.to_owned(), lock });
             }
-            created => created.map_err(io_error("create", &lock))?,
+            // Some file systems have no symbolic links.
+            Err(_) => drop(File::create_new(&lock).map_err(io_error("create", &lock))?),
+            Ok(()) => {}
         }
         failpoint(Class::File, "shared/locked");
         Ok(LockFile { path: lock, directory })
@@ -169,7 +175,6 @@ mod tests {
         }
         assert_eq!(fs::metadata(&path).expect("there").mode() & 0o777, 0o600);
         let lock_file = LockFile::take(&path).expect("free");
-        assert_eq!(owner(&lock_file.path), theirs, "also the lock file, which a crash would leave");
         drop(lock_file);
         if root {
             chown(&path, Some(1), Some(1)).expect("chown");

@@ -211,7 +211,7 @@ fn check_node_logs(rig: &Rig, node: &str, words: &BTreeSet<String>, planted: &st
 
 /// All strings that would reveal one of the secrets under a directory.
 fn words(dir: &Path) -> BTreeSet<String> {
-    secrets(dir).iter().flat_map(|(_, secret)| shapes::words(secret)).collect()
+    secrets(dir).iter().flat_map(|(_, secret)| leak_tests::words(secret)).collect()
 }
 
 /// The same, but only for files that are named after a node other than `node`.
@@ -220,7 +220,7 @@ fn words_of_other_nodes(dir: &Path, node: &str) -> BTreeSet<String> {
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         NODES.iter().any(|other| *other != node && name.contains(other))
     };
-    secrets(dir).iter().filter(|(path, _)| others(path)).flat_map(|(_, secret)| shapes::words(secret)).collect()
+    secrets(dir).iter().filter(|(path, _)| others(path)).flat_map(|(_, secret)| leak_tests::words(secret)).collect()
 }
 
 /// The secret files under a directory: keys, kubeconfigs and the encryption configuration for Secrets.

@@ -20,7 +20,7 @@ pub const HAS_GENERATION_ID: &str = "if compgen -G '/sys/bus/*/drivers/vmgenid/*
 pub async fn reseed(guest: &dyn Guest, node: &NodeName, deadline: Duration) -> Result<Result<(), String>, GuestError> {
     let mut bytes = [0; 32];
     if let Err(error) = rand::rngs::OsRng.try_fill_bytes(&mut bytes) {
-        return Ok(Err(format!("could not generate random bytes on this VM: {error}")));
+        return Ok(Err(format!("could not generate random bytes on this computer: {error}")));
     }
     let output = guest.run(node, Cmd::script(script(&hex(&bytes)), deadline)).await?;
     let failed = || format!("could not reseed its random number generator: {}", one_line(&output.stderr_text()));

@@ -148,7 +148,7 @@ fn takeover(record: &Record, limit: &Limit) -> Check {
         .filter(|sample| sample.at > inject)
         .find(|sample| sample.leases.get(lease).is_some_and(|now| !now.holder.is_empty() && elsewhere(&now.holder)));
     match takeover_at.map(|sample| sample.at.since(inject)) {
-        None if !samples.iter().any(|sample| is_conclusive(record, sample.at, limit.limit)) => {
+        None if !samples.iter().any(|sample| is_conclusive(record, sample.at, limit.limit) && !sample.leases.is_empty()) => {
             unknown("there are no samples from after the time limit".to_owned())
         }
         None => Check::new("takeover", title, Verdict::Fail, "never"),
@@ -205,11 +205,9 @@ fn pods(record: &Record, fate: PodExpectation) -> Check {
                     dead.map(|pod| format!("pod {} was not restarted", pod.name)).collect()
                 }
             };
-            if record
-                .kube
-                .as_ref()
-                .is_some_and(|kube| !kube.samples.is_empty() && kube.samples.iter().all(|sample| sample.nodes.is_empty()))
-            {
+            // A failed poll has no leases either.
+            let has_no_nodes = |sample: &KubeSample| sample.nodes.is_empty() && !sample.leases.is_empty();
+            if before.is_empty() && record.kube.as_ref().is_some_and(|kube| kube.samples.iter().any(has_no_nodes)) {
                 Check {
                     waived: true,
                     ..Check::new("pods", title, Verdict::Unknown, "not checked: no node of this cluster runs pods")

@@ -218,7 +218,11 @@ fn expectations_for_the_api_are_checked() {
         with_api(r);
         r.drill.expect.takeover = "1.2 s".parse().ok();
     });
-    assert_outcome(Fail, "takeover", Verdict::Fail, |r| with_api(r).samples.retain(|sample| sample.at < At(3_500_000)));
+    assert_outcome(Fail, "takeover", Verdict::Fail, |r| {
+        let samples = &mut with_api(r).samples;
+        let first = samples[0].leases.clone();
+        samples.iter_mut().for_each(|sample| sample.leases.clone_from(&first));
+    });
     // The killed process comes back on the same node with a new identity. That is not a takeover.
     let restarts = |r: &mut Record| {
         for sample in with_api(r).samples.iter_mut().filter(|sample| (At(2_500_000)..At(3_500_000)).contains(&sample.at)) {
@@ -284,7 +288,9 @@ fn expectations_for_the_api_are_checked() {
 fn without_samples_nothing_is_reported_as_never() {
     let judgement = judged(|r| {
         let inject = r.marks.inject;
-        with_api(r).samples.retain(|sample| sample.at <= inject);
+        for failed in with_api(r).samples.iter_mut().filter(|sample| sample.at > inject) {
+            *failed = KubeSample { at: failed.at, ..KubeSample::default() };
+        }
     });
     for id in ["takeover", "not-ready"] {
         assert!(judgement.checks.iter().any(|check| check.id == id && check.verdict == Verdict::Unknown), "{id}");

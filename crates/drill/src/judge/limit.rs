@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// A drill's time limit, evaluated with the timers and the latency of one run.
 pub struct Limit {
-    text: String,
+    bound: Bound,
     /// The limit. Its latency is capped at a tenth of the election timeout, so that a slow cluster does not relax its own limits.
     pub limit: Duration,
     /// The limit with the latency that writes really had before the fault.
@@ -21,12 +21,7 @@ impl Limit {
         let timing = &record.environment.timing;
         let p99 = record.baseline.p99;
         let latency_ms = timing.latency_ms.max(u64::try_from(p99.as_millis()).unwrap_or(u64::MAX));
-        Limit {
-            text: bound.to_string(),
-            limit: bound.of(timing),
-            uncapped: bound.of(&Timing { latency_ms, ..timing.clone() }),
-            p99,
-        }
+        Limit { bound: bound.clone(), limit: bound.of(timing), uncapped: bound.of(&Timing { latency_ms, ..timing.clone() }), p99 }
     }
 
     /// Compares a measured time with the limit. Between the capped and the uncapped limit the verdict is `Unknown`: the delay may
@@ -52,8 +47,8 @@ impl Limit {
     pub fn expected(&self) -> Option<String> {
         let limit = human(self.limit);
         // Do not repeat a limit that does not depend on timers.
-        let fixed = !self.text.contains('+') && (self.text.ends_with(" s") || self.text.ends_with(" ms"));
-        Some(if fixed { format!("≤ {limit}") } else { format!("≤ {limit} ({})", self.text) })
+
+        Some(if self.bound.is_fixed() { format!("≤ {limit}") } else { format!("≤ {limit} ({})", self.bound) })
     }
 }
 

@@ -12,9 +12,7 @@ use serde::{Deserialize, Serialize};
 /// A physical host that runs nodes of the cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct HostView {
-    #[schemars(with = "String")]
     pub name: HostName,
-    #[schemars(with = "Vec<String>")]
     pub nodes: Vec<NodeName>,
     /// Whether a power cut uses the user's command. Otherwise it switches off only the host's VMs.
     pub real_power: bool,

@@ -37,7 +37,6 @@ pub struct Proof {
 /// An observed effect of a fault that is still present, and the act that undoes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Leftover {
-    #[schemars(with = "String")]
     pub node: NodeName,
     /// Description for the user.
     pub what: String,
@@ -53,7 +52,6 @@ impl fmt::Display for Leftover {
 /// A process that must not restart during a drill, with its identity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ObservedProcess {
-    #[schemars(with = "String")]
     pub node: NodeName,
     pub name: String,
     /// Changes with every restart. For processes on VMs, the first word is the boot ID.

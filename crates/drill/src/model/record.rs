@@ -265,7 +265,6 @@ fn boot<'a>(
 /// Addresses of an etcd member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Endpoint {
-    #[schemars(with = "String")]
     pub node: NodeName,
     /// `https://192.168.122.10:2379`
     pub client_url: String,

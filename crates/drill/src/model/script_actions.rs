@@ -18,38 +18,31 @@ pub const RESTART_ELECTIONS: u32 = 40;
 pub enum Act {
     /// Kills or stops a process, and keeps systemd from restarting it.
     Down {
-        #[schemars(with = "String")]
         node: NodeName,
         process: Process,
         graceful: bool,
     },
     Start {
-        #[schemars(with = "String")]
         node: NodeName,
         process: Process,
     },
     Pause {
-        #[schemars(with = "String")]
         node: NodeName,
         process: Process,
     },
     Continue {
-        #[schemars(with = "String")]
         node: NodeName,
         process: Process,
     },
     /// Drops packets on `node` with nftables.
     Cut {
-        #[schemars(with = "String")]
         node: NodeName,
         rules: Vec<Rule>,
     },
     Uncut {
-        #[schemars(with = "String")]
         node: NodeName,
     },
     Slow {
-        #[schemars(with = "String")]
         node: NodeName,
         delay_ms: u32,
         jitter_ms: u32,
@@ -57,113 +50,88 @@ pub enum Act {
     },
     /// Like `Slow`, but only for packets to these nodes and their pods.
     SlowLink {
-        #[schemars(with = "String")]
         node: NodeName,
-        #[schemars(with = "Vec<String>")]
         peers: Vec<NodeName>,
         delay_ms: u32,
         jitter_ms: u32,
         loss_percent: u8,
     },
     Unslow {
-        #[schemars(with = "String")]
         node: NodeName,
     },
     StallDisk {
-        #[schemars(with = "String")]
         node: NodeName,
     },
     UnstallDisk {
-        #[schemars(with = "String")]
         node: NodeName,
     },
     Suspend {
-        #[schemars(with = "String")]
         node: NodeName,
     },
     Resume {
-        #[schemars(with = "String")]
         node: NodeName,
     },
     PowerOff {
-        #[schemars(with = "String")]
         node: NodeName,
     },
     PowerOn {
-        #[schemars(with = "String")]
         node: NodeName,
     },
     /// Switches off all VMs of a host at once. `for_real`: runs the user's command, and waits until the host is down.
     PowerOffHost {
-        #[schemars(with = "String")]
         host: HostName,
-        #[schemars(with = "Vec<String>")]
         nodes: Vec<NodeName>,
         for_real: bool,
     },
     /// Runs the user's command, and waits until the host answers.
     PowerOnHost {
-        #[schemars(with = "String")]
         host: HostName,
-        #[schemars(with = "Vec<String>")]
         nodes: Vec<NodeName>,
     },
     SkewClock {
-        #[schemars(with = "String")]
         node: NodeName,
         seconds: i32,
     },
     /// Sets the clock to the host's.
     SetClock {
-        #[schemars(with = "String")]
         node: NodeName,
     },
     /// Restarts etcd with another quota. `None`: the normal quota.
     Quota {
-        #[schemars(with = "String")]
         node: NodeName,
         mib: Option<u32>,
     },
     ExpireCert {
-        #[schemars(with = "String")]
         node: NodeName,
         seconds: u32,
     },
     RenewCert {
-        #[schemars(with = "String")]
         node: NodeName,
     },
     /// Deletes the data of a stopped member.
     Wipe {
-        #[schemars(with = "String")]
         node: NodeName,
     },
     /// Starts a member without data so that it joins the existing cluster.
     StartJoining {
-        #[schemars(with = "String")]
         node: NodeName,
     },
     /// Restores the snapshot on stopped members without data. Does nothing if all members have data.
     RestoreData {
-        #[schemars(with = "Vec<String>")]
         nodes: Vec<NodeName>,
         /// File on the host.
         snapshot: String,
     },
     // The following acts are requests to etcd, not to the injector.
     MoveLeader {
-        #[schemars(with = "String")]
         from: NodeName,
-        #[schemars(with = "String")]
         to: NodeName,
     },
     RemoveMember {
-        #[schemars(with = "String")]
         node: NodeName,
     },
     /// Adds a removed member as a learner, starts it, and promotes it when it has caught up.
     Rejoin {
-        #[schemars(with = "String")]
         node: NodeName,
     },
     /// Writes until etcd rejects writes because the quota is reached.
@@ -175,11 +143,15 @@ pub enum Act {
         snapshot: String,
     },
     /// Kills the current leader, waits for a new one and restarts the old one, `times` times.
-    Flap { times: u8 },
+    Flap {
+        times: u8,
+    },
     /// Waits until every member follows one leader.
     AwaitHealthy,
     /// Waits. etcd rejects membership changes until the cluster has been healthy for 5 s.
-    Rest { ms: u32 },
+    Rest {
+        ms: u32,
+    },
 }
 
 impl Act {
@@ -309,7 +281,6 @@ impl fmt::Display for Act {
 /// Packets to drop on a node. Without `peer`: packets from or to any address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Rule {
-    #[schemars(with = "Option<String>")]
     pub peer: Option<NodeName>,
     pub direction: Direction,
     pub ports: Ports,
@@ -332,23 +303,19 @@ pub const CLOCK_TOLERANCE_SECONDS: u32 = 3;
 pub enum Claim {
     // The injector checks these during the run.
     Down {
-        #[schemars(with = "String")]
         node: NodeName,
         process: Process,
     },
     Paused {
-        #[schemars(with = "String")]
         node: NodeName,
         process: Process,
     },
     /// The rules exist and have dropped packets.
     Dropping {
-        #[schemars(with = "String")]
         node: NodeName,
     },
     /// Packets are delayed and lost as configured.
     Slowed {
-        #[schemars(with = "String")]
         node: NodeName,
         delay_ms: u32,
         // Missing in reports of old versions.
@@ -357,73 +324,63 @@ pub enum Claim {
         loss_percent: u8,
     },
     DiskStalled {
-        #[schemars(with = "String")]
         node: NodeName,
     },
     Suspended {
-        #[schemars(with = "String")]
         node: NodeName,
     },
     PoweredOff {
-        #[schemars(with = "String")]
         node: NodeName,
     },
     /// The host does not answer.
     HostDown {
-        #[schemars(with = "String")]
         host: HostName,
-        #[schemars(with = "Vec<String>")]
         nodes: Vec<NodeName>,
     },
     ClockOff {
-        #[schemars(with = "String")]
         node: NodeName,
         seconds: i32,
     },
     CertExpired {
-        #[schemars(with = "String")]
         node: NodeName,
     },
     /// The process is running, so the fault did not just stop it.
     Running {
-        #[schemars(with = "String")]
         node: NodeName,
         process: Process,
     },
     Wiped {
-        #[schemars(with = "String")]
         node: NodeName,
     },
     // The judge checks these after the run, in the status samples.
     /// The member does not respond.
     Silent {
-        #[schemars(with = "String")]
         node: NodeName,
     },
     /// Another member leads.
     LeaderMoved {
-        #[schemars(with = "String")]
         from: NodeName,
     },
     /// The alarm was raised.
-    Alarm { name: String },
+    Alarm {
+        name: String,
+    },
     /// The member has a new ID.
     NewIdentity {
-        #[schemars(with = "String")]
         node: NodeName,
     },
     /// The VM was rebooted.
     Booted {
-        #[schemars(with = "String")]
         node: NodeName,
     },
     /// The process of every target was restarted.
     Restarted {
-        #[schemars(with = "Vec<String>")]
         nodes: Vec<NodeName>,
     },
     /// There were at least this many elections.
-    Elections { times: u8 },
+    Elections {
+        times: u8,
+    },
 }
 
 impl Claim {

@@ -18,13 +18,11 @@ pub struct ClusterView {
     pub members: Vec<MemberView>,
     /// Controllers with an API server. Empty if there is no Kubernetes.
     #[serde(default)]
-    #[schemars(with = "Vec<String>")]
     pub control_planes: Vec<NodeName>,
     pub workers: Vec<WorkerView>,
     /// Node that holds each leader-election lease, by the name of the lease.
     #[schemars(with = "BTreeMap<String, String>")]
     pub lease_holders: BTreeMap<String, NodeName>,
-    #[schemars(with = "Option<String>")]
     pub vip_holder: Option<NodeName>,
     /// Empty if this computer runs all nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -40,7 +38,6 @@ impl ClusterView {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberView {
-    #[schemars(with = "String")]
     pub node: NodeName,
     pub id: Id,
     pub leader: bool,
@@ -59,7 +56,6 @@ pub fn leader_among(members: &[MemberView]) -> Option<(usize, &MemberView)> {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct WorkerView {
-    #[schemars(with = "String")]
     pub node: NodeName,
     pub ready: bool,
     pub pods: u32,
@@ -68,7 +64,6 @@ pub struct WorkerView {
 /// The chosen targets, and why they were chosen.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Chosen {
-    #[schemars(with = "Vec<String>")]
     pub nodes: Vec<NodeName>,
     pub why: String,
 }

@@ -98,6 +98,11 @@ impl Bound {
         let ms: f64 = self.0.iter().map(|(n, unit)| n * timing.unit(*unit)).sum();
         Duration::from_secs_f64(ms.clamp(0.0, 1e12) / 1e3)
     }
+    /// Whether it is a plain duration, which does not depend on timers.
+    pub fn is_fixed(&self) -> bool {
+        matches!(self.0[..], [(_, Unit::Second | Unit::Millisecond)])
+    }
+
     pub fn seconds(seconds: f64) -> Bound {
         Bound(vec![(seconds, Unit::Second)])
     }

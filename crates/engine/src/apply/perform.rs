@@ -262,7 +262,13 @@ async fn boot(plan: &Plan, node: &NodePlan, step: &Step, world: &World, events: 
     let failed = |errors: String| StepError::CloudInit { node: node.name.clone(), errors: one_line(&errors) };
     cloud_init_errors(&result.stdout).map_err(failed)?;
     // Otherwise, etcd would wait for its peers for minutes.
-    firewall::between_vms(plan, node, &*world.guest).await.map_or(Ok(true), |blocked| Err(blocked.into()))
+    for blocked in firewall::test(plan, node, &*world.guest).await {
+        if blocked.is_fatal {
+            return Err(blocked.into());
+        }
+        events.note(format!("{blocked}; {}", blocked.hint));
+    }
+    Ok(true)
 }
 
 /// Starts units, and enables them unless they are generated from container definitions, which cannot be enabled.

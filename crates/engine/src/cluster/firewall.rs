@@ -17,20 +17,33 @@ pub struct Blocked {
     pub hint: String,
 }
 
+/// Makes all test connections from `node`, and returns those that failed.
+pub async fn test(plan: &Plan, node: &NodePlan, guest: &dyn Guest) -> Vec<Blocked> {
+    let (peer, dns) = tokio::join!(between_vms(plan, node, guest), dns(plan, node, guest));
+    peer.into_iter().chain(dns).collect()
+}
+
 /// Connects from `node` to another VM that this computer reaches. `None`: that works, or there is no such VM.
-pub async fn between_vms(plan: &Plan, node: &NodePlan, guest: &dyn Guest) -> Option<Blocked> {
-    let peer = plan.nodes.iter().find(|peer| peer.name != node.name)?;
+async fn between_vms(plan: &Plan, node: &NodePlan, guest: &dyn Guest) -> Option<Blocked> {
     let patience = Duration::from_secs(2);
-    let peer_answers =
-        async || matches!(cluster_time::timeout(patience, guest.run(&peer.name, Cmd::new("true", patience))).await, Ok(Ok(_)));
+    let answers = |peer: NodeName| async move {
+        matches!(cluster_time::timeout(patience, guest.run(&peer, Cmd::new("true", patience))).await, Ok(Ok(_)))
+    };
+    let mut peers = plan.nodes.iter();
+    let peer = loop {
+        let peer = peers.next()?;
+        if peer.name != node.name && answers(peer.name.clone()).await {
+            break peer;
+        }
+    };
     // The peer may also go down during the test.
-    let is_blocked = peer_answers().await && cannot_connect(guest, node, peer.ip, 22).await && peer_answers().await;
+    let is_blocked = cannot_connect(guest, node, peer.ip, 22).await && answers(peer.name.clone()).await;
     let message = format!("{} cannot connect to {}, although this computer reaches both", node.name, peer.name);
     is_blocked.then(|| Blocked { is_fatal: true, message, hint: hint(&plan.network.bridge) })
 }
 
 /// Connects from `node` to the DNS server that libvirt runs on its host. Isolated networks and forks have none.
-pub async fn dns(plan: &Plan, node: &NodePlan, guest: &dyn Guest) -> Option<Blocked> {
+async fn dns(plan: &Plan, node: &NodePlan, guest: &dyn Guest) -> Option<Blocked> {
     let network = node.domain.host.as_ref().map_or_else(|| plan.network.clone(), |host| plan.network.on_host(host));
     let is_blocked = !network.isolated && !network.namespace && cannot_connect(guest, node, network.gateway, 53).await;
     let message =

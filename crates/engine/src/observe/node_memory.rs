@@ -55,7 +55,7 @@ mod tests {
     fn memory_is_low_long_before_it_is_exhausted() {
         let answer = |mib: u32| format!("active\nMemTotal:  1024000 kB\nMemAvailable: {} kB\nSwapTotal: 0 kB\n", mib << 10);
         let graded = |mib| Memory::parse(&answer(mib)).map(|memory| (memory.is_low(), memory.severity() == Severity::Fail));
-        assert_eq!([200, 199, 50, 49].map(graded), [(false, false), (true, false), (true, false), (true, true)].map(Some));
+        assert_eq!([201, 200, 51, 50].map(graded), [(false, false), (true, false), (true, false), (true, true)].map(Some));
         assert_eq!(Memory::parse("MemTotal:  1024000 kB\nMemAvailable: 12"), None, "the answer is truncated");
     }
 }

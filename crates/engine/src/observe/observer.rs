@@ -34,7 +34,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// For each answer. On a busy host a healthy VM may need several seconds.
-const TIMEOUT: Duration = Duration::from_secs(12);
+pub const TIMEOUT: Duration = Duration::from_secs(12);
 
 pub struct Observer {
     pub session: Session,
@@ -88,10 +88,10 @@ impl Observer {
     }
 
     /// The error says why the node did not answer.
-    pub async fn system(&self, node: &NodePlan) -> Result<System, String> {
+    pub async fn system(&self, node: &NodePlan, timeout: Duration) -> Result<System, String> {
         let plan = &self.session.plan;
-        let seen = cluster_time::timeout(TIMEOUT, observe_system(plan, node, &*self.guests, &Timestamp::now)).await;
-        System::read(seen.map_err(|_| format!("no answer within {}", cluster_time::describe(TIMEOUT)))?, node, plan.network.vip)
+        let seen = cluster_time::timeout(timeout, observe_system(plan, node, &*self.guests, &Timestamp::now)).await;
+        System::read(seen.map_err(|_| format!("no answer within {}", cluster_time::describe(timeout)))?, node, plan.network.vip)
     }
 
     /// `None`: the node is not a member.
@@ -146,7 +146,7 @@ impl System {
         if let SshLink::Down(why) = seen.link {
             return Err(why);
         }
-        let (probe, units) = (seen.probe?, seen.units?);
+        let (probe, units) = (seen.probe?, seen.units.unwrap_or_default());
         let state = |name: &String| one_line(units.get(name).map_or("unknown", |unit| &unit.active));
         let disk = |line: &str| {
             let mut words = line.split(' ');

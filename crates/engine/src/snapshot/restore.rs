@@ -41,14 +41,16 @@ pub struct Restored {
 
 /// The record, or the reason why it cannot be restored. Changes nothing.
 pub async fn may_restore(opened: &LockedCluster, name: &Name) -> Result<Record, OpError> {
-    let plan = opened.session.plan.clone();
-    let record = named(&opened.session.dir, name)?;
-    let host = opened.host.clone();
+    check_restore(&opened.session, &opened.vms, name).await
+}
+
+/// Like `may_restore`, for some of the cluster's VMs.
+pub async fn check_restore(session: &Session, vms: &Vms, name: &Name) -> Result<Record, OpError> {
+    let (plan, record, host) = (&session.plan, named(&session.dir, name)?, vms.host.clone());
     let (facts, seen) = blocking(move || Ok((host.facts()?, host.observe()?))).await?;
-    ensure_compatible(&record, &Compatibility::of(&record.restored_plan(&plan), &facts), plan.cluster.as_str())?;
-    crate::snapshot::parts::complete(&opened.vms, name).await?;
-    let owner = opened.session.owner();
-    refuse(&judge_start(&plan, &facts, &seen, Some(&owner), &Measured::of(&record), None))?;
+    ensure_compatible(&record, &Compatibility::of(&record.restored_plan(plan), &facts), plan.cluster.as_str())?;
+    crate::snapshot::parts::complete(vms, name).await?;
+    refuse(&judge_start(&vms.plan, &facts, &seen, Some(&vms.owner), &Measured::of(&record), None))?;
     Ok(record)
 }
 

@@ -52,7 +52,7 @@ fn program() -> Vec<u8> {
     let code = code(&format!("{READY_LINE}\n"));
     let size = HEADERS + code.len() as u64;
     let mut elf = Vec::new();
-    // 64-bit, little-endian, System V ABI; type executable, VM x86-64; the entry point follows the headers.
+    // 64-bit, little-endian, System V ABI; type executable, machine x86-64; the entry point follows the headers.
     elf.extend(b"\x7fELF\x02\x01\x01\0\0\0\0\0\0\0\0\0");
     for half in [2u16, 62] {
         elf.extend(half.to_le_bytes());

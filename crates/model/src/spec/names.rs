@@ -59,6 +59,8 @@ impl fmt::Display for ClusterName {
 /// The name of a physical host or of a zone, with the same rules as a cluster's name. It need not be a DNS name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String")]
+#[derive(schemars::JsonSchema)]
+#[schemars(with = "String", inline)]
 pub struct HostName(String);
 
 impl HostName {
@@ -112,6 +114,8 @@ impl fmt::Display for Role {
 /// A node's name: `controller-<index>` or `worker-<index>`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
+#[derive(schemars::JsonSchema)]
+#[schemars(with = "String", inline)]
 pub struct NodeName {
     role: Role,
     index: u8,

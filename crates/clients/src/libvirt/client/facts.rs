@@ -23,7 +23,11 @@ pub fn facts(conn: &Connect, uri: &str) -> Result<HostFacts, HostError> {
         emulator: emulator(conn).map_err(failed)?,
         kvm_listed: xml::kvm_listed(&capabilities).map_err(|reason| invalid_xml("the capabilities of", uri, reason))?,
         // `Member::facts` tests other hosts.
-        faketime: !is_local(uri) || Shell::Local.run("test libfaketime", &faketime::test_command()).is_ok(),
+        faketime: !is_local(uri)
+            || std::process::Command::new("/bin/sh")
+                .args(["-c", &faketime::test_command()])
+                .output()
+                .is_ok_and(|test| test.status.success()),
         bridges: nix::unistd::geteuid().is_root() || !is_session(uri),
         memory_mib,
         free_memory_mib: available_kib(conn, uri).map_err(failed)?.map_or(memory_mib, |kib| kib >> 10),

@@ -407,7 +407,7 @@ pub(in crate::libvirt) fn lock_for_upload(file: &File, name: &str) -> Result<(),
     }
 }
 
-/// Waits while another user or VM uploads the image. They have their own copy of the file, so the file lock does not help;
+/// Waits while another user or computer uploads the image. They have their own copy of the file, so the file lock does not help;
 /// instead this watches whether the volume grows. `true`: the image is complete. `false`: there is no volume, or the upload was
 /// abandoned.
 fn wait_for_other_upload(pool: &StoragePool, name: &str, length: u64, abandoned: Duration) -> Result<bool, HostError> {

@@ -165,7 +165,13 @@ async fn check(env: &Env, dir: &ClusterDir, request: &Evacuation) -> Result<usiz
     let available = match lost::snapshot_to_restore(dir)? {
         Some(name) => {
             env.status(&format!("cluster {cluster} will first return to snapshot {name}, which discards all later changes"));
-            session.plan.controllers().filter(|member| !spec.is_lost(&member.name)).count()
+            let plan = Arc::new(session.plan.with_hosts_of(&spec).without_lost_nodes());
+            let vms = Vms { plan, host: env.connect_for(&spec)?, owner: dir.owner() };
+            // Once a host is recorded as lost, the plan no longer matches the snapshot. It was checked before that.
+            if dir.spec().lost_hosts().next().is_none() && etcd_snapshot::named(dir, &name)?.is_none() {
+                check_restore(&session, &vms, &name).await.map_err(or_delete)?;
+            }
+            vms.plan.controllers().count()
         }
         None => members(&session.plan, &session.keyring, &*session.guests()?).await.0.len(),
     };

@@ -11,6 +11,7 @@ use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::observe::addon_warnings;
 use ktcw_engine::observe::node_memory::{self, Memory};
+use ktcw_engine::observe::observer::TIMEOUT;
 use ktcw_engine::observe::observer::{Observer, System};
 use ktcw_engine::power;
 use ktcw_engine::power::state::{ClusterPower, Power};
@@ -196,7 +197,7 @@ impl Asker {
     async fn node(&self, observer: &Observer, node: &NodePlan) -> (NodeStatus, Option<bool>) {
         let runs = |power: &Power| power.is_running(&node.name);
         let (system, etcd, ready) = tokio::join!(
-            self.ask_if(runs, observer.system(node)),
+            self.ask_if(runs, observer.system(node, TIMEOUT)),
             self.ask_if(runs, observer.etcd(node)),
             self.ask_if(|power| power.runs() && node.has_kubelet(), observer.is_ready(node))
         );

@@ -10,7 +10,7 @@ use ktcw_engine::error::Kind;
 use ktcw_engine::samples::cluster_dir;
 use ktcw_model::plan::{Accel, samples};
 use ktcw_model::secret::Secret;
-use ktcw_model::secret::shapes::{key_material, shapes};
+use ktcw_model::secret::leak_tests::{key_material, shapes};
 use std::collections::BTreeMap;
 use std::io::Read as _;
 
@@ -165,7 +165,7 @@ fn the_words_of_a_secret_are_in_its_file_and_in_no_public_file() {
     let parent = tempfile::tempdir().expect("a directory");
     let (dir, _) = kept(parent.path());
     let secrets = ClusterDir::secrets_in(dir.path()).expect("read");
-    let words: Vec<Vec<String>> = secrets.iter().map(ktcw_model::secret::shapes::words).collect();
+    let words: Vec<Vec<String>> = secrets.iter().map(ktcw_model::secret::leak_tests::words).collect();
     let all: Vec<&String> = words.iter().flatten().collect();
     let in_a_line = |secret: &Secret| secret.expose().lines().any(|line| all.iter().any(|word| line.contains(word.as_str())));
     for (secret, words) in secrets.iter().zip(&words) {

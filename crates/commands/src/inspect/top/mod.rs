@@ -8,6 +8,7 @@ use ktcw_drill::inject::log;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::observe::observer::Observer;
+use ktcw_engine::observe::observer::TIMEOUT;
 use ktcw_engine::power::state::word;
 use ktcw_engine::records::lab::LabRecords;
 use ktcw_model::cluster_time;
@@ -177,7 +178,7 @@ impl Poller {
             if !with_ssh {
                 return;
             }
-            let system = self.observer.system(node).await.ok();
+            let system = self.observer.system(node, TIMEOUT).await.ok();
             self.change(node, |seen| {
                 seen.holds_vip = system.as_ref().is_some_and(|system| system.holds_vip);
                 seen.memory = system.as_ref().and_then(|system| system.memory);

@@ -94,7 +94,7 @@ fn snapshot() -> Name {
 /// A host with cluster `lab`, stored in a directory.
 struct TestHost(PathBuf);
 
-const CHILD: &str = "fork::tests::child_forks";
+const CHILD: &str = "state::fork::tests::child_forks";
 
 fn block_on<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(work)

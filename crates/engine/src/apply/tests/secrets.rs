@@ -7,7 +7,7 @@ use ktcw_clients::libvirt::xml;
 use ktcw_clients::tls::Tls;
 use ktcw_model::plan::{DiskKind, Plan};
 use ktcw_model::secret::Secret;
-use ktcw_model::secret::shapes::{key_material, shapes};
+use ktcw_model::secret::leak_tests::{key_material, shapes};
 use ktcw_model::spec::{NodeName, Role};
 use ktcw_pki::Keyring;
 use ktcw_state::crash::{entries, temp_dir};

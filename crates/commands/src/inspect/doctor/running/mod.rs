@@ -36,10 +36,9 @@ async fn facts(observer: &Observer) -> Result<Facts, OpError> {
     for (name, _) in nodes.iter().filter(|(_, node)| node.silent.is_none()) {
         inventory.nodes.entry(name.clone()).or_default().ssh = true;
     }
-    let blocked = match plan.nodes.iter().find(|node| inventory.node(&node.name).ssh) {
-        Some(node) => [firewall::between_vms(plan, node, guests).await, firewall::dns(plan, node, guests).await],
-        None => [None, None],
-    };
+    let answering = plan.nodes.iter().rev().filter(|node| inventory.node(&node.name).ssh);
+    let one_on_each_host: BTreeMap<_, _> = answering.map(|node| (&node.domain.host, node)).collect();
+    let blocked = join_all(one_on_each_host.values().map(|node| firewall::test(plan, node, guests))).await;
     let compared = apply::observe_files(plan, guests, &session.keyring, &mut inventory).await;
     for node in &plan.nodes {
         let certificates =
@@ -64,7 +63,7 @@ async fn facts(observer: &Observer) -> Result<Facts, OpError> {
 
 async fn of_node(observer: &Observer, node: &NodePlan, state: Option<DomainState>) -> (NodeName, NodeFacts) {
     let system = match (state, &node.domain.host) {
-        (Some(DomainState::Running), _) => observer.system(node).await,
+        (Some(DomainState::Running), _) => observer.system(node, observer.session.plan.timers.probe_deadline() * 2).await,
         (Some(DomainState::Unknown), Some(host)) => Err(format!("its host {host} is unreachable and must come back first")),
         _ => Err(format!("the VM is {}", word(state))),
     };

@@ -119,7 +119,6 @@ struct Inside {
     #[serde(skip)]
     strike: Option<(usize, FailurePoint)>,
     /// Id of a step that always fails.
-    #[serde(skip)]
     broken: Option<String>,
 }
 
