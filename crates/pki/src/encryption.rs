@@ -1,11 +1,8 @@
 //! The file that tells the API server how to encrypt Secrets in etcd.
 
-use super::PkiError;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use ktcw_model::plan::PkiItem;
 use ktcw_model::secret::Secret;
-use serde_json::json;
 
 /// Renders the API server's `EncryptionConfiguration`. It encrypts Secrets with `secretbox`; `identity` allows reading
 /// unencrypted ones.

@@ -383,7 +383,7 @@ impl Keyring {
             done.kept += 1;
             return Ok(());
         }
-        let config = encryption::render(&make::random()?)?;
+        let config = encryption::render(&make::random()?);
         files::write_atomic(&Paths(&self.dir).encryption(), config.expose().as_bytes(), SECRET)?;
         done.made.push(PkiItem::EncryptionConfig.to_string());
         self.insert(PkiItem::EncryptionConfig, Some(config));

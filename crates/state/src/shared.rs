@@ -174,8 +174,6 @@ mod tests {
             assert_eq!(owner(made), theirs, "{}", made.display());
         }
         assert_eq!(fs::metadata(&path).expect("there").mode() & 0o777, 0o600);
-        let lock_file = LockFile::take(&path).expect("free");
-        drop(lock_file);
         if root {
             chown(&path, Some(1), Some(1)).expect("chown");
             assert!(edit(&path, append("b")).expect("changed"));

@@ -3,7 +3,7 @@
 use crate::cli::args::{Format, Global, LabArgs, LabCommand, LabList, LabReset, LabSolution};
 use crate::cli::columns::paragraph;
 use crate::cli::{exit, render};
-use ktcw_commands::practice::lab::open::{self, all, found, open_or_found, refused};
+use ktcw_commands::practice::lab::check_and_hint::{self, all, found, open_or_found, refused};
 use ktcw_commands::practice::lab::reset::{Closed, reset};
 use ktcw_commands::practice::lab::start;
 use ktcw_engine::OpError;
@@ -64,7 +64,7 @@ async fn close(global: &Global, args: &LabReset) -> Result<u8, OpError> {
 }
 
 async fn check(global: &Global) -> Result<u8, OpError> {
-    let (session, now, score) = open::check(&global.env()?).await?;
+    let (session, now, score) = check_and_hint::check(&global.env()?).await?;
     match global.format {
         Format::Json => {
             let value = json!({ "cluster": session.plan.cluster, "lab": now.lab.name, "score": score, "best": now.best, "looks": now.looks, "hints": now.hints });
@@ -77,7 +77,7 @@ async fn check(global: &Global) -> Result<u8, OpError> {
 
 fn hint(global: &Global) -> Result<u8, OpError> {
     let env = global.env()?;
-    let (cluster, (next, of)) = (&env.cluster, open::hint(&env)?);
+    let (cluster, (next, of)) = (&env.cluster, check_and_hint::hint(&env)?);
     render::print_line(&match (next, global.format) {
         (None, Format::Json) => json!({ "hint": null, "of": of }).to_string(),
         (None, Format::Text) => format!(
@@ -96,7 +96,7 @@ fn list(global: &Global, args: &LabList, labs: Option<&Path>) -> Result<u8, OpEr
     }
     let labs = all(labs)?;
     // Works without a cluster, too.
-    let (lab_records, spec) = open::known(&global.env()?)?;
+    let (lab_records, spec) = check_and_hint::known(&global.env()?)?;
     if global.format == Format::Json {
         let rows = labs.iter().map(|lab| {
             json!({

@@ -4,8 +4,9 @@
 //! created, and it is restored together with the objects.
 
 use super::apply::documents;
-use super::{Api, ApiError, merge, objects};
+use super::{Api, ApiError, objects};
 use crate::kube::apply::identity;
+use crate::kube::user_edits;
 use futures::future::try_join_all;
 use ktcw_model::plan::{AddonPlan, Plan};
 use serde_json::{Value, json};
@@ -65,7 +66,7 @@ impl Api {
                 Some(old) if *old == new => {}
                 Some(old) => {
                     if let Some(mut live) = self.find(&new).await? {
-                        merge::update(&mut live, old, &new);
+                        user_edits::update(&mut live, old, &new);
                         self.replace(&live).await?;
                     }
                 }
@@ -95,7 +96,7 @@ impl Api {
         for document in documents(&addon.manifest)? {
             let change = match self.find(&document).await? {
                 None => "is missing",
-                Some(live) if merge::is_edited(&live, &document) => "was edited",
+                Some(live) if user_edits::is_edited(&live, &document) => "was edited",
                 Some(_) => continue,
             };
             let [kind, _, name] = identity(&document);
@@ -109,7 +110,7 @@ impl Api {
         self.create_missing(definitions).await?;
         for document in documents(&addon.manifest)? {
             if let Some(live) = self.find(&document).await? {
-                if !merge::is_edited(&live, &document) {
+                if !user_edits::is_edited(&live, &document) {
                     continue;
                 }
                 let mut original = document.clone();

@@ -4,11 +4,11 @@ mod addons;
 mod apply;
 mod drain;
 mod labels;
-mod merge;
 mod node_data;
 pub mod objects;
 mod requests;
 mod servers;
+mod user_edits;
 
 pub use drain::Pods;
 pub use node_data::NodeData;

@@ -7,7 +7,7 @@ use crate::judge::quorum::without_quorum;
 use crate::judge::windows::{longest_gap, percentile};
 use crate::model::clock::{At, Gap, human, micros};
 use crate::model::drill::{FaultTarget, PodExpectation};
-use crate::model::kube::{ApiEndpoint, ApiProbe};
+use crate::model::kube::{ApiEndpoint, ApiProbe, KubeSample};
 use crate::model::record::{Marks, Record};
 use ktcw_model::event::Verdict;
 use ktcw_model::plan::lease_holder;

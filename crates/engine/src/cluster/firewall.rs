@@ -4,6 +4,7 @@
 use ktcw_clients::ssh::{Cmd, Guest};
 use ktcw_model::cluster_time;
 use ktcw_model::plan::{NodePlan, Plan};
+use ktcw_model::spec::NodeName;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 

@@ -1,7 +1,6 @@
 //! Snapshots of a cluster: memory and disks of all VMs at one point in time, or the data of etcd alone.
 
 pub mod compare;
-pub mod disk_space;
 pub mod error;
 pub mod golden;
 pub mod lookup;
@@ -12,7 +11,6 @@ pub mod restore_etcd;
 pub mod save;
 pub mod vms;
 
-pub use disk_space::check_disk_space;
 pub use error::SnapshotError;
 pub use parts::{Parts, complete, parts};
 pub use vms::{SnapshotContext, remove, remove_incomplete, restore, save, unfinished};

@@ -2,10 +2,12 @@
 
 use crate::apply;
 use crate::cluster::locked::{LockedCluster, or_interrupted};
+use crate::cluster::session::Session;
 use crate::error::OpError;
 use crate::error::reason::Reason;
 use crate::images::containers;
 use crate::observe::health::await_healthy;
+use crate::power::Vms;
 use crate::preflight::memory::Measured;
 use crate::preflight::{judge_start, refuse};
 use crate::records::snapshot::{Compatibility, Name, Record};

@@ -2,7 +2,6 @@
 
 use super::connection::{invalid_xml, is_local, libvirt_error};
 use crate::faketime;
-use crate::hosts::Shell;
 use crate::libvirt::{HostFacts, xml};
 use ktcw_model::host::HostError;
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Labs: exercises in which the user repairs a cluster that was broken on purpose, with hints and graded checks.
 //! Labs are TOML files in `labs/`; users can add their own.
 
-pub mod open;
+pub mod check_and_hint;
 pub mod reset;
 pub mod scripts;
 pub mod start;
