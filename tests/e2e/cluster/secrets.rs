@@ -5,7 +5,7 @@
 use super::{NODES, ready};
 use crate::rig::{Rig, artefacts, command, step};
 use ktcw_clients::ssh::quote;
-use ktcw_model::secret::{Secret, shapes};
+use ktcw_model::secret::{Secret, leak_tests};
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};

@@ -7,6 +7,8 @@ use crate::lan::{Lan, THREE, full_size_packets_pass, host_command, placement};
 use crate::rig::{JSON, Rig, command, eventually, program, step};
 use crate::writer::{get, put};
 use ktcw_engine::Reason;
+use ktcw_model::spec::NodeName;
+use ktcw_model::step::{ClusterStep, NodeStep};
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -3,6 +3,7 @@
 use crate::cluster::{NODES, SIZE, any_controller_may_lose_power};
 use crate::evidence::Remove;
 use crate::kernel_crashes::healthy;
+use crate::rig::command;
 use crate::rig::{Finished, Rig, clocks_are_right, eventually, step, virsh};
 use crate::writer::{get, put};
 use ktcw_engine::Reason;
