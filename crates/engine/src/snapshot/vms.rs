@@ -153,7 +153,10 @@ async fn resume_paused(vms: &Vms) -> Result<Duration, PowerError> {
     let is_paused = |state| matches!(state, Some(DomainState::Paused | DomainState::PausedIoError));
     let nodes = vms.nodes(None).into_iter().filter(|node| is_paused(power.get(&node.name))).collect();
     let (_, window) = vms.resume(nodes).await?;
-    seen.outages().next().map_or(Ok(window), |outage| Err(outage.into()))
+    // The caller may have left out the nodes of a lost host.
+    let mut hosts = vms.plan.nodes.iter().filter_map(|node| node.domain.host.as_ref());
+    let outage = hosts.find_map(|host| Some(seen.unreachable.get(host)?.error(host)));
+    outage.map_or(Ok(window), |outage| Err(outage.into()))
 }
 
 /// Reverts all VMs, then resumes them together. None runs before the last is reverted, so that VMs at different snapshot states

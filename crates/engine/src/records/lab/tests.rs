@@ -3,7 +3,6 @@
 use super::*;
 use crate::lab_format::catalogue::{self, labs};
 use crate::samples::with_open_lab;
-use ktcw_health::https::read;
 
 fn at() -> Timestamp {
     Timestamp::from_second(1_795_000_000).expect("a time")

@@ -1,6 +1,7 @@
 //! Snapshot records: file format, lookup by name, whether the cluster still fits, disk space, and the comparison of etcd members.
 
 use super::*;
+use crate::preflight::snapshot_space::check_disk_space;
 use crate::records::snapshot::{Compatibility, Name, Record, State, chosen, invalidation_warning, tree};
 use crate::snapshot::compare::compare;
 use ktcw_health::ObservedMember;
