@@ -6,7 +6,7 @@ use crate::cli::inspect::doctor;
 use crate::cli::{exit, render};
 use ktcw_commands::hosts::adopt;
 use ktcw_commands::hosts::host::add::{self, AddRequest};
-use ktcw_commands::hosts::host::evacuate::{self, Evacuation};
+use ktcw_commands::hosts::host::drain_and_remove::{self, Evacuation};
 use ktcw_commands::hosts::host::list::{self, Row};
 use ktcw_engine::cluster::state_copy;
 use ktcw_engine::{Env, OpError};
@@ -28,7 +28,7 @@ pub async fn run(global: &Global, command: &HostCommand) -> Result<u8, OpError> 
             let request = Evacuation { hosts, lost, to, force: false, allow_unsafe };
             let code = if lost { evacuate(global, &env, &request).await? } else { exit::OK };
             for host in &request.hosts {
-                evacuate::forget(&env, host)?;
+                drain_and_remove::forget(&env, host)?;
                 print_done(global, "removed", host);
             }
             Ok(code)
@@ -97,13 +97,14 @@ fn table(rows: &[Row]) -> String {
 /// Evacuates one cluster after the other. The exit code shows whether all are healthy afterwards.
 async fn evacuate(global: &Global, env: &Env, request: &Evacuation) -> Result<u8, OpError> {
     let mut code = exit::OK;
-    for name in evacuate::prepare(env, request).await? {
+    for name in drain_and_remove::prepare(env, request).await? {
         let env = &env.of(&name);
-        if !evacuate::begin(env, request)? {
+        if !drain_and_remove::begin(env, request)? {
             render::status(&format!("cluster {name} is partly deleted; to finish that: ktcw-vm down -c {name}"));
             continue;
         }
-        let result = up::shown(global, &name, false, |events| async move { evacuate::finish(env, request, &events).await }).await;
+        let result =
+            up::shown(global, &name, false, |events| async move { drain_and_remove::finish(env, request, &events).await }).await;
         state_copy::store_after_command(env);
         code = code.max(result?);
     }

@@ -1,8 +1,8 @@
 //! `ktcw-vm host`: manages other physical hosts.
 
 pub mod add;
-pub mod evacuate;
+pub mod drain_and_remove;
 pub mod list;
-mod lost;
+mod open_operations;
 
 pub use ktcw_clients::hosts::SshUri;

@@ -3,7 +3,7 @@
 //! The host's state and the cluster's size are stored in the specification first. `ClusterSpec::next_move` derives each change from
 //! them, so the same command continues after an interruption.
 
-use super::lost;
+use super::open_operations;
 use futures::future::join_all;
 use ktcw_drill::inject::log::{JournalLog, open as open_faults};
 use ktcw_drill::model::injector::FaultLog as _;
@@ -140,7 +140,7 @@ async fn check(env: &Env, dir: &ClusterDir, request: &Evacuation) -> Result<usiz
         _ => error,
     };
     if request.lost {
-        lost::check_state(dir).map_err(or_delete)?;
+        open_operations::check_state(dir).map_err(or_delete)?;
     } else {
         preconditions::check(Command::DrainHost, dir)?;
     }
@@ -165,7 +165,7 @@ async fn check(env: &Env, dir: &ClusterDir, request: &Evacuation) -> Result<usiz
     let session = Session::open(env)?;
     check_same_program(&session.plan, MIGRATE)?;
     // A lost host is fenced off for good, so refuse while the cluster may still need its members for a quorum.
-    let available = match lost::snapshot_to_restore(dir)? {
+    let available = match open_operations::snapshot_to_restore(dir)? {
         Some(name) => {
             env.status(&format!("cluster {cluster} will first return to snapshot {name}, which discards all later changes"));
             let plan = Arc::new(session.plan.with_hosts_of(&spec).without_lost_nodes());
@@ -257,7 +257,7 @@ pub async fn finish(env: &Env, request: &Evacuation, events: &Events) -> Result<
 async fn moves(env: &Env, request: &Evacuation, events: &Events) -> Result<Outcome, OpError> {
     let (note, mut changed) = (|text: String| events.note(text), 0);
     if request.lost {
-        lost::end_restore_and_lab(env).await?;
+        open_operations::end_restore_and_lab(env).await?;
     }
     for _ in 0..=2 * (MAX_ETCD + MAX_WORKERS) + 1 {
         let (mut dir, lock) = ClusterDir::open_locked(&env.state_dir, &env.cluster, request.words())?;
@@ -272,7 +272,7 @@ async fn moves(env: &Env, request: &Evacuation, events: &Events) -> Result<Outco
                 let larger = spec.with_one_more(role).map_err(OpError::failed)?;
                 let placed = placement::place_new_nodes(env, &larger, true)?;
                 for node in larger.unplaced_nodes() {
-                    lost::choose_versions(&mut dir, &lock, &node)?;
+                    open_operations::choose_versions(&mut dir, &lock, &node)?;
                     let host = placed.placement.as_ref().and_then(|placement| placement.nodes.get(&node));
                     note(format!("adding {node} on {}", host.map_or("", HostName::as_str)));
                 }
