@@ -233,6 +233,12 @@ fn expectations_for_the_api_are_checked() {
     let taken = again.checks.iter().find(|check| check.id == "takeover").map(|check| check.seen.as_str());
     assert_eq!((again.result, taken), (DrillOutcome::Pass, Some("1.50 s")), "{:?}", again.reasons);
     assert_outcome(Fail, "takeover", Verdict::Fail, |r| {
+        for sample in with_api(r).samples.iter_mut().filter(|sample| sample.at >= At(2_500_000)) {
+            sample.leases.entry("kube-scheduler".to_owned()).or_default().holder = "worker-0_again".to_owned();
+        }
+    });
+    // The samples end before the time limit, so a takeover may have followed.
+    assert_outcome(DrillOutcome::Invalid, "takeover", Verdict::Unknown, |r| {
         restarts(r);
         r.kube.iter_mut().for_each(|kube| kube.samples.retain(|sample| sample.at < At(3_500_000)));
     });
@@ -260,12 +266,12 @@ fn expectations_for_the_api_are_checked() {
         with_api(r);
         r.drill.expect.pods = Some(PodExpectation::Restart);
     });
-    let without_workers = judged(|r| {
+    // Without workers, the pods run on the controllers.
+    assert_outcome(Fail, "pods", Verdict::Fail, |r| {
         with_api(r);
         r.before.workers.clear();
         r.drill.expect.pods = Some(PodExpectation::Restart);
     });
-    assert_eq!(without_workers.result, DrillOutcome::Pass, "{:?}", without_workers.reasons);
     // If all workers are targets, there are no other pods to check.
     let everything = judged(|r| {
         with_api(r);
