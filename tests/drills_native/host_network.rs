@@ -5,6 +5,7 @@
 
 use crate::cluster::run_checked;
 use ktcw_clients::hosts::route::route_conflict;
+use ktcw_engine::cluster::firewall::accept_commands;
 use ktcw_engine::samples::cluster_dir;
 use ktcw_model::plan::{Accel, Plan};
 use nix::sched::{CloneFlags, setns};
