@@ -83,6 +83,11 @@ dist: setup images ## create the files of a release in dist/
 
 ##@ Checks
 
+.PHONY: examples
+examples: ## build the container images of examples/ (only some: APPS=redis)
+	@setup/install.sh build run test
+	@for app in $(or $(APPS),redis nats postgresql); do setup/test-images.sh $$app >/dev/null || exit; done
+
 .PHONY: test
 test: ## run the quick tests, which need no VM image
 	@setup/install.sh build run test $(if $(CI),ci)

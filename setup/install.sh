@@ -44,7 +44,8 @@ test  python:yaml                           python3-yaml
 test  cmd:shellcheck                        shellcheck
 test  cmd:openssl                           openssl
 test  cmd:ssh-keygen                        openssh-client
-e2e   cmd:jq                                jq
+test  cmd:jq                                jq
+e2e   cmd:psql                              postgresql-client
 e2e   cmd:docker-registry                   docker-registry
 e2e   cmd:skopeo                            skopeo
 e2e   cmd:sshd                              openssh-server

@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Usage: setup/test-images.sh conformance|prometheus|shop
+# Usage: setup/test-images.sh conformance|prometheus|shop|redis|nats|postgresql
 # Builds container images for tests from Debian packages and pinned Go modules, and prints the cache directory that has them:
 #
 #   conformance   images.tar with the images of the conformance suite, and the programs e2e.test, ginkgo and runner
 #   prometheus    images.tar with Debian's Prometheus, under the name that docs/prometheus.md uses
 #   shop          images.tar with the application in tests/shop
+#   the others    images.tar with that application in examples/, where it is also linked as image.tar
 #
 # Needs the VM image (`make images`). MIRROR selects the Debian mirror if apt has none.
 set -euo pipefail
@@ -98,21 +99,48 @@ prometheus() {
   image prom/prometheus:v2.53.3 '{"Entrypoint": ["prometheus"], "User": "nobody"}' debian
 }
 
-shop() {
+postgresql_layer() {
   # LLVM and Z3 serve only PostgreSQL's JIT compiler, and would double the size.
   # shellcheck disable=SC2016  # mmdebstrap passes the root directory as $1
   debian_layer postgresql-17 --dpkgopt='path-exclude=/usr/lib/*/lib'{LLVM,z3}'*' \
     --customize-hook='rm -rf "$1"/var/lib/postgresql/* "$1"/usr/lib/postgresql/17/lib/bitcode' \
     --customize-hook='chroot "$1" sh -c "ln -s /usr/lib/postgresql/17/bin/* /usr/local/bin"'
+}
+
+shop() {
+  postgresql_layer
   install -D "$sources/database.sh" shop/usr/local/bin/database
   install -D "$sources/orders.sh" shop/www/cgi-bin/orders
   layer shop
   image shop:1 '{"Cmd": ["httpd", "-f", "-p", "8080", "-h", "/www"], "User": "postgres"}' debian shop
 }
 
+postgresql() {
+  postgresql_layer
+  image example/postgresql:1 '{"User": "postgres"}' debian
+}
+
+# Only the server and its libraries, because emulated workers unpack images slowly.
+redis() {
+  local files="{ echo /usr/bin/redis-server; chroot \"\$1\" ldd /usr/bin/redis-server; } | grep -o '/[^ ]*' | cut -c 2-"
+  debian_layer redis-server --customize-hook="$files | chroot \"\$1\" tar --create --dereference --files-from=- >'$PWD/redis.tar'"
+  rm debian.tar
+  image example/redis:1 '{"Entrypoint": ["redis-server"]}' redis
+}
+
+nats() {
+  use_image_go_settings
+  go -C "$sources" build -trimpath -buildvcs=false -ldflags '-s -w' -o "$PWD/nats/nats-server" github.com/nats-io/nats-server/v2
+  layer nats
+  image example/nats:1 '{"Entrypoint": ["/nats-server"]}' nats
+}
+
 what=${1:-}
-case $what in conformance | prometheus | shop) ;; *) die 2 "usage: setup/test-images.sh conformance|prometheus|shop" ;; esac
-sources=$root/tests/$what
+case $what in
+  conformance | prometheus | shop) sources=$root/tests/$what ;;
+  redis | nats | postgresql) sources=$root/examples/$what ;;
+  *) die 2 "usage: setup/test-images.sh conformance|prometheus|shop|redis|nats|postgresql" ;;
+esac
 shopt -s nullglob
 key=$(cat "$root/setup/test-images.sh" "$sources"/{go.*,*.go,*.sh} | sha256sum | cut -c 1-16)
 result=$cache/test-images/$what-$key fresh=$cache/test-images/$what-incomplete
@@ -131,4 +159,5 @@ if [ ! -d "$result" ]; then
   rm -rf -- "${fresh:?}/work"
   mv "$fresh" "$result"
 fi
+if [ "$sources" = "$root/examples/$what" ]; then ln -sf "$result/images.tar" "$sources/image.tar"; fi
 echo "$result"

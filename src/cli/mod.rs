@@ -11,6 +11,7 @@ pub mod exit;
 mod frontend;
 pub mod hosts;
 pub mod inspect;
+mod junit;
 pub mod practice;
 mod render;
 mod signals;
@@ -71,13 +72,13 @@ fn may_change_state(verb: &Verb) -> bool {
         Verb::Upgrade(_) | Verb::Stop(_) | Verb::Start(_) | Verb::Pause(_) | Verb::Resume(_) | Verb::Node(_) => true,
         Verb::Tour(_) => true,
         Verb::Snapshot(args) => !matches!(args.command, SnapshotCommand::List(_)),
-        Verb::Drill(args) => matches!(args.command, DrillCommand::Run(_) | DrillCommand::Repair),
+        Verb::Drill(args) => matches!(args.command, DrillCommand::Run(_) | DrillCommand::Sweep(_) | DrillCommand::Repair),
         Verb::Lab(args) => matches!(args.command, LabCommand::Start(_) | LabCommand::Check | LabCommand::Reset(_)),
         Verb::Certs(args) => matches!(args.command, Some(CertsCommand::Renew { .. })),
         Verb::Down(down) => down.keep_golden,
         // No wildcard: a new command must not leave outdated copies on the hosts by default.
         Verb::Up(_) | Verb::Host(_) | Verb::Adopt(_) | Verb::Fork(_) | Verb::Run(_) | Verb::Image(_) | Verb::Addon(_) => false,
-        Verb::Plan(_) | Verb::Verify | Verb::Status(_) | Verb::Top(_) | Verb::List(_) | Verb::Versions => false,
+        Verb::Plan(_) | Verb::Verify { .. } | Verb::Status(_) | Verb::Top(_) | Verb::List(_) | Verb::Versions => false,
         Verb::Ssh(_) | Verb::Logs(_) | Verb::Console { .. } | Verb::Kubectl(_) | Verb::Etcdctl(_) | Verb::Kubeconfig(_) => false,
         Verb::Proxy(_) | Verb::Open(_) | Verb::Doctor(_) | Verb::Support(_) | Verb::Libvirt(_) | Verb::Completions { .. } => {
             false
@@ -144,7 +145,7 @@ async fn dispatch(cli: &Cli) -> Result<u8, OpError> {
         Verb::Upgrade(args) => cluster::upgrade::run(global, args).await,
         Verb::Libvirt(args) => hosts::libvirt::run(&args.command),
         Verb::Versions => cluster::upgrade::versions(global),
-        Verb::Verify => inspect::verify::run(global).await,
+        Verb::Verify { junit } => inspect::verify::run(global, junit.as_deref()).await,
         Verb::Down(down) => cluster::down::run(global, down).await,
         Verb::Stop(args) => cluster::power::stop(global, args).await,
         Verb::Start(args) => cluster::up::start(global, args).await,

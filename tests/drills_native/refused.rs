@@ -37,7 +37,6 @@ fn refused_drills_change_nothing() {
         active.record(&other).expect("recorded");
         let error = refused("leader-kill", &active).await;
         assert!(matches!(&error, RunError::Active { drill, run } if drill == "bridge" && run == "earlier"), "{error}");
-        assert!(error.to_string().contains("ktcw-vm drill repair"), "{error}");
         assert_eq!(processes(), before);
         assert!(log.pending().expect("pending faults").is_empty());
 

@@ -229,7 +229,7 @@ fn v1_fault_proven(record: &Record) -> Check {
     let mut missing = Vec::new();
     if record.marks.inject != At::ZERO {
         let then = cluster_at_fault(record, silence(record).max(MAX_STALL));
-        let why = target_changed(record.drill.target, &record.chosen.nodes, &then);
+        let why = target_changed(&record.drill.target, &record.chosen.nodes, &then);
         missing.extend(why.map(|why| format!("wrong target just before the fault: {why}")));
     }
     for claim in &record.script.claims {

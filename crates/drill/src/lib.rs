@@ -9,6 +9,7 @@
 
 #![cfg_attr(test, expect(clippy::disallowed_methods, reason = "tests start processes, sleep and read the clock"))]
 
+pub mod application;
 pub mod inject;
 pub mod judge;
 pub mod model;

@@ -23,14 +23,14 @@ mod settle;
 pub mod telemetry;
 pub mod upgrade;
 
-use crate::model::clock::{At, human};
+use crate::model::clock::{At, Clock, human};
 use crate::model::drill::{Drill, Fault};
 use crate::model::history::Restored;
 use crate::model::injector::{FaultLog, InjectError, Injector, Proof};
 use crate::model::kube::KubeLoad;
 use crate::model::record::{ClaimCheck, LogSource, Record};
 use crate::model::script::Script;
-use crate::model::script_actions::Act;
+use crate::model::script_actions::{Act, Claim};
 use crate::model::time_bounds::Timing;
 use crate::run::admin::perform;
 use crate::run::etcd::{EtcdCluster, read_prefix};
@@ -43,7 +43,6 @@ use crate::run::telemetry::Telemetry;
 use futures::FutureExt;
 use futures::future::join_all;
 use ktcw_clients::etcd::link::EtcdError;
-use ktcw_model::cluster_time;
 use ktcw_model::cluster_time::sleep;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -52,7 +51,7 @@ use std::time::Duration;
 const PROOF_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long after the planned repair the timers inside the targets fire: the longer of this and `DEAD_MAN_ELECTIONS` election
 /// timeouts.
-const DEAD_MAN_MARGIN: Duration = Duration::from_secs(30);
+pub(crate) const DEAD_MAN_MARGIN: Duration = Duration::from_secs(30);
 const DEAD_MAN_ELECTIONS: u32 = 30;
 
 /// Runs one drill. Also returns a record when the run was aborted after the journal entry; see `RunError` for when there is none.
@@ -107,6 +106,18 @@ pub async fn run(
         Err(why) => Err(RunError::NotCleared { why, record: (!unwanted).then(|| Box::new(record)) }),
         Ok(()) if interrupted => Err(RunError::Interrupted),
         Ok(()) => Ok(record),
+    }
+}
+
+/// Asks the injector for proof of a claim, with retries.
+pub(crate) async fn check_claim(injector: &dyn Injector, claim: &Claim, still: bool, clock: Clock) -> ClaimCheck {
+    let end = clock.now().plus(if still { Duration::from_millis(300) } else { PROOF_TIMEOUT });
+    loop {
+        let proof = injector.prove(claim).await.unwrap_or_else(|error| Proof { held: false, evidence: error.to_string() });
+        if proof.held || clock.now() >= end {
+            return ClaimCheck { at: clock.now(), claim: claim.clone(), still, proof };
+        }
+        sleep(Duration::from_millis(50)).await;
     }
 }
 
@@ -225,19 +236,8 @@ impl Phases<'_> {
 
     /// Asks the injector for proof of every claim, with retries. `still`: this is the second check, at the end of the hold time.
     async fn check_claims(&mut self, script: &Script, still: bool) {
-        let timeout = if still { Duration::from_millis(300) } else { PROOF_TIMEOUT };
         let claims: Vec<_> = script.claims.iter().filter(|claim| !claim.observed()).collect();
-        let looks = claims.iter().map(|claim| async {
-            let start = cluster_time::Instant::now();
-            loop {
-                let proof = self.injector.prove(claim).await;
-                let proof = proof.unwrap_or_else(|error| Proof { held: false, evidence: error.to_string() });
-                if proof.held || start.elapsed() >= timeout {
-                    return ClaimCheck { at: self.clock.now(), claim: (*claim).clone(), still, proof };
-                }
-                sleep(Duration::from_millis(50)).await;
-            }
-        });
+        let looks = claims.iter().map(|claim| check_claim(self.injector, claim, still, self.clock));
         let looked = join_all(looks).await;
         self.record.looked.extend(looked);
     }

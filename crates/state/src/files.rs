@@ -14,7 +14,7 @@ pub const SECRET: u32 = 0o600;
 pub const PUBLIC: u32 = 0o644;
 
 /// Name prefix of files that are still being written. [`sweep`] removes those left by a crash.
-const TEMPORARY: &str = ".tmp-";
+pub const TEMPORARY: &str = ".tmp-";
 /// Largest file that is read, in bytes: far above anything we write, and small enough to fit into memory.
 pub(super) const LIMIT: u64 = 256 << 20;
 

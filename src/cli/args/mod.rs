@@ -97,7 +97,11 @@ pub enum Verb {
     /// Show what `up` would create, without changing anything
     Plan(PlanArgs),
     /// Check the health of the cluster
-    Verify,
+    Verify {
+        /// Also write the results as JUnit XML
+        #[arg(long, value_name = "FILE")]
+        junit: Option<PathBuf>,
+    },
     /// Delete the cluster: VMs, disks, network and keys
     #[command(aliases = ["delete", "destroy"])]
     Down(Down),

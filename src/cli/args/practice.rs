@@ -5,8 +5,10 @@ use super::fork::ForkArgs;
 use super::output::Output;
 use super::values::{count, number, tour_step};
 use clap::{Args, Subcommand};
+use ktcw_drill::application::sweep::FAULTS;
 use ktcw_engine::records::snapshot::Name;
 use std::path::PathBuf;
+use std::time::Duration;
 
 #[derive(Debug, Clone, Args)]
 pub struct SnapshotArgs {
@@ -92,6 +94,14 @@ pub enum DrillCommand {
     List(DrillList),
     /// Run one drill, or all
     Run(DrillRun),
+    /// Write a commented drill file for your own application
+    New {
+        /// The file to create
+        #[arg(default_value = "drill.toml")]
+        file: PathBuf,
+    },
+    /// Try every fault on every role of your application, and print a matrix
+    Sweep(DrillSweep),
     /// Remove faults left behind by interrupted drills
     Repair,
     /// Show the report of a run, or compare two runs
@@ -149,6 +159,35 @@ pub struct DrillRun {
     /// Show all checks, not only failed ones
     #[arg(long)]
     pub checks: bool,
+    /// Also write the results as JUnit XML
+    #[arg(long, value_name = "FILE")]
+    pub junit: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct DrillSweep {
+    /// Drill files with probes; each becomes a column
+    #[arg(value_name = "FILE", required = true)]
+    pub files: Vec<String>,
+    /// After this much real time, finish one run and stop; the same command continues the sweep
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = budget)]
+    pub budget: Duration,
+    /// Number of runs of each fault on each role
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = |text: &str| count::<u16>(text, 1..=1000))]
+    pub runs: u16,
+    /// Try only these faults
+    #[arg(long, value_name = "FAULT,…", value_delimiter = ',', value_parser = FAULTS.map(|(name, _)| name))]
+    pub faults: Vec<String>,
+    /// Directory for the progress, and for a drill file of each failure
+    #[arg(long, value_name = "DIR", default_value = "sweep")]
+    pub out: PathBuf,
+}
+
+fn budget(text: &str) -> Result<Duration, &'static str> {
+    text.parse::<jiff::SignedDuration>()
+        .ok()
+        .and_then(|time| time.try_into().ok())
+        .ok_or("accepted: a time such as 90s, 30m or 2h")
 }
 
 #[derive(Debug, Clone, Args)]
@@ -168,6 +207,9 @@ pub struct DrillReport {
     /// With --schema: the schema for several runs (`drill run all`, --repeat)
     #[arg(long, requires = "schema")]
     pub series: bool,
+    /// With --schema: the schema for a drill with probes
+    #[arg(long, requires = "schema", conflicts_with = "series")]
+    pub application: bool,
 }
 
 #[derive(Debug, Clone, Args)]

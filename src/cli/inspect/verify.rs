@@ -1,13 +1,28 @@
 //! `ktcw-vm verify`. Exit code 3 also when a check got no answer.
 
 use crate::cli::args::{Format, Global};
+use crate::cli::junit::{self, Case, Problem};
 use crate::cli::{exit, render};
 use ktcw_commands::inspect::verify;
 use ktcw_engine::OpError;
 use ktcw_model::event::Verdict;
+use std::path::Path;
 
-pub async fn run(global: &Global) -> Result<u8, OpError> {
+pub async fn run(global: &Global, junit: Option<&Path>) -> Result<u8, OpError> {
+    junit::record(junit, "verify", async |cases| check(global, cases).await).await
+}
+
+async fn check(global: &Global, cases: &mut Vec<Case>) -> Result<u8, OpError> {
     let report = verify::verify(&global.env()?).await?;
+    cases.extend(report.checks.iter().map(|check| Case {
+        name: check.node.as_ref().map_or_else(|| check.id.clone(), |node| format!("{} {node}", check.id)),
+        problem: match check.verdict {
+            Verdict::Pass => None,
+            Verdict::Fail => Some(Problem::Failure),
+            Verdict::Unknown => Some(Problem::Error),
+        },
+        details: format!("{}\n{}", check.summary, check.evidence),
+    }));
     match global.format {
         Format::Text => render::print(&ktcw_health::render::table(&report)),
         Format::Json => render::print(&ktcw_health::render::json(&report)),

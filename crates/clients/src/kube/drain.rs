@@ -40,14 +40,19 @@ impl Api {
         self.pods(&format!("spec.nodeName={node}")).await
     }
 
+    /// The pods that a drain would evict.
+    pub async fn evictable_pods(&self, node: &NodeName) -> Result<Vec<Pod>, ApiError> {
+        Ok(self.pods_on(node).await?.into_iter().filter(must_leave).collect())
+    }
+
     /// Evicts these pods, as far as their PodDisruptionBudgets allow. Returns the remaining pods, each with the reason; empty if the
     /// node is drained.
     ///
     /// Evicts nothing until the controller manager has reacted to the cordon. After a restart it waits for its old lease to expire, and
     /// until then evicted pods would stay in their Services and not be replaced.
     pub async fn evict(&self, node: &NodeName, pods: Pods) -> Result<Vec<String>, ApiError> {
-        let mut found = self.pods_on(node).await?;
-        found.retain(|pod| must_leave(pod) && (pods == Pods::All || !pod.owner_references().is_empty()));
+        let mut found = self.evictable_pods(node).await?;
+        found.retain(|pod| pods == Pods::All || !pod.owner_references().is_empty());
         if !found.is_empty() && if_exists(self.node(node).await)?.is_some_and(awaits_taint) {
             return Ok(vec![format!("waiting for the controller manager to add the taint {CORDON_TAINT}")]);
         }

@@ -9,6 +9,7 @@ pub mod objects;
 mod requests;
 mod servers;
 mod user_edits;
+mod workloads;
 
 pub use drain::Pods;
 pub use node_data::NodeData;

@@ -2,6 +2,7 @@
 
 use super::probe::clock_limit_s;
 use super::{Vms, shell};
+use crate::inject::shell::ETCD_DIR;
 use crate::model::drill::Ports;
 use crate::model::packets::{networks_of, ruleset, ruleset_for_all_ports};
 use crate::model::script_actions::{Act, Rule};
@@ -25,12 +26,16 @@ impl Vms {
                 (node, shell::slow_link(&networks, *delay_ms, *jitter_ms, *loss_percent))
             }
             Act::Unslow { node } => (node, shell::remove_netem()),
-            Act::StallDisk { node } => (node, shell::stall_disk()),
-            Act::UnstallDisk { node } => (node, shell::unstall_disk()),
+            Act::StallDisk { node } => (node, shell::stall_disk(ETCD_DIR)),
+            Act::UnstallDisk { node } => (node, shell::unstall_disk(ETCD_DIR)),
             Act::Quota { node, mib } => (node, shell::quota(*mib)),
             Act::Wipe { node } => (node, shell::wipe()),
             Act::StartJoining { node } => (node, shell::start_joining()),
-            other => return Err(format!("{other} cannot be done inside a guest")),
+            other => other
+                .nodes()
+                .pop()
+                .zip(super::application::script(other))
+                .ok_or(format!("{other} cannot be done inside a guest"))?,
         };
         self.on(node, format!("set -e\n{script}")).await.map(|_| ())
     }

@@ -1,5 +1,6 @@
 //! Injects faults into VMs through SSH and libvirt, and observes their effects.
 
+mod application;
 mod data;
 pub mod etcd_cluster;
 mod guest;
@@ -18,6 +19,7 @@ use crate::model::script_actions::{Act, Claim};
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use jiff::Timestamp;
+use ktcw_clients::kube::Api;
 use ktcw_clients::libvirt::Host;
 use ktcw_clients::ssh::{Cmd, Guest, Output, run_ok};
 use ktcw_model::host::Owner;
@@ -33,6 +35,8 @@ pub struct Vms {
     pub plan: Arc<Plan>,
     pub host: Arc<dyn Host>,
     pub guest: Arc<dyn Guest>,
+    /// Only faults on pods need it.
+    pub api: Option<Api>,
     pub owner: Owner,
     pub keyring: Arc<Keyring>,
     /// Clock of the host. Guest clocks are set to it.
@@ -85,6 +89,11 @@ impl Vms {
             Act::ExpireCert { node, seconds } => self.expire_cert(node, *seconds).await,
             Act::RenewCert { node } => self.renew_cert(node).await,
             Act::RestoreData { nodes, snapshot } => self.restore(nodes, snapshot).await,
+            Act::CutPower { nodes } => self.cut_power(nodes).await,
+            Act::DeletePod { pod } => self.delete_pod(pod).await,
+            Act::Drain { node } => self.drain(node).await,
+            Act::Uncordon { node } => self.cordon(node, false).await,
+            Act::Partition { node, from } => self.partition(node, *from).await,
             other => self.in_guest(other).await,
         }
     }

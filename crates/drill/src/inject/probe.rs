@@ -3,6 +3,7 @@
 //! Waits for VMs that are booting, because stopped services may still start by themselves.
 
 use super::{Vms, shell};
+use crate::inject::application::FILLER;
 use crate::model::drill::Process;
 use crate::model::injector::{Leftover, Proof};
 use crate::model::packets::{TABLE, dropped};
@@ -88,6 +89,7 @@ fn script(node: &NodePlan) -> String {
          if [ -e {override_file} ]; then if {joining}; then echo joining; else echo quota; fi; fi\n\
          if [ -e /etc/etcd/pki/server.pem ]; then echo \"cert $(sha256sum </etc/etcd/pki/server.pem)\"; fi\n\
          if [ -e {skew} ]; then echo skew; elif [ -n \"$timesync_stopped\" ]; then echo timesync_stopped; fi\n\
+         if [ -e {FILLER} ]; then echo filler; fi\n\
          echo end\n",
         override_file = shell::OVERRIDE,
         is_slowed = shell::IS_SLOWED,
@@ -118,6 +120,7 @@ fn parse_leftovers(node: &NodeName, text: &str, cert: Option<&str>) -> Result<Ve
             ["rules"] => push("packet rules".to_owned(), Act::Uncut { node: node.clone() }),
             ["netem"] => push("a packet delay".to_owned(), Act::Unslow { node: node.clone() }),
             ["frozen"] => push("a frozen disk".to_owned(), Act::UnstallDisk { node: node.clone() }),
+            ["filler"] => push("a filled disk".to_owned(), Act::FreeVolumes { node: node.clone() }),
             ["quota"] => push("a reduced etcd quota".to_owned(), Act::Quota { node: node.clone(), mib: None }),
             ["joining"] => {
                 push(
@@ -310,7 +313,7 @@ impl Vms {
                 let seen = text(node, format!("if [ -e {} ]; then echo data; else echo none; fi\n", shell::DATA_DIR)).await?;
                 Proof { held: seen.trim() == "none", evidence: format!("{}: {}", shell::DATA_DIR, seen.trim()) }
             }
-            other => return Err(format!("{other}: not observable on a VM")),
+            other => self.check_application_claim(other).await?,
         })
     }
 

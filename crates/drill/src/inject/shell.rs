@@ -48,13 +48,14 @@ pub const PROCESSES: &str = r#"processes() {
 }
 "#;
 
-/// Whether writes to etcd's disk hang. `touch` works even on a full disk, so only a freeze can block it. It ends with the thaw.
+/// Whether writes hang on the disk `$1`, by default etcd's. `touch` works even on a full disk, so only a freeze can block it. It ends with the thaw.
 pub const FROZEN: &str = r#"frozen() {
-  mountpoint -q /var/lib/etcd || return 1
-  touch /var/lib/etcd/.ktcw-drill </dev/null >/dev/null 2>&1 &
+  local disk=${1:-/var/lib/etcd}
+  mountpoint -q "$disk" || return 1
+  touch "$disk"/.ktcw-drill </dev/null >/dev/null 2>&1 &
   local toucher=$!
   for _ in 1 2 3 4 5 6 7 8 9 10 11 12; do
-    if ! kill -0 "$toucher" 2>/dev/null; then rm -f /var/lib/etcd/.ktcw-drill; return 1; fi
+    if ! kill -0 "$toucher" 2>/dev/null; then rm -f "$disk"/.ktcw-drill; return 1; fi
     sleep 0.1
   done
 }
@@ -177,14 +178,14 @@ pub fn remove_netem() -> String {
 }
 
 /// Freezing a frozen disk fails, so check on failure whether it is frozen. Not before, because a busy disk looks the same.
-pub fn stall_disk() -> String {
-    format!("{FROZEN}fsfreeze --freeze {ETCD_DIR} || frozen\n")
+pub fn stall_disk(disk: &str) -> String {
+    format!("{FROZEN}fsfreeze --freeze {disk} || frozen {disk}\n")
 }
 
 /// Thawing fails on a disk that is not frozen, so only check that writes work afterwards.
-pub fn unstall_disk() -> String {
+pub fn unstall_disk(disk: &str) -> String {
     format!(
-        "{FROZEN}fsfreeze --unfreeze {ETCD_DIR} 2>/dev/null || true\nif frozen; then echo 'writes still wait' >&2; exit 1; fi\n"
+        "{FROZEN}fsfreeze --unfreeze {disk} 2>/dev/null || true\nif frozen {disk}; then echo 'writes still wait' >&2; exit 1; fi\n"
     )
 }
 
@@ -234,9 +235,10 @@ pub fn undo_in_guest(act: &Act, node: &NodeName) -> Option<String> {
         Act::Continue { node: of, process } if of == node => Some(resume(*process)),
         Act::Uncut { node: of } if of == node => Some(remove_partition()),
         Act::Unslow { node: of } if of == node => Some(remove_netem()),
-        Act::UnstallDisk { node: of } if of == node => Some(unstall_disk()),
+        Act::UnstallDisk { node: of } if of == node => Some(unstall_disk(ETCD_DIR)),
         Act::SetClock { node: of } if of == node => Some(unskew()),
         Act::RenewCert { node: of } if of == node => Some(restore_cert("/etc/etcd/pki/server")),
+        other if other.nodes() == [node] => super::application::script(other),
         _ => None,
     }
 }
@@ -316,8 +318,8 @@ mod tests {
             remove_partition(),
             slow(200, 20, 0),
             remove_netem(),
-            stall_disk(),
-            unstall_disk(),
+            stall_disk(ETCD_DIR),
+            unstall_disk(ETCD_DIR),
             restore_cert("/etc/etcd/pki/server"),
             before_skew(),
             after_skew(),

@@ -67,6 +67,7 @@ fn vms(guests: FakeGuests) -> (Vms, Arc<FakeHost>) {
         logs_from: Mutex::default(),
         switched_on: Mutex::default(),
         domain_locks: Mutex::default(),
+        api: None,
         for_real: false,
     };
     (vms, host)

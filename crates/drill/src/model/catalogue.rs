@@ -73,7 +73,13 @@ fn read_file(path: &Path) -> Result<Drill, CatalogueError> {
     let text = ktcw_model::input_file::read_text(path, MAX_FILE_SIZE)
         .map_err(|source| CatalogueError::Unreadable { path: shown.clone(), source })?;
     let own = parse(&text).and_then(|drill| reserved(&drill.name).map_or(Ok(drill), Err));
-    own.map_err(|reason| CatalogueError::Malformed { path: shown, reason })
+    let mut drill = own.map_err(|reason| CatalogueError::Malformed { path: shown.clone(), reason })?;
+    if drill.is_for_application() {
+        let directory = path.with_file_name("").join(drill.directory()).canonicalize();
+        drill.directory =
+            Some(directory.map_err(|error| CatalogueError::Malformed { path: shown, reason: format!("directory: {error}") })?);
+    }
+    Ok(drill)
 }
 
 /// Parses and validates a drill file. The error lists all problems.

@@ -1,11 +1,13 @@
 //! The definition of a drill, as in `catalogue.toml` and in users' drill files: the fault, its target, the load, how long the
 //! fault lasts, and the expected result. The doc comments are part of the published JSON schema.
 
+use super::application::{Client, Probe, Setup, Side, Step};
 use crate::model::time_bounds::Bound;
-use ktcw_model::spec::{MAX_ETCD, MAX_WORKERS};
+use ktcw_model::spec::{MAX_ETCD, MAX_WORKERS, NodeName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use std::path::PathBuf;
 
 /// One drill.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -18,8 +20,10 @@ pub struct Drill {
     #[serde(default)]
     pub id: String,
     /// What fails, in a few words.
+    #[serde(default)]
     pub title: String,
     /// What happens and what you can learn from it.
+    #[serde(default)]
     pub story: String,
     pub fault: Fault,
     pub target: FaultTarget,
@@ -42,6 +46,24 @@ pub struct Drill {
     #[serde(default)]
     #[schemars(range(max = MAX_WORKERS))]
     pub min_workers: u8,
+    /// How to tell whether your application works. A drill with probes judges the application instead of etcd.
+    #[serde(default, rename = "probe", skip_serializing_if = "Vec::is_empty")]
+    pub probes: Vec<Probe>,
+    /// Installs the application. Without it, the drill tests what is already installed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub setup: Option<Setup>,
+    /// A program that writes to the application, to find out whether it loses data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client: Option<Client>,
+    /// More faults and commands on the same timeline.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub then: Vec<Step>,
+    /// The namespace of the application. Default: `default`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
+    /// Where commands run and relative paths start. Default: the directory of the drill file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub directory: Option<PathBuf>,
 }
 
 impl Drill {
@@ -98,8 +120,20 @@ pub enum Fault {
         #[schemars(range(max = MAX_LOSS_PERCENT))]
         loss_percent: u8,
     },
-    /// Blocks all writes to etcd's disk.
+    /// Blocks all writes to etcd's disk. In a drill with probes: to the node's system disk, which has the volumes of its pods.
     StallDisk {},
+    /// Fills the disk that has the volumes of the node's pods.
+    FillDisk {},
+    /// Deletes pods with their normal grace period.
+    DeletePod {},
+    /// Kills all processes of pods with SIGKILL. The kubelet restarts their containers.
+    KillPod {},
+    /// Freezes all processes of pods: their connections stay open, but they do not respond.
+    PausePod {},
+    /// Cordons the node and evicts its pods.
+    Drain {},
+    /// Cuts a worker off. Probes and the client still reach it.
+    Partition { from: Side },
     /// Sets a quota `room_mib` above the size of the database and fills it. At most 256 MiB, or less if the members' disks are
     /// small.
     FillQuota {
@@ -212,7 +246,7 @@ pub enum Ports {
 }
 
 /// What the fault affects. The nodes are chosen when the drill starts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum FaultTarget {
     Leader,
@@ -248,10 +282,18 @@ pub enum FaultTarget {
     HostOfVip,
     /// The link between the etcd leader's host and a random other host with an etcd member.
     TwoHosts,
+    /// All pods that match a label selector. This target and the following ones need probes, and are chosen when the fault begins.
+    Pods(String),
+    /// A random pod that matches a label selector.
+    OnePod(String),
+    /// The node of a random pod that matches a label selector.
+    NodeOf(String),
+    Node(NodeName),
+    AllWorkers,
 }
 
 impl FaultTarget {
-    pub fn as_str(self) -> &'static str {
+    pub fn as_str(&self) -> &'static str {
         match self {
             FaultTarget::Leader => "leader",
             FaultTarget::Follower => "follower",
@@ -271,19 +313,24 @@ impl FaultTarget {
             FaultTarget::HostOfLeader => "host-of-leader",
             FaultTarget::HostOfVip => "host-of-vip",
             FaultTarget::TwoHosts => "two-hosts",
+            FaultTarget::Pods(_) => "pods",
+            FaultTarget::OnePod(_) => "one-pod",
+            FaultTarget::NodeOf(_) => "node-of",
+            FaultTarget::Node(_) => "node",
+            FaultTarget::AllWorkers => "all-workers",
         }
     }
 
-    pub fn is_host(self) -> bool {
+    pub fn is_host(&self) -> bool {
         matches!(self, FaultTarget::Host | FaultTarget::HostOfLeader | FaultTarget::HostOfVip | FaultTarget::TwoHosts)
     }
 
-    pub fn is_worker(self) -> bool {
+    pub fn is_worker(&self) -> bool {
         matches!(self, FaultTarget::Worker | FaultTarget::BusiestWorker | FaultTarget::LoadBalancerHolder)
     }
 
     /// The lease that the target holds, if it is chosen by a lease.
-    pub fn lease(self) -> Option<&'static str> {
+    pub fn lease(&self) -> Option<&'static str> {
         match self {
             FaultTarget::ControllerManagerHolder => Some("kube-controller-manager"),
             FaultTarget::SchedulerHolder => Some("kube-scheduler"),

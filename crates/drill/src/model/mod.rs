@@ -1,6 +1,7 @@
 //! Data types of drills: the catalogue, targets, scripts of actions, request histories, and the record of a run.
 //! Also declares the traits for injecting faults (`injector`) and for observing Kubernetes (`kube`).
 
+pub mod application;
 pub mod catalogue;
 pub mod clock;
 pub mod drill;

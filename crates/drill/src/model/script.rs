@@ -1,6 +1,7 @@
 //! Compiles a fault and its targets into a script: the acts that prepare, inject and undo the fault, and the effects that must be
 //! observed. The journal stores the acts that undo it, so that another process can repair the cluster if ktcw-vm dies.
 
+use crate::model::application::TargetPod;
 use crate::model::drill::{Fault, Ports, Process, Shape};
 use crate::model::script_actions::{Act, Claim, Direction, Rule};
 use crate::model::time_bounds::Timing;
@@ -106,6 +107,12 @@ pub fn script(fault: &Fault, targets: &[NodeName], members: &[NodeName], timing:
         },
         // The caller performs it, see `run::upgrade`.
         Fault::Upgrade {} => Script::default(),
+        Fault::DeletePod {}
+        | Fault::KillPod {}
+        | Fault::PausePod {}
+        | Fault::Drain {}
+        | Fault::Partition { .. }
+        | Fault::FillDisk {} => for_application(fault, targets, &[], timing),
         Fault::Flap { times } => Script {
             inject: vec![Act::Flap { times: *times }],
             claims: vec![Claim::Elections { times: *times }],
@@ -234,6 +241,59 @@ fn cut(shape: Shape, ports: Ports, targets: &[NodeName], members: &[NodeName]) -
         repair: at.iter().map(|(node, _)| Act::Uncut { node: node.clone() }).collect(),
         ..Script::default()
     }
+}
+
+/// Like [`script`], for a drill with probes. That records no samples of etcd, so only the injector's claims count.
+pub fn for_application(fault: &Fault, nodes: &[NodeName], pods: &[TargetPod], timing: &Timing) -> Script {
+    /// The injection, its claim and its repair for each target.
+    fn each<T: Clone>(
+        targets: &[T],
+        inject: impl Fn(T) -> Act,
+        claim: impl Fn(T) -> Claim,
+        repair: impl Fn(T) -> Option<Act>,
+    ) -> Script {
+        let all = || targets.iter().cloned();
+        Script {
+            inject: all().map(inject).collect(),
+            claims: all().map(claim).collect(),
+            repair: all().filter_map(repair).collect(),
+            ..Script::default()
+        }
+    }
+    let mut compiled = match *fault {
+        Fault::DeletePod {} => each(pods, |pod| Act::DeletePod { pod }, |pod| Claim::PodDeleted { pod }, |_| None),
+        Fault::KillPod {} => each(pods, |pod| Act::KillPod { pod }, |pod| Claim::PodKilled { pod }, |_| None),
+        Fault::PausePod {} => {
+            each(pods, |pod| Act::PausePod { pod }, |pod| Claim::PodPaused { pod }, |pod| Some(Act::ContinuePod { pod }))
+        }
+        Fault::Drain {} => {
+            each(nodes, |node| Act::Drain { node }, |node| Claim::Drained { node }, |node| Some(Act::Uncordon { node }))
+        }
+        Fault::Partition { from } => each(
+            nodes,
+            |node| Act::Partition { node, from },
+            |node| Claim::Partitioned { node, from },
+            |node| Some(Act::Reconnect { node, from }),
+        ),
+        Fault::StallDisk {} => each(
+            nodes,
+            |node| Act::StallVolumes { node },
+            |node| Claim::VolumesStalled { node },
+            |node| Some(Act::UnstallVolumes { node }),
+        ),
+        Fault::FillDisk {} => each(
+            nodes,
+            |node| Act::FillVolumes { node },
+            |node| Claim::VolumesFull { node },
+            |node| Some(Act::FreeVolumes { node }),
+        ),
+        Fault::PowerOff {} => {
+            Script { inject: vec![Act::CutPower { nodes: nodes.to_vec() }], ..script(fault, nodes, &[], timing, "") }
+        }
+        _ => script(fault, nodes, &[], timing, ""),
+    };
+    compiled.claims.retain(|claim| !claim.observed());
+    compiled
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! The elements of a script: acts that change something, packet rules, and claims that must be confirmed.
 //! The journal stores acts, so their serialized form must stay readable.
 
+use crate::model::application::{Side, TargetPod};
 use crate::model::drill::{Ports, Process};
 use crate::model::time_bounds::Timing;
 use ktcw_model::spec::{HostName, NodeName};
@@ -11,6 +12,9 @@ use std::time::Duration;
 
 /// Election timeouts that etcd gets to stop and to serve again. On a busy host, the start alone takes 10 s.
 pub const RESTART_ELECTIONS: u32 = 40;
+
+/// How long pods get to end after a deletion or an eviction: four times the default grace period.
+pub const POD_TERMINATION: Duration = Duration::from_secs(120);
 
 /// One action on the cluster. All are idempotent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -122,6 +126,48 @@ pub enum Act {
         /// File on the host.
         snapshot: String,
     },
+    /// Suspends all these VMs at one instant, then switches them off.
+    CutPower {
+        nodes: Vec<NodeName>,
+    },
+    DeletePod {
+        pod: TargetPod,
+    },
+    KillPod {
+        pod: TargetPod,
+    },
+    PausePod {
+        pod: TargetPod,
+    },
+    ContinuePod {
+        pod: TargetPod,
+    },
+    Drain {
+        node: NodeName,
+    },
+    Uncordon {
+        node: NodeName,
+    },
+    Partition {
+        node: NodeName,
+        from: Side,
+    },
+    Reconnect {
+        node: NodeName,
+        from: Side,
+    },
+    StallVolumes {
+        node: NodeName,
+    },
+    UnstallVolumes {
+        node: NodeName,
+    },
+    FillVolumes {
+        node: NodeName,
+    },
+    FreeVolumes {
+        node: NodeName,
+    },
     // The following acts are requests to etcd, not to the injector.
     MoveLeader {
         from: NodeName,
@@ -181,10 +227,20 @@ impl Act {
             | Act::Wipe { node }
             | Act::StartJoining { node }
             | Act::RemoveMember { node }
+            | Act::Drain { node }
+            | Act::Uncordon { node }
+            | Act::Partition { node, .. }
+            | Act::Reconnect { node, .. }
+            | Act::StallVolumes { node }
+            | Act::UnstallVolumes { node }
+            | Act::FillVolumes { node }
+            | Act::FreeVolumes { node }
             | Act::Rejoin { node } => vec![node],
-            Act::RestoreData { nodes, .. } | Act::PowerOffHost { nodes, .. } | Act::PowerOnHost { nodes, .. } => {
-                nodes.iter().collect()
-            }
+            Act::DeletePod { pod } | Act::KillPod { pod } | Act::PausePod { pod } | Act::ContinuePod { pod } => vec![&pod.node],
+            Act::CutPower { nodes }
+            | Act::RestoreData { nodes, .. }
+            | Act::PowerOffHost { nodes, .. }
+            | Act::PowerOnHost { nodes, .. } => nodes.iter().collect(),
             Act::MoveLeader { from, to } => vec![from, to],
             Act::Fill | Act::FreeSpace | Act::SaveSnapshot { .. } | Act::Flap { .. } | Act::AwaitHealthy | Act::Rest { .. } => {
                 vec![]
@@ -199,6 +255,7 @@ impl Act {
         match self {
             // A kill, an election, a start, and the wait for the member.
             Act::Flap { times } => (election * 5 + Duration::from_secs(10)) * u32::from(*times),
+            Act::Drain { .. } | Act::DeletePod { .. } => POD_TERMINATION,
             Act::AwaitHealthy => (election * 20).max(boot),
             Act::Rest { ms } => Duration::from_millis(u64::from(*ms)),
             Act::ExpireCert { seconds, .. } => {
@@ -218,6 +275,7 @@ impl Act {
         matches!(
             self,
             Act::Resume { .. }
+                | Act::Uncordon { .. }
                 | Act::PowerOn { .. }
                 | Act::PowerOnHost { .. }
                 | Act::Quota { .. }
@@ -268,6 +326,21 @@ impl fmt::Display for Act {
             Act::MoveLeader { from, to } => write!(f, "move leadership from {from} to {to}"),
             Act::RemoveMember { node } => write!(f, "remove {node} from the etcd cluster"),
             Act::Rejoin { node } => write!(f, "add {node} to the etcd cluster again"),
+            Act::CutPower { nodes } => {
+                write!(f, "cut the power of {}", nodes.iter().map(NodeName::to_string).collect::<Vec<_>>().join(", "))
+            }
+            Act::DeletePod { pod } => write!(f, "delete pod {}", pod.name),
+            Act::KillPod { pod } => write!(f, "kill pod {}", pod.name),
+            Act::PausePod { pod } => write!(f, "pause pod {}", pod.name),
+            Act::ContinuePod { pod } => write!(f, "continue pod {}", pod.name),
+            Act::Drain { node } => write!(f, "drain {node}"),
+            Act::Uncordon { node } => write!(f, "uncordon {node}"),
+            Act::Partition { node, from } => write!(f, "cut {node} off from its {}", from.as_str()),
+            Act::Reconnect { node, from } => write!(f, "reconnect {node} to its {}", from.as_str()),
+            Act::StallVolumes { node } => write!(f, "stall the disk of {node}"),
+            Act::UnstallVolumes { node } => write!(f, "release the disk of {node}"),
+            Act::FillVolumes { node } => write!(f, "fill the disk of {node}"),
+            Act::FreeVolumes { node } => write!(f, "free the disk of {node}"),
             Act::Fill => f.write_str("fill the etcd database"),
             Act::FreeSpace => f.write_str("compact and defragment etcd, and clear the alarm"),
             Act::SaveSnapshot { .. } => f.write_str("save a snapshot"),
@@ -352,6 +425,28 @@ pub enum Claim {
     Wiped {
         node: NodeName,
     },
+    PodDeleted {
+        pod: TargetPod,
+    },
+    PodKilled {
+        pod: TargetPod,
+    },
+    PodPaused {
+        pod: TargetPod,
+    },
+    Drained {
+        node: NodeName,
+    },
+    Partitioned {
+        node: NodeName,
+        from: Side,
+    },
+    VolumesStalled {
+        node: NodeName,
+    },
+    VolumesFull {
+        node: NodeName,
+    },
     // The judge checks these after the run, in the status samples.
     /// The member does not respond.
     Silent {
@@ -415,6 +510,13 @@ impl fmt::Display for Claim {
             Claim::ClockOff { node, seconds } => write!(f, "the clock of {node} is off by {seconds:+} s"),
             Claim::CertExpired { node } => write!(f, "the etcd certificate of {node} has expired"),
             Claim::Running { node, process } => write!(f, "{process} on {node} is running"),
+            Claim::PodDeleted { pod } => write!(f, "pod {} is gone", pod.name),
+            Claim::PodKilled { pod } => write!(f, "the processes of pod {} are gone", pod.name),
+            Claim::PodPaused { pod } => write!(f, "pod {} is paused", pod.name),
+            Claim::Drained { node } => write!(f, "{node} is drained"),
+            Claim::Partitioned { node, from } => write!(f, "{node} does not reach its {}", from.as_str()),
+            Claim::VolumesStalled { node } => write!(f, "writes to the disk of {node} are blocked"),
+            Claim::VolumesFull { node } => write!(f, "the disk of {node} is full"),
             Claim::Wiped { node } => write!(f, "{node} has no etcd data"),
             Claim::Silent { node } => write!(f, "etcd on {node} does not respond"),
             Claim::LeaderMoved { from } => write!(f, "{from} is no longer the leader"),

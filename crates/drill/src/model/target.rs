@@ -98,9 +98,8 @@ fn accepted(max_addable: u32) -> String {
     if max_addable == 0 { "there is not enough space for this drill".to_owned() } else { format!("accepted: 1 to {max_addable}") }
 }
 
-/// Chooses the targets. Fails if the cluster does not meet the requirements of the drill.
-pub fn choose(drill: &Drill, view: &ClusterView, seed: u64) -> Result<Chosen, NoTarget> {
-    let (members, workers) = (view.members.len(), view.workers.len());
+/// Fails if a cluster with these numbers of nodes is too small for the drill.
+pub fn check_size(drill: &Drill, members: usize, control_planes: usize, workers: usize) -> Result<(), NoTarget> {
     let needs = drill.min_members.max(drill.fault.min_members());
     if members < usize::from(needs) {
         return Err(NoTarget::Members { drill: drill.name.clone(), needs, has: members });
@@ -108,10 +107,16 @@ pub fn choose(drill: &Drill, view: &ClusterView, seed: u64) -> Result<Chosen, No
     if workers < usize::from(drill.min_workers) {
         return Err(NoTarget::Workers { drill: drill.name.clone(), needs: drill.min_workers, has: workers });
     }
-    if view.control_planes.len() < usize::from(drill.min_control_planes) {
-        let (needs, has) = (drill.min_control_planes, view.control_planes.len());
-        return Err(NoTarget::ControlPlanes { drill: drill.name.clone(), needs, has });
+    if control_planes < usize::from(drill.min_control_planes) {
+        return Err(NoTarget::ControlPlanes { drill: drill.name.clone(), needs: drill.min_control_planes, has: control_planes });
     }
+    Ok(())
+}
+
+/// Chooses the targets. Fails if the cluster does not meet the requirements of the drill.
+pub fn choose(drill: &Drill, view: &ClusterView, seed: u64) -> Result<Chosen, NoTarget> {
+    let members = view.members.len();
+    check_size(drill, members, view.control_planes.len(), view.workers.len())?;
     let missing = |wanted, seen: &str| NoTarget::NoMatch { drill: drill.name.clone(), wanted, seen: seen.to_owned() };
     let mut rng = StdRng::seed_from_u64(seed);
     let leader = leader_among(&view.members).map(|(_, member)| member.node.clone());
@@ -128,6 +133,11 @@ pub fn choose(drill: &Drill, view: &ClusterView, seed: u64) -> Result<Chosen, No
     let random = format!("chosen with seed {seed}");
     let (nodes, why) = match drill.target {
         FaultTarget::Leader => (vec![leader()?], "the leader".to_owned()),
+        FaultTarget::Pods(_)
+        | FaultTarget::OnePod(_)
+        | FaultTarget::NodeOf(_)
+        | FaultTarget::Node(_)
+        | FaultTarget::AllWorkers => return Err(missing("probes for this target", "it has none")),
         FaultTarget::Follower => {
             if followers.is_empty() {
                 return Err(missing("a follower", "there is none"));

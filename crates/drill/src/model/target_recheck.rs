@@ -22,7 +22,7 @@ pub enum TargetRole {
     Nothing,
 }
 
-pub fn target_role(target: FaultTarget) -> TargetRole {
+pub fn target_role(target: &FaultTarget) -> TargetRole {
     match target {
         FaultTarget::Leader | FaultTarget::Follower | FaultTarget::LeaderAndFollower | FaultTarget::TwoFollowers => {
             TargetRole::Leadership
@@ -38,6 +38,11 @@ pub fn target_role(target: FaultTarget) -> TargetRole {
         | FaultTarget::Worker
         | FaultTarget::BusiestWorker
         | FaultTarget::Everything
+        | FaultTarget::Pods(_)
+        | FaultTarget::OnePod(_)
+        | FaultTarget::NodeOf(_)
+        | FaultTarget::Node(_)
+        | FaultTarget::AllWorkers
         | FaultTarget::Host => TargetRole::Nothing,
     }
 }
@@ -64,12 +69,12 @@ fn successor(holder: Option<&NodeName>) -> String {
 }
 
 /// What has changed. `None`: the targets still match the rule.
-pub fn target_changed(target: FaultTarget, nodes: &[NodeName], view: &ClusterView) -> Option<TargetChange> {
+pub fn target_changed(target: &FaultTarget, nodes: &[NodeName], view: &ClusterView) -> Option<TargetChange> {
     let displaced = |holder: Option<&NodeName>| nodes.first().filter(|chosen| Some(*chosen) != holder).cloned();
     match target_role(target) {
         TargetRole::Nothing => None,
         // The first node decided which host was chosen.
-        TargetRole::Leadership if target.is_host() => leadership(FaultTarget::Leader, nodes.get(..1)?, &view.members),
+        TargetRole::Leadership if target.is_host() => leadership(&FaultTarget::Leader, nodes.get(..1)?, &view.members),
         TargetRole::Leadership => leadership(target, nodes, &view.members),
         TargetRole::Lease(lease) => {
             let holder = view.lease_holders.get(lease);
@@ -82,7 +87,7 @@ pub fn target_changed(target: FaultTarget, nodes: &[NodeName], view: &ClusterVie
     }
 }
 
-fn leadership(target: FaultTarget, nodes: &[NodeName], members: &[MemberView]) -> Option<TargetChange> {
+fn leadership(target: &FaultTarget, nodes: &[NodeName], members: &[MemberView]) -> Option<TargetChange> {
     let count = match target {
         FaultTarget::Leader => nodes.len(),
         FaultTarget::LeaderAndFollower => 1,
@@ -125,7 +130,7 @@ pub fn cluster_at_fault(record: &Record, period: Duration) -> ClusterView {
     let inject = record.marks.inject;
     let members = members_between(&record.before.members, &record.samples, inject.minus(period), inject);
     let mut view = ClusterView { members, ..record.before.clone() };
-    if let TargetRole::Lease(lease) = target_role(record.drill.target) {
+    if let TargetRole::Lease(lease) = target_role(&record.drill.target) {
         let samples = record.kube.as_ref().map(|kube| kube.samples.as_slice()).unwrap_or_default();
         let held = samples.iter().rev().filter(|sample| sample.at <= inject).find_map(|sample| sample.leases.get(lease));
         match held.map(|held| NodeName::parse(lease_holder(&held.holder))) {

@@ -45,5 +45,11 @@ pub fn drill(name: &str, title: String) -> Drill {
         min_members: 1,
         min_control_planes: 1,
         min_workers: 0,
+        probes: Vec::new(),
+        setup: None,
+        client: None,
+        then: Vec::new(),
+        namespace: None,
+        directory: None,
     }
 }

@@ -30,6 +30,10 @@ pub fn problems(drill: &Drill) -> Vec<String> {
     }
     problems.extend(size_problems(drill));
     problems.extend(load_problems(drill));
+    if drill.is_for_application() {
+        problems.extend(drill.faults().flat_map(|(fault, _)| fault_problems(fault)).chain(super::application::problems(drill)));
+        return problems;
+    }
     for waived in &drill.expect.waive {
         if !WAIVABLE.contains(&waived.as_str()) {
             problems.push(format!("expect.waive: {waived:?} cannot be waived; accepted: {}", WAIVABLE.join(", ")));
@@ -172,6 +176,13 @@ fn target_problems(drill: &Drill) -> Vec<String> {
     ];
     const ONE_HOST: [FaultTarget; 3] = [Host, HostOfLeader, HostOfVip];
     match &drill.fault {
+        // `application::problems` checks these.
+        Fault::FillDisk {}
+        | Fault::DeletePod {}
+        | Fault::KillPod {}
+        | Fault::PausePod {}
+        | Fault::Drain {}
+        | Fault::Partition { .. } => {}
         Fault::Cut { shape: Shape::Isolate, ports: Ports::All } => only("this fault isolates one host", &ONE_HOST),
         Fault::Cut { shape: Shape::Bridge, ports: Ports::All } => only("this fault cuts the link between two hosts", &[TwoHosts]),
         Fault::Cut { ports: Ports::All, .. } => {

@@ -84,12 +84,12 @@ pub async fn recheck(
 ) -> Result<ClusterView, String> {
     let timeout = etcd_cluster.environment.timing.election() * RECHECK_ELECTIONS;
     let mut now = view.clone();
-    let holders = |seen: &KubeView| match target_role(drill.target) {
+    let holders = |seen: &KubeView| match target_role(&drill.target) {
         TargetRole::Lease(lease) if !seen.lease_holders.contains_key(lease) => Some(format!("the lease {lease} has no holder")),
         TargetRole::VirtualAddress if seen.vip_holder.is_none() => Some("no node holds the VIP".to_owned()),
         _ => None,
     };
-    match (target_role(drill.target), kube) {
+    match (target_role(&drill.target), kube) {
         (TargetRole::Leadership, _) => {
             let look = || {
                 let seen = ClusterView { members: members(), ..ClusterView::default() };

@@ -39,7 +39,7 @@ impl Phases<'_> {
         };
         let seen = recheck(&self.record.drill, &self.etcd_cluster, self.options.kube.as_deref(), before, members).await?;
         self.record.before = seen;
-        Ok(target_changed(self.record.drill.target, &self.record.chosen.nodes, &self.record.before))
+        Ok(target_changed(&self.record.drill.target, &self.record.chosen.nodes, &self.record.before))
     }
 
     /// Chooses other targets by the same rule and seed, and updates the journal.

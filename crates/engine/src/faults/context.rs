@@ -70,6 +70,7 @@ impl DrillContext {
             logs_from: std::sync::Mutex::default(),
             switched_on: std::sync::Mutex::default(),
             domain_locks: std::sync::Mutex::default(),
+            api: Some(fresh.clone()),
             for_real: false,
         };
         let kube = Arc::new(ApiProbes { plan: plan.clone(), kept, fresh, guest, clock, load_balancer: None, only_vip: false });
@@ -250,5 +251,12 @@ mod tests {
         assert_eq!([RunError::NotStarted, RunError::Interrupted].map(|error| kind(&error)), [Kind::Interrupted; 2]);
         assert_eq!(kind(&RunError::Unhealthy("no member leads".to_owned())), Kind::Failed);
         insta::assert_snapshot!(RunError::NotStarted.to_string());
+    }
+
+    #[test]
+    fn a_fault_of_an_earlier_drill_comes_with_the_command_that_repairs_it() {
+        let plan = ktcw_model::plan::samples::plan_with_all_addons();
+        let error = explain(&plan, RunError::Active { drill: "bridge".to_owned(), run: "earlier".to_owned() });
+        assert!(error.text().contains(&format!("ktcw-vm drill repair -c {}", plan.cluster)), "{}", error.text());
     }
 }

@@ -7,7 +7,7 @@ use ktcw_clients::ssh::{Cmd, Guest, GuestError, quote, run_ok, succeeded};
 use ktcw_image::archive::ArchivedImage;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::NodeName;
-use ktcw_state::ClusterDir;
+use ktcw_state::{ClusterDir, Lock};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -129,6 +129,25 @@ pub async fn reload(dir: &ClusterDir, plan: &Plan, guests: &dyn Guest) -> Result
     Ok(failed.map(|error| format!("loaded images are missing: {error}; to load them: ktcw-vm up -c {}", plan.cluster)).collect())
 }
 
+/// Writes the record, then deletes the archives that it no longer names.
+pub fn save(dir: &ClusterDir, lock: &Lock, archives: &[LoadedArchive]) -> Result<(), OpError> {
+    dir.save_images(lock, &archives)?;
+    let files: Vec<String> = archives.iter().map(|archive| archive.file.clone()).collect();
+    Ok(dir.delete_other_image_archives(lock, &files)?)
+}
+
+/// The archives after loading a new one. A name that it contains no longer belongs to an older archive.
+pub fn with_archive(before: &[LoadedArchive], new: &LoadedArchive) -> Vec<LoadedArchive> {
+    let replaced: BTreeSet<&str> = new.images.iter().map(|image| image.name.as_str()).collect();
+    let mut after: Vec<LoadedArchive> = before.to_vec();
+    for old in &mut after {
+        old.images.retain(|image| !replaced.contains(image.name.as_str()));
+    }
+    after.retain(|old| !old.images.is_empty());
+    after.push(new.clone());
+    after
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -167,5 +186,14 @@ mod tests {
         assert_eq!(missing, BTreeSet::from(["2.tar".to_owned(), "3.tar".to_owned()]));
         let all = missing_on(&FakeGuests::new(), &NodeName::worker(0), &archives, Duration::from_secs(1)).await;
         assert_eq!(all.len(), 3, "without an answer, all count as missing");
+    }
+
+    #[test]
+    fn a_new_image_replaces_the_old_one_of_the_same_name() {
+        let before = [archive("1.tar", &["a:1", "b:1"]), archive("2.tar", &["c:1"])];
+        let after = with_archive(&before, &archive("3.tar", &["b:1", "c:1"]));
+        let files: Vec<(&str, usize)> = after.iter().map(|archive| (archive.file.as_str(), archive.images.len())).collect();
+        assert_eq!(files, [("1.tar", 1), ("3.tar", 2)]);
+        assert_eq!(with_archive(&after, &after[1]), after, "loading an archive twice changes nothing");
     }
 }

@@ -3,4 +3,5 @@
 pub mod addons;
 pub mod containers;
 pub mod progress;
+pub mod sources;
 pub mod versions;

@@ -60,7 +60,8 @@ fn paragraph<'a>(label: &str, words: impl IntoIterator<Item = &'a str>, width: u
 }
 
 fn word(value: &impl serde::Serialize) -> String {
-    serde_json::to_value(value).ok().and_then(|value| value.as_str().map(str::to_owned)).unwrap_or_default()
+    let value = serde_json::json!(value);
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
 /// Expected results as `key value`. Invariants that hold for every drill are not listed.
@@ -77,7 +78,11 @@ fn expectations(drill: &Drill) -> Vec<String> {
         Value::String(text) => Some(format!("{key} {text}")),
         other => Some(format!("{key} ≤ {other}")),
     };
-    expect.as_object().into_iter().flatten().filter_map(shown).collect()
+    let of_probes = drill.probes.iter().map(|probe| {
+        let gap = probe.max_gap.as_ref().map(|gap| format!(", max_gap ≤ {gap}")).unwrap_or_default();
+        format!("{}: recover ≤ {}{gap}", probe.label(), probe.recover)
+    });
+    expect.as_object().into_iter().flatten().filter_map(shown).chain(of_probes).collect()
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! `ktcw-vm drill`.
 
+mod application;
 mod list;
 mod report;
 mod run;
@@ -13,6 +14,8 @@ pub async fn run(global: &Global, command: &DrillCommand) -> Result<u8, OpError>
     match command {
         DrillCommand::List(args) => list::list(global, args),
         DrillCommand::Run(args) => run::run(global, args).await,
+        DrillCommand::New { file } => application::new(file),
+        DrillCommand::Sweep(args) => Box::pin(application::sweep(global, args)).await,
         DrillCommand::Repair => repair(global).await,
         DrillCommand::Report(args) => report::report(global, args),
         DrillCommand::Watch(args) => watchdog::watch(&global.env()?, &args.run, args.after).await.map(|()| exit::OK),

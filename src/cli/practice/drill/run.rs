@@ -1,6 +1,7 @@
 //! `ktcw-vm drill run`: prints each run, then a summary of all runs.
 
 use crate::cli::args::{DrillRun, Format, Global};
+use crate::cli::junit::{self, Case, Problem};
 use crate::cli::{exit, render};
 use ktcw_commands::practice::drill;
 use ktcw_commands::practice::drill::choose::{drills, each_adjusted};
@@ -13,18 +14,31 @@ use ktcw_engine::OpError;
 use ktcw_engine::faults::runs::RunObserver;
 
 pub async fn run(global: &Global, args: &DrillRun) -> Result<u8, OpError> {
+    junit::record(args.junit.as_deref(), "drill", async |cases| Box::pin(run_all(global, args, cases)).await).await
+}
+
+async fn run_all(global: &Global, args: &DrillRun, cases: &mut Vec<Case>) -> Result<u8, OpError> {
     let env = global.env()?;
     let drills = each_adjusted(drills(&args.drill)?, &args.gates, args.target.as_deref())?;
+    if let Some(drill) = drills.iter().find(|drill| drill.is_for_application()) {
+        return super::application::run(global, args, drill, cases).await;
+    }
     let alone = drills.len() == 1 && args.repeat == 1;
     let request = RunRequest { name: args.drill.clone(), drills, repeat: args.repeat, seed: args.seed, for_real: args.for_real };
     let mut printer = Printer { format: global.format, checks: args.checks, alone, cluster: env.cluster.to_string() };
     let drill::run::Series { runs, ended } = run::run(&env, &request, &mut printer).await?;
+    cases.extend(runs.iter().map(|run| match run {
+        RunSummary::Judged { drill, result, reasons, .. } => Case::of_run(drill, *result, reasons.join("\n")),
+        RunSummary::Skipped { drill, reason } => {
+            Case { name: drill.clone(), problem: Some(Problem::Skipped), details: reason.clone() }
+        }
+    }));
     // Print finished runs even if a later one failed or was interrupted.
     if !alone && !runs.is_empty() {
         summary(global, &request.drills, &runs, ended.as_ref().err())?;
     }
     match ended {
-        Err(error) => report_error(error, global.format, &runs),
+        Err(error) => report_error(error, global.format == Format::Json && !runs.is_empty(), cases),
         Ok(()) => Ok(exit_code(&runs)),
     }
 }
@@ -64,18 +78,21 @@ impl RunObserver for Printer {
 /// A failed run takes precedence over an invalid one, and that over a report that could not be saved. It is also invalid if no drill
 /// could run at all.
 fn exit_code(all: &[RunSummary]) -> u8 {
-    let results = || {
-        all.iter().filter_map(|ran| match ran {
-            RunSummary::Judged { result, .. } => Some(*result),
-            RunSummary::Skipped { .. } => None,
-        })
-    };
-    let unsaved = |ran: &RunSummary| matches!(ran, RunSummary::Judged { report: None, .. });
-    if results().any(|result| result == DrillOutcome::Fail) {
+    let results = all.iter().filter_map(|run| match run {
+        RunSummary::Judged { result, .. } => Some(*result),
+        RunSummary::Skipped { .. } => None,
+    });
+    exit_code_of(&results.collect::<Vec<_>>(), all.iter().any(|run| matches!(run, RunSummary::Judged { report: None, .. })))
+}
+
+/// A failed run takes precedence over an invalid one, and that over a report that could not be saved. It is also invalid if no drill
+/// could run at all.
+pub(super) fn exit_code_of(results: &[DrillOutcome], is_unsaved: bool) -> u8 {
+    if results.contains(&DrillOutcome::Fail) {
         exit::CHECK_FAILED
-    } else if results().any(|result| result == DrillOutcome::Invalid) || results().next().is_none() {
+    } else if results.contains(&DrillOutcome::Invalid) || results.is_empty() {
         exit::INVALID
-    } else if all.iter().any(unsaved) {
+    } else if is_unsaved {
         exit::FAILED
     } else {
         exit::OK
@@ -138,10 +155,11 @@ fn word(result: DrillOutcome) -> &'static str {
 }
 
 /// Results are one JSON document. Once that is printed, an error must not add a second one.
-fn report_error(error: OpError, format: Format, printed: &[RunSummary]) -> Result<u8, OpError> {
-    if format == Format::Text || printed.is_empty() {
+pub(super) fn report_error(error: OpError, printed_json: bool, cases: &mut Vec<Case>) -> Result<u8, OpError> {
+    if !printed_json {
         return Err(error);
     }
+    cases.push(Case::from(&error));
     render::error(&error);
     Ok(exit::of(error.kind))
 }
@@ -204,8 +222,7 @@ mod tests {
 
     #[test]
     fn an_error_after_the_first_result_prints_no_second_json_document() {
-        let printed = [RunSummary::Skipped { drill: "a".to_owned(), reason: "b".to_owned() }];
-        assert_eq!(report_error(OpError::failed("c"), Format::Json, &printed).ok(), Some(exit::FAILED));
-        assert!(report_error(OpError::failed("c"), Format::Json, &[]).is_err());
+        assert_eq!(report_error(OpError::failed("c"), true, &mut Vec::new()).ok(), Some(exit::FAILED));
+        assert!(report_error(OpError::failed("c"), false, &mut Vec::new()).is_err());
     }
 }

@@ -1,5 +1,6 @@
 //! Selects drills by name, number or file, and applies `--gate` and `--target`.
 
+use ktcw_drill::model::application::Probe;
 use ktcw_drill::model::catalogue::{built_in, find};
 use ktcw_drill::model::drill::{Drill, Expect, FaultTarget};
 use ktcw_drill::model::validate::problems;
@@ -85,6 +86,9 @@ fn key_of(word: &str) -> String {
 fn apply_gate(drill: &mut Drill, gate: &str) -> Result<(), OpError> {
     let wrong = |why: String| OpError::usage(format!("--gate {gate}: {why}")).hint(format!("ktcw-vm drill list {}", drill.name));
     let (key, text) = gate.split_once('=').ok_or_else(|| wrong("accepted: KEY=VALUE".to_owned()))?;
+    if drill.is_for_application() {
+        return apply_to_probes(&mut drill.probes, &key_of(key), text.trim()).map_err(wrong);
+    }
     let mut expect = serde_json::to_value(&drill.expect).map_err(OpError::failed)?;
     let keys = expect.as_object().map(|map| map.keys().cloned().collect::<Vec<_>>()).unwrap_or_default();
     let key = key_of(key);
@@ -97,6 +101,18 @@ fn apply_gate(drill: &mut Drill, gate: &str) -> Result<(), OpError> {
     }
     *place = value(&key, text);
     drill.expect = serde_json::from_value(expect).map_err(|error| wrong(accepted_format(&key, error.to_string())))?;
+    Ok(())
+}
+
+fn apply_to_probes(probes: &mut [Probe], key: &str, text: &str) -> Result<(), String> {
+    let bound = || serde_json::from_value(text.into()).map_err(|error| error.to_string());
+    for probe in probes {
+        match key {
+            "recover" => probe.recover = bound()?,
+            "max_gap" => probe.max_gap = (text != "none").then(bound).transpose()?,
+            _ => return Err("unknown gate; accepted: max_gap, recover".to_owned()),
+        }
+    }
     Ok(())
 }
 

@@ -1,5 +1,6 @@
 //! Failure drills: selecting, running and repairing them, and a watchdog that repairs if the run dies.
 
+pub mod application;
 pub mod choose;
 mod for_real;
 pub mod reports;

@@ -77,7 +77,7 @@ async fn run_all(
     observer: &mut dyn RunObserver,
     all: &mut Vec<RunSummary>,
 ) -> Result<(), OpError> {
-    let mut seed = request.seed.unwrap_or_else(|| Timestamp::now().as_millisecond().unsigned_abs() % 1_000_000);
+    let mut seed = request.seed.unwrap_or_else(random_seed);
     for drill in &request.drills {
         for _ in 0..request.repeat {
             if !all.is_empty() {
@@ -146,8 +146,12 @@ async fn run_one(
 }
 
 /// Whether a run left no fault.
-fn left_no_fault<T>(ended: &Result<T, RunError>) -> bool {
+pub(super) fn left_no_fault<T>(ended: &Result<T, RunError>) -> bool {
     !matches!(ended, Err(RunError::NotRepaired { .. } | RunError::NotCleared { .. } | RunError::Log(_)))
+}
+
+pub(super) fn random_seed() -> u64 {
+    Timestamp::now().as_millisecond().unsigned_abs() % 1_000_000
 }
 
 #[cfg(test)]

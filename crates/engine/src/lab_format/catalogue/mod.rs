@@ -310,13 +310,13 @@ pub fn problems(lab: &Lab) -> Vec<String> {
 
 /// Checks that the smallest allowed cluster has the nodes that get the faults.
 fn hit_problems(lab: &Lab) -> Vec<String> {
-    if lab.hit == FaultTarget::LoadBalancerHolder {
-        return vec!["hit: only drills can target load-balancer-holder; use worker".to_owned()];
+    if lab.hit == FaultTarget::LoadBalancerHolder || lab.hit.is_for_application() {
+        return vec![format!("hit: only drills can target {}; use worker", lab.hit.as_str())];
     }
     if lab.hit.is_host() {
         return vec!["hit: only drills can target hosts; use leader, follower or worker".to_owned()];
     }
-    let (members, workers) = min_cluster_size(lab.hit);
+    let (members, workers) = min_cluster_size(&lab.hit);
     let needs = [("members", lab.needs.members, members, 7), ("workers", lab.needs.workers, workers, 50)];
     let short = needs.into_iter().filter(|(_, has, least, _)| has < least);
     let target = lab.hit.as_str();
@@ -326,7 +326,7 @@ fn hit_problems(lab: &Lab) -> Vec<String> {
 }
 
 /// Minimum number of etcd members and workers for a target rule.
-fn min_cluster_size(hit: FaultTarget) -> (u8, u8) {
+fn min_cluster_size(hit: &FaultTarget) -> (u8, u8) {
     match hit {
         FaultTarget::Follower | FaultTarget::LeaderAndFollower => (2, 0),
         FaultTarget::TwoFollowers | FaultTarget::Minority => (3, 0),
@@ -341,6 +341,11 @@ fn min_cluster_size(hit: FaultTarget) -> (u8, u8) {
         | FaultTarget::Host
         | FaultTarget::HostOfLeader
         | FaultTarget::HostOfVip
+        | FaultTarget::Pods(_)
+        | FaultTarget::OnePod(_)
+        | FaultTarget::NodeOf(_)
+        | FaultTarget::Node(_)
+        | FaultTarget::AllWorkers
         | FaultTarget::TwoHosts => (1, 0),
     }
 }
@@ -350,7 +355,7 @@ fn empty_selection_problem(lab: &Lab, on: RunOn) -> Option<String> {
     let Needs { members, workers } = lab.needs;
     match on {
         RunOn::Workers if workers == 0 => Some("on: needs.workers is 0; accepted with on = \"workers\": 1 to 50".to_owned()),
-        RunOn::Others if controllers_hit(lab.hit, members) >= members => {
+        RunOn::Others if controllers_hit(&lab.hit, members) >= members => {
             let target = lab.hit.as_str();
             Some(format!("on: hit = \"{target}\" leaves no others where needs.members is {members}"))
         }
@@ -359,7 +364,7 @@ fn empty_selection_problem(lab: &Lab, on: RunOn) -> Option<String> {
 }
 
 /// Maximum number of controllers that get the faults.
-fn controllers_hit(hit: FaultTarget, members: u8) -> u8 {
+fn controllers_hit(hit: &FaultTarget, members: u8) -> u8 {
     match hit {
         FaultTarget::Worker | FaultTarget::BusiestWorker | FaultTarget::LoadBalancerHolder => 0,
         FaultTarget::Leader
@@ -375,6 +380,11 @@ fn controllers_hit(hit: FaultTarget, members: u8) -> u8 {
         | FaultTarget::Host
         | FaultTarget::HostOfLeader
         | FaultTarget::HostOfVip
+        | FaultTarget::Pods(_)
+        | FaultTarget::OnePod(_)
+        | FaultTarget::NodeOf(_)
+        | FaultTarget::Node(_)
+        | FaultTarget::AllWorkers
         | FaultTarget::TwoHosts => members,
     }
 }
@@ -391,6 +401,9 @@ fn step_problems(lab: &Lab, step: &Step) -> Vec<String> {
         return certificate_problem(lab, row).into_iter().collect();
     }
     match &step.drill {
+        Some(fault) if as_drill(lab, fault.clone()).is_for_application() => {
+            vec!["labs do not support the faults and targets for applications".to_owned()]
+        }
         // A valid placeholder, because the lab's name is checked separately.
         Some(fault) => drill_problems(&Drill { name: "lab".to_owned(), ..as_drill(lab, fault.clone()) }),
         None => empty_selection_problem(lab, step.on).into_iter().collect(),
@@ -436,8 +449,14 @@ pub fn as_drill(lab: &Lab, fault: Fault) -> Drill {
         id: String::new(),
         title: lab.title.clone(),
         story: lab.story.clone(),
+        probes: Vec::new(),
+        setup: None,
+        client: None,
+        then: Vec::new(),
+        namespace: None,
+        directory: None,
         fault,
-        target: lab.hit,
+        target: lab.hit.clone(),
         // Labs have no load; this one is valid with every fault.
         load: Load { keys: Keys::Append, ..Load::default() },
         hold: Bound::seconds(1.0),

@@ -1,0 +1,119 @@
+//! Reads a container image from a file, from standard input, or from a container tool on this host.
+
+use crate::error::OpError;
+use crate::error::reason::Reason;
+use crate::images::containers::{LoadedArchive, RESERVE};
+use crate::preflight::resolve;
+use jiff::Timestamp;
+use ktcw_image::archive;
+use ktcw_state::{ClusterDir, Lock};
+use std::fs::File;
+use std::io::Write as _;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::process::{Command as Process, Stdio};
+
+/// Programs that can write an image to their standard output, with the arguments before its name.
+const TOOLS: [(&str, &[&str]); 4] = [
+    ("docker", &["image", "save"]),
+    ("podman", &["image", "save"]),
+    ("nerdctl", &["image", "save"]),
+    ("ctr", &["images", "export", "-"]),
+];
+
+/// Copies the source to the cluster's directory and checks it. Returns the path of the copy.
+pub fn read_source<'a>(
+    dir: &ClusterDir,
+    lock: &Lock,
+    source: &'a str,
+    mut name: Option<&'a str>,
+) -> Result<(PathBuf, LoadedArchive), OpError> {
+    let (path, copy) = dir.new_image_archive(lock)?;
+    let checked = (|| {
+        if source == "-" {
+            unpack(dir, describe(source), io::stdin().lock(), &copy)?;
+        } else if Path::new(source).is_dir() || matches!(Path::new(source).try_exists(), Ok(false)) {
+            // Docker and Podman write no name for an image that is saved by its digest.
+            name = name.or(source.contains('@').then_some(source));
+            save_from_tool(dir, source, &copy)?;
+        } else {
+            let file = File::open(source).map_err(|error| OpError::failed(format!("{source}: {error}")))?;
+            unpack(dir, source, file, &copy)?;
+        }
+        copy.sync_all().map_err(OpError::failed)?;
+        let images = archive::read(&path, name).map_err(|error| {
+            let message = OpError::usage(error.to_string().replace(&path.display().to_string(), describe(source)));
+            match error {
+                archive::ArchiveError::Unnamed { .. } => {
+                    message.hint("add --name with the name that your pods use: NAME:TAG or NAME@sha256:DIGEST")
+                }
+                archive::ArchiveError::Damaged { .. } => message.reason(Reason::Damaged),
+                archive::ArchiveError::Platform { .. } => message.reason(Reason::Incompatible),
+                _ => message,
+            }
+        })?;
+        let bytes = copy.metadata().map_err(OpError::failed)?.len();
+        let digest = resolve::file_digest(&path)?;
+        Ok(LoadedArchive { file: format!("{}.tar", &digest[..16]), bytes, loaded: Timestamp::now(), images })
+    })();
+    match checked {
+        Ok(archive) => Ok((path, archive)),
+        Err(error) => {
+            // It is overwritten by the next call if this fails.
+            let _ = std::fs::remove_file(&path);
+            Err(error)
+        }
+    }
+}
+
+pub fn describe(source: &str) -> &str {
+    if source == "-" { "standard input" } else { source }
+}
+
+/// Copies a stream, decompressed, as long as the host has room. Emulated workers would take far longer to decompress it.
+fn unpack(dir: &ClusterDir, source: &str, from: impl Read, mut to: &File) -> Result<(), OpError> {
+    let damaged = |error| OpError::usage(format!("could not read {source}: {error}")).reason(Reason::Damaged);
+    let (mut from, mut chunk) = (archive::decompressed(from).map_err(damaged)?, Vec::new());
+    while from.by_ref().take(16 << 20).read_to_end(&mut chunk).map_err(damaged)? > 0 {
+        if dir.free_bytes()? < RESERVE {
+            return Err(OpError::host(format!("not enough disk space for {source}")).hint("free some disk space"));
+        }
+        to.write_all(&chunk).map_err(OpError::failed)?;
+        chunk.clear();
+    }
+    Ok(())
+}
+
+/// Asks the container tools on this host for an image, and writes it to `to`.
+fn save_from_tool(dir: &ClusterDir, name: &str, to: &File) -> Result<(), OpError> {
+    let mut refusals = Vec::new();
+    for (tool, arguments) in TOOLS {
+        to.set_len(0).map_err(OpError::failed)?;
+        io::Seek::rewind(&mut &*to).map_err(OpError::failed)?;
+        // containerd knows images only by their full names.
+        let wanted = if tool == "ctr" { archive::full_name(name) } else { name.to_owned() };
+        let mut process = Process::new(tool);
+        let started =
+            process.args(arguments).arg(wanted).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+        let Ok(mut child) = started else { continue };
+        let output = child.stdout.take().ok_or_else(|| OpError::failed(format!("{tool} has no output")))?;
+        if let Err(error) = unpack(dir, name, output, to) {
+            let _ = child.kill();
+            let _ = child.wait();
+            return Err(error);
+        }
+        let ended = child.wait_with_output().map_err(OpError::failed)?;
+        if ended.status.success() {
+            return Ok(());
+        }
+        let stderr = String::from_utf8_lossy(&ended.stderr).into_owned();
+        refusals.push(format!("{tool}: {}", ktcw_model::sanitize::one_line(stderr.lines().last().unwrap_or("it failed"))));
+    }
+    let asked = match refusals.is_empty() {
+        true => "neither docker, podman, nerdctl nor ctr is installed to look for an image of that name".to_owned(),
+        false => refusals.join("; "),
+    };
+    Err(OpError::usage(format!("there is no file {name}; {asked}"))
+        .reason(Reason::NotFound)
+        .hint("build or pull the image first, or pass an archive of it"))
+}

@@ -1,0 +1,4 @@
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: nats}
+data: {nats.conf: 'jetstream {store_dir: "/data"}'}
