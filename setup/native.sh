@@ -71,9 +71,9 @@ part() {
 case $suite in
   test)
     part --test-threads=3 passes:: --skip passes::one "$@"
-    part --test-threads=8 --skip passes:: --skip distribution:: --skip driver:: "$@"
+    part --test-threads=8 --skip passes:: --skip checker_speed:: --skip distribution:: --skip driver:: "$@"
     # Repeat this at the end, where it is seen.
     [ -z "${KTCW_NO_BROWSER:-}" ] || say "NOT TESTED: the HTML report in a browser ($unchecked)"
     ;;
-  bench) part --test-threads=1 distribution:: "$@" ;;
+  bench) part --test-threads=1 checker_speed:: distribution:: "$@" ;;
 esac

@@ -21,7 +21,7 @@ data:
     fi
     rm -f /data/postgres/postmaster.pid
     exec postgres -D /data/postgres -c listen_addresses='*' -c wal_keep_size=64MB -c shared_buffers=16MB -c jit=off \
-      -c synchronous_standby_names="$SYNCHRONOUS_STANDBYS"
+      -c unix_socket_directories=/tmp -c synchronous_standby_names="$SYNCHRONOUS_STANDBYS"
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -38,7 +38,7 @@ spec:
           image: example/postgresql:1
           command: [sh, -e, /start/start.sh]
           envFrom: [{configMapRef: {name: postgresql}}]
-          readinessProbe: {exec: {command: [/usr/local/bin/pg_isready]}, periodSeconds: 2}
+          readinessProbe: {tcpSocket: {port: 5432}, periodSeconds: 2}
           volumeMounts: [{name: data, mountPath: /data}, {name: start, mountPath: /start}]
   volumeClaimTemplates:
     - metadata: {name: data}
@@ -58,7 +58,7 @@ spec:
         - name: postgresql
           image: example/postgresql:1
           command: [sh, -e, /start/start.sh]
-          readinessProbe: {exec: {command: [/usr/local/bin/pg_isready]}, periodSeconds: 2}
+          readinessProbe: {tcpSocket: {port: 5432}, periodSeconds: 2}
           volumeMounts: [{name: data, mountPath: /data}, {name: start, mountPath: /start}]
   volumeClaimTemplates:
     - metadata: {name: data}

@@ -13,6 +13,7 @@
 )]
 
 mod caught;
+mod checker_speed;
 mod cluster;
 mod crashes;
 mod distribution;

@@ -5,6 +5,7 @@
 use crate::cluster::Cluster;
 use crate::injector::Native;
 use crate::runs::{Steady, drill, results_dir, run_with_retries};
+use ktcw_drill::application;
 use ktcw_drill::report::{Report, html};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -82,6 +83,42 @@ fn requested_urls(log: &Path) -> Vec<String> {
     urls.filter(remote).map(str::to_owned).collect()
 }
 
+/// Opens a page with an added script, and returns the JSON that this writes into `#seen`. There must be no console message.
+fn inspect(browser: &str, page: &str, script: &str) -> serde_json::Value {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("page.html");
+    std::fs::write(&file, page.replace("</body>", &format!("{script}</body>"))).expect("written");
+    let out = open_page(browser, &dir.path().join("profile"), &file, &["--dump-dom".to_owned()]);
+    let (dom, log) = (String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
+    assert_eq!(console(&log), Vec::<&str>::new());
+    let answer = dom.split("<pre id=\"seen\">").nth(1).and_then(|rest| rest.split("</pre>").next());
+    serde_json::from_str(answer.unwrap_or_else(|| panic!("the page was not loaded:\n{log}"))).expect("json")
+}
+
+#[test]
+fn the_slider_shows_the_cluster_of_an_application_at_each_moment() {
+    const SLIDE: &str = r##"<pre id="seen"></pre><script>
+      const all = (selector) => [...document.querySelectorAll(selector)];
+      const moments = [2, 7, 15].map((second) => {
+        Object.assign(byId("slider"), { value: second * 1e6 }).dispatchEvent(new Event("input"));
+        return [all(".node.off").length, all(".link.broken").length, all("#cluster circle + text")[0].textContent];
+      });
+      const lanes = all("#timeline .name title").map((title) => title.textContent);
+      const marks = all("#timeline rect").map((bar) => bar.textContent).filter((text) => /lost|restarted|Rebooted/.test(text));
+      byId("seen").textContent = JSON.stringify({ moments, lanes, marks, requests: performance.getEntriesByType("resource") });
+    </script>"##;
+    let Some(browser) = browser() else { return };
+    let mut record = application::sample::power_cut();
+    record.history.adds[9].outcome = application::lost_writes::Outcome::Ok;
+    let expected = serde_json::json!({
+        "moments": [[0, 0, "web-0: Running, restarts: 0"], [1, 2, "web-0: the API still says Running"], [0, 0, "web-0: Running, restarts: 1"]],
+        "lanes": ["power cut", "probe http://web/", "writes", "lost writes", "pod web-0", "Kubernetes events"],
+        "marks": ["9.0 s: lost", "12.0 s: restarted", "11.0 s: worker-0: Rebooted"],
+        "requests": [],
+    });
+    assert_eq!(inspect(browser, &application::report::Report::new(record).html().expect("a page"), SLIDE), expected);
+}
+
 #[test]
 fn the_report_renders_without_console_messages_or_requests() {
     let Some(browser) = browser() else { return };
@@ -109,13 +146,7 @@ fn the_report_renders_without_console_messages_or_requests() {
     assert!(png.starts_with(b"\x89PNG") && png.len() > 20_000, "{} bytes", png.len());
 
     // The page with the probe: every part exists and has a size.
-    std::fs::write(file("asked.html"), page.replace("</body>", &format!("{PROBE}</body>"))).expect("written");
-    let out = open_page(browser, &file("profile"), &file("asked.html"), &["--dump-dom".to_owned()]);
-    let (dom, log) = (String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
-    assert_eq!(console(&log), Vec::<&str>::new());
-    let answer = dom.split("<pre id=\"seen\">").nth(1).and_then(|rest| rest.split("</pre>").next());
-    let seen: serde_json::Value =
-        serde_json::from_str(answer.unwrap_or_else(|| panic!("the page was not loaded:\n{log}"))).expect("json");
+    let seen = inspect(browser, &page, PROBE);
     for what in ["timeline", "figures", "checks"] {
         assert!(seen[what][0].as_f64() > Some(600.0) && seen[what][1].as_f64() > Some(80.0), "{what}: {seen}");
     }

@@ -23,6 +23,7 @@ mod down;
 mod drill_runs;
 mod emulated;
 mod evidence;
+mod examples;
 mod full;
 mod hosts;
 mod identities;

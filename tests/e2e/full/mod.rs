@@ -1,6 +1,7 @@
 //! Only in `make e2e-full`: long series, every fault and every lab, other sizes, and two clusters at a time.
 //! Each test has a cluster of its own.
 
+mod applications;
 mod backups;
 mod clients;
 mod docs;

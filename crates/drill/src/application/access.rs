@@ -12,6 +12,7 @@ use ktcw_clients::ssh::{Guest, GuestError, Tunnel};
 use ktcw_model::cluster_time;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
+use ktcw_model::spec::Role;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use std::collections::BTreeMap;
@@ -49,7 +50,9 @@ impl Drop for Running {
 
 impl Shell {
     pub fn spawn(&self, line: &str) -> Result<Running, String> {
-        let mut command = Command::new("/bin/sh");
+        let mut command = Command::new("setpriv");
+        // A loop in the command must end even if this process is killed.
+        command.args(["--pdeathsig", "KILL", "/bin/sh"]);
         command.args(["-ec", line]).current_dir(&self.directory).envs(self.environment.iter().cloned()).process_group(0);
         let child = command
             .stdin(Stdio::piped())
@@ -137,7 +140,12 @@ pub struct Access {
 
 impl Access {
     pub async fn open(drill: &Drill, vms: &Vms, api: &Api, mut shell: Shell) -> Result<Access, String> {
-        let is_target = |node: &NodeName| drill.faults().any(|(_, target)| *target == FaultTarget::Node(node.clone()));
+        let is_target = |node: &NodeName| {
+            drill.faults().any(|(_, target)| {
+                *target == FaultTarget::Node(node.clone())
+                    || *target == FaultTarget::AllMembers && node.role() == Role::Controller
+            })
+        };
         let with_proxy = vms.plan.control_planes().chain(vms.plan.workers()).map(|node| node.name.clone());
         let gateway =
             Gateway { guest: vms.guest.clone(), node: with_proxy.min_by_key(is_target).ok_or("the cluster has no node")? };

@@ -3,16 +3,18 @@
 //! 1. The application did not work before the fault, or the fault is not proven: INVALID.
 //! 2. A probe never recovered: FAIL.
 //! 3. The client failed: INVALID.
-//! 4. Data is wrong, or a limit was exceeded: FAIL.
+//! 4. Data is wrong, a replica stays down, or a limit was exceeded: FAIL.
 //!
 //! A control run that does not pass is always INVALID, because it says nothing about the fault.
 
 use super::lost_writes::{Findings, Outcome};
+use super::record::PodState;
 use super::record::{Attempt, Record};
 use crate::judge::DrillOutcome;
 use crate::judge::invariants::Check;
 use crate::judge::windows::longest_gap;
 use crate::model::clock::{At, human};
+use crate::model::script_actions::Act;
 use crate::model::time_bounds::Bound;
 use ktcw_model::event::Verdict;
 use ktcw_model::sanitize::one_line;
@@ -60,7 +62,7 @@ pub fn judge(record: &Record) -> Judgement {
             probe.max_gap.as_ref(),
         ));
     }
-    let results = data.iter().flat_map(|data| data_checks(record, data)).chain(limits).collect();
+    let results = data.iter().flat_map(|data| data_checks(record, data)).chain(limits).chain([pods_check(record)]).collect();
     let rules = [
         (DrillOutcome::Invalid, validity(record)),
         (DrillOutcome::Fail, down),
@@ -82,11 +84,10 @@ fn check(id: &str, title: &str, passes: bool, otherwise: Verdict, seen: impl Dis
 
 fn validity(record: &Record) -> Vec<Check> {
     let failed_early = record.drill.probes.iter().zip(&record.probes).find_map(|(probe, attempts)| {
-        // In a control run, every attempt must pass. Otherwise, the last one before the fault.
-        let attempt = match record.is_control {
-            true => attempts.iter().find(|attempt| attempt.error.is_some()),
-            false => attempts.iter().rfind(|attempt| attempt.ended <= record.began),
-        };
+        // Healthy servers fail a single attempt on a busy host (findings/nats-healthz-fails-after-a-short-stall.sh).
+        let without_fault = |pair: &&[Attempt]| record.is_control || pair[1].ended <= record.began;
+        let attempt =
+            attempts.windows(2).take_while(without_fault).find(|pair| pair.iter().all(|attempt| attempt.error.is_some()))?.last();
         Some(format!("{}: {}", probe.label(), attempt?.error.as_ref()?))
     });
     let mut checks = vec![check(
@@ -94,7 +95,7 @@ fn validity(record: &Record) -> Vec<Check> {
         "probes without a fault",
         failed_early.is_none(),
         Verdict::Unknown,
-        failed_early.as_deref().unwrap_or("all pass"),
+        failed_early.as_deref().unwrap_or("none fails twice in a row"),
     )];
     if !record.is_control {
         let proofs = || record.steps.iter().flat_map(|step| &step.proofs);
@@ -187,7 +188,28 @@ pub(super) fn probes_have_recovered(record: &Record) -> bool {
     record.probes.iter().all(|attempts| time_to_recover(attempts, record.repaired).is_some())
 }
 
-/// Whether there is nothing left to wait for.
+/// One replica may answer all probes while another never starts again.
+pub(super) fn pods_check(record: &Record) -> Check {
+    let pods_at = |at: At| record.frames.iter().rfind(|frame| frame.at <= at).map_or(&[][..], |frame| &frame.pods);
+    // After a short power cut, the API calls the dead pods ready until their kubelet is back.
+    let is_stale = |pod: &PodState| {
+        let acts = record.steps.iter().filter(|step| pods_at(step.from).contains(pod)).flat_map(|step| &step.acts);
+        acts.filter(|act| matches!(act, Act::CutPower { .. })).flat_map(Act::nodes).any(|node| node.to_string() == pod.node)
+    };
+    let before = pods_at(record.began).iter().filter(|pod| pod.ready).count();
+    let (ready, down): (Vec<&PodState>, Vec<_>) =
+        pods_at(At(u64::MAX)).iter().filter(|pod| pod.active).partition(|pod| pod.ready && !is_stale(pod));
+    let names: String = down.iter().map(|pod| format!("; {} is not", pod.name)).collect();
+    check(
+        "pods",
+        "ready pods",
+        down.is_empty() || ready.len() >= before,
+        Verdict::Fail,
+        format!("{before} before, {} now{names}", ready.len()),
+    )
+}
+
+/// Whether the probes pass, and writes succeed.
 pub(super) fn is_back(record: &Record) -> bool {
     let is_writing = record.client_error.is_none() && record.history.count(Outcome::Ok) > 0;
     probes_have_recovered(record) && (!is_writing || writes_again(record))

@@ -13,6 +13,8 @@ pub mod probes;
 pub mod record;
 pub mod report;
 pub mod run;
+#[cfg(any(test, feature = "testing"))]
+pub mod sample;
 pub mod sweep;
 pub mod targets;
 #[cfg(test)]

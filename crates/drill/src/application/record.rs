@@ -100,6 +100,8 @@ pub struct PodState {
     /// Empty until it is scheduled.
     pub node: String,
     pub ready: bool,
+    /// It has neither ended, nor is it being deleted.
+    pub active: bool,
     /// As in `kubectl get pods`.
     pub status: String,
     pub restarts: i32,

@@ -1,10 +1,11 @@
 //! The report of a run as JSON, as text, and as one HTML page that needs no server.
 
-use super::judge::{Judgement, judge, probes_have_recovered};
+use super::judge::{Judgement, judge};
 use super::record::Record;
 use crate::judge::DrillOutcome;
-use crate::report::{ReportError, verdict};
+use crate::report::ReportError;
 use askama::Template;
+use ktcw_model::event::Verdict;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -58,7 +59,8 @@ impl Report {
         for check in &judgement.checks {
             text += &format!("  {:8} {:width$}  {}\n", check.verdict.to_string(), check.title, check.finding());
         }
-        if !probes_have_recovered(record) {
+        let mut broken = judgement.checks.iter().filter(|check| check.verdict != Verdict::Pass);
+        if broken.any(|check| ["recovery", "pods", "client", "writes"].contains(&check.id.as_str())) {
             text += &quote_logs(&record.logs);
         }
         text + &format!("  seed {}, {}\n", record.seed, record.environment.describe_acceleration())
@@ -75,6 +77,14 @@ impl Report {
         let page =
             Page { record: &self.record, judgement: &self.judgement, verdict: verdict(self.judgement.result), class, json };
         page.render().map_err(|error| ReportError::Page(error.to_string()))
+    }
+}
+
+fn verdict(result: DrillOutcome) -> &'static str {
+    match result {
+        DrillOutcome::Pass => "PASS",
+        DrillOutcome::Fail => "FAIL",
+        DrillOutcome::Invalid => "INVALID",
     }
 }
 

@@ -16,12 +16,16 @@ use futures::FutureExt as _;
 use futures::future::join_all;
 use ktcw_clients::kube::Api;
 use ktcw_model::cluster_time::sleep;
+use ktcw_model::event::Verdict;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::wait::retry;
 use std::cell::RefCell;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
+
+/// How long the remaining replicas may take, once the application works again.
+const POD_RECOVERY: Duration = Duration::from_secs(180);
 
 pub struct Context<'a> {
     pub drill: &'a Drill,
@@ -91,7 +95,9 @@ async fn phases(context: &Context<'_>, record: &RefCell<Record>, clock: Clock) -
             let deadline = client.settle.of(timing) * 2 + client.timeout.of(timing);
             wait_for(deadline, |record| record.client_error.is_some() || record.history.count(Outcome::Ok) > 0).await;
         }
-        sleep(drill.load.baseline.of(timing)).await;
+        // Otherwise every run would meet a periodic flush at the same phase. The golden ratio spreads consecutive seeds evenly.
+        let jitter = Duration::from_millis(context.options.seed.wrapping_mul(618) % 1000);
+        sleep(drill.load.baseline.of(timing) + jitter).await;
     };
     cancel.run_until_cancelled(baseline).await.ok_or(RunError::NotStarted)?;
     record.borrow_mut().began = clock.now();
@@ -112,9 +118,14 @@ async fn phases(context: &Context<'_>, record: &RefCell<Record>, clock: Clock) -
         record.repaired.plus(judge::recovery_limit(&record))
     };
     let recovery = async {
-        // A node that has just booted has not yet corrected the conditions of its pods.
+        // The repair may have taken a while, and the probes must also pass after it.
         sleep(judge::STABLE).await;
-        wait_for(deadline.since(clock.now()) + judge::STABLE, judge::is_back).await;
+        let time_left = || deadline.since(clock.now()) + judge::STABLE;
+        wait_for(time_left(), judge::is_back).await;
+        if judge::is_back(&record.borrow()) {
+            wait_for(time_left().max(POD_RECOVERY), |record| judge::pods_check(record).verdict == Verdict::Pass).await;
+            wait_for(time_left(), judge::is_back).await;
+        }
         // An application that has only just returned gets the time to prove that it stays.
         if record.borrow().probes.iter().all(|attempts| attempts.last().is_some_and(|last| last.error.is_none())) {
             wait_for(judge::STABLE * 2, judge::probes_have_recovered).await;

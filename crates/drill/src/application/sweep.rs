@@ -5,6 +5,7 @@ use super::targets::running;
 use crate::judge::DrillOutcome;
 use crate::model::application::Side;
 use crate::model::drill::{Drill, Fault, FaultTarget};
+use crate::model::time_bounds::{Bound, Timing};
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_model::plural::counted;
 use ktcw_model::spec::NodeName;
@@ -83,6 +84,7 @@ pub fn cells(drill: &Drill, pods: &[Pod], workers: usize) -> Vec<Cell> {
                 story: String::new(),
                 fault: fault.clone(),
                 target,
+                hold: hold(&fault, &drill.hold),
                 then: Vec::new(),
                 ..drill.clone()
             };
@@ -90,6 +92,17 @@ pub fn cells(drill: &Drill, pods: &[Pod], workers: usize) -> Vec<Cell> {
         }
     }
     cells
+}
+
+/// The drill's own time, but at least long enough for someone to notice the fault.
+fn hold(fault: &Fault, own: &Bound) -> Bound {
+    let least = match fault {
+        Fault::KillPod {} | Fault::DeletePod {} | Fault::PowerOff {} | Fault::Drain {} => 0.0,
+        // By default, Kubernetes waits 50 seconds for a silent node.
+        Fault::Partition { from: Side::Api } => 60.0,
+        _ => 10.0,
+    };
+    std::cmp::max_by_key(own.clone(), Bound::seconds(least), |bound| bound.of(&Timing::native()))
 }
 
 /// Runs are not deterministic, so this counts them and never says "safe".
@@ -115,6 +128,8 @@ pub struct Matrix(pub BTreeMap<String, Column>);
 pub struct Column {
     /// Of the drill and its setup. When it changes, the results no longer apply.
     pub digest: String,
+    /// From which its runs start.
+    pub snapshot: String,
     pub cells: Vec<Cell>,
 }
 

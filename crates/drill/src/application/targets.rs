@@ -1,10 +1,11 @@
 //! Finds the pods and nodes that a target means right now.
 
 use crate::model::application::{Side, TargetPod};
-use crate::model::drill::{Fault, FaultTarget, Process};
+use crate::model::drill::{Drill, Fault, FaultTarget, Process};
 use crate::model::script::{Script, for_application};
 use crate::model::time_bounds::Timing;
 use k8s_openapi::api::core::v1::Pod;
+use ktcw_clients::kube::objects::full_name;
 use ktcw_clients::kube::{Api, retry_read};
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::{Component, NodeName, Role};
@@ -13,11 +14,11 @@ use ktcw_model::spec::{Component, NodeName, Role};
 pub async fn resolve(
     plan: &Plan,
     api: &Api,
-    namespace: &str,
+    drill: &Drill,
     (fault, target): (&Fault, &FaultTarget),
     seed: u64,
 ) -> Result<Script, String> {
-    let mut pods = Vec::new();
+    let (namespace, mut pods) = (drill.namespace(), Vec::new());
     if let Some(selector) = target.selector() {
         let matching =
             retry_read(|| api.pods_in(namespace, selector)).await.map_err(|error| format!("selector {selector:?}: {error}"))?;
@@ -31,6 +32,13 @@ pub async fn resolve(
         // The repair would undo the user's own cordon.
         if api.node(node).await.map_err(|error| error.to_string())?.spec.is_some_and(|spec| spec.unschedulable == Some(true)) {
             return Err(format!("{node} is already cordoned"));
+        }
+        let evicted = api.evictable_pods(node).await.map_err(|error| error.to_string())?;
+        if let Some(pod) = evicted.iter().find(|pod| drill.setup.is_none() && pod.metadata.owner_references.is_none()) {
+            return Err(format!(
+                "a drain would delete pod {} for good: it has no controller, and the drill has no setup",
+                full_name(&pod.metadata)
+            ));
         }
     }
     Ok(for_application(fault, &nodes, &pods, &Timing::native()))

@@ -13,13 +13,18 @@ use crate::model::time_bounds::Bound;
 use crate::run::options::HOLDING;
 use crate::run::repair::{disarm_if_repaired, perform_each, undo};
 use crate::run::{DEAD_MAN_MARGIN, check_claim};
+use futures::FutureExt as _;
+use futures::future::{LocalBoxFuture, Shared};
 use futures::future::{join_all, try_join_all};
 use ktcw_model::cluster_time::sleep;
 use ktcw_model::sanitize::one_line;
 use std::cell::RefCell;
+use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
+
+type Injection<'a> = Shared<LocalBoxFuture<'a, Result<(), String>>>;
 
 pub(super) struct Timeline<'a> {
     context: &'a Context<'a>,
@@ -27,11 +32,13 @@ pub(super) struct Timeline<'a> {
     clock: Clock,
     /// The repairs that have not succeeded yet, with the time at which the nodes' own timers may do them.
     outstanding: tokio::sync::Mutex<Vec<(Act, At)>>,
+    /// An abandoned injection would continue on its node, so the repair must not overtake it.
+    injections: RefCell<Vec<Injection<'a>>>,
 }
 
 impl<'a> Timeline<'a> {
     pub fn new(context: &'a Context<'a>, record: &'a RefCell<Record>, clock: Clock) -> Self {
-        Timeline { context, record, clock, outstanding: tokio::sync::Mutex::default() }
+        Timeline { context, record, clock, outstanding: tokio::sync::Mutex::default(), injections: RefCell::default() }
     }
 
     /// Ends at the first error. In every case, `repair` must follow.
@@ -62,18 +69,28 @@ impl<'a> Timeline<'a> {
     /// Returns the index of its record, and its script.
     async fn inject(&self, fault: &Fault, target: &FaultTarget, hold: &Bound) -> Result<(usize, Script), String> {
         let Context { drill, vms, api, options, .. } = self.context;
-        let script = targets::resolve(&vms.plan, api, drill.namespace(), (fault, target), options.seed).await?;
+        let script = targets::resolve(&vms.plan, api, drill, (fault, target), options.seed).await?;
         let timing = self.context.timing();
         self.ensure_repair(&script, hold.of(timing) + script.allowance(timing) + DEAD_MAN_MARGIN * 2).await?;
         let index = self.begin(script.inject.iter().map(Act::to_string).collect::<Vec<_>>().join(", "), script.inject.clone());
-        let injected = join_all(script.inject.iter().map(|act| vms.perform(act))).await;
-        injected.into_iter().collect::<Result<(), _>>().map_err(|error| error.to_string())?;
+        try_join_all(script.inject.iter().cloned().map(|act| self.start(act))).await?;
         self.prove(index, &script.claims, false).await.map(|()| (index, script))
+    }
+
+    fn start(&self, act: Act) -> Injection<'a> {
+        // These only wait for pods to end, which can take minutes.
+        let (vms, may_abandon) = (self.context.vms, matches!(act, Act::Drain { .. } | Act::DeletePod { .. }));
+        let injection = async move { vms.perform(&act).await.map_err(|error| error.to_string()) }.boxed_local().shared();
+        self.injections.borrow_mut().extend((!may_abandon).then(|| injection.clone()));
+        injection
     }
 
     /// Journals the repair and starts timers on the nodes, in case this process is killed.
     async fn ensure_repair(&self, script: &Script, after: Duration) -> Result<(), String> {
         let (mut outstanding, now) = (self.outstanding.lock().await, self.clock.now());
+        if let Some((act, _)) = outstanding.iter().find(|(act, _)| script.repair.contains(act)) {
+            return Err(format!("two faults of the same kind overlap on one target, and would share one repair ({act})"));
+        }
         outstanding.extend(script.repair.iter().map(|act| (act.clone(), now.plus(after))));
         let (run, drill) = (self.context.options.run.clone(), self.context.drill.name.clone());
         let repair = outstanding.iter().map(|(act, _)| act.clone()).collect();
@@ -133,6 +150,7 @@ impl<'a> Timeline<'a> {
     /// Undoes whatever is left, and waits until all nodes have booted.
     pub async fn repair(&self) -> Result<(), String> {
         let Context { etcd_cluster, vms, .. } = *self.context;
+        let _ = AssertUnwindSafe(join_all(self.injections.take())).catch_unwind().await;
         // The last fault first: a VM must be on before anything can be undone in it.
         let acts: Vec<Act> = self.outstanding.lock().await.drain(..).rev().map(|(act, _)| act).collect();
         disarm_if_repaired(vms, undo(etcd_cluster, vms, &acts, &[], &mut Vec::new(), &|_| ()).await).await

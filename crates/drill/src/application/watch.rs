@@ -67,6 +67,7 @@ fn state(pod: &Pod) -> PodState {
         uid: pod.metadata.uid.clone().unwrap_or_default(),
         node: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()).unwrap_or_default(),
         ready: is_serving(pod),
+        active: !has_ended(pod) && terminating.is_none(),
         status: one_line(&terminating.or(status.reason).or(reason).or(status.phase).unwrap_or_default()),
         restarts: containers.iter().map(|container| container.restart_count).sum(),
     }

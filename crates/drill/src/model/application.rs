@@ -63,7 +63,7 @@ pub struct Client {
     /// Without an answer for this long, the outcome of an `add` is unknown.
     #[serde(default = "seconds::<5>")]
     pub timeout: Bound,
-    /// How long the final `read` is repeated while it fails, values are missing, or replicas disagree.
+    /// How long a `read` may take. The final one is repeated that long while values are missing, or replicas disagree.
     #[serde(default = "seconds::<15>")]
     pub settle: Bound,
 }
@@ -215,6 +215,10 @@ pub(super) fn problems(drill: &Drill) -> Vec<String> {
     }
     if drill.namespace().is_empty() || !drill.namespace().chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '-')) {
         problems.push("namespace: accepted: lower-case letters a-z, digits and '-'".to_owned());
+    }
+    let timeouts = drill.client.iter().flat_map(|client| [&client.timeout, &client.settle]);
+    if timeouts.chain(drill.setup.iter().map(|setup| &setup.timeout)).any(|bound| bound.of(&Timing::native()).is_zero()) {
+        problems.push("timeout and settle must be above 0".to_owned());
     }
     problems.extend(drill.probes.iter().filter_map(|probe| Some(format!("probe {:?}: {}", probe.label(), probe.problem()?))));
     for Step { at, fault, target, hold, command } in &drill.then {

@@ -113,6 +113,7 @@ pub enum Fault {
     /// repair.
     Slow {
         #[schemars(range(max = MAX_DELAY_MS))]
+        #[serde(default)]
         delay_ms: u32,
         #[serde(default)]
         jitter_ms: u32,

@@ -167,7 +167,7 @@ mod tests {
         use FaultTarget::*;
         let changed = |target, nodes: &[u8], view: &ClusterView| {
             let nodes: Vec<NodeName> = nodes.iter().map(|i| node(*i)).collect();
-            target_changed(target, &nodes, view)
+            target_changed(&target, &nodes, view)
         };
         let led = view(&[1]);
         let rows: [(FaultTarget, &[u8], Option<TargetChange>); 11] = [
@@ -188,13 +188,13 @@ mod tests {
             ),
         ];
         for (target, nodes, expected) in rows {
-            assert_eq!(changed(target, nodes, &led), expected, "{target:?} {nodes:?}");
+            assert_eq!(changed(target.clone(), nodes, &led), expected, "{target:?} {nodes:?}");
         }
         let scheduler = changed(SchedulerHolder, &[1], &led);
         assert_eq!(scheduler, Some(TargetChange::LeaseMoved { node: node(1), lease: "kube-scheduler", holder: None }));
         // These rules do not depend on the leader.
         for target in [Minority, Majority, AllMembers, Worker, BusiestWorker, Everything] {
-            assert_eq!(changed(target, &[0], &view(&[])), None, "{target:?}");
+            assert_eq!(changed(target.clone(), &[0], &view(&[])), None, "{target:?}");
         }
         assert_eq!(changed(Follower, &[0], &view(&[])), Some(TargetChange::Etcd(EtcdProblem::NoLeader)));
         assert_eq!(changed(Leader, &[0], &view(&[0, 1])), Some(TargetChange::Etcd(EtcdProblem::SeveralLeaders(2))));

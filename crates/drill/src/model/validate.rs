@@ -314,7 +314,7 @@ mod tests {
             ("kubelet-stop", Leader),
         ] {
             let message = changed(name, |drill| {
-                drill.target = target;
+                drill.target = target.clone();
                 drill.expect.takeover = None;
                 drill.expect.not_ready = None;
             });

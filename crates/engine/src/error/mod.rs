@@ -183,7 +183,7 @@ impl From<CatalogueError> for OpError {
     fn from(error: CatalogueError) -> OpError {
         let hint = match &error {
             CatalogueError::Unknown { .. } => "ktcw-vm drill list",
-            _ => "ktcw-vm drill list --schema; an example: ktcw-vm drill list leader-kill --toml",
+            _ => "ktcw-vm drill list --schema; examples: ktcw-vm drill new, or ktcw-vm drill list leader-kill --toml",
         };
         OpError::usage(error.to_string()).hint(hint)
     }

@@ -61,7 +61,10 @@ fn paragraph<'a>(label: &str, words: impl IntoIterator<Item = &'a str>, width: u
 
 fn word(value: &impl serde::Serialize) -> String {
     let value = serde_json::json!(value);
-    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+    match value.as_object().and_then(|table| table.iter().next()) {
+        Some((key, value)) => format!("{key} {value}"),
+        None => value.as_str().unwrap_or_default().to_owned(),
+    }
 }
 
 /// Expected results as `key value`. Invariants that hold for every drill are not listed.

@@ -87,7 +87,7 @@ fn the_error_for_a_reserved_name_suggests_another() {
 #[test]
 fn target_names_match_their_serialized_form() {
     for drill in built_in().expect("parses") {
-        assert_eq!(serde_json::to_value(drill.target).expect("a word"), drill.target.as_str());
+        assert_eq!(serde_json::to_value(&drill.target).expect("a word"), drill.target.as_str());
     }
     // No built-in drill uses it.
     assert_eq!(serde_json::to_value(FaultTarget::Minority).expect("a word"), FaultTarget::Minority.as_str());

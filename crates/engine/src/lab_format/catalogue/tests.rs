@@ -218,10 +218,10 @@ fn the_smallest_accepted_cluster_has_the_labs_targets() {
     let of_others = [ControllerManagerHolder, SchedulerHolder, VipHolder, Worker, BusiestWorker, Everything];
     let mut messages = Vec::new();
     for hit in of_members.into_iter().chain(of_others) {
-        let (members, workers) = min_cluster_size(hit);
+        let (members, workers) = min_cluster_size(&hit);
         // A script instead of a drill fault, because some faults only work with certain targets.
         let of = |members, workers| Lab {
-            hit,
+            hit: hit.clone(),
             needs: Needs { members, workers },
             faults: vec![Step { expire: None, run: Some("true".to_owned()), ..base.faults[0].clone() }],
             ..base.clone()
@@ -230,7 +230,7 @@ fn the_smallest_accepted_cluster_has_the_labs_targets() {
         let enough = of(members, workers);
         let drawn = choose(&as_drill(&enough, Fault::Freeze {}), &view(members, workers), 1).expect("somebody").nodes;
         let controllers = drawn.iter().filter(|node| node.role() == ktcw_model::spec::Role::Controller).count();
-        assert_eq!(usize::from(controllers_hit(hit, members)), controllers, "{}", hit.as_str());
+        assert_eq!(usize::from(controllers_hit(&hit, members)), controllers, "{}", hit.as_str());
         assert!(problems(&enough).is_empty() && draws(&enough), "{}: {:?}", hit.as_str(), problems(&enough));
         let smaller = [(members > 1).then(|| of(members - 1, workers)), (workers > 0).then(|| of(members, workers - 1))];
         for short in smaller.into_iter().flatten() {

@@ -64,13 +64,16 @@ struct Runner<'a> {
     may_discard: bool,
     /// The snapshot that has just been saved or restored, with no change since.
     unchanged_since: Option<Name>,
+    /// The snapshots of this series. Drills with equal setups share one.
+    in_use: Vec<Name>,
 }
 
 impl<'a> Runner<'a> {
     async fn open(env: &'a Env, verb: &str, seed: Option<u64>, observer: Observer<'a>) -> Result<Runner<'a>, OpError> {
         let cluster = LockedCluster::new(env, verb, |session| preconditions::check(Command::RunDrill, &session.dir))?;
         let (cancel, seed) = (cancel_on_interrupt(cluster.stop.clone()), seed.unwrap_or_else(random_seed));
-        let runner = Runner { env, cluster, cancel, seed, observer, may_discard: false, unchanged_since: None };
+        let runner =
+            Runner { env, cluster, cancel, seed, observer, may_discard: false, unchanged_since: None, in_use: Vec::new() };
         let context = runner.context()?;
         context.repair_active_fault().await?;
         context.ensure_not_stopped().await?;
@@ -106,7 +109,7 @@ impl<'a> Runner<'a> {
         for (_, fault) in
             drill.faults().enumerate().filter(|(nth, (_, target))| is_control && (*nth == 0 || target.selector().is_none()))
         {
-            targets::resolve(&context.plan, api, drill.namespace(), fault, self.seed).await.map_err(|why| {
+            targets::resolve(&context.plan, api, drill, fault, self.seed).await.map_err(|why| {
                 OpError::usage(format!("target: {why}"))
                     .reason(Reason::NotFound)
                     .left("No fault was injected.")

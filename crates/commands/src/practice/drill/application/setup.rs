@@ -34,8 +34,8 @@ pub(super) fn digest(of: &impl Serialize) -> Result<String, OpError> {
     Ok(ktcw_model::digest::sha256(&json[..]).map_err(OpError::failed)?[..12].to_owned())
 }
 
-pub(super) fn snapshot_name(digest: &str) -> Result<Name, OpError> {
-    Name::parse(&format!("drill-{digest}")).map_err(OpError::failed)
+pub(super) fn snapshot_name(text: &str) -> Result<Name, OpError> {
+    Name::parse(text).map_err(OpError::failed)
 }
 
 /// The relative path and the digest of each manifest and input, and of the files below them.
@@ -74,18 +74,22 @@ impl Runner<'_> {
         let files = file_digests(setup, drill.directory())?;
         let images: Vec<LoadedArchive> =
             setup.images.iter().map(|image| self.read_image(drill, image, loaded)).collect::<Result<_, _>>()?;
-        let base = Name::parse(BASE).map_err(OpError::failed)?;
+        let base = snapshot_name(BASE)?;
         if !self.has_snapshot(&base)? {
             self.save(&base, "the setups of drills start here").await?;
         }
         let base_taken = may_restore(&self.cluster, &base).await?.taken;
         let archives: Vec<&String> = images.iter().chain(loaded).map(|archive| &archive.file).collect();
-        let name = snapshot_name(&digest(&(base_taken, files, archives, &setup.command, drill.namespace()))?)?;
+        let name =
+            snapshot_name(&format!("drill-{}", digest(&(base_taken, files, archives, &setup.command, drill.namespace()))?))?;
         if !self.has_snapshot(&name)? {
             self.restore(&base).await?;
             self.interruptible(self.install(drill, setup, &images)).await?;
-            self.save_start(&name, drill).await?;
+            let note = format!("drill {} starts here", drill.name);
+            self.delete_outdated(&note).await?;
+            self.save(&name, &note).await?;
         }
+        self.in_use.push(name.clone());
         Ok(name)
     }
 
@@ -122,25 +126,26 @@ impl Runner<'_> {
         }
     }
 
-    /// Saves the snapshot from which a drill's runs start, in place of its earlier one.
-    pub(super) async fn save_start(&mut self, name: &Name, drill: &Drill) -> Result<(), OpError> {
-        let (session, note) = (&self.cluster.session, format!("drill {} starts here", drill.name));
+    async fn delete_outdated(&self, note: &str) -> Result<(), OpError> {
+        let session = &self.cluster.session;
         let (journal, _) = self.cluster.journal("snapshot")?;
         for old in session.dir.load_snapshots::<Record>()?.into_iter().filter_map(|(_, record)| record.ok()) {
-            if old.note.as_ref() == Some(&note) {
+            if old.note.as_deref() == Some(note) && !self.in_use.contains(&old.name) {
                 snapshot::remove(&lookup::context(&self.cluster, &journal, &|_| ()), &old.name).await?;
             }
         }
+        Ok(())
+    }
+
+    pub(super) async fn save(&mut self, name: &Name, note: &str) -> Result<(), OpError> {
+        let session = &self.cluster.session;
         // A power cut must test the writes of the run, not those of the installation.
         let guests = session.guests()?;
         try_join_all(
             session.plan.kubelets().map(|node| run_ok(&*guests, &node.name, Cmd::new("sync", Duration::from_secs(120)))),
         )
         .await?;
-        self.save(name, &note).await
-    }
 
-    async fn save(&mut self, name: &Name, note: &str) -> Result<(), OpError> {
         self.env.status(&format!("saving snapshot {name}: {note}"));
         Box::pin(save_opened(&self.cluster, &SaveRequest { name: name.clone(), note: Some(note.to_owned()), force: false }))
             .await?;

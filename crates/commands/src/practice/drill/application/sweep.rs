@@ -2,12 +2,14 @@
 
 use super::setup::{digest, snapshot_name};
 use super::{Observer, Runner};
+use jiff::Timestamp;
 use ktcw_clients::kube::retry_read;
+use ktcw_drill::application::report::RunResult;
 use ktcw_drill::application::sweep::{Cell, Column, Matrix, Selection, cells, tally};
 use ktcw_drill::judge::DrillOutcome;
 use ktcw_drill::model::drill::Drill;
 use ktcw_engine::env::Env;
-use ktcw_engine::error::OpError;
+use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::records::snapshot::Name;
 use ktcw_model::{host_time, input_file};
 use ktcw_state::files;
@@ -56,24 +58,39 @@ impl Sweep {
         let began = host_time::now();
         let mut runner = Runner::open(env, "drill sweep", None, observer).await?;
         self.save()?;
-        let mut starts = BTreeMap::new();
-        for drill in self.drills.clone() {
-            starts.insert(drill.name.clone(), self.prepare(&mut runner, &drill).await?);
+        let (mut drills, mut starts) = (self.drills.clone(), BTreeMap::new());
+        // What is installed must be saved before a setup replaces it.
+        drills.sort_by_key(|drill| drill.setup.is_some());
+        for drill in &drills {
+            starts.insert(&drill.name, self.prepare(&mut runner, drill).await?);
             self.save()?;
         }
         while let Some((name, cell)) = self.matrix.next(&self.selection) {
-            cell.runs.push(runner.run(&cell.drill, starts.get(&name), false).await?.result());
-            if cell.has_failed() {
-                let drill = Drill {
-                    story: format!("In a sweep of {name}, this {}.", tally(&cell.runs).to_lowercase()),
-                    ..cell.drill.clone()
-                };
-                write(&failure_file(&self.directory, cell), &toml::to_string(&drill).map_err(OpError::failed)?)?;
+            runner.restore(&starts[&name]).await?;
+            let ended = runner.run(&cell.drill, None, false).await;
+            match &ended {
+                Ok(report) => cell.runs.push(report.result()),
+                Err(error) if error.kind == Kind::Interrupted => {}
+                // It counts as a run, so that the sweep continues with the next cell when it is resumed.
+                Err(error) => cell.runs.push(RunResult {
+                    run: cell.drill.name.clone(),
+                    result: DrillOutcome::Invalid,
+                    reasons: vec![error.message.clone()],
+                }),
             }
-            self.save()?;
+            if cell.has_failed() {
+                let story = format!("In a sweep of {name}, this {}.", tally(&cell.runs).to_lowercase());
+                let text = toml::to_string(&Drill { story, ..cell.drill.clone() }).map_err(OpError::failed)?;
+                write(&failure_file(&self.directory, cell), &text)?;
+            }
+            self.save().and(ended)?;
             if began.elapsed() >= budget {
                 break;
             }
+        }
+        // Without a setup, the faults have damaged the user's own installation.
+        if let Some(drill) = drills.iter().find(|drill| drill.setup.is_none() && runner.may_discard) {
+            runner.restore(&starts[&drill.name]).await?;
         }
         Ok(())
     }
@@ -82,22 +99,27 @@ impl Sweep {
     async fn prepare(&mut self, runner: &mut Runner<'_>, drill: &Drill) -> Result<Name, OpError> {
         let of_setup = runner.set_up(drill).await?;
         let digest = digest(&(drill, &of_setup))?;
-        let start = of_setup.map_or_else(|| snapshot_name(&digest), Ok)?;
-        if self.matrix.0.get(&drill.name).is_some_and(|column| column.digest == digest) && runner.has_snapshot(&start)? {
-            return Ok(start);
+        if let Some(column) = self.matrix.0.get(&drill.name).filter(|column| column.digest == digest) {
+            let start = snapshot_name(&column.snapshot)?;
+            if runner.has_snapshot(&start)? {
+                return Ok(start);
+            }
         }
         if self.matrix.0.remove(&drill.name).is_some() {
             runner.env.status(&format!("{} or its setup has changed, so its sweep starts again", drill.name));
         }
+        let start =
+            of_setup.map_or_else(|| snapshot_name(&Timestamp::now().strftime("before-sweep-%y%m%d-%H%M%S").to_string()), Ok)?;
         if drill.setup.is_none() {
-            runner.save_start(&start, drill).await?;
+            runner.save(&start, &format!("the sweep of {} starts here", drill.name)).await?;
         }
         if runner.run(drill, Some(&start), true).await?.judgement.result == DrillOutcome::Pass {
             let context = runner.context()?;
             let pods = retry_read(|| context.kube.fresh.pods_in(drill.namespace(), "")).await.map_err(OpError::failed)?;
-            self.matrix
-                .0
-                .insert(drill.name.clone(), Column { digest, cells: cells(drill, &pods, context.plan.workers().count()) });
+            self.matrix.0.insert(
+                drill.name.clone(),
+                Column { digest, snapshot: start.to_string(), cells: cells(drill, &pods, context.plan.workers().count()) },
+            );
         }
         Ok(start)
     }

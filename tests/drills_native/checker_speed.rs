@@ -1,0 +1,28 @@
+//! A benchmark: checking a history for lost writes takes at most twice as long as reading it.
+
+use crate::runs::results_dir;
+use ktcw_drill::application::lost_writes::{History, Outcome};
+use ktcw_drill::application::sample::history;
+use ktcw_model::host_time;
+
+const OPERATIONS: u64 = 1_000_000;
+
+#[test]
+fn a_million_operations_are_judged_in_at_most_twice_the_time_of_reading_them() {
+    // A prime step shuffles the values. Every thousandth is lost.
+    let values: Vec<u64> = (0..OPERATIONS).map(|nth| nth * 7919 % OPERATIONS + 1).filter(|value| value % 1000 != 0).collect();
+    let json = serde_json::to_string(&history(&vec![Outcome::Ok; OPERATIONS as usize], &[&values, &values, &values[500..]]))
+        .expect("JSON");
+
+    let began = host_time::now();
+    let history: History = serde_json::from_str(&json).expect("a history");
+    let reading = began.elapsed().as_secs_f64();
+    let findings = history.check().expect("a final read");
+    let checking = began.elapsed().as_secs_f64() - reading;
+
+    let summary = serde_json::json!({ "reading_s": reading, "checking_s": checking, "ratio": checking / reading });
+    std::fs::write(results_dir().join("lost-writes-checker.json"), summary.to_string()).expect("written");
+    eprintln!("{summary}");
+    assert_eq!((findings.lost.len(), findings.behind["web-2"].len()), (1000, 500));
+    assert!(checking <= 2.0 * reading, "{summary}");
+}
