@@ -2,7 +2,7 @@
 # nats-server 2.15.1: /healthz of a healthy, idle server now and then answers with HTTP 500 if the process loses the processor for a few
 # milliseconds, as it does in a VM on a busy host. The message names no cause, and the next request succeeds.
 #
-# Seen: 500 {"status":"error","status_code":500,"error":"failed to be ready for connections after 1ms: "}
+# Seen: 500 {"status":"error","error":"failed to be ready for connections after 1ms: "}
 #
 # So one failed probe does not make a control run invalid. Needs Go 1.26 and Python.
 set -euo pipefail

@@ -1,6 +1,6 @@
 //! A record for tests.
 
-#![allow(clippy::expect_used)]
+#![allow(clippy::expect_used, reason = "only tests use it")]
 
 use super::lost_writes::{Add, History, Outcome};
 use super::record::{Attempt, Frame, PodState, Record, StepRecord};

@@ -3,7 +3,6 @@
 use crate::error::OpError;
 use crate::error::reason::Reason;
 use crate::images::containers::{LoadedArchive, RESERVE};
-use crate::preflight::resolve;
 use jiff::Timestamp;
 use ktcw_image::archive;
 use ktcw_state::{ClusterDir, Lock};
@@ -53,7 +52,7 @@ pub fn read_source<'a>(
             }
         })?;
         let bytes = copy.metadata().map_err(OpError::failed)?.len();
-        let digest = resolve::file_digest(&path)?;
+        let digest = File::open(&path).and_then(ktcw_model::digest::sha256).map_err(OpError::failed)?;
         Ok(LoadedArchive { file: format!("{}.tar", &digest[..16]), bytes, loaded: Timestamp::now(), images })
     })();
     match checked {
