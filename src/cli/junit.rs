@@ -87,7 +87,9 @@ impl Suite<'_> {
         let mut xml = self.render().map_err(OpError::failed)?;
         // XML 1.0 cannot even escape these.
         xml.retain(|c| c == '\n' || !(c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}')));
-        std::fs::write(path, xml + "\n").map_err(|error| OpError::usage(format!("--junit {}: {error}", path.display())))
+        std::fs::create_dir_all(path.with_file_name(""))
+            .and_then(|()| std::fs::write(path, xml + "\n"))
+            .map_err(|error| OpError::usage(format!("--junit {}: {error}", path.display())))
     }
 }
 

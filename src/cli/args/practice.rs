@@ -181,6 +181,9 @@ pub struct DrillSweep {
     /// Directory for the progress, and for a drill file of each failure
     #[arg(long, value_name = "DIR", default_value = "sweep")]
     pub out: PathBuf,
+    /// Also write the matrix as JUnit XML
+    #[arg(long, value_name = "FILE")]
+    pub junit: Option<PathBuf>,
 }
 
 fn budget(text: &str) -> Result<Duration, &'static str> {

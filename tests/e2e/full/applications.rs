@@ -126,7 +126,7 @@ fn a_web_service_is_set_up_once_and_judged_without_code() {
             (4, 2),
             "the condition does not notice the pause"
         );
-        assert!(std::fs::read_to_string(junit).expect("a file").contains("<failure message=\"longest gap"));
+        assert!(std::fs::read_to_string(&junit).expect("a file").contains("<failure message=\"longest gap"));
         rig.run(&["drill", "run", &file]).exits(2).mentions("--yes");
         assert_eq!(
             rig.kubectl("-n shop get service web -o jsonpath={.metadata.labels.promoted}"),
@@ -147,7 +147,8 @@ fn a_web_service_is_set_up_once_and_judged_without_code() {
         assert_eq!(faults(), "");
 
         step("without a setup, a drain spares a pod without a controller");
-        let cells = sweep(rig, &dir.join("sweep"), &[&file, "--faults", "drain"], 1);
+        let cells = sweep(rig, &dir.join("sweep"), &[&file, "--faults", "drain", "--junit", &junit.to_string_lossy()], 1);
+        assert!(std::fs::read_to_string(&junit).expect("a file").contains("<error message=\"1 invalid"));
         assert!(cells[0]["runs"][0]["reasons"].to_string().contains("shop/web for good"), "{cells:?}");
         let first = snapshots();
 

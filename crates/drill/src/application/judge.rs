@@ -134,24 +134,20 @@ fn data_checks(record: &Record, data: &Findings) -> Vec<Check> {
         check(id, title, values.is_empty(), Verdict::Fail, format!("{}{of}{}", values.len(), ranges(values)))
     };
     let acknowledged = record.history.count(Outcome::Ok) + record.history.existing.len();
-    let resumed = writes_again(record);
     let mut checks = vec![
         values("lost", "acknowledged writes lost", &data.lost, &format!(" of {acknowledged}")),
         values("duplicated", "values duplicated", &data.duplicated, ""),
         values("invented", "values invented", &data.invented, ""),
-        check(
-            "writes",
-            "writes after the repair",
-            resumed,
-            Verdict::Fail,
-            if resumed { "acknowledged" } else { "none was acknowledged" },
-        ),
+        writes_check(record),
     ];
     if record.history.read.as_ref().is_some_and(|replicas| replicas.len() > 1) {
         let behind: Vec<String> = data
             .behind
             .iter()
-            .map(|(replica, values)| format!("{} lacks {}{}", one_line(replica), values.len(), ranges(values)))
+            .map(|(replica, values)| {
+                let acknowledged = values.iter().filter(|value| record.history.is_acknowledged(**value)).count();
+                format!("{} lacks {}{}, {acknowledged} of them acknowledged", one_line(replica), values.len(), ranges(values))
+            })
             .collect();
         checks.push(check(
             "replicas",
@@ -162,6 +158,18 @@ fn data_checks(record: &Record, data: &Findings) -> Vec<Check> {
         ));
     }
     checks
+}
+
+fn writes_check(record: &Record) -> Check {
+    if !writes_again(record) {
+        let moment = if record.is_control { "baseline" } else { "repair" };
+        return Check::new("writes", "writes", Verdict::Fail, format!("none was acknowledged after the {moment}"));
+    }
+    let acknowledged = record.history.adds.iter().filter(|add| add.outcome == Outcome::Ok);
+    let mut answers: Vec<At> = acknowledged.filter_map(|add| add.answered).collect();
+    answers.sort_unstable();
+    let gap = longest_gap(&answers, record.began, record.ended).length();
+    Check::new("writes", "longest gap between writes", Verdict::Pass, human(gap))
 }
 
 /// ` (3–7, 12, …)`, or nothing without values.

@@ -72,6 +72,12 @@ impl History {
         self.existing.last_key_value().map_or(1, |(last, _)| last.saturating_add(1))
     }
 
+    /// Whether the value was acknowledged in this run, or existed before it.
+    pub fn is_acknowledged(&self, value: u64) -> bool {
+        let add = value.checked_sub(self.first_value()).and_then(|nth| self.adds.get(usize::try_from(nth).ok()?));
+        add.map_or_else(|| self.existing.contains_key(&value), |add| add.outcome == Outcome::Ok)
+    }
+
     pub fn count(&self, outcome: Outcome) -> usize {
         self.adds.iter().filter(|add| add.outcome == outcome).count()
     }

@@ -63,6 +63,9 @@ impl Report {
         if broken.any(|check| ["recovery", "pods", "client", "writes"].contains(&check.id.as_str())) {
             text += &quote_logs(&record.logs);
         }
+        if record.is_control && judgement.result != DrillOutcome::Pass {
+            text += "  No fault was injected. Check the probes and the client, and whether earlier work has damaged the application.\n";
+        }
         text + &format!("  seed {}, {}\n", record.seed, record.environment.describe_acceleration())
     }
 

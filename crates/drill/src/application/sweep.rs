@@ -51,6 +51,11 @@ impl Cell {
     pub fn has_failed(&self) -> bool {
         self.runs.iter().any(|run| run.result == DrillOutcome::Fail)
     }
+
+    /// The last run that failed, or else the last invalid one, or else the last one.
+    pub fn worst_run(&self) -> Option<&RunResult> {
+        self.runs.iter().max_by_key(|run| (run.result == DrillOutcome::Fail, run.result == DrillOutcome::Invalid))
+    }
 }
 
 /// Running pods with the same labels have the same role. Faults of disks apply only to roles that have a claim or a host path.

@@ -52,6 +52,7 @@ type Change = fn(&mut Record);
 const STAYS_DOWN: Change =
     |record| record.probes[0][6..].iter_mut().for_each(|attempt| attempt.error = Some("refused".to_owned()));
 const LOSES_DATA: Change = |record| record.history.adds[9].outcome = Outcome::Ok;
+const REPLICA_IS_BEHIND: Change = |record| drop(record.history.read.get_or_insert_default().insert("new".to_owned(), vec![10]));
 const CLIENT_CRASHES: Change = |record| record.client_error = Some("it exited".to_owned());
 const NOT_PROVEN: Change = |record| record.steps[0].proofs[0].proof.held = false;
 const IS_CONTROL: Change = |record| {
@@ -69,6 +70,7 @@ fn the_first_rule_that_applies_decides_the_verdict() {
         // The user's command has scaled it down.
         (&[|record| record.frames[1].pods.clear()], Pass, ""),
         (&[LOSES_DATA], Fail, "lost: 1 of 15 (10)"),
+        (&[REPLICA_IS_BEHIND], Fail, "new lacks 14 (1–6, 13–20), 14 of them acknowledged; web-0 lacks 1 (10), 0 of them"),
         (&[STAYS_DOWN, CLIENT_CRASHES], Fail, "did not come back"),
         (&[LOSES_DATA, CLIENT_CRASHES], Invalid, "it exited"),
         (&[STAYS_DOWN, NOT_PROVEN], Invalid, "proof of the fault"),
@@ -176,6 +178,7 @@ fn mistakes_in_a_drill_file_are_explained() {
         ("{ node-of =", "{ pods ="),
         ("{ node-of = \"app=web\" }", "\"leader\""),
         ("app=web", ""),
+        ("[[probe]]", "[probe]"),
         ("# [client]\n#", "[client]\nsettle = '0 s'\n"),
         ("\"power-off\"", "\"kill-pod\""),
         ("\"power-off\"", "\"move-leader\""),

@@ -84,7 +84,13 @@ fn read_file(path: &Path) -> Result<Drill, CatalogueError> {
 
 /// Parses and validates a drill file. The error lists all problems.
 pub fn parse(text: &str) -> Result<Drill, String> {
-    let drill: Drill = toml::from_str(text).map_err(|error| describe_toml_error(&error))?;
+    let drill: Drill = toml::from_str(text).map_err(|error| {
+        let hint = match error.span().and_then(|span| text.get(span)) {
+            Some(header @ ("[probe]" | "[then]")) => format!("; write [{header}]"),
+            _ => String::new(),
+        };
+        describe_toml_error(&error) + &hint
+    })?;
     let mut problems = problems(&drill);
     match problems.len() {
         0 => Ok(drill),

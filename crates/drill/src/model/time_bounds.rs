@@ -48,6 +48,7 @@ impl Timing {
         let ms = match unit {
             Unit::Millisecond => 1,
             Unit::Second => 1000,
+            Unit::Minute => 60_000,
             Unit::Heartbeat => self.heartbeat_ms,
             Unit::Election => self.election_ms,
             Unit::Lease => self.lease_ms,
@@ -65,6 +66,7 @@ impl Timing {
 enum Unit {
     Millisecond,
     Second,
+    Minute,
     Heartbeat,
     Election,
     Lease,
@@ -75,9 +77,10 @@ enum Unit {
     Latency,
 }
 
-const UNITS: [(&str, Unit); 10] = [
+const UNITS: [(&str, Unit); 11] = [
     ("ms", Unit::Millisecond),
     ("s", Unit::Second),
+    ("m", Unit::Minute),
     ("heartbeat", Unit::Heartbeat),
     ("election", Unit::Election),
     ("lease", Unit::Lease),
@@ -100,7 +103,7 @@ impl Bound {
     }
     /// Whether it is a plain duration, which does not depend on timers.
     pub fn is_fixed(&self) -> bool {
-        matches!(self.0[..], [(_, Unit::Second | Unit::Millisecond)])
+        matches!(self.0[..], [(_, Unit::Minute | Unit::Second | Unit::Millisecond)])
     }
 
     pub fn seconds(seconds: f64) -> Bound {
@@ -167,8 +170,8 @@ impl JsonSchema for Bound {
         schemars::json_schema!({
             "type": "string",
             "description": "A duration as a sum of multiples of the cluster's timers, for example \"3 election + 200 ms\". \
-                            Units: ms, s, heartbeat, election, lease, retry, vip, grace, boot, latency (99th percentile of writes before the fault, at most 0.1 election).",
-            "pattern": r"^\s*[0-9.]*\s*[*×]?\s*(ms|s|heartbeat|election|lease|retry|vip|grace|boot|latency)(\s*\+\s*[0-9.]*\s*[*×]?\s*(ms|s|heartbeat|election|lease|retry|vip|grace|boot|latency))*\s*$"
+                            Units: ms, s, m, heartbeat, election, lease, retry, vip, grace, boot, latency (99th percentile of writes before the fault, at most 0.1 election).",
+            "pattern": r"^\s*[0-9.]*\s*[*×]?\s*(ms|s|m|heartbeat|election|lease|retry|vip|grace|boot|latency)(\s*\+\s*[0-9.]*\s*[*×]?\s*(ms|s|m|heartbeat|election|lease|retry|vip|grace|boot|latency))*\s*$"
         })
     }
 }
@@ -188,7 +191,7 @@ mod tests {
 
     #[test]
     fn valid_and_invalid_durations() {
-        for good in ["200ms", "0.2 s", "election", "2×lease", "1.5*election+ 3 retry"] {
+        for good in ["200ms", "0.2 s", "1m", "election", "2×lease", "1.5*election+ 3 retry"] {
             let bound: Bound = good.parse().expect(good);
             let again: Bound = bound.to_string().parse().expect("round trip");
             assert_eq!(bound, again, "{good}");

@@ -2,12 +2,12 @@
 
 use super::run::{exit_code_of, report_error};
 use crate::cli::args::{DrillRun, DrillSweep, Format, Global};
-use crate::cli::junit::Case;
+use crate::cli::junit::{self, Case, Problem};
 use crate::cli::{exit, render};
 use ktcw_commands::practice::drill::application;
 use ktcw_commands::practice::drill::application::sweep::{Sweep, failure_file};
 use ktcw_drill::application::report::Report;
-use ktcw_drill::application::sweep::tally;
+use ktcw_drill::application::sweep::{Cell, tally};
 use ktcw_drill::judge::DrillOutcome;
 use ktcw_drill::model::catalogue::find;
 use ktcw_drill::model::drill::Drill;
@@ -62,6 +62,18 @@ pub async fn run(global: &Global, args: &DrillRun, drill: &Drill, cases: &mut Ve
 }
 
 pub async fn sweep(global: &Global, args: &DrillSweep) -> Result<u8, OpError> {
+    junit::record(args.junit.as_deref(), "sweep", async |cases| Box::pin(run_sweep(global, args, cases)).await).await
+}
+
+fn case_of(drill: &str, cell: &Cell) -> Case {
+    let (name, tally) = (format!("{drill}, {}", cell.drill.title), tally(&cell.runs));
+    match cell.worst_run() {
+        Some(run) => Case::of_run(&name, run.result, format!("{tally}\n{}\n{}", run.run, run.reasons.join("\n"))),
+        None => Case { name, problem: Some(Problem::Skipped), details: tally },
+    }
+}
+
+async fn run_sweep(global: &Global, args: &DrillSweep, cases: &mut Vec<Case>) -> Result<u8, OpError> {
     let drills = args.files.iter().map(|file| find(file)).collect::<Result<_, _>>()?;
     let mut sweep = Sweep::open(drills, args.faults.clone(), args.runs.into(), &args.out)?;
     let (env, mut all_saved) = (global.env()?, true);
@@ -71,14 +83,22 @@ pub async fn sweep(global: &Global, args: &DrillSweep) -> Result<u8, OpError> {
     let cells = || matrix.selected(selection).map(|(name, _, cell)| (name, cell));
     if global.format == Format::Text && cells().next().is_some() {
         render::print(&matrix.table(selection));
-        for (_, cell) in cells().filter(|(_, cell)| cell.has_failed()) {
-            render::print_line(&format!(
-                "to repeat a failure: ktcw-vm drill run {} -c {}",
-                failure_file(&args.out, cell).display(),
-                env.cluster
-            ));
+        for (name, cell) in cells() {
+            let Some(run) = cell.worst_run().filter(|run| run.result != DrillOutcome::Pass) else { continue };
+            render::print_line(&format!("\n{name}, {}\n  {}", cell.drill.title, run.reasons.join("\n  ")));
+            if cell.has_failed() {
+                let (file, cluster) = (failure_file(&args.out, cell), &env.cluster);
+                render::print_line(&format!("  to repeat it: ktcw-vm drill run {} -c {cluster}", file.display()));
+                if cell.drill.setup.is_none() {
+                    render::print_line(&format!(
+                        "  to undo its damage: ktcw-vm snapshot restore {} -c {cluster}",
+                        matrix.0[name].snapshot
+                    ));
+                }
+            }
         }
     }
+    cases.extend(cells().map(|(name, cell)| case_of(name, cell)));
     ended?;
     let left: usize = cells().map(|(_, cell)| selection.runs.saturating_sub(cell.runs.len())).sum();
     let untested: Vec<&String> = selection.drills.iter().filter(|drill| cells().all(|(name, _)| name != *drill)).collect();
@@ -93,6 +113,7 @@ pub async fn sweep(global: &Global, args: &DrillSweep) -> Result<u8, OpError> {
         let why =
             if matrix.0.contains_key(*drill) { "no fault applies to a pod with labels" } else { "its control run did not pass" };
         render::status(&format!("{drill} was not tested: {why}"));
+        cases.push(Case::of_run(drill, DrillOutcome::Invalid, why.to_owned()));
     }
     if left > 0 {
         render::status(&format!("the budget is spent, with {} left; the same command continues", counted(left, "run")));

@@ -4,6 +4,7 @@
 use crate::cli::args::{DrillList, Format, Global};
 use crate::cli::columns::{width, wrap};
 use crate::cli::{exit, render};
+use ktcw_commands::practice::drill::application::check_files;
 use ktcw_commands::practice::drill::choose::drills;
 use ktcw_drill::model::catalogue::schema;
 use ktcw_drill::model::drill::Drill;
@@ -23,11 +24,15 @@ pub fn list(global: &Global, args: &DrillList) -> Result<u8, OpError> {
         render::print(&drill.to_template().map_err(OpError::failed)?);
         return Ok(exit::OK);
     }
+    drills.iter().try_for_each(check_files)?;
     match global.format {
         Format::Json => render::print_line(&serde_json::to_string_pretty(&drills).map_err(OpError::failed)?),
         Format::Text => {
             let texts: Vec<String> = drills.iter().map(|drill| text(drill, width())).collect();
-            render::print(&format!("{}\n{}\n", texts.join("\n"), wrap(UNITS.split(' '), width()).join("\n")));
+            render::print(&texts.join("\n"));
+            if !drills.iter().all(Drill::is_for_application) {
+                render::print(&format!("\n{}", paragraph("", UNITS.split(' '), width())));
+            }
         }
     }
     Ok(exit::OK)
@@ -42,11 +47,13 @@ fn text(drill: &Drill, width: usize) -> String {
     let needs = if needs.is_empty() { String::new() } else { format!("; needs {}", needs.join(" and ")) };
     let title = format!("{}{id}: {}", drill.name, drill.title);
     let target = format!("{}, for {}{needs}", word(&drill.target), drill.hold);
+    let faults: Vec<String> = drill.faults().map(|(fault, _)| word(&serde_json::json!(fault)["type"])).collect();
     // Lines wrap between expectations, not within one.
     let gates = expectations(drill).join(" ·\n");
     [
         paragraph("", title.split(' '), width),
         paragraph("    ", drill.story.split_whitespace(), width),
+        if drill.is_for_application() { paragraph("    fault     ", faults.join(", ").split(' '), width) } else { String::new() },
         paragraph("    target    ", target.split(' '), width),
         paragraph("    expected  ", gates.lines(), width),
     ]

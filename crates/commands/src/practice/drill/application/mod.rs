@@ -37,8 +37,15 @@ pub fn create_file(path: &Path) -> Result<(), OpError> {
     if path.extension().is_none_or(|extension| extension != "toml") {
         return Err(OpError::usage(format!("{}: the name of a drill file must end with .toml", path.display())));
     }
-    let written = std::fs::File::create_new(path).and_then(|mut file| file.write_all(TEMPLATE.as_bytes()));
+    let written = std::fs::create_dir_all(path.with_file_name(""))
+        .and_then(|()| std::fs::File::create_new(path))
+        .and_then(|mut file| file.write_all(TEMPLATE.as_bytes()));
     written.map_err(|error| OpError::usage(format!("{}: {error}", path.display())))
+}
+
+/// Fails if a manifest or an input of the setup cannot be read. Needs no cluster.
+pub fn check_files(drill: &Drill) -> Result<(), OpError> {
+    drill.setup.iter().try_for_each(|setup| setup::file_digests(setup, drill.directory()).map(drop))
 }
 
 /// The runs with the fault follow only if the control run passes.

@@ -39,7 +39,7 @@ pub(super) fn snapshot_name(text: &str) -> Result<Name, OpError> {
 }
 
 /// The relative path and the digest of each manifest and input, and of the files below them.
-fn file_digests(setup: &Setup, directory: &Path) -> Result<Vec<(PathBuf, String)>, OpError> {
+pub(super) fn file_digests(setup: &Setup, directory: &Path) -> Result<Vec<(PathBuf, String)>, OpError> {
     let mut digests = Vec::new();
     for path in setup.manifests.iter().chain(&setup.inputs) {
         for entry in WalkDir::new(directory.join(path)).follow_links(true).sort_by_file_name() {

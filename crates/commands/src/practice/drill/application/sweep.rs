@@ -78,8 +78,9 @@ impl Sweep {
                     reasons: vec![error.message.clone()],
                 }),
             }
-            if cell.has_failed() {
-                let story = format!("In a sweep of {name}, this {}.", tally(&cell.runs).to_lowercase());
+            if let Some(RunResult { run, result: DrillOutcome::Fail, reasons }) = cell.worst_run() {
+                let story =
+                    format!("In a sweep of {name}, this {}. Run {run}: {}", tally(&cell.runs).to_lowercase(), reasons.join("; "));
                 let text = toml::to_string(&Drill { story, ..cell.drill.clone() }).map_err(OpError::failed)?;
                 write(&failure_file(&self.directory, cell), &text)?;
             }
