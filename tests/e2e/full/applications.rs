@@ -137,10 +137,14 @@ fn a_web_service_is_set_up_once_and_judged_without_code() {
 
         step("without a setup, and killed during the faults");
         rig.killed_at(&["drill", "run", &edited("setup =", "#")], "run kubectl label");
-        let faults =
-            || rig.on("worker-0", "nft list ruleset | grep peers_; grep -r --include cgroup.freeze 1 /sys/fs/cgroup; true");
-        assert!(faults().contains("peers_") && faults().contains("freeze"));
-        eventually("the watchdog repairs", Duration::from_secs(120), || {
+        let faults = || {
+            rig.on(
+                "worker-0",
+                "nft list table inet ktcw_drill | grep drop; grep -r --include cgroup.freeze 1 /sys/fs/cgroup; true",
+            )
+        };
+        assert!(faults().contains("drop") && faults().contains("freeze"));
+        eventually("the nodes' timers repair", Duration::from_secs(120), || {
             faults().is_empty() && rig.run(&["drill", "repair"]).code == 0
         });
         rig.interrupted_at(&["drill", "run", &file], HOLDING);

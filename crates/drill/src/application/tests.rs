@@ -70,7 +70,7 @@ fn the_first_rule_that_applies_decides_the_verdict() {
         // The user's command has scaled it down.
         (&[|record| record.frames[1].pods.clear()], Pass, ""),
         (&[LOSES_DATA], Fail, "lost: 1 of 15 (10)"),
-        (&[REPLICA_IS_BEHIND], Fail, "new lacks 14 (1–6, 13–20), 14 of them acknowledged; web-0 lacks 1 (10), 0 of them"),
+        (&[REPLICA_IS_BEHIND], Fail, "new lacks 15 (1–7, 13–20), 14 of them acknowledged; web-0 lacks 1 (10), 0 of them"),
         (&[STAYS_DOWN, CLIENT_CRASHES], Fail, "did not come back"),
         (&[LOSES_DATA, CLIENT_CRASHES], Invalid, "it exited"),
         (&[STAYS_DOWN, NOT_PROVEN], Invalid, "proof of the fault"),
