@@ -112,7 +112,8 @@ fn a_web_service_is_set_up_once_and_judged_without_code() {
             std::fs::write(dir.join("web.toml"), DRILL.replace(from, to)).expect("written");
             dir.join("web.toml").display().to_string()
         };
-        let snapshots = || rig.snapshots().iter().map(|snapshot| snapshot["name"].to_string()).collect::<Vec<_>>();
+        let snapshots =
+            || rig.snapshots().iter().map(|row| row["snapshot"]["name"].as_str().expect("a name").to_owned()).collect::<Vec<_>>();
         std::fs::write(dir.join("web.yaml"), WEB).expect("written");
         rig.run(&["drill", "run", &edited("true", "echo no chart; exit 7")]).exits(1).mentions("no chart");
         rig.run(&["drill", "run", "--yes", &edited("app=web", "app=typo")]).exits(2).mentions("no running pod");
