@@ -1,8 +1,9 @@
 //! Writes results as JUnit XML, which CI systems display.
 
 use askama::Template;
-use ktcw_drill::judge::DrillOutcome;
+use ktcw_drill::verdict::DrillOutcome;
 use ktcw_engine::OpError;
+use ktcw_engine::error::Kind;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -42,7 +43,10 @@ impl Case {
 
 impl From<&OpError> for Case {
     fn from(error: &OpError) -> Case {
-        Case { name: "command".to_owned(), problem: Some(Problem::Error), details: error.text() }
+        // The further lines of a mistake in a drill file quote that file, whose commands may hold passwords.
+        let lines = if error.kind == Kind::Usage { 1 } else { usize::MAX };
+        let details = error.text().lines().take(lines).collect::<Vec<_>>().join("\n");
+        Case { name: "command".to_owned(), problem: Some(Problem::Error), details }
     }
 }
 

@@ -6,9 +6,10 @@ use crate::faulty_store::{FaultyStore, StoreFault};
 use crate::injector::Native;
 use crate::passes::{DATA, NETWORKS, PROCESSES};
 use crate::runs::{drill, run_drill};
-use ktcw_drill::judge::checker::Violation;
-use ktcw_drill::judge::{DrillOutcome, Judgement};
-use ktcw_drill::run::admin::await_healthy;
+use ktcw_drill::check::etcd::checker::Violation;
+use ktcw_drill::verdict::DrillOutcome;
+use ktcw_drill::verdict::Judgement;
+use ktcw_fault::etcd::await_healthy;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,8 +1,7 @@
 //! A benchmark: checking a history for lost writes takes at most twice as long as reading it.
 
 use crate::runs::results_dir;
-use ktcw_drill::application::lost_writes::{History, Outcome};
-use ktcw_drill::application::sample::history;
+use ktcw_drill::history::ops::Outcome;
 use ktcw_model::host_time;
 
 const OPERATIONS: u64 = 1_000_000;

@@ -3,10 +3,10 @@
 //! Keeps all state in the kernel and in files, so that another process can attach to the cluster.
 
 use crate::process::{self, Process};
-use ktcw_drill::model::injector::Environment;
-use ktcw_drill::model::record::Endpoint;
-use ktcw_drill::model::time_bounds::Timing;
-use ktcw_drill::run::etcd::EtcdCluster;
+use ktcw_fault::model::injector::Environment;
+use ktcw_fault::etcd::Endpoint;
+use ktcw_fault::model::time_bounds::Timing;
+use ktcw_fault::etcd::EtcdCluster;
 use ktcw_model::spec::NodeName;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::{Signal, kill};

@@ -4,12 +4,13 @@
 use crate::cluster::Cluster;
 use crate::injector::Native;
 use crate::runs::{drill, options};
-use ktcw_drill::inject::log::JournalLog;
-use ktcw_drill::judge::{DrillOutcome, judge};
-use ktcw_drill::model::injector::FaultLog;
-use ktcw_drill::model::script_actions::Act;
+use ktcw_fault::journal::JournalLog;
+use ktcw_drill::verdict::DrillOutcome;
+use ktcw_drill::verdict::judge;
+use ktcw_fault::model::injector::FaultLog;
+use ktcw_fault::model::act::Act;
 use ktcw_drill::run::options::{Options, Stage};
-use ktcw_drill::run::repair::repair;
+use ktcw_fault::inject::repair::repair;
 use ktcw_drill::run::run;
 use ktcw_state::journal::Journal;
 use std::io::{BufRead, BufReader, Lines};

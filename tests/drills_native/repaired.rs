@@ -3,9 +3,11 @@
 use crate::cluster::Cluster;
 use crate::injector::Native;
 use crate::runs::{drill, options};
-use ktcw_drill::model::injector::{FaultLog, Injector, MemoryLog};
-use ktcw_drill::model::script_actions::Act;
-use ktcw_drill::run::admin::await_healthy;
+use ktcw_fault::model::injector::FaultLog;
+use ktcw_fault::model::injector::Injector;
+use ktcw_fault::model::injector::MemoryLog;
+use ktcw_fault::model::act::Act;
+use ktcw_fault::etcd::await_healthy;
 use ktcw_drill::run::options::RunError;
 use ktcw_drill::run::run;
 use std::sync::Arc;
@@ -37,7 +39,7 @@ fn ctrl_c_and_timers_undo_a_fault() {
         let node = etcd_cluster.members[0].node.clone();
         let undo = [Act::Uncut { node: node.clone() }];
         native.arm(&undo, Duration::from_secs(1)).await.expect("armed");
-        let rules = match ktcw_drill::model::script::script(
+        let rules = match ktcw_fault::kinds::script(
             &drill("isolate-leader").fault,
             std::slice::from_ref(&node),
             &etcd_cluster.nodes(),

@@ -5,7 +5,6 @@
 use crate::cluster::Cluster;
 use crate::injector::Native;
 use crate::runs::{Steady, drill, results_dir, run_with_retries};
-use ktcw_drill::application;
 use ktcw_drill::report::{Report, html};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};

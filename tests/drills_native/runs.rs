@@ -1,15 +1,19 @@
 //! Runs single drills for the tests of this suite, and prints one line for each.
 
 use crate::cluster::Cluster;
-use ktcw_drill::judge::limit::STALLED;
-use ktcw_drill::judge::{DrillOutcome, Judgement, judge};
-use ktcw_drill::model::catalogue::find;
-use ktcw_drill::model::clock::human;
-use ktcw_drill::model::drill::Drill;
-use ktcw_drill::model::injector::{FaultLog, Injector, MemoryLog};
-use ktcw_drill::model::record::Record;
-use ktcw_drill::run::admin::await_healthy;
-use ktcw_drill::run::etcd::EtcdCluster;
+use ktcw_drill::check::limit::STALLED;
+use ktcw_drill::verdict::DrillOutcome;
+use ktcw_drill::verdict::Judgement;
+use ktcw_drill::verdict::judge;
+use ktcw_drill::file::catalogue::find;
+use ktcw_fault::model::clock::human;
+use ktcw_drill::file::drill::Drill;
+use ktcw_fault::model::injector::FaultLog;
+use ktcw_fault::model::injector::Injector;
+use ktcw_fault::model::injector::MemoryLog;
+use ktcw_drill::history::record::Record;
+use ktcw_fault::etcd::await_healthy;
+use ktcw_fault::etcd::EtcdCluster;
 use ktcw_drill::run::options::Options;
 use ktcw_drill::run::run;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
 //! Runs the drills in `examples/`. `setup/e2e.sh` builds their images.
 
 use crate::rig::{Rig, step};
-use ktcw_drill::application::report::Report;
+use ktcw_drill::report::Report;
 
 pub fn example(name: &str) -> String {
     format!("{}/examples/{name}.toml", env!("CARGO_MANIFEST_DIR"))

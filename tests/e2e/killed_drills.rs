@@ -5,7 +5,7 @@
 use crate::kernel_crashes::healthy;
 use crate::rig::{Rig, step};
 use crate::running_drill::{RunningDrill, residue};
-use ktcw_drill::model::catalogue::built_in;
+use ktcw_drill::file::catalogue::built_in;
 use ktcw_drill::run::options::HOLDING;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -61,7 +61,7 @@ pub const ALL: [Row; 30] = [
 /// The catalogue's fault kinds that no row covers.
 pub fn kinds_without_a_row() -> BTreeSet<String> {
     let drills = built_in().expect("the catalogue");
-    let kind = |drill: &ktcw_drill::model::drill::Drill| {
+    let kind = |drill: &ktcw_drill::file::drill::Drill| {
         serde_json::to_value(&drill.fault).expect("json")["type"].as_str().expect("a type").to_owned()
     };
     let killed: BTreeSet<String> = drills.iter().filter(|drill| ALL.iter().any(|row| row.0 == drill.name)).map(kind).collect();

@@ -159,7 +159,7 @@ fn book(bytes: &[u8]) {
 }
 
 fn drill(bytes: &[u8]) {
-    if let Err(message) = ktcw_drill::model::catalogue::parse(&String::from_utf8_lossy(bytes)) {
+    if let Err(message) = ktcw_drill::file::catalogue::parse(&String::from_utf8_lossy(bytes)) {
         assert!(!message.is_empty());
     }
 }

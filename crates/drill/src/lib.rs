@@ -1,17 +1,27 @@
-//! Failure drills: inject a fault into a running cluster, confirm that it took effect, measure the effects and judge them.
-//!
-//! The core does not depend on libvirt, SSH or a terminal. It reaches them through `Injector`, `Kube` and a progress callback.
+//! Failure drills: inject faults into a running cluster, prove that they took effect, measure the effects and judge them.
+//! One engine runs the catalogue, users' files and sweeps. Data flows one way:
 //!
 //! ```text
-//! catalogue ─► target ─► script ─► run (load · telemetry · injector · fault log) ─► record ─► judge ─► report
-//!   data        pure      pure      effects                                          value     pure
+//! file, sweep ─► schedule ─► run ─┬─ faults (ktcw_fault) ─┬─► history ─► check ─► verdict ─► report
+//!                  data           └─ workload ────────────┘     data      pure
 //! ```
+//!
+//! A run reaches the cluster only through the traits `Injector`, `Kube` and `Application`, so tests can simulate it.
+//! `access` and `runs` connect it to real VMs.
 
 #![cfg_attr(test, expect(clippy::disallowed_methods, reason = "tests start processes, sleep and read the clock"))]
 
-pub mod application;
-pub mod inject;
-pub mod judge;
-pub mod model;
+pub mod access;
+pub mod check;
+#[cfg(test)]
+mod fake;
+pub mod file;
+pub mod history;
 pub mod report;
 pub mod run;
+pub mod runs;
+#[cfg(test)]
+mod simulation;
+pub mod sweep;
+pub mod verdict;
+pub mod workload;

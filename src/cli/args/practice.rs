@@ -5,7 +5,7 @@ use super::fork::ForkArgs;
 use super::output::Output;
 use super::values::{count, number, tour_step};
 use clap::{Args, Subcommand};
-use ktcw_drill::application::sweep::FAULTS;
+use ktcw_drill::sweep::FAULTS;
 use ktcw_engine::records::snapshot::Name;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -210,8 +210,8 @@ pub struct DrillReport {
     /// With --schema: the schema for several runs (`drill run all`, --repeat)
     #[arg(long, requires = "schema")]
     pub series: bool,
-    /// With --schema: the schema for a drill with probes
-    #[arg(long, requires = "schema", conflicts_with = "series")]
+    /// Has no effect any more
+    #[arg(long, hide = true, requires = "schema", conflicts_with = "series")]
     pub application: bool,
 }
 

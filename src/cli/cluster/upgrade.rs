@@ -5,11 +5,11 @@ use crate::cli::state::snapshot;
 use crate::cli::{exit, render};
 use ktcw_commands::cluster::upgrade::{self, Goal, Prepared, RunOptions, Upgraded};
 use ktcw_commands::cluster::versions;
-use ktcw_drill::judge::DrillOutcome;
+use ktcw_drill::verdict::DrillOutcome;
 use ktcw_drill::report::{Report, text};
 use ktcw_engine::OpError;
 use ktcw_engine::cluster::preconditions::unfinished_upgrade_hint;
-use ktcw_engine::faults::runs::RunObserver;
+use ktcw_drill::runs::RunObserver;
 use ktcw_model::event::Verdict;
 use ktcw_model::host_time;
 use ktcw_model::version::Product;
@@ -112,7 +112,7 @@ impl RunObserver for Printer<'_> {
             render::print_line(json);
         }
     }
-    fn saved(&mut self, run: &str, _hint_for_drills: Option<String>) {
+    fn saved(&mut self, run: &str, _page: Option<std::path::PathBuf>, _hint_for_drills: Option<String>) {
         if self.format == Format::Text {
             render::print_line(&format!("  report    ktcw-vm drill report {run} -c {}\n", self.cluster));
         }

@@ -3,7 +3,7 @@
 use crate::evidence::Remove;
 use crate::examples::{example, has_lost_writes, valid_run};
 use crate::rig::{Rig, eventually, step};
-use ktcw_drill::judge::DrillOutcome;
+use ktcw_drill::verdict::DrillOutcome;
 use ktcw_drill::run::options::HOLDING;
 use serde_json::Value;
 use std::path::Path;

@@ -56,7 +56,7 @@ fn every_drill_of_the_catalogue_passes() {
     }
     keep("drill-run-all.txt", &table);
     assert_eq!(failed, Vec::<&str>::new(), "{table}\n{}", ran.err);
-    let catalogue = ktcw_drill::model::catalogue::built_in().expect("the catalogue");
+    let catalogue = ktcw_drill::file::catalogue::built_in().expect("the catalogue");
     assert_eq!(runs.len(), catalogue.len(), "every drill must run: {table}\n{}", ran.err);
     again.iter().for_each(|name| step(&format!("retried: {}", drilled(&rig, name))));
     assert_eq!(rig.repair(), Vec::<String>::new());

@@ -5,7 +5,7 @@ use ktcw_engine::cluster::preconditions::{self, Command};
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
-use ktcw_engine::faults::context::DrillContext;
+use ktcw_engine::faults::DrillContext;
 use ktcw_engine::preflight::placement;
 use ktcw_engine::preflight::settings::SettingsFiles;
 use ktcw_engine::provision::data_loss::{self, RemoveRequest};

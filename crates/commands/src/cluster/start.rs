@@ -9,7 +9,7 @@ use ktcw_engine::cluster::session::Session;
 use ktcw_engine::converge::ConvergeRequest;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
-use ktcw_engine::faults::context::DrillContext;
+use ktcw_engine::faults::DrillContext;
 use ktcw_engine::power::Vms;
 use ktcw_engine::preflight::memory::Measured;
 use ktcw_engine::preflight::{self, network, refuse, resolve};

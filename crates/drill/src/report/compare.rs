@@ -2,8 +2,8 @@
 //! Warns about differences that make the comparison unfair, such as different drills or timers.
 
 use super::data::Report;
-use super::text::{key_figures, verdict};
-use crate::judge::invariants::Check;
+use super::text::key_figures;
+use crate::check::result::Check;
 use std::fmt::Write as _;
 
 pub fn compare(a: &Report, b: &Report) -> String {
@@ -14,21 +14,26 @@ pub fn compare(a: &Report, b: &Report) -> String {
         let _ = writeln!(out, "  warning: different {difference}");
     }
     let _ = writeln!(out, "  {:26} {:>14} {:>14}", "", "A", "B");
-    let _ = writeln!(out, "  {:26} {:>14} {:>14}", "verdict", short(a), short(b));
+    let _ = writeln!(out, "  {:26} {:>14} {:>14}", "verdict", a.judgement.result.as_str(), b.judgement.result.as_str());
     let of_b = key_figures(b);
     for (name, left, _) in key_figures(a) {
         let right = of_b.iter().find(|(other, ..)| *other == name).map_or("–", |(_, right, _)| right);
         let _ = writeln!(out, "  {name:26} {left:>14} {right:>14}");
     }
-    let count = |name: &str, of: &dyn Fn(&Report) -> usize| format!("  {name:26} {:>14} {:>14}\n", of(a), of(b));
-    out.push_str(&count("acknowledged writes", &|r| r.judgement.figures.acked_writes));
-    out.push_str(&count("writes without response", &|r| r.judgement.figures.unknown_writes));
+    if let (Some(a), Some(b)) = (&a.judgement.etcd, &b.judgement.etcd) {
+        let (a, b) = (&a.figures, &b.figures);
+        let _ = writeln!(out, "  {:26} {:>14} {:>14}", "acknowledged writes", a.acked_writes, b.acked_writes);
+        let _ = writeln!(out, "  {:26} {:>14} {:>14}", "writes without response", a.unknown_writes, b.unknown_writes);
+    }
     // Checks of A, then those that only B has.
-    let find_check = |report: &Report, id: &str| report.judgement.checks.iter().find(|check| check.id == id).cloned();
-    let only_b = b.judgement.checks.iter().filter(|check| find_check(a, &check.id).is_none());
+    let find_check = |report: &Report, wanted: &Check| {
+// All probes have the same IDs.
+let is_same = |check: &&Check| check.id == wanted.id && (check.title == wanted.title || report.record.application.is_none());
+report.judgement.checks.iter().find(is_same).cloned()};
+    let only_b = b.judgement.checks.iter().filter(|check| find_check(a, check).is_none());
     let describe = |check: Option<&Check>| check.map_or(" (no such check)".to_owned(), |c| format!(" {}: {}", c.verdict, c.seen));
     for check in a.judgement.checks.iter().chain(only_b) {
-        let (left, right) = (find_check(a, &check.id), find_check(b, &check.id));
+        let (left, right) = (find_check(a, check), find_check(b, check));
         if left.as_ref().map(|check| check.verdict) != right.as_ref().map(|check| check.verdict) {
             let (left, right) = (describe(left.as_ref()), describe(right.as_ref()));
             let _ = writeln!(out, "\n  {} {}\n    A{left}\n    B{right}", check.id, check.title);
@@ -37,15 +42,12 @@ pub fn compare(a: &Report, b: &Report) -> String {
     out
 }
 
-fn short(report: &Report) -> &'static str {
-    verdict(report.judgement.result).split(':').next().unwrap_or_default()
-}
-
 fn differences(a: &Report, b: &Report) -> Vec<String> {
     let (left, right) = (&a.record, &b.record);
+    let version = |report: &Report| report.judgement.etcd.as_ref().map_or("none".to_owned(), |etcd| etcd.etcd_version.clone());
     let pairs = [
         ("drills", left.drill.name.clone(), right.drill.name.clone()),
-        ("etcd versions", a.judgement.etcd_version.clone(), b.judgement.etcd_version.clone()),
+        ("etcd versions", version(a), version(b)),
         ("acceleration", left.environment.acceleration.clone(), right.environment.acceleration.clone()),
         (
             "election timeouts (ms)",

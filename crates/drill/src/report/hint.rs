@@ -1,9 +1,11 @@
 //! Explains the verdict of a run that did not pass, and what to do next. `drill run` prints it below the report.
 
+use crate::check::result::Weight;
+use crate::history::failure::Blame;
 use super::data::Report;
-use crate::judge::invariants::Check;
-use crate::judge::{DrillOutcome, fault_proven, violates_guarantee};
-use crate::model::catalogue::find;
+use crate::check::result::Check;
+use crate::verdict::DrillOutcome;
+use crate::file::catalogue::find;
 use ktcw_model::event::Verdict;
 
 /// `saved`: path of the saved report. Returns `None` if the run passed.
@@ -19,8 +21,14 @@ fn failed(report: &Report, saved: &str) -> String {
     let cluster = &report.record.environment.cluster;
     let counted = |check: &&Check| check.verdict == Verdict::Fail && !check.waived;
     let failures: Vec<&Check> = report.judgement.checks.iter().filter(counted).collect();
-    let proven = fault_proven(&report.judgement.checks);
-    if failures.iter().any(|check| violates_guarantee(check, proven)) {
+    if report.record.application.is_some() && !failures.iter().any(|check| check.id.starts_with('I')) {
+        return match (report.record.is_control, &report.record.drill.setup) {
+            (true, _) => "the data was wrong without any fault. Check the application, and that the client follows the protocol".to_owned(),
+            (false, Some(_)) => format!("the cluster stays as the run left it: ktcw-vm -c {cluster} kubectl get pods --all-namespaces"),
+            (false, None) => "the drill has no setup, so any damage to the application stays".to_owned(),
+        };
+    }
+    if failures.iter().any(|check| check.weight == Weight::Guarantee) {
         return format!(
             "etcd violated a guarantee, and a slow host cannot cause that. The whole run is saved in {saved}; \
              ktcw-vm support bundle -c {cluster} collects the logs for a bug report"
@@ -47,6 +55,13 @@ fn failed(report: &Report, saved: &str) -> String {
 
 fn invalid(report: &Report) -> String {
     let cluster = &report.record.environment.cluster;
+    match report.judgement.blame {
+        Some(Blame::User) => return "the cause is in the drill file, its commands or its client. Correct that, and repeat the run".to_owned(),
+        Some(Blame::Application) if report.record.application.is_some() => {
+            return "the application does not work well without a fault. Check it and the probes, and whether an earlier run has damaged it".to_owned();
+        }
+        _ => {}
+    }
     format!(
         "this run says nothing about the cluster, good or bad. {}Check the cluster with ktcw-vm verify -c {cluster} and repeat \
          {} when this host is idle",
@@ -57,7 +72,7 @@ fn invalid(report: &Report) -> String {
 
 /// `None`: data was lost, or it is unknown whether any was lost.
 fn nothing_lost(report: &Report) -> Option<String> {
-    let figures = &report.judgement.figures;
+    let figures = &report.judgement.etcd.as_ref()?.figures;
     match (figures.lost_acknowledged_writes, figures.lost_after_snapshot) {
         (Some(0), 0) => Some("no data was lost".to_owned()),
         (Some(0), _) => Some("no data from the snapshot was lost".to_owned()),
@@ -85,8 +100,8 @@ fn run_again(report: &Report) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::record::Record;
-    use crate::model::sample_record::leader_kill;
+    use crate::history::record::Record;
+    use crate::history::sample::leader_kill;
 
     fn hinted(change: impl FnOnce(&mut Record)) -> (DrillOutcome, Option<String>) {
         let mut record = leader_kill();

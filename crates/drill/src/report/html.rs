@@ -1,11 +1,18 @@
 //! The report as a single HTML page that loads nothing from the network. The template is `templates/drill.html`, which escapes
-//! all values except the two drawings.
+//! all values except the drawings and the scene.
 
+use ktcw_fault::model::clock::At;
+use crate::history::application::ApplicationHistory;
+use crate::history::record::Record;
+use crate::check::result::Check;
+use crate::history::record::StepRecord;
+use serde_json::json;
+use crate::history::attempts::Attempt;
+use crate::file::application::SeriesLimits;
 use super::data::{Report, ReportError};
 use super::svg;
-use super::text::{api_rows, key_figures, latency, upgrade_tables, verdict};
-use crate::judge::DrillOutcome;
-use crate::model::clock::human;
+use super::text::{api_rows, key_figures, latency, upgrade_tables, availability_rows, back_off_note, describe_baseline, headline, title};
+use crate::verdict::DrillOutcome;
 use askama::Template;
 
 #[derive(Template)]
@@ -13,7 +20,7 @@ use askama::Template;
 struct Page<'a> {
     title: String,
     story: &'a str,
-    verdict: &'static str,
+    verdict: String,
     class: &'static str,
     reasons: &'a [String],
     facts: Vec<(&'static str, String)>,
@@ -22,7 +29,11 @@ struct Page<'a> {
     api: Vec<(String, [String; 3])>,
     upgrade: Vec<(&'static str, Vec<(String, String)>)>,
     timeline: String,
-    latency: String,
+    /// Only if the run watched etcd.
+    latency: Option<String>,
+    availability: Vec<[String; 6]>,
+    /// With the JSON for `templates/cluster.js`.
+    application: Option<(&'a ApplicationHistory, String)>,
     checks: Vec<CheckRow>,
     notes: Vec<(String, String)>,
 }
@@ -43,45 +54,23 @@ struct CheckRow {
 
 pub fn html(report: &Report) -> Result<String, ReportError> {
     let (record, judgement) = (&report.record, &report.judgement);
-    let targets: Vec<String> = record.chosen.nodes.iter().map(|node| node.to_string()).collect();
-    let environment = &record.environment;
+    let Record { environment, drill, .. } = record;
+    let (chosen, timing) = (&record.first_step().chosen, &environment.timing);
+    let etcd_version = judgement.etcd.as_ref().map(|etcd| format!("etcd {} · ", etcd.etcd_version)).unwrap_or_default();
     let mut facts = vec![
         ("run", format!("{} · {}", record.run, record.started)),
         ("cluster", format!("{} · {} etcd members", environment.cluster, record.members.len())),
-        ("target", format!("{} ({})", targets.join(", "), record.chosen.why)),
+        ("target", if record.is_control { "none".to_owned() } else { format!("{} ({})", chosen.names(), chosen.why) }),
         ("seed", record.seed.to_string()),
-        (
-            "versions",
-            format!(
-                "etcd {} · Kubernetes {} · ktcw-vm {}",
-                judgement.etcd_version,
-                or_none(&environment.kubernetes),
-                or_none(&record.ktcw_vm)
-            ),
-        ),
+        ("versions", format!("{etcd_version}Kubernetes {} · ktcw-vm {}", or_none(&environment.kubernetes), or_none(&record.ktcw_vm))),
         ("acceleration", environment.describe_acceleration()),
-        (
-            "timers",
-            format!(
-                "heartbeat {} ms, election {} ms, lease {} ms",
-                environment.timing.heartbeat_ms, environment.timing.election_ms, environment.timing.lease_ms
-            ),
-        ),
-        (
-            "baseline",
-            format!(
-                "{} of {} writes succeeded, median {}, 99 % within {}; each client writes every {}",
-                record.baseline.acked,
-                record.baseline.writes,
-                human(record.baseline.p50),
-                human(record.baseline.p99),
-                human(record.baseline.interval)
-            ),
-        ),
-        ("host", format!("load {:.1} on {} CPUs", environment.host_load, environment.host_cpus)),
+        ("timers", format!("heartbeat {} ms, election {} ms, lease {} ms", timing.heartbeat_ms, timing.election_ms, timing.lease_ms)),
     ];
+    facts.extend(judgement.etcd.iter().map(|_| ("baseline", describe_baseline(&record.baseline))));
+    facts.push(("host", format!("load {:.1} on {} CPUs", environment.host_load, environment.host_cpus)));
+    facts.extend(back_off_note(record).map(|note| ("note", note)));
     facts.extend(latency(report).map(|what| ("latency", format!("in the limits: {what}"))));
-    let check = |check: &crate::judge::invariants::Check| CheckRow {
+    let check = |check: &Check| CheckRow {
         verdict: if check.waived { "waived".to_owned() } else { check.verdict.to_string() },
         id: check.id.clone(),
         title: check.title.clone(),
@@ -89,9 +78,9 @@ pub fn html(report: &Report) -> Result<String, ReportError> {
         expected: check.expected.clone().unwrap_or_default(),
     };
     let page = Page {
-        title: format!("{}: {}", record.drill.name, record.drill.title),
-        story: &record.drill.story,
-        verdict: verdict(judgement.result),
+        title: format!("{}: {}", drill.name, title(record)),
+        story: &drill.story,
+        verdict: headline(report),
         class: match judgement.result {
             DrillOutcome::Pass => "pass",
             DrillOutcome::Fail => "fail",
@@ -103,11 +92,33 @@ pub fn html(report: &Report) -> Result<String, ReportError> {
         api: api_rows(report),
         upgrade: upgrade_tables(report),
         timeline: svg::timeline(report),
-        latency: svg::latency(report),
+        latency: judgement.etcd.as_ref().map(|_| svg::latency(report)),
+availability: availability_rows(report),
+application: record.application.as_ref().map(|application| (application, scene(record, application))),
         checks: judgement.checks.iter().map(check).collect(),
         notes: record.notes.iter().map(|note| (format!("{:.3} s", note.at.seconds()), note.text.clone())).collect(),
     };
     page.render().map_err(|error| ReportError::Page(error.to_string()))
+}
+
+/// What the picture of the cluster needs at any position of the slider.
+fn scene(record: &Record, application: &ApplicationHistory) -> String {
+    let step = |step: &StepRecord| json!({ "from": step.inject, "to": step.repaired, "acts": step.script.inject });
+    let probe = |(limits, attempts): (SeriesLimits, &Vec<Attempt>)| {
+        let states: Vec<_> = super::lanes::attempt_bars(attempts).into_iter().map(|bar| (bar.time.from, bar.tooltip)).collect();
+        json!({ "name": limits.name, "states": states })
+    };
+    let scene = json!({
+        "start": record.marks.baseline,
+        "end": record.marks.end,
+        "nodes": record.nodes,
+        "steps": record.steps.iter().filter(|step| step.inject != At::ZERO).map(step).collect::<Vec<_>>(),
+        "probes": record.drill.series().into_iter().zip(&application.attempts).map(probe).collect::<Vec<_>>(),
+        "frames": application.frames,
+        "events": application.events,
+    });
+    // An event must not be able to end the script element.
+    scene.to_string().replace('<', "\\u003c")
 }
 
 fn or_none(text: &str) -> &str {

@@ -4,6 +4,7 @@ mod compare;
 mod data;
 mod hint;
 mod html;
+mod lanes;
 mod series;
 mod svg;
 mod text;
@@ -14,7 +15,7 @@ pub use data::{FORMAT, Report, ReportError};
 pub use hint::hint;
 pub use html::html;
 pub use series::{RunSummary, Runs, SERIES_FORMAT, Series, Spread};
-pub use text::{text, timeline};
+pub use text::{quote_logs, text, timeline};
 pub use truncate::{MAX_REPORT_BYTES, Shortened, shortened};
 
 /// JSON schema of a saved report.

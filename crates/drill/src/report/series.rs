@@ -1,9 +1,12 @@
 //! Statistics over several runs of one drill.
 
-use crate::judge::figures::Figures;
-use crate::judge::windows::percentile;
-use crate::judge::{DrillOutcome, Judgement};
-use crate::model::clock::{human, micros};
+use crate::history::record::Record;
+use crate::check::etcd::figures::Figures;
+use crate::check::etcd::windows::percentile;
+use crate::verdict::DrillOutcome;
+use crate::verdict::Judgement;
+use ktcw_fault::model::clock::human;
+use ktcw_fault::model::clock::micros;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -34,7 +37,12 @@ pub enum RunSummary {
         seed: u64,
         result: DrillOutcome,
         reasons: Vec<String>,
-        figures: Box<Figures>,
+        /// The longest outage of a probe or of the client, in microseconds.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        outage_us: Option<u64>,
+        /// Only if the run watched etcd.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        figures: Option<Box<Figures>>,
         /// Path of the full report. `None`: it could not be saved.
         report: Option<String>,
     },
@@ -44,6 +52,22 @@ pub enum RunSummary {
         #[serde(rename = "skipped")]
         reason: String,
     },
+}
+
+impl RunSummary {
+    /// `report`: where it is saved.
+    pub fn of(record: &Record, judgement: &Judgement, report: Option<String>) -> RunSummary {
+        RunSummary::Judged {
+            drill: record.drill.name.clone(),
+            run: record.run.clone(),
+            seed: record.seed,
+            result: judgement.result,
+            reasons: judgement.reasons.clone(),
+            outage_us: judgement.longest_outage().map(|series| micros(series.outage.length())),
+            figures: judgement.etcd.as_ref().map(|etcd| Box::new(etcd.figures.clone())),
+            report,
+        }
+    }
 }
 
 /// Distribution of a time over several runs, in microseconds.
@@ -94,32 +118,35 @@ pub struct Series {
     pub passed: usize,
     pub failed: usize,
     pub invalid: usize,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outage: Option<Spread>,
     pub write_gap: Option<Spread>,
     pub new_leader: Option<Spread>,
     pub full_membership: Option<Spread>,
 }
 
 impl Series {
-    /// Ignores the measurements of invalid runs.
-    pub fn of(drill: &str, judgements: &[Judgement]) -> Series {
-        let brief: Vec<(DrillOutcome, &Figures)> =
-            judgements.iter().map(|judgement| (judgement.result, &judgement.figures)).collect();
-        Series::of_figures(drill, &brief)
-    }
-
-    /// Like `of`, from the result and the key figures of each run.
-    pub fn of_figures(drill: &str, runs: &[(DrillOutcome, &Figures)]) -> Series {
-        let count = |wanted| runs.iter().filter(|(result, _)| *result == wanted).count();
-        let valid = || runs.iter().filter(|(result, _)| *result != DrillOutcome::Invalid).map(|(_, figures)| *figures);
+    /// Of those runs that belong to the drill. Ignores the measurements of invalid runs.
+    pub fn of(name: &str, runs: &[RunSummary]) -> Series {
+        let own = || {
+            runs.iter().filter_map(|run| match run {
+                RunSummary::Judged { drill, result, outage_us, figures, .. } if drill == name => Some((*result, *outage_us, figures)),
+                _ => None,
+            })
+        };
+        let count = |wanted| own().filter(|(result, ..)| *result == wanted).count();
+        let valid = || own().filter(|(result, ..)| *result != DrillOutcome::Invalid);
+        let figures = || valid().filter_map(|(.., figures)| figures.as_deref());
         let us = |us: Option<u64>| us.map(Duration::from_micros);
         Series {
-            drill: drill.to_owned(),
+            drill: name.to_owned(),
             passed: count(DrillOutcome::Pass),
             failed: count(DrillOutcome::Fail),
             invalid: count(DrillOutcome::Invalid),
-            write_gap: Spread::of(valid().map(|figures| figures.longest_write_gap.length()).collect()),
-            new_leader: Spread::of(valid().filter_map(|figures| us(figures.time_to_new_leader_us)).collect()),
-            full_membership: Spread::of(valid().filter_map(|figures| us(figures.time_to_full_membership_us)).collect()),
+            outage: Spread::of(valid().filter_map(|(_, outage, _)| us(outage)).collect()),
+            write_gap: Spread::of(figures().map(|figures| figures.longest_write_gap.length()).collect()),
+            new_leader: Spread::of(figures().filter_map(|figures| us(figures.time_to_new_leader_us)).collect()),
+            full_membership: Spread::of(figures().filter_map(|figures| us(figures.time_to_full_membership_us)).collect()),
         }
     }
 }
@@ -128,7 +155,8 @@ impl fmt::Display for Series {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}: {} passed, {} failed, {} invalid", self.drill, self.passed, self.failed, self.invalid)?;
         let rows = [
-            ("longest write gap", self.write_gap),
+            ("longest outage", self.outage),
+("longest write gap", self.write_gap),
             ("time to new leader", self.new_leader),
             ("time to full membership", self.full_membership),
         ];

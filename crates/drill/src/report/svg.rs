@@ -1,16 +1,17 @@
-//! Draws the timeline and the latency plot of a report as SVG. The colours are in the style sheet of `templates/drill.html`.
+//! Draws the timeline and the latency plot of a report as SVG. The colours are in the style sheet of `templates/report.css`.
 
+use crate::report::lanes::Bar;
 use super::data::Report;
-use crate::judge::windows::Condition;
-use crate::model::clock::{At, human};
-use crate::model::history::Outcome;
-use crate::model::record::Record;
+use ktcw_fault::model::clock::At;
+use ktcw_fault::model::clock::human;
+use crate::history::ops::Outcome;
+use crate::history::record::Record;
 use std::fmt::Write as _;
 use std::time::Duration;
 
 const WIDTH: f64 = 1000.0;
-const LEFT: f64 = 110.0;
-const RIGHT: f64 = 15.0;
+const LEFT: f64 = 240.0;
+const RIGHT: f64 = 20.0;
 const LANE: f64 = 26.0;
 const TOP: f64 = 34.0;
 /// Width of one bar of writes, in pixels.
@@ -42,59 +43,36 @@ impl Scale {
     }
 }
 
-fn class(condition: Condition) -> (&'static str, &'static str) {
-    match condition {
-        Condition::Leader => ("leader", "leads"),
-        Condition::Follower => ("follower", "follows"),
-        Condition::Learner => ("learner", "is a learner"),
-        Condition::Leaderless => ("leaderless", "knows no leader"),
-        Condition::Away => ("away", "does not respond"),
-    }
-}
-
-/// The timeline: one lane per member, bars for writes, vertical lines for events such as the fault.
+/// The timeline: a lane for each row, bars for the writes to etcd, and vertical lines for events such as the fault.
 pub fn timeline(report: &Report) -> String {
-    let record = &report.record;
-    let scale = Scale::of(record);
-    let lanes = report.judgement.lanes.len() as f64;
-    let writes = TOP + lanes * LANE + 12.0;
-    let bottom = writes + 60.0;
-    let mut out = format!(
-        "<svg viewBox=\"0 0 {WIDTH} {:.0}\" role=\"img\" aria-label=\"timeline of the run\" id=\"timeline\">\n",
-        bottom + 30.0
-    );
-    for (i, lanes) in report.judgement.lanes.iter().enumerate() {
-        let y = TOP + i as f64 * LANE;
-        let _ = writeln!(
-            out,
-            "<text x=\"{:.0}\" y=\"{:.0}\" class=\"name\">{}</text>",
-            LEFT - 8.0,
-            y + 15.0,
-            escape(&record.member_name(i))
-        );
-        for lane in lanes {
-            let (x, width) = (scale.x(lane.from), scale.x(lane.to) - scale.x(lane.from));
-            let (class, does) = class(lane.condition);
-            let term = if lane.condition == Condition::Away { String::new() } else { format!(" in term {}", lane.term) };
+    let (scale, rows) = (Scale::of(&report.record), super::lanes::rows(report));
+    let writes = TOP + rows.len() as f64 * LANE + 12.0;
+    let bottom = if report.judgement.etcd.is_some() { writes + 60.0 } else { writes };
+    let mut out =
+        format!("<svg viewBox=\"0 0 {WIDTH} {:.0}\" role=\"img\" aria-label=\"timeline of the run\" id=\"timeline\">\n", bottom + 30.0);
+    for (i, row) in rows.iter().enumerate() {
+        let (y, height) = (TOP + i as f64 * LANE, LANE - 5.0);
+        let name = if row.name.chars().count() > 36 { format!("{:.35}…", row.name) } else { row.name.clone() };
+        let _ = writeln!(out, "<text x=\"{:.0}\" y=\"{:.0}\" class=\"name\">{}</text>", LEFT - 8.0, y + 15.0, escape(&name));
+        for Bar { time, class, tooltip, label } in &row.bars {
+            let (x, width) = (scale.x(time.from), (scale.x(time.to) - scale.x(time.from)).max(2.0));
+            let tooltip = format!("{}, {:.2}–{:.2} s", escape(tooltip), scale.seconds(time.from), scale.seconds(time.to));
             let _ = writeln!(
                 out,
-                "<rect x=\"{x:.1}\" y=\"{y:.0}\" width=\"{width:.1}\" height=\"{:.0}\" class=\"{class}\"><title>{} {does}{term}, {:.2}–{:.2} s</title></rect>",
-                LANE - 5.0,
-                escape(&record.member_name(i)),
-                scale.seconds(lane.from),
-                scale.seconds(lane.to)
+                "<rect x=\"{x:.1}\" y=\"{y:.0}\" width=\"{width:.1}\" height=\"{height:.0}\" class=\"{class}\"><title>{tooltip}</title></rect>"
             );
-            if lane.condition == Condition::Leader && width > 46.0 {
-                let _ =
-                    writeln!(out, "<text x=\"{:.1}\" y=\"{:.0}\" class=\"term\">term {}</text>", x + 5.0, y + 15.0, lane.term);
+            if let Some(label) = label.as_ref().filter(|_| width > 46.0) {
+                let _ = writeln!(out, "<text x=\"{:.1}\" y=\"{:.0}\" class=\"term\">{label}</text>", x + 5.0, y + 15.0);
             }
         }
     }
-    out.push_str(&bars(record, &scale, writes));
+    out.extend(report.judgement.etcd.iter().map(|_| bars(&report.record, &scale, writes)));
     out.push_str(&axis(&scale, bottom));
     out.push_str(&marks(report, &scale, bottom));
-    out.push_str("</svg>");
-    out
+    if report.record.application.is_some() {
+        let _ = writeln!(out, "<line id=\"cursor\" y1=\"{TOP}\" y2=\"{bottom:.0}\"/>");
+    }
+    out + "</svg>"
 }
 
 /// Bars for the number of writes by start time: acknowledged ones above, others below.
@@ -153,11 +131,12 @@ fn axis(scale: &Scale, y: f64) -> String {
 
 fn marks(report: &Report, scale: &Scale, bottom: f64) -> String {
     let marks = report.record.marks;
-    let leader = report.judgement.figures.new_leader.unwrap_or_default();
+    let leader = report.judgement.etcd.as_ref().and_then(|etcd| etcd.figures.new_leader).unwrap_or_default();
     let mut out = String::new();
     let (first, last) = if report.record.upgrade.is_some() { ("begin", "end") } else { ("fault", "repair") };
-    let all =
-        [(marks.inject, first, 12.0), (leader, "new leader", 26.0), (marks.repair, last, 12.0), (marks.settled, "settled", 26.0)];
+    let observation = report.record.application.as_ref().and_then(|application| application.observation);
+    let back = observation.map_or((marks.settled, "settled", 26.0), |observation| (observation.from, "observation", 26.0));
+    let all = [(marks.inject, first, 12.0), (leader, "new leader", 26.0), (marks.repair, last, 12.0), back];
     for (at, name, y) in all.into_iter().filter(|(at, ..)| *at != At::ZERO) {
         let x = scale.x(at);
         let class = name.replace(' ', "-");

@@ -2,8 +2,8 @@
 
 use super::text::{latency, verdict};
 use super::*;
-use crate::judge::DrillOutcome;
-use crate::model::sample_record::leader_kill;
+use crate::verdict::DrillOutcome;
+use crate::history::sample::leader_kill;
 
 fn sample() -> Report {
     Report::new(leader_kill())
@@ -78,8 +78,10 @@ fn a_label_at_the_right_edge_stays_visible() {
 
 #[test]
 fn the_api_table_is_shown_if_the_api_was_probed() {
-    use crate::model::clock::At;
-    use crate::model::kube::{ApiEndpoint, ApiProbe, KubeRecord};
+    use ktcw_fault::model::clock::At;
+    use ktcw_fault::kube::ApiEndpoint;
+    use crate::history::kube::ApiProbe;
+    use crate::history::kube::KubeRecord;
     // The text without the table is the snapshot of `the_text_shows_the_verdict_the_key_figures_and_a_timeline`.
     assert!(!html(&sample()).expect("renders").contains("id=\"api\""));
     let mut record = leader_kill();
@@ -135,8 +137,8 @@ fn a_run_that_ended_early_can_be_shown() {
     record.ops.clear();
     record.samples.clear();
     record.watches.clear();
-    record.after = crate::model::record::FinalState::default();
-    record.marks = crate::model::record::Marks::default();
+    record.after = crate::history::record::FinalState::default();
+    record.marks = crate::history::record::Marks::default();
     record.aborted = Some("no member answered".to_owned());
     let report = Report::new(record);
     assert_eq!(report.judgement.result, DrillOutcome::Invalid);
@@ -162,7 +164,7 @@ fn failed_checks_of_an_invalid_run_are_marked_as_not_counted() {
 fn the_axis_has_few_ticks_for_any_length() {
     for end in [7_000_000, 3_600_000_000, 86_400_000_000, u64::MAX] {
         let mut record = leader_kill();
-        record.marks.end = crate::model::clock::At(end);
+        record.marks.end = ktcw_fault::model::clock::At(end);
         let judgement = sample().judgement;
         let page = html(&Report { form: FORMAT.to_owned(), judgement, record }).expect("renders");
         let ticks = page.matches("class=\"tick\"").count();

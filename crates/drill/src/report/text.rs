@@ -1,11 +1,17 @@
 //! The report as plain text: verdict, key figures with their limits, a timeline in one line, and the checks that did not pass.
 
+use crate::history::record::Record;
+use crate::history::record::Baseline;
+use crate::check::availability::Availability;
+use std::collections::BTreeMap;
+use crate::check::etcd::EtcdResults;
 use super::data::Report;
-use crate::judge::DrillOutcome;
-use crate::judge::invariants::Check;
-use crate::model::clock::{At, human};
-use crate::model::history::Outcome;
-use crate::model::kube::ApiEndpoint;
+use crate::verdict::DrillOutcome;
+use crate::check::result::Check;
+use ktcw_fault::model::clock::At;
+use ktcw_fault::model::clock::human;
+use crate::history::ops::Outcome;
+use ktcw_fault::kube::ApiEndpoint;
 use ktcw_model::event::Verdict;
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -14,36 +20,36 @@ use std::time::Duration;
 pub fn text(report: &Report, all: bool) -> String {
     let (record, judgement) = (&report.record, &report.judgement);
     let mut out = String::new();
-    let targets: Vec<String> = record.chosen.nodes.iter().map(|node| node.to_string()).collect();
     let id = if record.drill.id.is_empty() { String::new() } else { format!(" ({})", record.drill.id) };
-    let environment = &record.environment;
-    let timing = &environment.timing;
-    let baseline = &record.baseline;
-    let _ = writeln!(out, "{}{id}: {}", record.drill.name, record.drill.title);
-    let _ = writeln!(out, "  target    {} ({}) · seed {}", targets.join(", "), record.chosen.why, record.seed);
-    let _ = writeln!(
-        out,
-        "  cluster   {} · etcd {} · {} · election {} · host load {:.1} on {} CPUs",
-        environment.cluster,
-        judgement.etcd_version,
-        environment.describe_acceleration(),
-        human(timing.election()),
-        environment.host_load,
-        environment.host_cpus
-    );
-    let _ = writeln!(
-        out,
-        "  baseline  {} of {} writes succeeded, median {}, 99 % within {}; each client writes every {}\n",
-        baseline.acked,
-        baseline.writes,
-        human(baseline.p50),
-        human(baseline.p99),
-        human(baseline.interval)
-    );
-    let _ = writeln!(out, "  {}", verdict(judgement.result));
+    let Record { environment, baseline, .. } = record;
+    let _ = writeln!(out, "{}{id}: {}", record.drill.name, title(record));
+    for (index, step) in record.steps.iter().enumerate() {
+        let _ = match index {
+            0 => writeln!(out, "  target    {} ({}) · seed {}", step.chosen.names(), step.chosen.why, record.seed),
+            _ => writeln!(out, "  then      {}", step.title),
+        };
+    }
+    let mut facts = vec![environment.cluster.clone(), environment.describe_acceleration()];
+    if let Some(etcd) = &judgement.etcd {
+        facts.insert(1, format!("etcd {}", etcd.etcd_version));
+        facts.push(format!("election {}", human(environment.timing.election())));
+    }
+    let _ = writeln!(out, "  cluster   {} · host load {:.1} on {} CPUs", facts.join(" · "), environment.host_load, environment.host_cpus);
+    if judgement.etcd.is_some() {
+        let _ = writeln!(out, "  baseline  {}", describe_baseline(baseline));
+    }
+    if let Some(note) = back_off_note(record) {
+        let _ = writeln!(out, "  note      {note}");
+    }
+    out.push('\n');
+    let _ = writeln!(out, "  {}", headline(report));
     for reason in &judgement.reasons {
         let _ = writeln!(out, "    {reason}");
     }
+    if judgement.checks.is_empty() {
+        return out;
+    }
+    out += &availability_table(report);
     let _ = writeln!(out, "\n  {:26} {:>12}  expected", "", "measured");
     for (name, measured, expected) in key_figures(report) {
         let _ = writeln!(out, "  {name:26} {measured:>12}  {expected}");
@@ -60,7 +66,10 @@ pub fn text(report: &Report, all: bool) -> String {
             let _ = writeln!(out, "  {value:>9}  {name}");
         }
     }
-    let _ = writeln!(out, "\n  {}\n", timeline(report, 72));
+    if judgement.etcd.is_some() {
+        let _ = writeln!(out, "\n  {}", timeline(report, 72));
+    }
+    out.push('\n');
     let shown = |check: &&Check| all || (check.verdict != Verdict::Pass);
     for check in judgement.checks.iter().filter(shown) {
         let not_counted = match (check.waived, judgement.result, check.verdict) {
@@ -72,20 +81,76 @@ pub fn text(report: &Report, all: bool) -> String {
     }
     let passed = judgement.checks.iter().filter(|check| check.verdict == Verdict::Pass).count();
     let _ = writeln!(out, "  {passed} of {} checks passed", judgement.checks.len());
+    let is_down = |check: &Check| check.verdict != Verdict::Pass && ["baseline", "recovery", "pods", "client"].contains(&check.id.as_str());
+    out.extend(record.application.iter().filter(|_| judgement.checks.iter().any(is_down)).map(|seen| quote_logs(&seen.logs)));
     out
 }
 
-pub fn verdict(result: DrillOutcome) -> &'static str {
-    match result {
-        DrillOutcome::Pass => "PASS",
-        DrillOutcome::Fail => "FAIL",
-        DrillOutcome::Invalid => "INVALID: this run says nothing about the cluster",
+pub fn title(record: &Record) -> &str {
+    if record.is_control { "control run without a fault" } else { &record.drill.title }
+}
+
+/// The verdict. Even a PASS may have had a long outage, so that comes right after it.
+pub fn headline(report: &Report) -> String {
+    let Report { judgement, record, .. } = report;
+    match (judgement.result, judgement.longest_outage()) {
+        (DrillOutcome::Invalid, _) => {
+            format!("INVALID: this run says nothing about the {}", if record.application.is_some() { "application" } else { "cluster" })
+        }
+        (result, Some(series)) => format!("{} · longest outage: {} ({})", result.as_str(), human(series.outage.length()), series.name),
+        (result, None) => result.as_str().to_owned(),
     }
+}
+
+pub fn describe_baseline(baseline: &Baseline) -> String {
+    let [p50, p99, interval] = [baseline.p50, baseline.p99, baseline.interval].map(human);
+    let Baseline { acked, writes, .. } = baseline;
+    format!("{acked} of {writes} writes succeeded, median {p50}, 99 % within {p99}; each client writes every {interval}")
+}
+
+pub fn back_off_note(record: &Record) -> Option<String> {
+    let nodes: Vec<String> = record.application.as_ref()?.back_off_reset.iter().map(ToString::to_string).collect();
+    (!nodes.is_empty()).then(|| format!("the kubelet of {} was restarted first, to reset its back-off from earlier restarts", nodes.join(" and ")))
+}
+
+/// A heading, and a row for each probe and for the client's writes. Empty without those.
+pub fn availability_rows(report: &Report) -> Vec<[String; 6]> {
+    let row = |series: &Availability| {
+        let never = if report.record.is_control { "–" } else { "never" };
+        let recovery = series.recovery.map_or(never.to_owned(), |took| human(took.length()));
+        let [usual, during, after] = [series.usual, series.during, series.after].map(|tally| tally.to_string());
+        [series.name.clone(), human(series.outage.length()), recovery, usual, during, after]
+    };
+    let heading = ["", "outage", "recovery", "failed without fault", "during the fault", "after it"].map(str::to_owned);
+    report.judgement.availability.first().map(|_| heading).into_iter().chain(report.judgement.availability.iter().map(row)).collect()
+}
+
+fn availability_table(report: &Report) -> String {
+    let rows = availability_rows(report);
+    let width = rows.iter().map(|row| row[0].chars().count()).fold(26, usize::max);
+    let line = |[name, outage, recovery, usual, during, after]: &[String; 6]| {
+        format!("  {name:width$} {outage:>12} {recovery:>11} {usual:>21} {during:>17} {after:>14}\n")
+    };
+    rows.first().map(|_| "\n".to_owned()).into_iter().chain(rows.iter().map(line)).collect()
+}
+
+pub fn quote_logs(logs: &BTreeMap<String, Vec<String>>) -> String {
+    logs.iter().map(|(container, lines)| format!("  last log lines of {container}:\n    {}\n", lines.join("\n    "))).collect()
 }
 
 /// The key figures: name, measured value, limit.
 pub fn key_figures(report: &Report) -> Vec<(&'static str, String, String)> {
-    let figures = &report.judgement.figures;
+    let mut rows = Vec::new();
+    if let Some(series) = report.judgement.longest_outage() {
+        let limits = report.record.drill.series().into_iter().find(|limits| limits.name == series.name);
+        let limit = limits.and_then(|limits| limits.max_gap).map_or("–".to_owned(), |bound| format!("≤ {bound}"));
+        rows.push(("longest outage", human(series.outage.length()), limit));
+    }
+    if let (Some(data), Some(application)) = (&report.judgement.data, &report.record.application) {
+        let (lost, writes) = (data.lost.len() + data.intermittent.len(), &application.writes);
+        rows.push(("the client's lost writes", format!("{lost} of {}", writes.count(Outcome::Ok) + writes.existing.len()), "0".to_owned()));
+    }
+    let Some(EtcdResults { figures, .. }) = &report.judgement.etcd else { return rows };
     let gate = |id: &str| {
         let check = report.judgement.checks.iter().find(|check| check.id == id);
         check.and_then(|check| check.expected.clone()).unwrap_or_else(|| "–".to_owned())
@@ -97,7 +162,7 @@ pub fn key_figures(report: &Report) -> Vec<(&'static str, String, String)> {
         0 => lost,
         since => format!("{lost} (+{since} after the snapshot)"),
     };
-    let mut rows = vec![("longest write gap", human(figures.longest_write_gap.length()), gate("write-gap"))];
+    rows.push(("longest write gap", human(figures.longest_write_gap.length()), gate("write-gap")));
     rows.extend(match &figures.upgrade {
         Some(upgrade) => {
             let pods = upgrade.restarted_pods.as_ref().map_or_else(|| "unknown".to_owned(), |pods| pods.len().to_string());
@@ -122,7 +187,7 @@ pub fn key_figures(report: &Report) -> Vec<(&'static str, String, String)> {
 
 /// The tables that only the report of an upgrade has: a heading, and rows with a name and a value.
 pub fn upgrade_tables(report: &Report) -> Vec<(&'static str, Vec<(String, String)>)> {
-    let (Some(upgrade), Some(figures)) = (&report.record.upgrade, &report.judgement.figures.upgrade) else { return Vec::new() };
+    let (Some(upgrade), Some(figures)) = (&report.record.upgrade, report.judgement.etcd.as_ref().and_then(|etcd| etcd.figures.upgrade.as_ref())) else { return Vec::new() };
     let steps = upgrade.steps.iter().map(|step| (step.what.clone(), human(step.time.length())));
     let errors = figures.errors.iter().map(|(kind, count)| (kind.clone(), count.to_string()));
     let mut tables = vec![("time for each node", steps.collect::<Vec<_>>()), ("failed requests", errors.collect())];
@@ -140,7 +205,7 @@ pub fn latency(report: &Report) -> Option<String> {
 
 /// Longest time without a response for each API endpoint: new connections, an open connection, writes.
 pub fn api_rows(report: &Report) -> Vec<(String, [String; 3])> {
-    let windows = &report.judgement.figures.api;
+    let windows = report.judgement.etcd.as_ref().map_or(&[][..], |etcd| &etcd.figures.api);
     let endpoints: std::collections::BTreeSet<_> = windows.iter().map(|window| window.endpoint.clone()).collect();
     let cell = |endpoint: &ApiEndpoint, fresh: bool, write: bool| {
         let window = windows.iter().find(|w| w.endpoint == *endpoint && w.fresh == fresh && w.write == write);
@@ -206,7 +271,7 @@ pub fn timeline(report: &Report, width: usize) -> String {
         None => ('F', 'R', "F fault, L new leader, R repair"),
     };
     let marks = [(record.marks.settled, 'S'), (record.marks.repair, last), (record.marks.inject, first)];
-    let leader = report.judgement.figures.new_leader.map(|at| (at, 'L'));
+    let leader = report.judgement.etcd.as_ref().and_then(|etcd| etcd.figures.new_leader).map(|at| (at, 'L'));
     for (at, mark) in leader.into_iter().chain(marks).filter(|(at, _)| *at != At::ZERO) {
         if let Some(place) = line.get_mut(column(at)) {
             *place = mark;

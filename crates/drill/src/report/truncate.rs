@@ -2,7 +2,8 @@
 //! The verdict is not affected, because it was computed from the complete record. A note in the report lists what was removed.
 
 use super::data::{Report, ReportError};
-use crate::model::record::{Note, Record};
+use crate::history::application::Note;
+use crate::history::record::Record;
 
 /// Maximum size of a saved report, in bytes.
 pub const MAX_REPORT_BYTES: u64 = 256 << 20;
@@ -59,6 +60,10 @@ fn halve(record: &mut Record) {
     every_other(&mut record.ops);
     every_other(&mut record.samples);
     every_other(&mut record.after.log);
+    if let Some(application) = &mut record.application {
+        application.attempts.iter_mut().for_each(every_other);
+        every_other(&mut application.writes.reads);
+    }
     if let Some(kube) = &mut record.kube {
         every_other(&mut kube.probes);
         every_other(&mut kube.samples);

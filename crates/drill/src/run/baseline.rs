@@ -2,11 +2,12 @@
 //!
 //! The limits of the drill's checks depend on this latency. A cluster that stays slow is drilled anyway.
 
-use crate::judge::SLOWEST_WRITE;
-use crate::judge::windows::percentile;
-use crate::model::clock::human;
-use crate::model::record::{Baseline, MIN_BASELINE_WRITES};
-use crate::run::load;
+use crate::check::etcd::SLOWEST_WRITE;
+use crate::check::etcd::windows::percentile;
+use ktcw_fault::model::clock::human;
+use crate::history::record::Baseline;
+use crate::history::record::MIN_BASELINE_WRITES;
+use crate::workload::etcd_load as load;
 use crate::run::options::Stage;
 use crate::run::phases::Phases;
 use ktcw_model::cluster_time::sleep;

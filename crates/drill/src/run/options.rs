@@ -1,10 +1,16 @@
 //! The parameters and the errors of a run.
 
-use crate::model::injector::{FaultLogError, InjectError};
-use crate::model::kube::Kube;
-use crate::model::record::Record;
-use crate::model::script_actions::Act;
-use crate::model::target::NoTarget;
+use crate::workload::world::Application;
+use crate::history::attempts::Tally;
+use crate::workload::host::Contention;
+use crate::history::failure::Failure;
+use std::collections::BTreeMap;
+use ktcw_fault::model::injector::FaultLogError;
+use ktcw_fault::model::injector::InjectError;
+use ktcw_fault::kube::Kube;
+use crate::history::record::Record;
+use ktcw_fault::model::act::Act;
+use ktcw_fault::model::target::NoTarget;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -21,6 +27,13 @@ pub struct Options {
     /// Cancelled by Ctrl-C.
     pub cancel: CancellationToken,
     pub kube: Option<Arc<dyn Kube>>,
+    /// Needed if the drill has a probe or a client.
+    pub application: Option<Arc<dyn Application>>,
+    /// Leave out all faults and commands.
+    pub is_control: bool,
+    /// What the control run has seen of each probe, and of the client.
+    pub control: Vec<Tally>,
+    pub contention: Contention,
     pub progress: Progress,
 }
 
@@ -56,6 +69,11 @@ pub enum RunError {
     Leftovers(String),
     #[error("no fault was injected: {0}")]
     Injector(#[from] InjectError),
+    /// The drill names something that the cluster does not have, or the API did not answer.
+    #[error("no fault was injected: {0}")]
+    Unusable(Failure),
+    #[error("no fault was injected: the application does not work before the fault: {failure}")]
+    ApplicationDown { failure: Failure, logs: BTreeMap<String, Vec<String>> },
     #[error(transparent)]
     Log(#[from] FaultLogError),
     #[error("interrupted; no fault was injected")]
@@ -69,9 +87,6 @@ pub enum RunError {
     #[error("the fault was repaired, but could not be cleared from the journal: {why}")]
     NotCleared { why: FaultLogError, record: Option<Box<Record>> },
 }
-
-/// Name of the snapshot file in `Options::directory`.
-pub const SNAPSHOT: &str = "snapshot.db";
 
 /// Begins the progress line of `Stage::Hold`.
 pub const HOLDING: &str = "keeping the fault active for";

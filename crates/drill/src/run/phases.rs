@@ -1,27 +1,29 @@
 //! The state of a run, shared by all its phases.
 
-use crate::model::clock::Clock;
-use crate::model::drill::Drill;
-use crate::model::injector::{FaultLog, Injector, Pending};
-use crate::model::kube::KubeLoad;
-use crate::model::record::{Baseline, FinalState, Marks, Note, Record};
-use crate::model::script_actions::Act;
-use crate::model::target::Chosen;
-use crate::run::etcd::EtcdCluster;
-use crate::run::final_state::{PROBE_KEYS, WARM_KEYS};
-use crate::run::load::Load;
-use crate::run::options::{Options, Stage};
-use crate::run::precheck::Prechecked;
-use crate::run::telemetry::Telemetry;
-use std::sync::{Arc, Mutex};
+use crate::workload::etcd_load::Load;
+use crate::workload::telemetry::Telemetry;
+use crate::workload::api::KubeLoad;
+use crate::file::drill::Drill;
+use ktcw_fault::etcd::EtcdCluster;
+use ktcw_fault::model::injector::Injector;
+use ktcw_fault::model::injector::FaultLog;
+use crate::run::options::Options;
+use ktcw_fault::model::clock::Clock;
+use crate::history::record::Record;
+use crate::workload::host::HostMeter;
+use crate::workload::application::ApplicationLoad;
 use std::time::Duration;
+use crate::history::application::Note;
+use std::sync::Mutex;
+use crate::run::precheck::Prechecked;
+use crate::history::application::ApplicationHistory;
+use ktcw_fault::etcd::PROBE_KEYS;
+use ktcw_fault::etcd::WARM_KEYS;
+use crate::run::options::Stage;
+use ktcw_fault::model::act::Act;
+use ktcw_fault::model::injector::Pending;
 
-pub fn names(chosen: &Chosen) -> String {
-    let names: Vec<String> = chosen.nodes.iter().map(|node| node.to_string()).collect();
-    names.join(", ")
-}
-
-/// Tasks that run in the background during a drill.
+/// The load on etcd and on the API.
 pub struct Running {
     pub load: Load,
     pub telemetry: Telemetry,
@@ -29,6 +31,8 @@ pub struct Running {
 }
 
 pub struct Phases<'a> {
+    /// With its commands, which the record's copy lacks.
+    pub drill: &'a Drill,
     pub etcd_cluster: EtcdCluster,
     pub injector: &'a dyn Injector,
     pub log: &'a dyn FaultLog,
@@ -37,66 +41,56 @@ pub struct Phases<'a> {
     pub prefix: String,
     pub warm: String,
     pub record: Record,
+    pub host: HostMeter,
     pub running: Option<Running>,
-    /// The cluster may have been changed, so it needs a repair.
-    pub prepared: bool,
+    pub application: Option<ApplicationLoad>,
     /// Median latency of single writes, measured before the load starts.
     pub median: Duration,
-    pub notes: Arc<Mutex<Vec<Note>>>,
+    pub notes: Mutex<Vec<Note>>,
 }
 
 impl<'a> Phases<'a> {
     pub fn new(
-        drill: &Drill,
+        drill: &'a Drill,
         etcd_cluster: &EtcdCluster,
         injector: &'a dyn Injector,
         log: &'a dyn FaultLog,
         options: &'a Options,
         found: Prechecked,
     ) -> Phases<'a> {
-        let Prechecked { view, chosen, script } = found;
+        let Prechecked { view, first, no_effect, back_off_reset } = found;
+        // If the fault cannot have an effect, there is nothing to compare a control run with.
+        let is_control = options.is_control && no_effect.is_none();
+        let history = ApplicationHistory { control: options.control.clone(), back_off_reset, ..ApplicationHistory::default() };
         let record = Record {
-            ktcw_vm: env!("CARGO_PKG_VERSION").to_owned(),
             run: options.run.clone(),
             started: options.started.to_string(),
-            drill: drill.clone(),
             seed: options.seed,
-            chosen,
-            script,
-            environment: etcd_cluster.environment.clone(),
+            is_control,
+            nodes: etcd_cluster.nodes().into_iter().chain(view.workers.iter().map(|worker| worker.node.clone())).collect(),
             members: etcd_cluster.members.clone(),
             before: view,
-            incarnations: vec![],
-            processes: Err("not read".to_owned()),
-            baseline: Baseline::default(),
-            marks: Marks::default(),
-            notes: vec![],
-            looked: vec![],
-            ops: vec![],
-            samples: vec![],
-            watches: vec![],
-            restored: None,
-            kube: None,
-            kube_back: None,
-            upgrade: None,
-            after: FinalState::default(),
-            stalls: vec![],
-            unmet: None,
-            aborted: None,
+            steps: Vec::from_iter((!is_control).then_some(first)),
+            application: options.application.as_ref().map(|_| history),
+            aborted: no_effect,
+            ..Record::new(drill, etcd_cluster.environment.clone())
         };
+        let clock = Clock::start();
         Phases {
+            drill,
             etcd_cluster: etcd_cluster.clone(),
             injector,
             log,
             options,
-            clock: Clock::start(),
+            clock,
             prefix: format!("{PROBE_KEYS}{}/", options.run),
             warm: format!("{WARM_KEYS}{}", options.run),
             record,
+            host: HostMeter::start(options.contention.clone(), clock),
             running: None,
-            prepared: false,
+            application: None,
             median: Duration::ZERO,
-            notes: Arc::default(),
+            notes: Mutex::default(),
         }
     }
 
@@ -117,14 +111,14 @@ impl<'a> Phases<'a> {
         self.notes.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).push(note);
     }
 
+    pub fn announce_targets(&self, stage: Stage, introduction: &str) {
+        let chosen = &self.record.first_step().chosen;
+        self.report_stage(stage, &format!("{introduction} {} ({})", chosen.names(), chosen.why));
+    }
+
     /// The journal entry that lets another process repair this run.
-    pub fn pending(&self) -> Pending {
-        let script = &self.record.script;
-        Pending {
-            run: self.record.run.clone(),
-            drill: self.record.drill.name.clone(),
-            repair: script.repair.clone(),
-            tidy: script.tidy.clone(),
-        }
+    pub fn pending(&self, repair: &[Act]) -> Pending {
+        let tidy = self.record.first_step().script.tidy.clone();
+        Pending { run: self.record.run.clone(), drill: self.drill.name.clone(), repair: repair.to_vec(), tidy }
     }
 }

@@ -1,32 +1,64 @@
-//! Checks the cluster before a drill and chooses the targets.
+//! Checks the cluster and the application before a drill, and chooses the first targets.
 //!
-//! Changes nothing, so the caller may cancel it at any time.
+//! Changes nothing that needs a repair, so the caller may cancel it at any time.
 
-use crate::model::drill::{Drill, Fault};
-use crate::model::hosts;
-use crate::model::injector::Injector;
-use crate::model::kube::{Kube, KubeView};
-use crate::model::script::{Script, script};
-use crate::model::target::{Chosen, ClusterView, MemberView, choose, ensure_restorable, etcd_problem};
-use crate::model::target_recheck::{TargetRole, target_role};
-use crate::model::validate::ensure_fill_fits;
-use crate::run::admin::list_alarms;
-use crate::run::etcd::{EtcdCluster, disagreement, statuses, views};
-use crate::run::options::{Options, RunError, SNAPSHOT, Stage};
-use ktcw_model::wait::{self, Readiness};
 use std::time::Duration;
+use ktcw_fault::model::view::ClusterView;
+use crate::history::record::StepRecord;
+use crate::history::failure::Failure;
+use ktcw_model::spec::NodeName;
+use crate::file::drill::Drill;
+use ktcw_fault::etcd::EtcdCluster;
+use ktcw_fault::model::injector::Injector;
+use crate::run::options::Options;
+use crate::run::options::RunError;
+use crate::run::options::Stage;
+use ktcw_fault::model::act::Act;
+use futures::future::try_join_all;
+use crate::history::attempts::STEADY;
+use ktcw_model::cluster_time::sleep;
+use ktcw_fault::choose::check_size;
+use ktcw_fault::model::target::FaultTarget;
+use ktcw_fault::choose::choose;
+use ktcw_fault::kinds::fill_quota::ensure_fill_fits;
+use ktcw_fault::model::fault::Fault;
+use ktcw_fault::kinds::restore::ensure_restorable;
+use ktcw_fault::model::target::NoTarget;
+use ktcw_fault::kinds::Scene;
+use ktcw_fault::kinds::restore::SNAPSHOT;
+use ktcw_fault::model::target::Chosen;
+use crate::history::pods::Frame;
+use std::collections::BTreeSet;
+use crate::workload::world::Application;
+use ktcw_fault::model::clock::human;
+use crate::workload::application::await_working;
+use crate::history::failure::Blame;
+use ktcw_fault::kube::Kube;
+use ktcw_fault::model::view::MemberView;
+use crate::check::etcd::targets::target_role;
+use ktcw_fault::kube::KubeView;
+use crate::check::etcd::targets::TargetRole;
+use ktcw_fault::model::view::etcd_problem;
+use ktcw_model::wait::Readiness;
+use ktcw_model::wait;
+use ktcw_fault::etcd::statuses;
+use ktcw_fault::etcd::views;
+use ktcw_fault::etcd::disagreement;
+use ktcw_fault::etcd::list_alarms;
 
 /// How long Kubernetes may take to become healthy. A scheduler that lost its lease in the previous drill exits only some seconds later,
 /// and must then start again and win an election.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(45);
 /// Election timeouts to wait for a new target, if the chosen one has lost its role.
-const RECHECK_ELECTIONS: u32 = 10;
+pub(super) const RECHECK_ELECTIONS: u32 = 10;
 
-/// The result of the precheck: the cluster's state, the targets and the script.
 pub struct Prechecked {
     pub view: ClusterView,
-    pub chosen: Chosen,
-    pub script: Script,
+    pub first: StepRecord,
+    /// Why the first fault would have no effect.
+    pub no_effect: Option<Failure>,
+    /// See `ApplicationHistory`.
+    pub back_off_reset: Vec<NodeName>,
 }
 
 /// Checks for leftovers, health, targets and disk space. The error says why the drill cannot run.
@@ -36,41 +68,103 @@ pub async fn precheck(
     injector: &dyn Injector,
     options: &Options,
 ) -> Result<Prechecked, RunError> {
-    // This waits up to a boot timeout for VMs that do not respond.
     (options.progress)(Stage::Precheck, "checking for leftovers of earlier drills");
-    if let Some(left) = injector.leftovers().await?.first() {
-        return Err(RunError::Leftovers(left.to_string()));
+    // The search waits up to a boot timeout for VMs that do not respond, so the health is checked and reported meanwhile.
+    let no_leftovers = async { injector.leftovers().await?.first().map_or(Ok(()), |left| Err(RunError::Leftovers(left.to_string()))) };
+    let health = async { Ok(healthy_view(drill, etcd_cluster, options).await) };
+    let mut view = ClusterView { hosts: injector.hosts(), ..tokio::try_join!(biased; no_leftovers, health)?.1? };
+    let mut back_off_reset = Vec::new();
+    if let Some(application) = &options.application {
+        let frame = await_application(application.as_ref(), drill, etcd_cluster, options).await?;
+        back_off_reset = nodes_in_back_off(drill, &frame).filter(|_| !options.is_control).collect();
+        if !back_off_reset.is_empty() {
+            let acts: Vec<Act> = back_off_reset.iter().map(|node| Act::ResetBackOff { node: node.clone() }).collect();
+            acts.iter().for_each(|act| (options.progress)(Stage::Act(act.clone()), &act.to_string()));
+            try_join_all(acts.iter().map(|act| injector.perform(act))).await?;
+            // A new kubelet may call its pods not ready until it has probed them.
+            sleep(STEADY).await;
+            await_application(application.as_ref(), drill, etcd_cluster, options).await?;
+        }
+        view.pods = application.pods(drill.target.selector().unwrap_or_default()).await.map_err(RunError::Unusable)?;
     }
-    let view = ClusterView { hosts: injector.hosts(), ..healthy_view(etcd_cluster, options).await? };
-    let chosen = choose(drill, &view, options.seed)?;
+    // The pods and roles of later faults may not exist yet.
+    for (fault, target) in drill.faults() {
+        check_size(&drill.request(fault, target), view.members.len(), view.control_planes.len(), view.workers.len())?;
+        if matches!(target, FaultTarget::Node(_) | FaultTarget::AllWorkers) {
+            choose(&drill.request(fault, target), &view, options.seed)?;
+        }
+    }
+    let first = plan(drill, (&drill.fault, &drill.target), &view, etcd_cluster, options)?;
     ensure_fill_fits(&drill.name, &drill.fault, view.database_size(), etcd_cluster.quota_mib)?;
     if matches!(drill.fault, Fault::Restore {}) {
-        ensure_restorable(&drill.name, view.database_size(), injector.restore_space(&chosen.nodes).await?)?;
+        ensure_restorable(&drill.name, view.database_size(), injector.restore_space(&first.chosen.nodes).await?)?;
     }
-    let script = compile_script(drill, &view, &chosen, etcd_cluster, options);
-    injector.begin().await?;
-    Ok(Prechecked { view, chosen, script })
+    if drill.watches_etcd() {
+        injector.begin().await?;
+    }
+    let no_effect = check_effect(&drill.fault, &first.chosen, &view, options).await.err();
+    Ok(Prechecked { view, first, no_effect, back_off_reset })
 }
 
-/// Compiles the drill's script for the chosen targets.
-pub fn compile_script(
+/// Chooses the targets of a fault, and compiles its script.
+pub(super) fn plan(
     drill: &Drill,
+    (fault, target): (&Fault, &FaultTarget),
     view: &ClusterView,
-    chosen: &Chosen,
     etcd_cluster: &EtcdCluster,
     options: &Options,
-) -> Script {
-    if drill.target.is_host() {
-        return hosts::script(&drill.fault, &chosen.nodes, &view.hosts);
+) -> Result<StepRecord, NoTarget> {
+    let chosen = choose(&drill.request(fault, target), view, options.seed)?;
+    let mut script = fault.for_database_size(view.database_size()).kind().script(&Scene {
+        target,
+        nodes: &chosen.nodes,
+        pods: &chosen.pods,
+        members: &etcd_cluster.nodes(),
+        hosts: &view.hosts,
+        timing: &etcd_cluster.environment.timing,
+        snapshot: &options.directory.join(SNAPSHOT).display().to_string(),
+    });
+    // These claims need the samples of etcd.
+    script.claims.retain(|claim| drill.watches_etcd() || !claim.observed());
+    let title = script.inject.iter().map(Act::to_string).collect::<Vec<_>>().join(", ");
+    Ok(StepRecord { title, fault: Some(fault.clone()), chosen, script, ..StepRecord::default() })
+}
+
+/// Fails if the fault would prove nothing on these targets, or destroy the user's work.
+pub(super) async fn check_effect(fault: &Fault, chosen: &Chosen, view: &ClusterView, options: &Options) -> Result<(), Failure> {
+    fault.kind().applies(chosen, view).map_err(Failure::user)?;
+    match (fault, &options.application) {
+        (Fault::Drain {}, Some(application)) => try_join_all(chosen.nodes.iter().map(|node| application.check_drain(node))).await.map(drop),
+        _ => Ok(()),
     }
-    let snapshot = options.directory.join(SNAPSHOT).display().to_string();
-    script(
-        &drill.fault.for_database_size(view.database_size()),
-        &chosen.nodes,
-        &etcd_cluster.nodes(),
-        &etcd_cluster.environment.timing,
-        &snapshot,
-    )
+}
+
+/// A kubelet waits longer after each restart of a container, and forgets that only after ten minutes. Without a reset, each run of a
+/// series would be slower than the one before. A power cut resets it anyway.
+fn nodes_in_back_off(drill: &Drill, frame: &Frame) -> impl Iterator<Item = NodeName> {
+    let matters = drill.faults().any(|(fault, _)| *fault != Fault::PowerOff {});
+    let restarted = frame.pods.iter().filter(|pod| matters && pod.ready && pod.restarts > 0);
+    restarted.filter_map(|pod| NodeName::parse(&pod.node).ok()).collect::<BTreeSet<_>>().into_iter()
+}
+
+/// After an earlier run, the application may need as long as it would after a fault.
+async fn await_application(
+    application: &dyn Application,
+    drill: &Drill,
+    etcd_cluster: &EtcdCluster,
+    options: &Options,
+) -> Result<Frame, RunError> {
+    let timing = &etcd_cluster.environment.timing;
+    let deadline = drill.recovery_limit(timing);
+    let say = |problem: &Failure| {
+        let line = format!("the application does not work; waiting up to {}: {}", human(deadline), problem.with_its_output());
+        (options.progress)(Stage::Other, &line);
+    };
+    match await_working(application, drill, timing, deadline, say).await {
+        Ok(frame) => Ok(frame),
+        Err(failure) if failure.blame == Blame::User => Err(RunError::Unusable(failure)),
+        Err(failure) => Err(RunError::ApplicationDown { failure, logs: application.logs().await }),
+    }
 }
 
 /// Updates the part of `view` that the drill's targeting rule depends on: etcd members from `members`, leases and the VIP from
@@ -116,28 +210,32 @@ pub async fn recheck(
 }
 
 /// Reads the state of the cluster. Fails if it is not healthy.
-async fn healthy_view(etcd_cluster: &EtcdCluster, options: &Options) -> Result<ClusterView, RunError> {
+async fn healthy_view(drill: &Drill, etcd_cluster: &EtcdCluster, options: &Options) -> Result<ClusterView, RunError> {
+    let say = |problem: &str| (options.progress)(Stage::Other, &format!("the cluster is not healthy: {problem}"));
+    // An API server that is ready vouches for its etcd member.
+    let members = match drill.watches_etcd() {
+        true => healthy_members(etcd_cluster).await.inspect_err(|why| say(why)).map_err(RunError::Unhealthy)?,
+        false => etcd_cluster.nodes().into_iter().map(MemberView::unknown).collect(),
+    };
+    let view = ClusterView { members, ..ClusterView::default() };
+    let Some(kube) = &options.kube else { return Ok(view) };
+    Ok(healthy_kubernetes(kube.as_ref(), say).await.map_err(RunError::Unhealthy)?.complete(view))
+}
+
+async fn healthy_members(etcd_cluster: &EtcdCluster) -> Result<Vec<MemberView>, String> {
     let statuses = statuses(etcd_cluster).await;
-    let mut view = ClusterView { members: views(etcd_cluster, &statuses), ..ClusterView::default() };
+    let view = ClusterView { members: views(etcd_cluster, &statuses), ..ClusterView::default() };
     if let Some(why) = etcd_problem(&view).map(|problem| problem.to_string()).or_else(|| disagreement(etcd_cluster, &statuses)) {
-        return Err(RunError::Unhealthy(why));
+        return Err(why);
     }
-    let alarms = list_alarms(etcd_cluster).await.map_err(RunError::Unhealthy)?;
-    if let Some((id, alarm)) = alarms.first() {
-        return Err(RunError::Unhealthy(format!("etcd member {id} has raised the alarm {alarm}")));
+    match list_alarms(etcd_cluster).await?.first() {
+        Some((id, alarm)) => Err(format!("etcd member {id} has raised the alarm {alarm}")),
+        None => Ok(view.members),
     }
-    if let Some(kube) = &options.kube {
-        let seen = healthy_kubernetes(kube.as_ref()).await.map_err(RunError::Unhealthy)?;
-        view.control_planes = seen.control_planes;
-        view.workers = seen.workers;
-        view.lease_holders = seen.lease_holders;
-        view.vip_holder = seen.vip_holder;
-    }
-    Ok(view)
 }
 
 /// Waits until every API server and node is ready. The error has the last status.
-async fn healthy_kubernetes(kube: &dyn Kube) -> Result<KubeView, String> {
+async fn healthy_kubernetes(kube: &dyn Kube, on_problem: impl FnMut(&str)) -> Result<KubeView, String> {
     let look = || async {
         match kube.view().await {
             Ok(view) if view.unready.is_empty() => Readiness::Ready(view),
@@ -145,15 +243,16 @@ async fn healthy_kubernetes(kube: &dyn Kube) -> Result<KubeView, String> {
             Err(error) => Readiness::NotYet(error),
         }
     };
-    let waited = wait::until("all API servers and nodes to be ready", HEALTH_TIMEOUT, Duration::from_secs(1), |_| (), look);
+    let waited = wait::until("all API servers and nodes to be ready", HEALTH_TIMEOUT, Duration::from_secs(1), on_problem, look);
     waited.await.map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::catalogue::find;
-    use crate::run::fake::{Kubernetes, etcd_cluster};
+    use crate::file::catalogue::find;
+    use crate::fake::Kubernetes;
+    use crate::fake::etcd_cluster;
     use ktcw_model::spec::NodeName;
 
     #[tokio::test(start_paused = true)]
@@ -193,7 +292,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_recheck_waits_for_an_election_until_the_timeout() {
         let (drill, etcd_cluster, found) =
-            (find("leader-kill").expect("there"), etcd_cluster(&[]), crate::model::sample_record::leader_kill().before);
+            (find("leader-kill").expect("there"), etcd_cluster(&[]), crate::history::sample::leader_kill().before);
         let mut leaderless = found.members.clone();
         leaderless[0].leader = false;
         let mut elected = leaderless.clone();

@@ -1,10 +1,18 @@
 //! Reasons to refuse a drill before anything is changed, tested on fake etcd members.
 
-use crate::model::catalogue::find;
-use crate::model::injector::{FaultLog as _, MemoryLog};
-use crate::model::restore_limits::InsufficientSpace;
-use crate::model::target::NoTarget;
-use crate::run::fake::{Reply, Vms, etcd_cluster, member, message, number, options, unused_address};
+use crate::file::catalogue::find;
+use ktcw_fault::model::injector::FaultLog as _;
+use ktcw_fault::model::injector::MemoryLog;
+use ktcw_fault::model::restore_limits::InsufficientSpace;
+use ktcw_fault::model::target::NoTarget;
+use crate::fake::Reply;
+use crate::fake::Vms;
+use crate::fake::etcd_cluster;
+use crate::fake::member;
+use crate::fake::message;
+use crate::fake::number;
+use crate::fake::options;
+use crate::fake::unused_address;
 use crate::run::options::{RunError, Stage};
 use crate::run::run;
 use std::net::SocketAddr;

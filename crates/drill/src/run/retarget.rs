@@ -1,13 +1,30 @@
-//! Checks just before the fault that the target is still the right one, and chooses another if not.
+//! Chooses targets at the moment of their fault.
 //!
 //! On a busy host etcd may elect a new leader at any time; `leader-kill` must still hit the leader.
 
-use crate::judge::figures::silence;
-use crate::model::target::choose;
-use crate::model::target_recheck::{TargetChange, members_between, target_changed};
+use crate::run::phases::Phases;
+use crate::run::precheck::recheck;
+use crate::check::etcd::targets::target_changed;
+use ktcw_fault::model::view::MemberView;
+use crate::check::etcd::figures::silence;
+use crate::check::etcd::targets::members_between;
+use crate::run::phases::Running;
+use ktcw_fault::model::target::NoTarget;
+use crate::check::etcd::targets::TargetChange;
+use crate::run::precheck::plan;
 use crate::run::options::Stage;
-use crate::run::phases::{Phases, names};
-use crate::run::precheck::{compile_script, recheck};
+use crate::history::failure::Failure;
+use crate::history::record::StepRecord;
+use ktcw_fault::model::target::FaultTarget;
+use ktcw_fault::model::fault::Fault;
+use crate::check::etcd::targets::TargetRole;
+use crate::check::etcd::targets::target_role;
+use crate::run::precheck::RECHECK_ELECTIONS;
+use crate::run::precheck::check_effect;
+use std::time::Duration;
+use ktcw_model::cluster_time::sleep;
+use ktcw_fault::model::view::ClusterView;
+use ktcw_fault::model::fault::Side;
 
 /// How many targets to try before the run ends without a fault.
 const MAX_CHOICES: u32 = 3;
@@ -19,42 +36,63 @@ impl Phases<'_> {
         let mut choices = 1;
         loop {
             self.baseline().await?;
-            let Some(why) = self.target_changed().await.map_err(not_injected)? else { return Ok(()) };
+            let (kube, members) = (self.options.kube.as_deref(), || self.members_now());
+            let view = recheck(self.drill, &self.etcd_cluster, kube, &self.record.before, members).await.map_err(not_injected)?;
+            self.record.before = view;
+            let first = self.record.first_step();
+            let Some(why) = target_changed(&self.drill.target, &first.chosen.nodes, &self.record.before) else { return Ok(()) };
             // A preparation was made for the first target only. It is undone at the end of the run.
-            if choices == MAX_CHOICES || !self.record.script.prepare.is_empty() {
+            if choices == MAX_CHOICES || !first.script.prepare.is_empty() {
                 return Err(not_injected(why.to_string()));
             }
             choices += 1;
-            self.choose_new_target(&why).map_err(not_injected)?;
+            self.choose_new_target(&why).map_err(|error| not_injected(error.to_string()))?;
         }
     }
 
-    /// Updates the recorded view of the cluster. Returns why the targets no longer match the drill's rule, if so.
-    async fn target_changed(&mut self) -> Result<Option<TargetChange>, String> {
-        let running = self.running.as_ref().ok_or("there is no load")?;
-        let (clock, heard, before) = (self.clock, silence(&self.record), &self.record.before);
-        let members = || {
-            let now = clock.now();
-            members_between(&before.members, &running.telemetry.recorded(), now.minus(heard), now)
-        };
-        let seen = recheck(&self.record.drill, &self.etcd_cluster, self.options.kube.as_deref(), before, members).await?;
-        self.record.before = seen;
-        Ok(target_changed(&self.record.drill.target, &self.record.chosen.nodes, &self.record.before))
+    /// The etcd members according to their latest samples.
+    fn members_now(&self) -> Vec<MemberView> {
+        let (before, now) = (&self.record.before.members, self.clock.now());
+        let sampled = |running: &Running| members_between(before, &running.telemetry.recorded(), now.minus(silence(&self.record)), now);
+        self.running.as_ref().map_or_else(|| before.clone(), sampled)
     }
 
-    /// Chooses other targets by the same rule and seed, and updates the journal.
-    fn choose_new_target(&mut self, why: &TargetChange) -> Result<(), String> {
-        let record = &mut self.record;
-        let chosen = choose(&record.drill, &record.before, record.seed).map_err(|error| error.to_string())?;
-        record.script = compile_script(&record.drill, &record.before, &chosen, &self.etcd_cluster, self.options);
-        record.chosen = chosen;
-        self.log.record(&self.pending()).map_err(|error| error.to_string())?;
-        let chosen = &self.record.chosen;
-        let line = format!("{why}; {} now targets {} ({})", self.record.drill.name, names(chosen), chosen.why);
-        self.report_stage(Stage::TargetsChanged, &line);
+    /// Chooses other targets by the same rule and seed.
+    fn choose_new_target(&mut self, why: &TargetChange) -> Result<(), NoTarget> {
+        let Phases { drill, options, .. } = *self;
+        self.record.steps = vec![plan(drill, (&drill.fault, &drill.target), &self.record.before, &self.etcd_cluster, options)?];
+        self.announce_targets(Stage::TargetsChanged, &format!("{why}; {} now targets", drill.name));
         if let Some(running) = &self.running {
             running.load.prefer_member(self.untargeted_member());
         }
         Ok(())
+    }
+
+    /// Plans a fault for the cluster as it is now. Waits for an election that an earlier fault has caused.
+    pub(super) async fn plan_now(&self, fault: &Fault, target: &FaultTarget) -> Result<StepRecord, Failure> {
+        let may_wait = target_role(target) != TargetRole::Nothing;
+        let end = self.clock.now().plus(self.etcd_cluster.environment.timing.election() * RECHECK_ELECTIONS);
+        loop {
+            let view = self.view_for(fault, target).await?;
+            match plan(self.drill, (fault, target), &view, &self.etcd_cluster, self.options) {
+                Ok(step) => return check_effect(fault, &step.chosen, &view, self.options).await.map(|()| step),
+                Err(_) if may_wait && self.clock.now() < end => sleep(Duration::from_millis(100)).await,
+                Err(no_target) => return Err(Failure::user(no_target)),
+            }
+        }
+    }
+
+    /// Asks the API only for what the fault needs, because an earlier fault may have stopped it.
+    async fn view_for(&self, fault: &Fault, target: &FaultTarget) -> Result<ClusterView, Failure> {
+        let mut view = ClusterView { members: self.members_now(), ..self.record.before.clone() };
+        if let (TargetRole::Lease(_) | TargetRole::VirtualAddress, Some(kube)) = (target_role(target), &self.options.kube) {
+            view = kube.view().await.map_err(Failure::ours)?.complete(view);
+        }
+        if let Some(application) = &self.options.application
+            && (target.needs_pods() || *target == FaultTarget::Worker || *fault == Fault::Partition { from: Side::Peers })
+        {
+            view.pods = application.pods(target.selector().unwrap_or_default()).await?;
+        }
+        Ok(view)
     }
 }

@@ -1,12 +1,13 @@
-//! Waits after the repair until etcd has one leader, every member accepts writes, and Kubernetes has recovered.
+//! Waits after the repair until etcd has one leader, every member accepts writes, and Kubernetes and the application have recovered.
 //!
 //! A timeout is recorded and does not end the run: a cluster that does not recover is a result of the drill.
 
-use crate::model::clock::At;
-use crate::model::drill::PodExpectation;
-use crate::model::kube::ObservedPod;
-use crate::run::admin::{await_healthy, recovery_timeout};
-use crate::run::etcd::EtcdCluster;
+use ktcw_fault::model::clock::At;
+use crate::file::drill::PodExpectation;
+use ktcw_fault::kube::ObservedPod;
+use ktcw_fault::etcd::await_healthy;
+use ktcw_fault::etcd::recovery_timeout;
+use ktcw_fault::etcd::EtcdCluster;
 use crate::run::phases::Phases;
 use ktcw_model::cluster_time::sleep;
 use ktcw_model::wait::{self, Readiness};
@@ -31,9 +32,20 @@ impl Phases<'_> {
         if repaired && recovered { kube_timeout(&self.etcd_cluster) } else { Duration::ZERO }
     }
 
-    /// Waits until the cluster has recovered, then lets the load continue for a moment. `brief`: for a run that is being
-    /// abandoned.
+    /// Waits until everything has recovered, and observes it for a while. `brief`: for a run that is being abandoned.
     pub(super) async fn settle(&mut self, brief: bool) {
+        if self.record.watches_etcd() {
+            self.settle_etcd(brief).await;
+        }
+        let has_begun = if self.record.is_control { self.record.aborted.is_none() } else { self.record.marks.inject != At::ZERO };
+        if let Some(load) = self.application.as_ref().filter(|_| has_begun && !brief) {
+            self.options.cancel.run_until_cancelled(self.recover_and_observe(load)).await;
+        }
+        self.record.marks.end = self.clock.now();
+    }
+
+    /// Waits until the cluster has recovered, then lets the load continue for a moment.
+    async fn settle_etcd(&mut self, brief: bool) {
         let deadline = if brief { self.etcd_cluster.ask_timeout() * 2 } else { recovery_timeout(&self.etcd_cluster) };
         match self.with_load_backoff(await_healthy(&self.etcd_cluster, deadline)).await {
             Ok(()) if self.record.marks.repaired != At::ZERO => {
@@ -57,7 +69,6 @@ impl Phases<'_> {
             // Continue: a cluster that does not recover is a result of the drill.
             Err(why) => self.report_progress(&why),
         }
-        self.record.marks.end = self.clock.now();
     }
 
     /// Waits for a successful write through every member. A member that follows the leader may still be unable to forward writes
@@ -87,7 +98,7 @@ impl Phases<'_> {
         let probing = self.running.as_ref().and_then(|running| running.kube.as_ref()).filter(|_| self.record.drill.load.api);
         let (Some(load), Some(kube)) = (probing, &self.options.kube) else { return None };
         let repair = self.record.marks.repair;
-        let hit: Vec<String> = self.record.chosen.nodes.iter().map(|node| node.to_string()).collect();
+        let hit: Vec<String> = self.record.first_step().chosen.nodes.iter().map(|node| node.to_string()).collect();
         let killed_pods: Vec<_> = match self.record.drill.expect.pods {
             Some(PodExpectation::Restart) => load.pods_before().into_iter().filter(|pod| hit.contains(&pod.node)).collect(),
             _ => vec![],

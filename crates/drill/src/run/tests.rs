@@ -1,12 +1,16 @@
 //! The repair at the end of a run, on a node that does not respond for a while.
 
 use super::*;
-use crate::model::catalogue::find;
-use crate::model::injector::{Environment, Leftover, MemoryLog, Pending};
-use crate::model::script::script;
-use crate::model::target::{Chosen, ClusterView};
+use crate::file::catalogue::find;
+use ktcw_fault::model::injector::Environment;
+use ktcw_fault::model::injector::Leftover;
+use ktcw_fault::model::injector::MemoryLog;
+use ktcw_fault::model::injector::Pending;
+use ktcw_fault::kinds::script;
+use ktcw_fault::model::target::Chosen;
+use ktcw_fault::model::view::ClusterView;
 use crate::run::precheck::Prechecked;
-use crate::run::repair::repair;
+use ktcw_fault::inject::repair::repair;
 use futures::future::BoxFuture;
 use ktcw_model::spec::NodeName;
 use std::sync::Arc;
@@ -40,7 +44,7 @@ impl Injector for Node {
         }
         .boxed()
     }
-    fn prove<'a>(&'a self, claim: &'a crate::model::script_actions::Claim) -> BoxFuture<'a, Result<Proof, InjectError>> {
+    fn prove<'a>(&'a self, claim: &'a ktcw_fault::model::act::Claim) -> BoxFuture<'a, Result<Proof, InjectError>> {
         let reason = "not supported".to_owned();
         async move { Err(InjectError::Look { what: claim.to_string(), reason }) }.boxed()
     }

@@ -1,16 +1,22 @@
 //! Measures an upgrade. The caller performs the steps, and there is nothing to repair afterwards.
 
-use crate::model::clock::{At, Clock, Gap};
-use crate::model::drill::Drill;
-use crate::model::injector::{Injector, MemoryLog};
-use crate::model::kube::{Kube, KubeLoad};
-use crate::model::record::Record;
-use crate::model::upgrade::{TimedStep, UpgradeRecord};
-use crate::run::etcd::EtcdCluster;
+use crate::history::failure::Failure;
+use ktcw_fault::model::clock::At;
+use ktcw_fault::model::clock::Clock;
+use ktcw_fault::model::clock::Gap;
+use crate::file::drill::Drill;
+use ktcw_fault::model::injector::Injector;
+use ktcw_fault::model::injector::MemoryLog;
+use ktcw_fault::kube::Kube;
+use crate::workload::api::KubeLoad;
+use crate::history::record::Record;
+use crate::history::upgrade::TimedStep;
+use crate::history::upgrade::UpgradeRecord;
+use ktcw_fault::etcd::EtcdCluster;
 use crate::run::options::{Options, RunError};
 use crate::run::phases::Phases;
 use crate::run::precheck::precheck;
-use crate::run::repair::leftovers;
+use ktcw_fault::inject::repair::leftovers;
 use ktcw_model::cluster_time::sleep;
 use std::fmt::Display;
 use std::sync::Arc;
@@ -47,15 +53,18 @@ pub async fn measure<S: Display>(
         for step in steps {
             let (what, from) = (step.to_string(), phases.clock.now());
             phases.report_progress(&what);
-            let evidence = perform(step).await?;
+            let evidence = perform(step).await.map_err(Failure::application)?;
             finished.push(TimedStep { what, time: Gap { from, to: phases.clock.now() }, evidence });
         }
-        Ok::<(), String>(())
+        Ok::<(), Failure>(())
     };
     let ended = options.cancel.run_until_cancelled(work).await;
     if let Some(result) = &ended {
         let (now, marks) = (phases.clock.now(), &mut phases.record.marks);
         (marks.injected, marks.proven, marks.repair, marks.repaired) = (now, now, now, now);
+        let step = &mut phases.record.steps[0];
+(step.title, step.inject) = (drill.name.clone(), marks.inject);
+(step.injected, step.proven, step.repair, step.repaired) = (now, now, now, now);
         phases.record.aborted = result.clone().err();
         phases.settle(result.is_err()).await;
         phases.record.after.leftovers = leftovers(injector, &[]).await.map_err(|error| error.to_string());

@@ -6,7 +6,6 @@ pub mod reason;
 use ktcw_clients::kube::ApiError;
 use ktcw_clients::libvirt::client::is_local;
 use ktcw_clients::ssh::GuestError;
-use ktcw_drill::model::catalogue::CatalogueError;
 use ktcw_image::ImageError;
 use ktcw_image::bundle::BundleError;
 use ktcw_image::distro::{self, Init};
@@ -176,16 +175,6 @@ impl From<GuestError> for OpError {
             _ => "ktcw-vm verify",
         };
         OpError::failed(&error).hint(hint)
-    }
-}
-
-impl From<CatalogueError> for OpError {
-    fn from(error: CatalogueError) -> OpError {
-        let hint = match &error {
-            CatalogueError::Unknown { .. } => "ktcw-vm drill list",
-            _ => "ktcw-vm drill list --schema; examples: ktcw-vm drill new, or ktcw-vm drill list leader-kill --toml",
-        };
-        OpError::usage(error.to_string()).hint(hint)
     }
 }
 

@@ -174,7 +174,7 @@ mod tests {
         let plan = samples::plan("ktcw", 3, 1, Accel::Tcg);
         for lab in labs(None).expect("built in") {
             let hit = match lab.hit {
-                ktcw_drill::model::drill::FaultTarget::Worker => vec![NodeName::worker(0)],
+                ktcw_fault::model::target::FaultTarget::Worker => vec![NodeName::worker(0)],
                 _ => vec![NodeName::controller(1)],
             };
             let placeholders = Placeholders { plan: &plan, hit: &hit };

@@ -8,7 +8,7 @@ use crate::converge::ConvergeRequest;
 use crate::env::Env;
 use crate::error::OpError;
 use crate::error::reason::Reason;
-use crate::faults::context::DrillContext;
+use crate::faults::DrillContext;
 use crate::observe::health::members;
 use crate::preflight::resolve;
 use crate::provision::converge;

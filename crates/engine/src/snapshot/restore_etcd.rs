@@ -6,7 +6,7 @@ use crate::cluster::session::Session;
 use crate::env::Env;
 use crate::error::OpError;
 use crate::error::reason::Reason;
-use crate::faults::context::DrillContext;
+use crate::faults::DrillContext;
 use crate::images::addons;
 use crate::observe::health::await_healthy;
 use crate::power::{self, Vms};
@@ -20,11 +20,10 @@ use jiff::Timestamp;
 use ktcw_clients::kube::ApiError;
 use ktcw_clients::kube::objects::node_name;
 use ktcw_clients::ssh::{Cmd, run_ok};
-use ktcw_drill::model::drill::Process;
-use ktcw_drill::model::injector::Injector as _;
-use ktcw_drill::model::restore_limits::restorable;
-use ktcw_drill::model::script_actions::Act;
-use ktcw_drill::run::admin;
+use ktcw_fault::model::fault::Process;
+use ktcw_fault::model::injector::Injector as _;
+use ktcw_fault::model::restore_limits::restorable;
+use ktcw_fault::model::act::Act;
 use ktcw_health::{Report, Since};
 use ktcw_model::event::Events;
 use ktcw_model::plan::{NodePlan, Plan};
@@ -109,7 +108,7 @@ pub async fn restore_for(command: Command, env: &Env, snapshot: &EtcdSnapshot, v
         perform(Act::Start { node: node.clone(), process: Process::Etcd }).await?;
     }
     let timeout = plan.timers.etcd_deadline();
-    admin::await_healthy(&context.etcd_cluster, timeout).await.map_err(failed)?;
+    ktcw_fault::etcd::await_healthy(&context.etcd_cluster, timeout).await.map_err(failed)?;
     for node in &planes {
         perform(Act::Start { node: node.clone(), process: Process::KubeApiserver }).await?;
     }

@@ -4,10 +4,10 @@
 use crate::cli::args::{DrillList, Format, Global};
 use crate::cli::columns::{width, wrap};
 use crate::cli::{exit, render};
-use ktcw_commands::practice::drill::application::check_files;
+use ktcw_commands::practice::drill::setup::check_files;
 use ktcw_commands::practice::drill::choose::drills;
-use ktcw_drill::model::catalogue::schema;
-use ktcw_drill::model::drill::Drill;
+use ktcw_drill::file::catalogue::schema;
+use ktcw_drill::file::drill::Drill;
 use ktcw_engine::OpError;
 use serde_json::Value;
 
@@ -30,7 +30,7 @@ pub fn list(global: &Global, args: &DrillList) -> Result<u8, OpError> {
         Format::Text => {
             let texts: Vec<String> = drills.iter().map(|drill| text(drill, width())).collect();
             render::print(&texts.join("\n"));
-            if !drills.iter().all(Drill::is_for_application) {
+            if drills.iter().any(Drill::watches_etcd) {
                 render::print(&format!("\n{}", paragraph("", UNITS.split(' '), width())));
             }
         }
@@ -53,7 +53,7 @@ fn text(drill: &Drill, width: usize) -> String {
     [
         paragraph("", title.split(' '), width),
         paragraph("    ", drill.story.split_whitespace(), width),
-        if drill.is_for_application() { paragraph("    fault     ", faults.join(", ").split(' '), width) } else { String::new() },
+        if drill.watches_application() || faults.len() > 1 { paragraph("    fault     ", faults.join(", ").split(' '), width) } else { String::new() },
         paragraph("    target    ", target.split(' '), width),
         paragraph("    expected  ", gates.lines(), width),
     ]
@@ -88,9 +88,9 @@ fn expectations(drill: &Drill) -> Vec<String> {
         Value::String(text) => Some(format!("{key} {text}")),
         other => Some(format!("{key} ≤ {other}")),
     };
-    let of_probes = drill.probes.iter().map(|probe| {
+    let of_probes = drill.series().into_iter().map(|probe| {
         let gap = probe.max_gap.as_ref().map(|gap| format!(", max_gap ≤ {gap}")).unwrap_or_default();
-        format!("{}: recover ≤ {}{gap}", probe.label(), probe.recover)
+        format!("{}: recover ≤ {}{gap}", probe.name, probe.recover)
     });
     expect.as_object().into_iter().flatten().filter_map(shown).chain(of_probes).collect()
 }

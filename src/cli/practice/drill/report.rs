@@ -2,19 +2,16 @@
 
 use crate::cli::args::{DrillReport, Format, Global};
 use crate::cli::{exit, render};
-use ktcw_commands::practice::drill::reports::{SavedReport, latest, load, write_page};
+use ktcw_commands::practice::drill::reports::{latest, load, write_page};
 use ktcw_drill::report::{compare, schema, series_schema, text};
 use ktcw_engine::OpError;
 
 pub fn report(global: &Global, args: &DrillReport) -> Result<u8, OpError> {
     if args.schema {
-        let schema = if args.application {
-            ktcw_drill::application::report::Report::schema()
-        } else if args.series {
-            series_schema()
-        } else {
-            schema()
-        };
+        if args.application {
+            render::status("hint: --application is no longer needed, because all drills have the same report");
+        }
+        let schema = if args.series { series_schema() } else { schema() };
         render::print_line(&serde_json::to_string_pretty(&schema).map_err(OpError::failed)?);
         return Ok(exit::OK);
     }
@@ -25,11 +22,7 @@ pub fn report(global: &Global, args: &DrillReport) -> Result<u8, OpError> {
             return Err(OpError::usage(message).hint("run ktcw-vm drill report RUN --format json for each of them"));
         }
         (true, [a, b]) => {
-            let (SavedReport::Cluster(a), SavedReport::Cluster(b)) = (load(&env, a)?, load(&env, b)?) else {
-                return Err(OpError::usage("--compare does not support drills for applications")
-                    .hint("ktcw-vm drill sweep A.toml B.toml"));
-            };
-            render::print(&compare(&a, &b));
+            render::print(&compare(&load(&env, a)?, &load(&env, b)?));
             return Ok(exit::OK);
         }
         (true, _) => return Err(OpError::usage("--compare needs two runs").hint(latest(&env)?)),
@@ -38,12 +31,10 @@ pub fn report(global: &Global, args: &DrillReport) -> Result<u8, OpError> {
         (false, _) => return Err(OpError::usage("only one run can be shown").hint("to compare two runs: --compare A B")),
     };
     let report = load(&env, run)?;
-    match (&report, global.format) {
+    match global.format {
         _ if args.html => render::print_line(&write_page(&env, run, &report)?.display().to_string()),
-        (SavedReport::Cluster(report), Format::Json) => render::print_line(&report.to_json().map_err(OpError::failed)?),
-        (SavedReport::Cluster(report), Format::Text) => render::print(&text(report, true)),
-        (SavedReport::Application(report), Format::Json) => render::print_line(&serde_json::json!(report).to_string()),
-        (SavedReport::Application(report), Format::Text) => render::print(&report.text()),
+        Format::Json => render::print_line(&report.to_json().map_err(OpError::failed)?),
+        Format::Text => render::print(&text(&report, true)),
     }
     Ok(exit::OK)
 }

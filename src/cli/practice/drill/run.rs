@@ -1,17 +1,20 @@
 //! `ktcw-vm drill run`: prints each run, then a summary of all runs.
 
+use ktcw_fault::model::clock::micros;
 use crate::cli::args::{DrillRun, Format, Global};
 use crate::cli::junit::{self, Case, Problem};
 use crate::cli::{exit, render};
 use ktcw_commands::practice::drill;
 use ktcw_commands::practice::drill::choose::{drills, each_adjusted};
 use ktcw_commands::practice::drill::run::{self, RunRequest};
-use ktcw_drill::judge::DrillOutcome;
-use ktcw_drill::model::clock::human;
-use ktcw_drill::model::drill::Drill;
+use ktcw_drill::verdict::DrillOutcome;
+use ktcw_fault::model::clock::human;
+use ktcw_drill::file::drill::Drill;
 use ktcw_drill::report::{Report, RunSummary, Runs, SERIES_FORMAT, Series, text};
 use ktcw_engine::OpError;
-use ktcw_engine::faults::runs::RunObserver;
+use ktcw_engine::env::Env;
+use std::path::PathBuf;
+use ktcw_drill::runs::RunObserver;
 
 pub async fn run(global: &Global, args: &DrillRun) -> Result<u8, OpError> {
     junit::record(args.junit.as_deref(), "drill", async |cases| Box::pin(run_all(global, args, cases)).await).await
@@ -20,19 +23,16 @@ pub async fn run(global: &Global, args: &DrillRun) -> Result<u8, OpError> {
 async fn run_all(global: &Global, args: &DrillRun, cases: &mut Vec<Case>) -> Result<u8, OpError> {
     let env = global.env()?;
     let drills = each_adjusted(drills(&args.drill)?, &args.gates, args.target.as_deref())?;
-    if let Some(drill) = drills.iter().find(|drill| drill.is_for_application()) {
-        return super::application::run(global, args, drill, cases).await;
-    }
     let alone = drills.len() == 1 && args.repeat == 1;
     let request = RunRequest { name: args.drill.clone(), drills, repeat: args.repeat, seed: args.seed, for_real: args.for_real };
-    let mut printer = Printer { format: global.format, checks: args.checks, alone, cluster: env.cluster.to_string() };
+    let mut printer = Printer { checks: args.checks, alone, ..Printer::new(global.format, &env) };
     let drill::run::Series { runs, ended } = run::run(&env, &request, &mut printer).await?;
-    cases.extend(runs.iter().map(|run| match run {
-        RunSummary::Judged { drill, result, reasons, .. } => Case::of_run(drill, *result, reasons.join("\n")),
-        RunSummary::Skipped { drill, reason } => {
-            Case { name: drill.clone(), problem: Some(Problem::Skipped), details: reason.clone() }
+    cases.append(&mut printer.cases);
+    for run in &runs {
+        if let RunSummary::Skipped { drill, reason } = run {
+            cases.push(Case { name: drill.clone(), problem: Some(Problem::Skipped), details: reason.clone() });
         }
-    }));
+    }
     // Print finished runs even if a later one failed or was interrupted.
     if !alone && !runs.is_empty() {
         summary(global, &request.drills, &runs, ended.as_ref().err())?;
@@ -44,39 +44,54 @@ async fn run_all(global: &Global, args: &DrillRun, cases: &mut Vec<Case>) -> Res
 }
 
 /// Prints each run as soon as it has a result.
-struct Printer {
+pub(super) struct Printer {
     format: Format,
     /// Print all checks, not only failed ones.
     checks: bool,
     /// There is only one run, so no summary follows.
     alone: bool,
     cluster: String,
+    /// A control run that has passed is no result of its own.
+    is_passing_control: bool,
+    cases: Vec<Case>,
+    pub has_unsaved: bool,
+}
+
+impl Printer {
+    pub fn new(format: Format, env: &Env) -> Printer {
+        let cluster = env.cluster.to_string();
+        Printer { format, checks: false, alone: false, cluster, is_passing_control: false, cases: Vec::new(), has_unsaved: false }
+    }
 }
 
 impl RunObserver for Printer {
     fn judged(&mut self, report: &Report) {
+        let Report { judgement, record, .. } = report;
+        let name = format!("{}{}", record.drill.name, if record.is_control { " without a fault" } else { "" });
+        self.cases.push(Case::of_run(&name, judgement.result, format!("{}\n{}", judgement.reasons.join("; "), text(report, false))));
+        self.is_passing_control = report.is_passing_control();
         if self.format == Format::Text {
             render::print(&format!("\n{}", text(report, self.checks)));
         }
     }
     fn json(&mut self, json: &str) {
-        if self.alone && self.format == Format::Json {
+        if self.alone && !self.is_passing_control && self.format == Format::Json {
             render::print_line(json);
         }
     }
-    fn saved(&mut self, run: &str, hint: Option<String>) {
+    fn saved(&mut self, run: &str, page: Option<PathBuf>, hint: Option<String>) {
         if self.format == Format::Text {
+page.iter().for_each(|page| render::print_line(&format!("  timeline  file://{}", page.display())));
             render::print_line(&format!("  report    ktcw-vm drill report {run} -c {}", self.cluster));
             render::print_line(&hint.map_or_else(String::new, |hint| format!("hint: {hint}\n")));
         }
     }
     fn save_failed(&mut self, why: &OpError) {
+self.has_unsaved = true;
         render::error(why);
     }
 }
 
-/// A failed run takes precedence over an invalid one, and that over a report that could not be saved. It is also invalid if no drill
-/// could run at all.
 fn exit_code(all: &[RunSummary]) -> u8 {
     let results = all.iter().filter_map(|run| match run {
         RunSummary::Judged { result, .. } => Some(*result),
@@ -100,14 +115,7 @@ pub(super) fn exit_code_of(results: &[DrillOutcome], is_unsaved: bool) -> u8 {
 }
 
 fn summary(global: &Global, chosen: &[Drill], all: &[RunSummary], ended: Option<&OpError>) -> Result<(), OpError> {
-    let series = |name: &str| {
-        let own = all.iter().filter_map(|ran| match ran {
-            RunSummary::Judged { drill, result, figures, .. } if drill == name => Some((*result, &**figures)),
-            _ => None,
-        });
-        Series::of_figures(name, &own.collect::<Vec<_>>())
-    };
-    let series: Vec<Series> = chosen.iter().map(|drill| series(&drill.name)).collect();
+    let series: Vec<Series> = chosen.iter().map(|drill| Series::of(&drill.name, all)).collect();
     if global.format == Format::Json {
         let ended = ended.map(|error| error.message.clone());
         let runs = Runs { form: SERIES_FORMAT.to_owned(), runs: all.to_vec(), series, ended };
@@ -130,13 +138,14 @@ fn table(all: &[RunSummary]) -> String {
     for ran in all {
         match ran {
             RunSummary::Judged { drill, result, reasons, figures, .. } => {
+let figures = figures.as_deref();
                 out.push_str(&format!(
                     "  {drill:24} {:9} {:>10} {:>11} {:>11} {:>5}\n",
                     word(*result),
-                    human(figures.longest_write_gap.length()),
-                    us(figures.time_to_new_leader_us),
-                    us(figures.time_to_full_membership_us),
-                    figures.lost_acknowledged_writes.map_or_else(|| "?".to_owned(), |lost| lost.to_string()),
+                    us(figures.map(|figures| micros(figures.longest_write_gap.length()))),
+                    us(figures.and_then(|figures| figures.time_to_new_leader_us)),
+                    us(figures.and_then(|figures| figures.time_to_full_membership_us)),
+                    figures.and_then(|figures| figures.lost_acknowledged_writes).map_or_else(|| "?".to_owned(), |lost| lost.to_string()),
                 ));
                 reasons.iter().for_each(|reason| out.push_str(&format!("      {reason}\n")));
             }
@@ -155,7 +164,7 @@ fn word(result: DrillOutcome) -> &'static str {
 }
 
 /// Results are one JSON document. Once that is printed, an error must not add a second one.
-pub(super) fn report_error(error: OpError, printed_json: bool, cases: &mut Vec<Case>) -> Result<u8, OpError> {
+fn report_error(error: OpError, printed_json: bool, cases: &mut Vec<Case>) -> Result<u8, OpError> {
     if !printed_json {
         return Err(error);
     }
@@ -167,8 +176,8 @@ pub(super) fn report_error(error: OpError, printed_json: bool, cases: &mut Vec<C
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_drill::judge::judge;
-    use ktcw_drill::model::sample_record::leader_kill;
+    use ktcw_drill::verdict::judge;
+    use ktcw_drill::history::sample::leader_kill;
     use ktcw_drill::report::series_schema;
 
     fn ran(result: DrillOutcome) -> RunSummary {

@@ -3,11 +3,13 @@
 use ktcw_clients::etcd::etcdctl;
 use ktcw_clients::etcd::version::{self, MemberVersions};
 use ktcw_clients::ssh::{Cmd, run_ok};
-use ktcw_drill::model::script_actions::Act;
-use ktcw_drill::model::target::leader_among;
-use ktcw_drill::run::admin::perform;
-use ktcw_drill::run::etcd::{EtcdCluster, statuses, views};
-use ktcw_engine::faults::context::DrillContext;
+use ktcw_fault::model::act::Act;
+use ktcw_fault::model::view::leader_among;
+use ktcw_fault::inject::perform;
+use ktcw_fault::etcd::EtcdCluster;
+use ktcw_fault::etcd::statuses;
+use ktcw_fault::etcd::views;
+use ktcw_engine::faults::DrillContext;
 use ktcw_model::spec::NodeName;
 use ktcw_model::version::Minor;
 

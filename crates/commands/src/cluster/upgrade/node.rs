@@ -6,14 +6,14 @@ use crate::cluster::upgrade::steps::{Phase, Step};
 use futures::future::try_join_all;
 use ktcw_clients::kube::Pods;
 use ktcw_clients::ssh::{Cmd, put, run_ok};
-use ktcw_drill::model::injector::Injector as _;
-use ktcw_drill::model::kube::Kube as _;
-use ktcw_drill::model::script_actions::Act;
-use ktcw_drill::run::admin::await_healthy;
+use ktcw_fault::model::injector::Injector as _;
+use ktcw_fault::kube::Kube as _;
+use ktcw_fault::model::act::Act;
+use ktcw_fault::etcd::await_healthy;
 use ktcw_engine::apply::{await_unit_script, update_seeds};
 use ktcw_engine::cluster::locked::LockedCluster;
 use ktcw_engine::error::OpError;
-use ktcw_engine::faults::context::DrillContext;
+use ktcw_engine::faults::DrillContext;
 use ktcw_engine::images::versions;
 use ktcw_engine::records::upgrade::Upgrade;
 use ktcw_model::plan::{Content, Plan, QUADLETS};
@@ -173,7 +173,7 @@ impl NodeUpgrader<'_> {
         .await?;
         if self.power_cuts.remove(&step.phase) {
             self.context.env.status(&format!("      cutting the power of {node}"));
-            self.context.vms.perform(&Act::PowerOff { node: node.clone() }).await.map_err(OpError::failed)?;
+            self.context.vms.perform(&Act::CutPower { nodes: vec![node.clone()] }).await.map_err(OpError::failed)?;
             self.boot(node).await?;
         }
         for name in containers {

@@ -11,7 +11,7 @@ use ktcw_engine::cluster::session::{Session, check_same_program};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::reason::Reason;
 use ktcw_engine::error::{Kind, OpError};
-use ktcw_engine::faults::context::DrillContext;
+use ktcw_engine::faults::DrillContext;
 use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::records::upgrade::Upgrade;
 use ktcw_engine::snapshot::lookup::shown_time;

@@ -4,15 +4,15 @@ use crate::cluster::upgrade::node::NodeUpgrader;
 use crate::cluster::upgrade::prepare::{Prepared, drill_context};
 use crate::cluster::upgrade::steps::Step;
 use futures::future::try_join_all;
-use ktcw_drill::inject::kube::ApiProbes;
-use ktcw_drill::judge::DrillOutcome;
+use ktcw_fault::kube::probes::ApiProbes;
+use ktcw_drill::verdict::DrillOutcome;
 use ktcw_drill::report::Report;
 use ktcw_drill::run::options::RunError;
 use ktcw_engine::apply::update_seeds;
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
 use ktcw_engine::cluster::preconditions::{Command, unfinished_upgrade_hint};
 use ktcw_engine::error::{Kind, OpError};
-use ktcw_engine::faults::runs::{RunObserver, cancel_on_interrupt, judged, options};
+use ktcw_drill::runs::{RunObserver, cancel_on_interrupt, judged, options};
 use ktcw_engine::observe::health::await_healthy;
 use ktcw_engine::records::upgrade::Upgrade;
 use ktcw_engine::snapshot;
@@ -123,7 +123,7 @@ async fn measure(
     let (context, upgrade) = (upgrader.context, upgrader.upgrade);
     let name = if upgrade.rollback { "rollback" } else { "upgrade" };
     let suffix = if upgrader.power_cuts.is_empty() { "" } else { "-power-loss" };
-    let drill = ktcw_drill::model::upgrade::drill(
+    let drill = ktcw_drill::history::upgrade::drill(
         &format!("{name}{suffix}"),
         format!("from {} to {}", upgrade.source(), upgrade.target()),
     );
@@ -145,13 +145,13 @@ async fn measure(
     }
     let report = Report::new(record);
     let (failure, outcome) = (report.record.aborted.clone(), outcome(&report));
-    judged(&context.env, observer, &context.dir, report);
+    judged(&context.env, observer, &context.dir, &report);
     failure.map_or(Ok(outcome), |why| Err(OpError::failed(why)))
 }
 
-/// Ignores check V2, whether the load ran on time: a busy host spoils the measured gaps, but not the upgrade.
+/// Ignores whether the load ran on time, and the stalls of the host: a busy host spoils the measured gaps, but not the upgrade.
 fn outcome(report: &Report) -> DrillOutcome {
-    let any = |verdict| report.judgement.checks.iter().any(|check| check.id != "V2" && check.verdict == verdict);
+    let any = |verdict| report.judgement.checks.iter().any(|check| !["V2", "host"].contains(&check.id.as_str()) && check.verdict == verdict);
     match (any(Verdict::Fail), any(Verdict::Unknown)) {
         (true, _) => DrillOutcome::Fail,
         (false, true) => DrillOutcome::Invalid,

@@ -5,8 +5,9 @@
 
 use super::open_operations;
 use futures::future::join_all;
-use ktcw_drill::inject::log::{JournalLog, open as open_faults};
-use ktcw_drill::model::injector::FaultLog as _;
+use ktcw_fault::journal::JournalLog;
+use ktcw_fault::journal::open as open_faults;
+use ktcw_fault::model::injector::FaultLog as _;
 use ktcw_engine::apply;
 use ktcw_engine::apply::outcome::Outcome;
 use ktcw_engine::cluster::preconditions::{self, Command};

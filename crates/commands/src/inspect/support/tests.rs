@@ -138,7 +138,7 @@ fn a_copy_of_etcds_data_is_never_in_a_bundle() {
     let parent = tempfile::tempdir().expect("a directory");
     let (dir, _) = kept(parent.path());
     dir.save_tour(&1).expect("saved");
-    let store = ktcw_drill::run::options::SNAPSHOT;
+    let store = ktcw_fault::kinds::restore::SNAPSHOT;
     let names = [store.to_owned(), format!("{store}.partial"), "etcd.bak".to_owned(), format!("reports/{store}")];
     for name in &names {
         std::fs::write(dir.path().join(name), MARKER).expect("written");

@@ -1,9 +1,12 @@
 //! Selects drills by name, number or file, and applies `--gate` and `--target`.
 
-use ktcw_drill::model::application::Probe;
-use ktcw_drill::model::catalogue::{built_in, find};
-use ktcw_drill::model::drill::{Drill, Expect, FaultTarget};
-use ktcw_drill::model::validate::problems;
+use ktcw_fault::model::time_bounds::Bound;
+use ktcw_drill::file::catalogue::built_in;
+use ktcw_drill::file::catalogue::find;
+use ktcw_drill::file::drill::Drill;
+use ktcw_drill::file::drill::Expect;
+use ktcw_fault::model::target::FaultTarget;
+use ktcw_drill::file::validate::problems;
 use ktcw_engine::error::OpError;
 use serde_json::Value;
 
@@ -84,10 +87,11 @@ fn key_of(word: &str) -> String {
 }
 
 fn apply_gate(drill: &mut Drill, gate: &str) -> Result<(), OpError> {
-    let wrong = |why: String| OpError::usage(format!("--gate {gate}: {why}")).hint(format!("ktcw-vm drill list {}", drill.name));
+    let hint = format!("ktcw-vm drill list {}", drill.name);
+let wrong = |why: String| OpError::usage(format!("--gate {gate}: {why}")).hint(&hint);
     let (key, text) = gate.split_once('=').ok_or_else(|| wrong("accepted: KEY=VALUE".to_owned()))?;
-    if drill.is_for_application() {
-        return apply_to_probes(&mut drill.probes, &key_of(key), text.trim()).map_err(wrong);
+    if drill.watches_application() && (APPLICATION_GATES.contains(&key_of(key).as_str()) || !drill.watches_etcd()) {
+        return apply_to_application(drill, &key_of(key), text.trim()).map_err(wrong);
     }
     let mut expect = serde_json::to_value(&drill.expect).map_err(OpError::failed)?;
     let keys = expect.as_object().map(|map| map.keys().cloned().collect::<Vec<_>>()).unwrap_or_default();
@@ -104,14 +108,22 @@ fn apply_gate(drill: &mut Drill, gate: &str) -> Result<(), OpError> {
     Ok(())
 }
 
-fn apply_to_probes(probes: &mut [Probe], key: &str, text: &str) -> Result<(), String> {
-    let bound = || serde_json::from_value(text.into()).map_err(|error| error.to_string());
-    for probe in probes {
-        match key {
-            "recover" => probe.recover = bound()?,
-            "max_gap" => probe.max_gap = (text != "none").then(bound).transpose()?,
-            _ => return Err("unknown gate; accepted: max_gap, recover".to_owned()),
+const APPLICATION_GATES: [&str; 2] = ["max_gap", "recover"];
+
+/// Changes a limit of all probes, and of the client.
+fn apply_to_application(drill: &mut Drill, key: &str, text: &str) -> Result<(), String> {
+    match key {
+        "recover" => {
+            let recover: Bound = text.parse()?;
+            drill.probes.iter_mut().for_each(|probe| probe.recover = recover.clone());
+            drill.client.iter_mut().for_each(|client| client.recover = Some(recover.clone()));
         }
+        "max_gap" => {
+            let max_gap: Option<Bound> = (text != "none").then(|| text.parse()).transpose()?;
+            let of_probes = drill.probes.iter_mut().map(|probe| &mut probe.max_gap);
+            of_probes.chain(drill.client.iter_mut().map(|client| &mut client.max_gap)).for_each(|own| own.clone_from(&max_gap));
+        }
+        _ => return Err(format!("unknown gate; accepted: {}", APPLICATION_GATES.join(", "))),
     }
     Ok(())
 }
@@ -149,7 +161,8 @@ fn accepted_format(key: &str, message: String) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_drill::model::drill::{LeaderExpectation, NoAcks};
+    use ktcw_drill::file::drill::LeaderExpectation;
+    use ktcw_drill::file::drill::NoAcks;
     use ktcw_engine::error::Kind;
 
     fn gated_kill(gate: &str) -> Result<Drill, String> {

@@ -1,13 +1,14 @@
 //! `drill run --for-real`: checks that the power of every host can be cut and restored, and asks the user.
 
 use ktcw_clients::libvirt::Fleet;
-use ktcw_drill::model::drill::{Drill, Fault};
+use ktcw_drill::file::drill::Drill;
+use ktcw_fault::model::fault::Fault;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
-use ktcw_engine::faults::context::DrillContext;
+use ktcw_engine::faults::DrillContext;
 
 pub fn confirm(context: &DrillContext, drills: &[Drill]) -> Result<(), OpError> {
-    if !drills.iter().any(|drill| drill.target.is_host() && drill.fault == Fault::PowerOff {}) {
+    if !drills.iter().flat_map(Drill::faults).any(|(fault, target)| target.is_host() && *fault == Fault::PowerOff {}) {
         return Err(
             OpError::usage("--for-real needs a drill that cuts the power of a host").hint("ktcw-vm drill run host-power-off")
         );

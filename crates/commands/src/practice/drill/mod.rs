@@ -1,8 +1,11 @@
-//! Failure drills: selecting, running and repairing them, and a watchdog that repairs if the run dies.
+//! Failure drills: selecting, running, sweeping and repairing them, and a watchdog that repairs if the run dies.
 
-pub mod application;
 pub mod choose;
+mod connection;
 mod for_real;
 pub mod reports;
 pub mod run;
+mod runner;
+pub mod setup;
+pub mod sweep;
 pub mod watchdog;

@@ -1,24 +1,13 @@
 //! Finds and reads saved drill reports. A report can be read without its cluster.
 
-use ktcw_drill::application::report as application;
 use ktcw_drill::report::{MAX_REPORT_BYTES, Report, html};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::{Kind, OpError};
 use ktcw_state::{ClusterDir, files};
 use std::path::{Path, PathBuf};
 
-pub enum SavedReport {
-    Cluster(Box<Report>),
-    Application(Box<application::Report>),
-}
-
-#[derive(serde::Deserialize)]
-struct Header {
-    form: String,
-}
-
 /// A report by path, by the name of its run, or `last`.
-pub fn load(env: &Env, run: &str) -> Result<SavedReport, OpError> {
+pub fn load(env: &Env, run: &str) -> Result<Report, OpError> {
     let path = if is_file(run) { PathBuf::from(run) } else { saved(&reports(env)?, run)? };
     let what = path.display().to_string();
     let text = ktcw_model::input_file::read_text(&path, MAX_REPORT_BYTES).map_err(|error| {
@@ -26,21 +15,12 @@ pub fn load(env: &Env, run: &str) -> Result<SavedReport, OpError> {
         let kind = if is_file(run) { Kind::Usage } else { Kind::Failed };
         OpError::new(kind, format!("{what}: {error}"))
     })?;
-    if serde_json::from_str(&text).is_ok_and(|header: Header| header.form == application::FORMAT) {
-        return serde_json::from_str(&text)
-            .map(SavedReport::Application)
-            .map_err(|error| OpError::failed(format!("{what}: {error}")));
-    }
-    Ok(SavedReport::Cluster(Report::from_json(&what, &text).map_err(OpError::failed)?.into()))
+    Report::from_json(&what, &text).map_err(OpError::failed)
 }
 
 /// Writes a report as HTML, next to its file or into the cluster's reports. Returns the path.
-pub fn write_page(env: &Env, run: &str, report: &SavedReport) -> Result<PathBuf, OpError> {
-    let (name, page) = match report {
-        SavedReport::Cluster(report) => (&report.record.run, html(report)),
-        SavedReport::Application(report) => (&report.record.run, report.html()),
-    };
-    let page = page.map_err(OpError::failed)?;
+pub fn write_page(env: &Env, run: &str, report: &Report) -> Result<PathBuf, OpError> {
+    let (name, page) = (&report.record.run, html(report).map_err(OpError::failed)?);
     if !is_file(run) {
         let dir = ClusterDir::open(&env.state_dir, &env.cluster)?;
         return Ok(dir.save_report(&format!("{name}.html"), page.as_bytes())?);

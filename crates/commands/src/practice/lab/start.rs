@@ -5,21 +5,23 @@ use crate::practice::lab::check_and_hint::{refused, snapshot_of};
 use crate::practice::lab::scripts::{ScriptOutput, ScriptRunner};
 use jiff::Timestamp;
 use ktcw_clients::ssh::{Guest, put};
-use ktcw_drill::model::drill::Fault;
-use ktcw_drill::model::kube::Kube as _;
-use ktcw_drill::model::script::script;
-use ktcw_drill::model::target::{ClusterView, NoTarget, choose};
-use ktcw_drill::model::validate::ensure_fill_fits;
-use ktcw_drill::run::admin;
-use ktcw_drill::run::etcd::{statuses, views};
+use ktcw_fault::model::fault::Fault;
+use ktcw_fault::kube::Kube as _;
+use ktcw_fault::kinds::script;
+use ktcw_fault::model::view::ClusterView;
+use ktcw_fault::model::target::NoTarget;
+use ktcw_fault::choose::choose;
+use ktcw_fault::kinds::fill_quota::ensure_fill_fits;
+use ktcw_fault::etcd::statuses;
+use ktcw_fault::etcd::views;
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
 use ktcw_engine::cluster::preconditions::{self, Command};
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::cluster::tools;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
-use ktcw_engine::faults::context::DrillContext;
-use ktcw_engine::lab_format::catalogue::{Lab, RunOn, Step, as_drill};
+use ktcw_engine::faults::DrillContext;
+use ktcw_engine::lab_format::catalogue::{Lab, RunOn, Step, request};
 use ktcw_engine::lab_format::grade;
 use ktcw_engine::lab_format::templates::Placeholders;
 use ktcw_engine::power;
@@ -195,7 +197,7 @@ async fn choose_targets(context: &DrillContext, lab: &Lab, seed: u64) -> Result<
 /// Chooses the targets by the rules of drills. `Fault::Freeze` stands for any fault, because every node can be frozen.
 fn draw(lab: &Lab, view: &ClusterView, seed: u64, quota_mib: u32) -> Result<Vec<NodeName>, OpError> {
     let refused = |error: NoTarget| OpError::usage(format!("lab {error}"));
-    let drawn = choose(&as_drill(lab, Fault::Freeze {}), view, seed).map_err(refused)?;
+    let drawn = choose(&request(lab, Fault::Freeze {}), view, seed).map_err(refused)?;
     let faults = lab.faults.iter().filter_map(|step| step.drill.as_ref());
     faults
         .into_iter()
@@ -247,14 +249,7 @@ async fn view(context: &DrillContext) -> Result<ClusterView, OpError> {
         OpError::failed(format!("the API server did not return nodes and leases: {why}"))
             .hint(format!("ktcw-vm verify -c {}", context.plan.cluster))
     })?;
-    Ok(ClusterView {
-        hosts: Default::default(),
-        members,
-        control_planes: seen.control_planes,
-        workers: seen.workers,
-        lease_holders: seen.lease_holders,
-        vip_holder: seen.vip_holder,
-    })
+    Ok(seen.complete(ClusterView { members, ..ClusterView::default() }))
 }
 
 async fn make(context: &DrillContext, runner: &ScriptRunner<'_>, fault: &Step, view: &ClusterView) -> Result<(), String> {
@@ -263,10 +258,10 @@ async fn make(context: &DrillContext, runner: &ScriptRunner<'_>, fault: &Step, v
     }
     if let Some(drill) = &fault.drill {
         let (fault, members) = (drill.for_database_size(view.database_size()), context.etcd_cluster.nodes());
-        let kept = context.dir.path().join(ktcw_drill::run::options::SNAPSHOT).display().to_string();
+        let kept = context.dir.path().join(ktcw_fault::kinds::restore::SNAPSHOT).display().to_string();
         let script = script(&fault, runner.placeholders.hit, &members, &context.etcd_cluster.environment.timing, &kept);
         for act in script.prepare.iter().chain(&script.inject) {
-            admin::perform(&context.etcd_cluster, &context.vms, act).await.map_err(|error| error.to_string())?;
+            ktcw_fault::inject::perform(&context.etcd_cluster, &context.vms, act).await.map_err(|error| error.to_string())?;
         }
         return Ok(());
     }
@@ -327,8 +322,8 @@ async fn expire(context: &DrillContext, node: &NodeName, cert: &CertPlan) -> Res
 mod tests {
     use super::*;
     use ktcw_clients::etcd::Id;
-    use ktcw_drill::model::drill::FaultTarget;
-    use ktcw_drill::model::target::MemberView;
+    use ktcw_fault::model::target::FaultTarget;
+    use ktcw_fault::model::view::MemberView;
     use ktcw_engine::lab_format::catalogue::labs;
     use ktcw_engine::samples::with_open_lab;
 

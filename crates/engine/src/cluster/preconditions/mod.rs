@@ -9,7 +9,6 @@ use crate::power::stopped_or_paused;
 use crate::records::lab::{LabRecords, Refused, load_lab_records};
 use crate::records::restore::{OpenRestore, open_restore};
 use crate::records::{golden_record, unfinished};
-use ktcw_drill::inject;
 use ktcw_model::host::DomainState;
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::{ClusterSpec, NodeName};
@@ -238,7 +237,7 @@ impl ClusterState {
         if history.is_unfinished(&ClusterStep::Upgrade.into()) {
             all.push(Condition::UnfinishedUpgrade);
         }
-        if let Some(fault) = inject::log::open(history).map_err(OpError::failed)?.into_iter().next() {
+        if let Some(fault) = ktcw_fault::journal::open(history).map_err(OpError::failed)?.into_iter().next() {
             all.push(Condition::ActiveFault { drill: fault.drill, run: fault.run });
         }
         all.extend(lab_records.blocking_lab().map(Condition::OpenLab));

@@ -1,9 +1,9 @@
 //! Lab definitions: faults, graded checks, hints and a solution. Reads and validates the built-in files of `labs/` and users' files.
 
-use ktcw_drill::model::catalogue::describe_toml_error;
-use ktcw_drill::model::drill::{Drill, Expect, Fault, FaultTarget, Keys, Load};
-use ktcw_drill::model::time_bounds::Bound;
-use ktcw_drill::model::validate::problems as drill_problems;
+use ktcw_fault::choose::Request;
+use ktcw_fault::model::fault::describe_toml_error;
+use ktcw_fault::model::fault::Fault;
+use ktcw_fault::model::target::FaultTarget;
 use ktcw_model::plan::certs::certs_stored_on;
 use ktcw_model::step::{NamedStep, StepId};
 use ktcw_model::suggest::nearest;
@@ -310,7 +310,7 @@ pub fn problems(lab: &Lab) -> Vec<String> {
 
 /// Checks that the smallest allowed cluster has the nodes that get the faults.
 fn hit_problems(lab: &Lab) -> Vec<String> {
-    if lab.hit == FaultTarget::LoadBalancerHolder || lab.hit.is_for_application() {
+    if lab.hit == FaultTarget::LoadBalancerHolder || lab.hit.needs_pods() || matches!(lab.hit, FaultTarget::Node(_) | FaultTarget::AllWorkers) {
         return vec![format!("hit: only drills can target {}; use worker", lab.hit.as_str())];
     }
     if lab.hit.is_host() {
@@ -342,7 +342,7 @@ fn min_cluster_size(hit: &FaultTarget) -> (u8, u8) {
         | FaultTarget::HostOfLeader
         | FaultTarget::HostOfVip
         | FaultTarget::Pods(_)
-        | FaultTarget::OnePod(_)
+        | FaultTarget::OnePod(_) | FaultTarget::Pod(_)
         | FaultTarget::NodeOf(_)
         | FaultTarget::Node(_)
         | FaultTarget::AllWorkers
@@ -381,7 +381,7 @@ fn controllers_hit(hit: &FaultTarget, members: u8) -> u8 {
         | FaultTarget::HostOfLeader
         | FaultTarget::HostOfVip
         | FaultTarget::Pods(_)
-        | FaultTarget::OnePod(_)
+        | FaultTarget::OnePod(_) | FaultTarget::Pod(_)
         | FaultTarget::NodeOf(_)
         | FaultTarget::Node(_)
         | FaultTarget::AllWorkers
@@ -401,11 +401,11 @@ fn step_problems(lab: &Lab, step: &Step) -> Vec<String> {
         return certificate_problem(lab, row).into_iter().collect();
     }
     match &step.drill {
-        Some(fault) if as_drill(lab, fault.clone()).is_for_application() => {
+        Some(fault) if fault.is_for_pods() => {
             vec!["labs do not support the faults and targets for applications".to_owned()]
         }
-        // A valid placeholder, because the lab's name is checked separately.
-        Some(fault) => drill_problems(&Drill { name: "lab".to_owned(), ..as_drill(lab, fault.clone()) }),
+                Some(Fault::StallDisk {}) if !lab.hit.is_members() => vec!["target: in a lab, this fault needs etcd members".to_owned()],
+        Some(fault) => fault.problems(&lab.hit),
         None => empty_selection_problem(lab, step.on).into_iter().collect(),
     }
 }
@@ -442,29 +442,10 @@ fn word_problems(step: &Solved) -> Vec<String> {
     problems
 }
 
-/// A drill with the given fault, to reuse the drills' validation and choice of targets.
-pub fn as_drill(lab: &Lab, fault: Fault) -> Drill {
-    Drill {
-        name: lab.name.clone(),
-        id: String::new(),
-        title: lab.title.clone(),
-        story: lab.story.clone(),
-        probes: Vec::new(),
-        setup: None,
-        client: None,
-        then: Vec::new(),
-        namespace: None,
-        directory: None,
-        fault,
-        target: lab.hit.clone(),
-        // Labs have no load; this one is valid with every fault.
-        load: Load { keys: Keys::Append, ..Load::default() },
-        hold: Bound::seconds(1.0),
-        expect: Expect::default(),
-        min_members: lab.needs.members,
-        min_control_planes: 0,
-        min_workers: lab.needs.workers,
-    }
+/// What the choice of targets needs to know about a lab with this fault.
+pub fn request(lab: &Lab, fault: Fault) -> Request {
+    let Needs { members: min_members, workers: min_workers } = lab.needs;
+    Request { name: lab.name.clone(), fault, target: lab.hit.clone(), min_members, min_control_planes: 0, min_workers }
 }
 
 /// JSON schema of a user's lab file.

@@ -197,7 +197,10 @@ fn a_drill_fault_needs_a_valid_target() {
 #[test]
 fn the_smallest_accepted_cluster_has_the_labs_targets() {
     use ktcw_clients::etcd::Id;
-    use ktcw_drill::model::target::{ClusterView, MemberView, WorkerView, choose};
+    use ktcw_fault::model::view::ClusterView;
+    use ktcw_fault::model::view::MemberView;
+    use ktcw_fault::model::view::WorkerView;
+    use ktcw_fault::choose::choose;
     let view = |members: u8, workers: u8| ClusterView {
         members: (0..members)
             .map(|i| {
@@ -226,9 +229,9 @@ fn the_smallest_accepted_cluster_has_the_labs_targets() {
             faults: vec![Step { expire: None, run: Some("true".to_owned()), ..base.faults[0].clone() }],
             ..base.clone()
         };
-        let draws = |lab: &Lab| choose(&as_drill(lab, Fault::Freeze {}), &view(lab.needs.members, lab.needs.workers), 1).is_ok();
+        let draws = |lab: &Lab| choose(&request(lab, Fault::Freeze {}), &view(lab.needs.members, lab.needs.workers), 1).is_ok();
         let enough = of(members, workers);
-        let drawn = choose(&as_drill(&enough, Fault::Freeze {}), &view(members, workers), 1).expect("somebody").nodes;
+        let drawn = choose(&request(&enough, Fault::Freeze {}), &view(members, workers), 1).expect("somebody").nodes;
         let controllers = drawn.iter().filter(|node| node.role() == ktcw_model::spec::Role::Controller).count();
         assert_eq!(usize::from(controllers_hit(&hit, members)), controllers, "{}", hit.as_str());
         assert!(problems(&enough).is_empty() && draws(&enough), "{}: {:?}", hit.as_str(), problems(&enough));

@@ -11,7 +11,7 @@ use crate::converge::{ConvergeRequest, StageTimer, resize};
 use crate::env::Env;
 use crate::error::OpError;
 use crate::error::reason::Reason;
-use crate::faults::context::DrillContext;
+use crate::faults::DrillContext;
 use crate::images::containers::LoadedArchive;
 use crate::images::{addons, progress, versions};
 use crate::power::Vms;

@@ -10,7 +10,7 @@ use ktcw_engine::cluster::preconditions::{self, Command};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
-use ktcw_engine::faults::context::DrillContext;
+use ktcw_engine::faults::DrillContext;
 use ktcw_engine::images::containers::{LoadedArchive, RESERVE};
 use ktcw_engine::records::snapshot::Name;
 use ktcw_model::secret::Secret;

@@ -1,14 +1,13 @@
 //! `snapshot save --etcd-only`: snapshots of etcd's data alone, made with etcd's own API.
 
 use jiff::Timestamp;
-use ktcw_drill::run::admin;
-use ktcw_drill::run::etcd::statuses;
+use ktcw_fault::etcd::statuses;
 use ktcw_engine::cluster::preconditions::{self, Command};
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::reason::Reason;
 use ktcw_engine::error::{Kind, OpError};
-use ktcw_engine::faults::context::DrillContext;
+use ktcw_engine::faults::DrillContext;
 use ktcw_engine::observe::health::members;
 use ktcw_engine::records::etcd_snapshot::{EtcdSnapshot, has_valid_checksum, hex, named};
 use ktcw_engine::records::golden_record;
@@ -65,7 +64,7 @@ pub(crate) async fn download(context: &DrillContext, path: &Path) -> Result<i64,
             .hint(format!("free disk space there, or ktcw-vm snapshot delete NAME -c {cluster}"))
     })?;
     let revision = there.values().map(|member| member.revision).min().unwrap_or(0);
-    admin::save_snapshot(&context.etcd_cluster, &path.display().to_string()).await.map_err(not_saved)?;
+    ktcw_fault::kinds::restore::save_snapshot(&context.etcd_cluster, &path.display().to_string()).await.map_err(not_saved)?;
     Ok(revision)
 }
 

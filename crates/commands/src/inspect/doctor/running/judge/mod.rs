@@ -1,7 +1,6 @@
 //! Judges the facts about a running cluster, and asks nothing itself.
 
 use crate::inspect::doctor::running::facts::{Facts, Line, NodeFacts};
-use ktcw_drill::inject;
 use ktcw_engine::cluster::preconditions::{self, ClusterState, Command, Condition};
 use ktcw_engine::error::OpError;
 use ktcw_engine::observe::node_memory;
@@ -184,7 +183,7 @@ pub fn judge(plan: &Plan, facts: &Facts) -> Result<Vec<Line>, OpError> {
     };
     let next = if moving { typed("up") } else { typed("node add --role etcd") };
     lines.push(line("members", None, grade(moving || members.is_multiple_of(2), false), text, next));
-    let faults = inject::log::open(&facts.history).map_err(OpError::failed)?;
+    let faults = ktcw_fault::journal::open(&facts.history).map_err(OpError::failed)?;
     let text = match faults.first() {
         None => "none active".to_owned(),
         Some(fault) => format!("the fault of drill {} (run {}) is active", fault.drill, fault.run),

@@ -1,0 +1,197 @@
+//! Runs drills on a locked cluster, one at a time. Series and sweeps share it.
+
+use ktcw_engine::env::Env;
+use ktcw_engine::cluster::locked::LockedCluster;
+use tokio_util::sync::CancellationToken;
+use ktcw_drill::runs::RunObserver;
+use ktcw_drill::report::RunSummary;
+use ktcw_engine::records::snapshot::Name;
+use ktcw_drill::history::attempts::Tally;
+use ktcw_engine::error::OpError;
+use ktcw_drill::runs::cancel_on_interrupt;
+use ktcw_engine::faults::DrillContext;
+use ktcw_engine::cluster::session::Session;
+use ktcw_engine::cluster::locked::or_interrupted;
+use ktcw_drill::file::drill::Drill;
+use ktcw_fault::model::target::NoTarget;
+use ktcw_drill::report::Report;
+use futures::future::OptionFuture;
+use ktcw_drill::runs::options;
+use std::sync::Arc;
+use ktcw_drill::run::options::RunError;
+use ktcw_drill::runs::explain;
+use ktcw_drill::history::record::Record;
+use ktcw_drill::run::options::Options;
+use ktcw_fault::model::target::FaultTarget;
+use std::sync::Mutex;
+use jiff::Timestamp;
+use super::connection::Connection;
+use ktcw_drill::runs::judged;
+use super::watchdog::WatchdogLog;
+use ktcw_engine::cluster::preconditions::{self, Command};
+
+/// Holds the cluster's lock for a whole series.
+pub(super) struct Runner<'a> {
+    pub env: &'a Env,
+    pub cluster: LockedCluster,
+    cancel: CancellationToken,
+    observer: &'a mut dyn RunObserver,
+    /// Cut a host's power with the user's own command.
+    pub for_real: bool,
+    /// All runs so far, except control runs that have passed.
+    pub runs: Vec<RunSummary>,
+    /// The last run may have left the cluster in the middle of its recovery.
+    must_settle: bool,
+    pub snapshots: Snapshots,
+}
+
+/// What a runner knows about the cluster's snapshots.
+#[derive(Default)]
+pub(super) struct Snapshots {
+    /// The user has agreed to lose the state in which the runner found the cluster.
+    pub may_discard: bool,
+    /// Those that this runner has saved. They are newer than all of the user's work.
+    pub saved: Vec<Name>,
+    /// The one that has just been saved or restored, with no change since.
+    pub current: Option<Name>,
+    /// Those of the setups of this series. Drills with equal setups share one.
+    pub in_use: Vec<Name>,
+}
+
+/// What a run is for.
+pub(super) enum Purpose<'a> {
+    Control,
+    /// With what the control run has seen. Empty for a drill that needs none.
+    Fault(&'a [Tally]),
+}
+
+impl<'a> Runner<'a> {
+    /// `verb`: the command, shown to other users who find the cluster locked.
+    pub async fn open(env: &'a Env, verb: &str, observer: &'a mut dyn RunObserver) -> Result<Runner<'a>, OpError> {
+        // Not beside a lab: repairing the drill would also remove the lab's faults. The fault to repair may be a host without power.
+        let cluster = LockedCluster::on_reachable_hosts(env, verb, |session| preconditions::check(Command::RunDrill, &session.dir))?;
+        let (cancel, snapshots) = (cancel_on_interrupt(cluster.stop.clone()), Snapshots::default());
+        let runner = Runner { env, cluster, cancel, observer, for_real: false, runs: Vec::new(), must_settle: false, snapshots };
+        let context = runner.context()?;
+        context.repair_active_fault().await?;
+        context.ensure_not_stopped().await?;
+        Ok(runner)
+    }
+
+    /// With new connections, because a restore breaks the old ones.
+    pub fn context(&self) -> Result<DrillContext, OpError> {
+        let mut context = DrillContext::new(Session::open(self.env)?, &self.cluster.lock, self.cluster.host.clone(), "drill run")?;
+        context.vms.for_real = self.for_real;
+        Ok(context)
+    }
+
+    pub async fn interruptible<T>(&self, work: impl Future<Output = Result<T, OpError>>) -> Result<T, OpError> {
+        or_interrupted(&self.cluster.stop, "No fault is active.", Box::pin(work)).await?
+    }
+
+    /// One run from the snapshot `start`, or from the current state. Shows and saves its report, even if the repair fails.
+    /// The inner error: the cluster lacks the targets, so nothing was done.
+    pub async fn run(
+        &mut self,
+        drill: &Drill,
+        start: Option<&Name>,
+        seed: u64,
+        purpose: Purpose<'_>,
+    ) -> Result<Result<Report, NoTarget>, OpError> {
+        if let Some(start) = start {
+            self.restore(start).await?;
+        }
+        let context = self.context()?;
+        if std::mem::replace(&mut self.must_settle, true) {
+            self.interruptible(context.settle()).await?;
+        }
+        self.snapshots.current = None;
+        let connection = drill.watches_application().then(|| Connection::open(&self.cluster.session, &context, drill));
+        let connection = OptionFuture::from(connection.map(|opening| self.interruptible(opening))).await.transpose()?;
+        let mut options = options(&context, drill, seed, &self.cancel);
+        if let Some(connection) = &connection {
+            options.application = Some(Arc::new(self.interruptible(connection.access()).await?));
+        }
+        match purpose {
+            Purpose::Control => (options.run, options.is_control) = (format!("{}-control", options.run), true),
+            Purpose::Fault(control) => options.control = control.to_vec(),
+        }
+        let ended = Box::pin(self.run_watched(&context, drill, options)).await;
+        // Report the result before returning an error of the cleanup.
+        let forgotten = context.forget_snapshot_unless_needed();
+        let result = match ended {
+            Ok(record) => Ok(self.judge(&context, record)),
+            Err(RunError::NoTarget(why)) => Err(why),
+            Err(mut error) => {
+                if let RunError::NotRepaired { record, .. } | RunError::NotCleared { record, .. } = &mut error
+                    && let Some(record) = record.take()
+                {
+                    self.judge(&context, *record);
+                } else {
+                    forgotten?;
+                }
+                return Err(explain(&context.plan, error));
+            }
+        };
+        forgotten.map(|()| result)
+    }
+
+    /// Like `run`, where a missing target is an error like any other.
+    pub async fn run_one(&mut self, drill: &Drill, start: &Name, seed: u64, purpose: Purpose<'_>) -> Result<Report, OpError> {
+        self.run(drill, Some(start), seed, purpose).await?.map_err(|why| explain(&self.cluster.session.plan, why.into()))
+    }
+
+    async fn run_watched(&self, context: &DrillContext, drill: &Drill, mut options: Options) -> Result<Record, RunError> {
+        let needs_service = drill.faults().any(|(_, target)| *target == FaultTarget::LoadBalancerHolder);
+        let log = WatchdogLog { env: self.env, log: &context.log, dir: &context.dir, child: Mutex::default() };
+        let work = async {
+            if needs_service {
+                let created = self.cancel.run_until_cancelled(context.kube.with_load_balancer()).await.ok_or(RunError::NotStarted)?;
+                options.kube = Some(Arc::new(created.map_err(RunError::Unhealthy)?));
+            }
+            ktcw_drill::run::run(drill, &context.current_etcd_cluster(), &context.vms, &log, &options).await
+        };
+        let ended = work.await;
+        // If a fault is still active, keep the watchdog: it repairs when this process ends.
+        if left_no_fault(&ended) {
+            log.dismiss();
+        }
+        // The service exists even if the run was refused.
+        if needs_service {
+            context.forget_probes(false).await;
+        }
+        ended
+    }
+
+    fn judge(&mut self, context: &DrillContext, record: Record) -> Report {
+        let report = Report::new(record);
+        let summary = judged(self.env, self.observer, &context.dir, &report);
+        self.runs.extend((!report.is_passing_control()).then_some(summary));
+        report
+    }
+}
+
+/// Whether a run left no fault.
+fn left_no_fault<T>(ended: &Result<T, RunError>) -> bool {
+    !matches!(ended, Err(RunError::NotRepaired { .. } | RunError::NotCleared { .. } | RunError::Log(_)))
+}
+
+pub(super) fn random_seed() -> u64 {
+    Timestamp::now().as_millisecond().unsigned_abs() % 1_000_000
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ktcw_fault::model::injector::FaultLogError;
+
+    #[test]
+    fn the_watchdog_stays_while_a_fault_is_active() {
+        let not_repaired = RunError::NotRepaired { why: "controller-0 does not answer".to_owned(), record: None };
+        let unwritten = FaultLogError { path: "journal.jsonl".to_owned(), reason: "no space left".to_owned() };
+        assert!(!left_no_fault::<()>(&Err(not_repaired)));
+        assert!(!left_no_fault::<()>(&Err(RunError::Log(unwritten))));
+        assert!(left_no_fault::<()>(&Err(RunError::Interrupted)));
+        assert!(left_no_fault(&Ok(())));
+    }
+}

@@ -1,0 +1,222 @@
+//! Runs the cells of a sweep, and saves its progress after each run.
+//!
+//! Drills without a setup test what is installed now. So each call saves that as a new snapshot, and never restores an older one.
+
+use ktcw_fault::kube::Kube as _;
+use ktcw_drill::file::drill::Drill;
+use std::path::PathBuf;
+use ktcw_drill::sweep::Selection;
+use ktcw_drill::sweep::Matrix;
+use ktcw_drill::verdict::DrillOutcome;
+use std::collections::BTreeMap;
+use ktcw_engine::error::OpError;
+use std::path::Path;
+use std::fmt::Display;
+use ktcw_drill::runs::RunObserver;
+use std::time::Duration;
+use ktcw_engine::env::Env;
+use jiff::Timestamp;
+use ktcw_engine::records::snapshot::Name;
+use ktcw_drill::sweep::RunResult;
+use ktcw_engine::error::Kind;
+use serde_json::json;
+use ktcw_clients::kube::retry_read;
+use ktcw_drill::sweep::Column;
+use ktcw_fault::model::time_bounds::Timing;
+use ktcw_drill::sweep::Cell;
+use ktcw_engine::faults::DrillContext;
+use ktcw_fault::model::view::MemberView;
+use ktcw_fault::model::view::ClusterView;
+use ktcw_drill::sweep::cells;
+use ktcw_clients::kube::ApiError;
+use serde_json::Value;
+use ktcw_clients::kube::Api;
+use std::collections::BTreeSet;
+use ktcw_drill::access::pods::WORKLOADS;
+use ktcw_drill::access::pods::owner;
+use super::runner::{Purpose, Runner, random_seed};
+use super::setup::{digest, named_files, snapshot_name};
+use ktcw_model::{host_time, input_file};
+use ktcw_state::files;
+
+const PROGRESS_FILE: &str = "sweep.json";
+
+pub struct Sweep {
+    drills: Vec<Drill>,
+    /// Has the progress, and a drill file for each cell that has failed.
+    directory: PathBuf,
+    pub selection: Selection,
+    pub matrix: Matrix,
+    /// The drills whose control run has not passed in this call, with its verdict.
+    pub failed_controls: BTreeMap<String, DrillOutcome>,
+}
+
+impl Sweep {
+    /// Continues the sweep in `directory`, if there is one. `faults` and `runs`: see [`Selection`].
+    pub fn open(drills: Vec<Drill>, faults: Vec<String>, runs: usize, directory: &Path) -> Result<Sweep, OpError> {
+        for (nth, drill) in drills.iter().enumerate() {
+            if !drill.watches_application() {
+                return Err(
+                    OpError::usage(format!("a sweep needs a probe or a client, but drill {} has none", drill.name)).hint("ktcw-vm drill new")
+                );
+            }
+            if drills[..nth].iter().any(|other| other.name == drill.name) {
+                return Err(OpError::usage(format!("two of the drills have the name {}", drill.name)));
+            }
+        }
+        let path = directory.join(PROGRESS_FILE);
+        let unreadable =
+            |why: &dyn Display| OpError::usage(format!("{}: {why}", path.display())).hint("delete it, or choose another --out");
+        let matrix = match path.exists() {
+            true => serde_json::from_str(&input_file::read_text(&path, 64 << 20).map_err(|error| unreadable(&error))?)
+                .map_err(|error| unreadable(&error))?,
+            false => Matrix::default(),
+        };
+        let selection = Selection { drills: drills.iter().map(|drill| drill.name.clone()).collect(), faults, runs };
+        Ok(Sweep { drills, directory: directory.to_owned(), selection, matrix, failed_controls: BTreeMap::new() })
+    }
+
+    /// Stops after the run during which `budget` (real time) is spent. Leaves out a drill whose control run does not pass.
+    pub async fn run(&mut self, env: &Env, budget: Duration, observer: &mut dyn RunObserver) -> Result<(), OpError> {
+        let end = host_time::now() + budget;
+        let mut runner = Runner::open(env, "drill sweep", observer).await?;
+        self.save()?;
+        if self.drills.iter().all(|drill| drill.setup.is_some()) {
+            return self.run_cells(&mut runner, None, || host_time::now() >= end).await;
+        }
+        // Nothing can show that an installation has not changed at all, so old results never stand in for a whole new sweep.
+        if self.matrix.next(&self.selection).is_none() {
+            for drill in self.drills.iter().filter(|drill| drill.setup.is_none()) {
+                self.matrix.columns.remove(&drill.name).inspect(|_| env.status(&format!("the last sweep of {} is complete, so it starts again", drill.name)));
+            }
+        }
+        let installed = snapshot_name(&Timestamp::now().strftime("before-sweep-%y%m%d-%H%M%S").to_string())?;
+        runner.save(&installed, "your installation before a sweep").await?;
+        if let Some(spare) = self.matrix.spare_snapshot.take() {
+            runner.delete(&snapshot_name(&spare)?).await?;
+        }
+        let ended = self.run_cells(&mut runner, Some(&installed), || host_time::now() >= end).await;
+        let undo = format!("ktcw-vm snapshot restore {installed} -c {}", env.cluster);
+        ended.inspect_err(|_| env.status(&format!("to get your installation back as it was before the sweep: {undo}")))?;
+        runner.restore(&installed).await?;
+        self.matrix.spare_snapshot = Some(installed.to_string());
+        self.save()
+    }
+
+    /// `installed`: the snapshot for drills without a setup.
+    async fn run_cells(&mut self, runner: &mut Runner<'_>, installed: Option<&Name>, is_over: impl Fn() -> bool) -> Result<(), OpError> {
+        for drill in self.drills.clone() {
+            Box::pin(self.prepare(runner, &drill, installed)).await?;
+            self.save()?;
+        }
+        if self.matrix.next(&self.selection).is_none() && self.matrix.selected(&self.selection).any(|(.., cell)| !cell.runs.is_empty()) {
+            let directory = self.directory.display();
+            runner.env.status(&format!("nothing has changed, so these are the earlier results; to repeat all runs, delete {directory}"));
+        }
+        while let Some((column, index)) = self.matrix.next(&self.selection) {
+            let (cell, start) = (&mut column.cells[index], snapshot_name(&column.snapshot)?);
+            let seed = column.seed.wrapping_add(cell.runs.len() as u64);
+            runner.restore(&start).await?;
+            let ended = runner.run_one(&cell.drill, &start, seed, Purpose::Fault(&column.control)).await;
+            match (&ended, runner.runs.last()) {
+                (Ok(report), _) => cell.runs.push(RunResult::of(&cell.drill, report)),
+                (Err(error), _) if error.kind == Kind::Interrupted => {}
+                // It counts as a run, so that the sweep continues with the next cell when it is resumed.
+                (Err(error), last) => cell.runs.push(RunResult::after_error(&cell.drill, seed, &error.message, last)),
+            }
+            if let Some(repetition) = cell.repetition() {
+                write(&failure_file(&self.directory, cell), &toml::to_string(&repetition).map_err(OpError::failed)?)?;
+            }
+            runner.runs.clear();
+            self.save().and(ended)?;
+            if is_over() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Plans the drill's column, and keeps its results if neither the drill nor the application has changed.
+    async fn prepare(&mut self, runner: &mut Runner<'_>, drill: &Drill, installed: Option<&Name>) -> Result<(), OpError> {
+        let of_setup = runner.set_up(drill).await?;
+        let start = of_setup.as_ref().or(installed).ok_or_else(|| OpError::failed("the installation was not saved"))?;
+        let application = match &of_setup {
+            Some(snapshot) => json!(snapshot),
+            None => {
+                runner.restore(start).await?;
+                let api = &runner.context()?.kube.fresh;
+                retry_read(|| fingerprint(api, drill.namespace())).await.map_err(OpError::failed)?
+            }
+        };
+        let digest = digest(&(drill, named_files(&drill.commands(), drill.directory())?, application))?;
+        let earlier = self.matrix.columns.get(&drill.name).filter(|column| column.digest == digest).cloned();
+        if earlier.as_ref().is_some_and(|column| of_setup.is_some() && !column.control.is_empty()) {
+            return Ok(());
+        }
+        if self.matrix.columns.remove(&drill.name).is_some() && earlier.is_none() {
+            runner.env.status(&format!("{} or its application has changed, so its sweep starts again", drill.name));
+        }
+        runner.restore(start).await?;
+        let (seed, cells) = match earlier {
+            Some(Column { seed, cells, .. }) => (seed, cells),
+            None => (drill.seed.unwrap_or_else(random_seed), plan_cells(&runner.context()?, drill).await?),
+        };
+        // The control run must be as long as the longest run. Without any run, it has nothing to do.
+        let to_run = cells.iter().filter(|cell| self.selection.has(cell) && cell.not_applicable.is_none());
+        let mut control = Vec::new();
+        if let Some(longest) = to_run.max_by_key(|cell| cell.drill.hold.of(&Timing::native())) {
+            let same_length = Drill { name: drill.name.clone(), ..longest.drill.clone() };
+            let report = runner.run_one(&same_length, start, seed, Purpose::Control).await?;
+            if !report.is_passing_control() {
+                self.failed_controls.insert(drill.name.clone(), report.judgement.result);
+                return Ok(());
+            }
+            control = report.tallies();
+            runner.runs.clear();
+        }
+        self.matrix.columns.insert(drill.name.clone(), Column { digest, snapshot: start.to_string(), seed, control, cells });
+        Ok(())
+    }
+
+    fn save(&self) -> Result<(), OpError> {
+        std::fs::create_dir_all(&self.directory)
+            .map_err(|error| OpError::usage(format!("--out {}: {error}", self.directory.display())))?;
+        write(&self.directory.join(PROGRESS_FILE), &serde_json::to_string(&self.matrix).map_err(OpError::failed)?)
+    }
+}
+
+async fn plan_cells(context: &DrillContext, drill: &Drill) -> Result<Vec<Cell>, OpError> {
+    let members = context.etcd_cluster.nodes().into_iter().map(MemberView::unknown).collect();
+    let cluster = context.kube.view().await.map_err(OpError::failed)?.complete(ClusterView { members, ..ClusterView::default() });
+    let pods = retry_read(|| context.kube.fresh.pods_in(drill.namespace(), "")).await.map_err(OpError::failed)?;
+    Ok(cells(drill, &pods, &cluster))
+}
+
+/// What defines the installation in a namespace, without what changes by itself.
+async fn fingerprint(api: &Api, namespace: &str) -> Result<Value, ApiError> {
+    let mut parts = BTreeSet::new();
+    let core = ["configmaps", "secrets", "services"].map(|kind| format!("/api/v1/namespaces/{namespace}/{kind}"));
+    let workloads = WORKLOADS.map(|(kind, _)| format!("/apis/apps/v1/namespaces/{namespace}/{}s", kind.to_lowercase()));
+    for path in core.iter().chain(&workloads) {
+        for object in api.get_json(path).await?["items"].as_array().into_iter().flatten() {
+            parts.insert(json!([object["metadata"]["uid"], object["spec"], object["data"]]).to_string());
+        }
+    }
+    for pod in api.pods_in(namespace, "").await?.iter().filter(|pod| owner(pod).is_some()) {
+        let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+        parts.extend(containers.map(|it| json!([owner(pod), it.image, it.command, it.args, it.env]).to_string()));
+        // A tag may have been loaded again.
+        parts.extend(pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten()).map(|it| it.image_id.clone()));
+    }
+    Ok(json!(parts))
+}
+
+/// The drill file that repeats a failed cell.
+pub fn failure_file(directory: &Path, cell: &Cell) -> PathBuf {
+    directory.join(format!("{}.toml", cell.drill.name))
+}
+
+/// The commands of a drill may contain passwords.
+fn write(path: &Path, text: &str) -> Result<(), OpError> {
+    files::write_atomic(path, text.as_bytes(), files::SECRET).map_err(OpError::failed)
+}

@@ -1,0 +1,158 @@
+//! Reads what Kubernetes reports about the application: its pods, their owners, their events, and their last log lines.
+
+use ktcw_clients::kube::ApiError;
+use serde_json::Value;
+use ktcw_clients::kube::Api;
+use crate::history::pods::Frame;
+use futures::future::try_join_all;
+use ktcw_clients::kube::objects::ready_condition;
+use ktcw_clients::kube::objects::node_name;
+use crate::history::pods::Workload;
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::ContainerStatus;
+use crate::history::pods::PodState;
+use ktcw_clients::kube::objects::is_serving;
+use ktcw_clients::kube::objects::has_ended;
+use ktcw_model::sanitize::one_line;
+use ktcw_fault::model::view::PodView;
+use ktcw_model::spec::NodeName;
+use ktcw_fault::model::target::TargetPod;
+use k8s_openapi::api::core::v1::Event;
+use ktcw_model::cluster_time;
+use std::time::Duration;
+use std::collections::BTreeMap;
+use futures::future::join_all;
+
+const MAX_LOGS: usize = 6;
+const LOG_LINES: i64 = 8;
+/// The kinds of owners that say how many replicas they want, and where.
+pub const WORKLOADS: [(&str, &str); 3] =
+    [("Deployment", "/spec/replicas"), ("StatefulSet", "/spec/replicas"), ("DaemonSet", "/status/desiredNumberScheduled")];
+
+/// All objects of one of the `WORKLOADS`.
+pub async fn workloads(api: &Api, namespace: &str, kind: &str) -> Result<Vec<Value>, ApiError> {
+    let list = api.get_json(&format!("/apis/apps/v1/namespaces/{namespace}/{}s", kind.to_lowercase())).await?;
+    Ok(list["items"].as_array().cloned().unwrap_or_default())
+}
+
+/// A frame without its pods.
+pub(super) async fn workloads_and_nodes(api: &Api, namespace: &str) -> Result<Frame, ApiError> {
+    let (lists, nodes) = tokio::try_join!(try_join_all(WORKLOADS.map(|(kind, _)| workloads(api, namespace, kind))), api.nodes())?;
+    let not_ready = nodes.iter().filter(|node| ready_condition(node).is_none_or(|ready| ready.status != "True"));
+    let mut frame = Frame { not_ready_nodes: not_ready.filter_map(node_name).collect(), ..Frame::default() };
+    for ((kind, path), list) in WORKLOADS.into_iter().zip(lists) {
+        for object in list {
+            let replicas = object.pointer(path).and_then(Value::as_u64).and_then(|count| count.try_into().ok()).unwrap_or(0);
+            let name = format!("{kind}/{}", object["metadata"]["name"].as_str().unwrap_or_default());
+            frame.workloads.insert(name, Workload { replicas, is_managed: object["metadata"]["ownerReferences"].is_array() });
+        }
+    }
+    Ok(frame)
+}
+
+/// Who must replace the pod, such as `StatefulSet/db`. `None`: it belongs to a Job, or has finished its work.
+pub fn owner(pod: &Pod) -> Option<String> {
+    let may_finish = pod.spec.as_ref().is_some_and(|spec| matches!(spec.restart_policy.as_deref(), Some("Never" | "OnFailure")));
+    if may_finish && pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Succeeded")) {
+        return None;
+    }
+    let references = pod.metadata.owner_references.iter().flatten();
+    let Some(owner) = references.max_by_key(|owner| owner.controller == Some(true)) else {
+        return Some(format!("Pod/{}", pod.metadata.name.as_deref().unwrap_or_default()));
+    };
+    // A Deployment names each of its ReplicaSets after itself and this label. Argo's Rollouts do the same with a longer one.
+    let parent = pod.metadata.labels.iter().flatten().find_map(|(key, hash)| {
+        let kind = [("pod-template-hash", "Deployment"), ("rollouts-pod-template-hash", "Rollout")].into_iter().find(|(label, _)| label == key)?.1;
+        Some(format!("{kind}/{}", owner.name.strip_suffix(hash)?.strip_suffix('-')?))
+    });
+    match owner.kind.as_str() {
+        "Job" => None,
+        "ReplicaSet" if parent.is_some() => parent,
+        kind => Some(format!("{kind}/{}", owner.name)),
+    }
+}
+
+/// Sidecars are init containers.
+fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+    pod.status.iter().flat_map(|status| status.container_statuses.iter().chain(&status.init_container_statuses).flatten())
+}
+
+pub(super) fn state(pod: &Pod) -> PodState {
+    let status = pod.status.clone().unwrap_or_default();
+    let states = status.container_statuses.iter().flatten().filter_map(|container| container.state.clone());
+    let mut reasons = states.filter_map(|state| state.waiting.and_then(|it| it.reason).or(state.terminated.and_then(|it| it.reason)));
+    let terminating = pod.metadata.deletion_timestamp.as_ref().map(|_| "Terminating".to_owned());
+    let running = containers(pod).filter(|container| container.state.as_ref().is_some_and(|state| state.running.is_some()));
+    let mut last_ends = containers(pod).filter_map(|container| container.last_state.as_ref()?.terminated.as_ref());
+    PodState {
+        name: pod.metadata.name.clone().unwrap_or_default(),
+        uid: pod.metadata.uid.clone().unwrap_or_default(),
+        owner: owner(pod),
+        node: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()).unwrap_or_default(),
+        ready: is_serving(pod),
+        active: !has_ended(pod) && terminating.is_none(),
+        status: one_line(&terminating.or(status.reason).or(reasons.next()).or(status.phase).unwrap_or_default()),
+        restarts: containers(pod).map(|container| container.restart_count).sum(),
+        // SIGKILL or SIGTERM.
+        was_killed: last_ends.any(|end| [137, 143].contains(&end.exit_code) && end.reason.as_deref() != Some("OOMKilled")),
+        containers: running.filter_map(|container| Some(container.container_id.as_ref()?.split_once("://")?.1.to_owned())).collect(),
+    }
+}
+
+/// `None` unless the pod has a running container, and is not being deleted.
+pub fn view(pod: &Pod, is_match: bool) -> Option<PodView> {
+    let PodState { name, uid, owner, node, active, containers, .. } = state(pod);
+    let pod = TargetPod { namespace: pod.metadata.namespace.clone()?, name, uid, node: NodeName::parse(&node).ok()?, containers };
+    (active && !pod.containers.is_empty()).then_some(PodView { pod, owner, is_match })
+}
+
+/// Never returns.
+pub(super) async fn watch_events(api: &Api, namespace: &str, on_event: &(dyn Fn(String) + Sync)) {
+    let describe = |Event { involved_object: object, reason, message, .. }: Event| {
+        if object.namespace.is_none_or(|own| own == namespace) {
+            let [name, reason, message] = [object.name, reason, message].map(Option::unwrap_or_default);
+            on_event(one_line(&format!("{name}: {reason}: {message}")));
+        }
+    };
+    let mut position = String::new();
+    loop {
+        let _ = api.watch_events(&mut position, describe).await;
+        cluster_time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+/// `POD/CONTAINER (STATUS)` → its last lines, for the pods that look worst.
+pub async fn last_logs(api: &Api, namespace: &str) -> BTreeMap<String, Vec<String>> {
+    let api = &api.within(Duration::from_secs(5));
+    let mut pods = api.pods_in(namespace, "").await.unwrap_or_default();
+    pods.sort_by_key(|pod| (has_ended(pod), is_serving(pod), -state(pod).restarts));
+    let containers = pods.iter().flat_map(|pod| {
+        let all = pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
+        all.map(|container| (state(pod), &container.name))
+    });
+    let logs = containers.take(MAX_LOGS).map(async |(pod, container)| {
+        let tail = |previous| api.log_tail(namespace, &pod.name, container, LOG_LINES, previous);
+        let text = match tail(false).await {
+            Ok(text) if !text.is_empty() => text,
+            current => tail(true).await.or(current).unwrap_or_else(|error| error.to_string()),
+        };
+        (format!("{}/{container} ({})", pod.name, pod.status), text.lines().map(one_line).collect())
+    });
+    join_all(logs).await.into_iter().collect()
+}
+
+/// Waits until every pod of the namespace is ready or has ended. One replica is enough for a probe, but a drill must start with all.
+pub async fn await_pods(api: &Api, namespace: &str, deadline: Duration) -> Result<(), String> {
+    let all_ready = || async {
+        // Twice, because a controller may be about to create the next pod.
+        for _ in 0..2 {
+            cluster_time::sleep(Duration::from_millis(500)).await;
+            let pods = api.pods_in(namespace, "").await.map_err(|error| error.to_string())?;
+            if let Some(pod) = pods.iter().find(|pod| !is_serving(pod) && !has_ended(pod)).map(state) {
+                return Err(format!("{} is not ready ({})", pod.name, pod.status));
+            }
+        }
+        Ok(())
+    };
+    ktcw_model::wait::retry("its pods", deadline, all_ready).await.map_err(|error| error.to_string())
+}

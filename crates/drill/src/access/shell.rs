@@ -1,0 +1,88 @@
+//! Runs the user's commands on this computer. No error has the text of a command, which may hold a password.
+
+use std::path::PathBuf;
+use std::ffi::OsString;
+use tokio::process::Child;
+use nix::unistd::Pid;
+use nix::sys::signal::killpg;
+use nix::sys::signal::Signal;
+use crate::history::failure::Failure;
+use tokio::process::ChildStderr;
+use tokio::process::ChildStdout;
+use tokio::process::Command;
+use std::process::Stdio;
+use crate::workload::world::ClientPipes;
+use std::time::Duration;
+use crate::workload::world::keep_end;
+use ktcw_model::cluster_time;
+use ktcw_fault::model::clock::human;
+
+#[derive(Debug, Clone)]
+pub struct Shell {
+    pub directory: PathBuf,
+    pub environment: Vec<(OsString, OsString)>,
+}
+
+/// Dropping it kills the command, and everything that it has started.
+struct Process {
+    child: Child,
+    group: Option<Pid>,
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        if let Some(group) = self.group {
+            let _ = killpg(group, Signal::SIGKILL);
+        }
+    }
+}
+
+impl Shell {
+    fn spawn(&self, line: &str) -> Result<(Process, ChildStdout, ChildStderr), Failure> {
+        let mut command = Command::new("setpriv");
+        // A loop in the command must end even if this process is killed.
+        command.args(["--pdeathsig", "KILL", "/bin/sh"]);
+        command.args(["-ec", line]).current_dir(&self.directory).envs(self.environment.iter().cloned()).process_group(0);
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().map_err(Failure::ours)?;
+        let (output, errors) = child.stdout.take().zip(child.stderr.take()).ok_or_else(|| Failure::ours("it has no pipes"))?;
+        Ok((Process { group: child.id().map(|id| Pid::from_raw(id.cast_signed())), child }, output, errors))
+    }
+
+    pub fn start(&self, line: &str) -> Result<ClientPipes, Failure> {
+        let (mut process, output, errors) = self.spawn(line)?;
+        let input = process.child.stdin.take().ok_or_else(|| Failure::ours("it has no pipes"))?;
+        Ok(ClientPipes { input: Box::pin(input), output: Box::pin(output), errors: Box::pin(errors), process: Box::new(process) })
+    }
+
+    /// Returns the end of the standard output. The error has the exit status and the last lines of output.
+    pub async fn run(&self, line: &str, timeout: Duration) -> Result<String, Failure> {
+        let (mut process, stdout, stderr) = self.spawn(line)?;
+        let (mut output, mut errors) = (Vec::new(), Vec::new());
+        // Background processes must end with the command, because they would keep its pipes open.
+        let status = async move {
+            let status = process.child.wait().await;
+            drop(process);
+            status
+        };
+        let all = async { tokio::join!(status, keep_end(stdout, &mut output), keep_end(stderr, &mut errors)).0 };
+        let failure = match cluster_time::timeout(timeout, all).await {
+            Ok(Ok(status)) if status.success() => return Ok(String::from_utf8_lossy(&output).into_owned()),
+            Ok(status) => status.map_or_else(Failure::ours, Failure::user),
+            Err(_) => Failure::user(format!("it did not end within {}", human(timeout))),
+        };
+        Err(failure.with_output(if errors.is_empty() { &output } else { &errors }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_command_ends_at_its_first_error_and_takes_its_background_processes_along() {
+        let (shell, minute) = (Shell { directory: "/".into(), environment: Vec::new() }, Duration::from_secs(60));
+        assert_eq!(shell.run("sleep 600 & echo a", minute).await, Ok("a\n".to_owned()));
+        let failure = shell.run("echo why >&2; false; true", minute).await.expect_err("it fails");
+        assert_eq!((failure.to_string(), failure.with_its_output()), ("exit status: 1".into(), "exit status: 1\n    why".into()));
+    }
+}

@@ -1,0 +1,181 @@
+//! Judges each probe, and the client's writes like one more probe: how long they were down, and whether they have recovered.
+
+use ktcw_fault::model::clock::At;
+use ktcw_fault::model::clock::Gap;
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde::Serialize;
+use crate::history::attempts::Tally;
+use crate::check::result::Check;
+use crate::history::application::ApplicationHistory;
+use crate::history::record::Record;
+use crate::file::application::SeriesLimits;
+use crate::history::attempts::Attempt;
+use crate::check::limit::Limit;
+use ktcw_fault::model::time_bounds::Bound;
+use ktcw_fault::model::act::Act;
+use crate::history::attempts::within;
+use crate::history::attempts::is_worse;
+use crate::history::attempts::is_unreliable;
+use ktcw_model::event::Verdict;
+use crate::history::failure::Blame;
+use crate::check::result::Weight;
+use crate::history::attempts::recovered_at;
+use crate::history::host::overlap;
+use crate::check::limit::DISCONNECTED;
+use std::time::Duration;
+use ktcw_fault::model::clock::human;
+use crate::check::limit::OVERLOADED;
+use crate::history::application::Wait;
+use crate::check::limit::TOO_SLOW;
+use crate::check::etcd::windows::gaps;
+
+const ALWAYS: Gap = Gap { from: At::ZERO, to: At(u64::MAX) };
+
+/// The figures of one probe, or of the client's writes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Availability {
+    pub name: String,
+    /// The longest time between two successes.
+    pub outage: Gap,
+    /// From the end of a fault until it kept working. `None`: it never did.
+    pub recovery: Option<Gap>,
+    /// Without a fault: in the control run, and before the first fault.
+    pub usual: Tally,
+    /// From the first fault until the last repair.
+    pub during: Tally,
+    /// From then until the end of the run.
+    pub after: Tally,
+}
+
+pub fn check(record: &Record, application: &ApplicationHistory) -> (Vec<Check>, Vec<Availability>) {
+    let (mut checks, mut figures) = (Vec::new(), Vec::new());
+    for (index, limits) in record.drill.series().into_iter().enumerate() {
+        let (attempts, usual) = (application.usable(index, ALWAYS), application.usual(index, record.first_fault()));
+        let series = Series { record, application, index, limits, attempts, usual };
+        checks.push(series.without_a_fault());
+        if let Some(observation) = application.observation {
+            checks.extend((!record.is_control).then(|| series.recovery(observation)));
+            checks.push(series.gap(observation));
+            figures.push(series.figures(observation));
+        }
+    }
+    (checks, figures)
+}
+
+struct Series<'a> {
+    record: &'a Record,
+    application: &'a ApplicationHistory,
+    index: usize,
+    limits: SeriesLimits,
+    attempts: Vec<&'a Attempt>,
+    usual: Tally,
+}
+
+impl Series<'_> {
+    fn title(&self, what: &str) -> String {
+        format!("{what} of {}", self.limits.name)
+    }
+
+    fn limit(&self, bound: &Bound) -> Limit<'_> {
+        // Without power on any node, the application is down as surely as our connection.
+        let mut off = self.record.steps.iter().flat_map(|step| &step.script.inject).map(Act::powers_off);
+        let was_blackout = off.any(|off| self.record.nodes.iter().all(|node| off.contains(node)));
+        Limit::of(bound, self.record).disconnected_during(if was_blackout { &[] } else { &self.application.disconnected })
+    }
+
+    /// The premise that it worked in the control run, or before the first fault.
+    fn without_a_fault(&self) -> Check {
+        let period = Gap { from: At::ZERO, to: self.record.first_fault() };
+        let attempts = within(&self.attempts, period);
+        let is_broken = match self.application.control.get(self.index) {
+            Some(control) => is_worse(attempts, *control) || !attempts.iter().any(|attempt| attempt.is_ok()),
+            None => is_unreliable(attempts),
+        };
+        let verdict = if is_broken { Verdict::Unknown } else { Verdict::Pass };
+        let check = Check::new("baseline", &self.title("failures without a fault"), verdict, describe(attempts));
+        let is_ours = attempts.is_empty() && !self.application.disconnected.is_empty()
+            || self.record.host.was_starved(Gap { to: period.to.min(self.record.marks.end), ..period });
+        check.weighing(Weight::Premise).blaming(if is_ours { Blame::KtcwVm } else { Blame::Application })
+    }
+
+    /// For each pause of the schedule in which it recovered, the time that this took. The last pause ends with the run.
+    fn recoveries(&self, observation: Gap) -> Option<Vec<Gap>> {
+        let recovery = |pause: Gap| Some(Gap { from: pause.from, to: recovered_at(&self.attempts, pause, self.usual)? });
+        let mut pauses = self.record.pauses(observation.to);
+        let last = recovery(pauses.pop()?)?;
+        // An earlier outage that outlasts its pause may be waiting for the next step, such as a promotion.
+        Some(pauses.into_iter().filter_map(recovery).chain([last]).collect())
+    }
+
+    fn recovery(&self, observation: Gap) -> Check {
+        let (title, limit) = (self.title("recovery"), self.limit(&self.limits.recover));
+        let observed = within(&self.attempts, observation);
+        if observed.is_empty() || overlap(observation, &self.application.disconnected) * 2 > observation.length() {
+            return Check::new("recovery", &title, Verdict::Unknown, format!("it was not observed: {DISCONNECTED}"));
+        }
+        let has_not_recovered = |attempts: &[&Attempt]| is_worse(attempts, self.usual) || !attempts.iter().any(|one| one.is_ok());
+        if !has_not_recovered(observed) {
+            // Failures in the observation have just been found to be chance.
+            let until_first_success = observed.iter().find(|attempt| attempt.is_ok()).map_or(observation.to, |first| first.ended);
+            let recoveries = self.recoveries(Gap { to: until_first_success.plus(Duration::from_micros(1)), ..observation });
+            return limit.check("recovery", &title, &recoveries.unwrap_or_default());
+        }
+        let waited = Gap { from: self.record.faults_ended(), to: observation.from };
+        let (after, usual) = (human(waited.length()), self.usual);
+        let seen = format!("it has not recovered {after} after the fault: {}; without a fault: {usual}", describe(observed));
+        let timeout = self.limits.timeout.of(&self.record.environment.timing);
+        let on_a_quiet_host: Vec<&Attempt> =
+            observed.iter().copied().filter(|attempt| self.record.host.delay(attempt.time()) * 2 < timeout).collect();
+        let explanation = match self.application.probes_wait {
+            Wait::Starved => Some(format!("{OVERLOADED} or {DISCONNECTED} for most of that time")),
+            _ if on_a_quiet_host.is_empty() || !has_not_recovered(&on_a_quiet_host) => {
+                Some(format!("{OVERLOADED} during these attempts: {TOO_SLOW}"))
+            }
+            _ => None,
+        };
+        Check::new("recovery", &title, Verdict::Fail, seen).unless_explained(explanation)
+    }
+
+    fn gaps(&self, observation: Gap) -> Vec<Gap> {
+        let all = self.application.attempts.get(self.index).into_iter().flatten();
+        let successes: Vec<At> = all.filter(|attempt| attempt.is_ok()).map(|attempt| attempt.ended).collect();
+        let from = if self.record.is_control { self.record.marks.baseline } else { self.record.marks.inject };
+        gaps(&successes, from, observation.to)
+    }
+
+    fn outage(&self, observation: Gap) -> Gap {
+        self.gaps(observation).into_iter().max_by_key(|gap| gap.length()).unwrap_or(observation)
+    }
+
+    fn gap(&self, observation: Gap) -> Check {
+        let title = self.title("longest gap");
+        match &self.limits.max_gap {
+            Some(bound) => self.limit(bound).check("gap", &title, &self.gaps(observation)),
+            None => Check::new("gap", &title, Verdict::Pass, human(self.outage(observation).length())),
+        }
+    }
+
+    fn figures(&self, observation: Gap) -> Availability {
+        let (inject, repair) = (self.record.first_fault(), self.record.marks.repair.max(self.record.first_fault()));
+        let is_back = !is_worse(within(&self.attempts, observation), self.usual);
+        Availability {
+            name: self.limits.name.clone(),
+            outage: self.outage(observation),
+            recovery: self.recoveries(observation).filter(|_| is_back).and_then(|all| all.into_iter().max_by_key(|one| one.length())),
+            usual: self.usual,
+            during: Tally::of(within(&self.attempts, Gap { from: inject, to: repair })),
+            after: Tally::of(within(&self.attempts, Gap { from: repair, to: observation.to })),
+        }
+    }
+}
+
+/// `20 % of 200 attempts failed (HTTP 500)`.
+fn describe(attempts: &[&Attempt]) -> String {
+    let last_failure = attempts.iter().rev().find_map(|attempt| attempt.failure.as_ref());
+    match last_failure {
+        _ if attempts.is_empty() => "there was no attempt".to_owned(),
+        Some(failure) => format!("{} attempts failed ({failure})", Tally::of(attempts)),
+        None => format!("none of {} attempts failed", attempts.len()),
+    }
+}

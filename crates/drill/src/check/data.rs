@@ -1,0 +1,74 @@
+//! Whether the application still has what it has acknowledged to the user's client.
+
+use crate::history::writes::Findings;
+use crate::check::result::Check;
+use crate::history::writes::Writes;
+use crate::history::ops::Outcome;
+use ktcw_model::event::Verdict;
+use crate::history::failure::Blame;
+use ktcw_model::plural::counted;
+use crate::check::result::Weight;
+use ktcw_model::sanitize::one_line;
+use std::collections::BTreeSet;
+
+/// The findings are `None` without a final read.
+pub fn check(writes: &Writes) -> (Vec<Check>, Option<Findings>) {
+    let findings = writes.findings();
+    let mut checks = vec![client(writes)];
+    checks.extend(findings.iter().flat_map(|findings| guarantees(writes, findings)));
+    (checks, findings)
+}
+
+/// An application that refuses every read has failed. A client that crashes or stays silent only leaves the question open.
+fn client(writes: &Writes) -> Check {
+    let [ok, failed, unknown] = [Outcome::Ok, Outcome::Failed, Outcome::Unknown].map(|outcome| writes.count(outcome));
+    let counts = format!("{ok} writes acknowledged, {failed} failed, {unknown} unknown ({} of them stored)", writes.unknown_but_stored());
+    let check = |verdict, seen: String| Check::new("client", "the client writes and reads", verdict, seen);
+    match &writes.failure {
+        Some(failure) if failure.blame == Blame::Application => check(Verdict::Fail, failure.to_string()),
+        Some(failure) => check(Verdict::Unknown, failure.to_string()).blaming(failure.blame),
+        None if writes.is_finished => check(Verdict::Pass, format!("{counts}; {}", counted(writes.reads.len(), "final read"))),
+        None => check(Verdict::Unknown, format!("{counts}; the run ended before the final reads")),
+    }
+}
+
+fn guarantees(writes: &Writes, findings: &Findings) -> Vec<Check> {
+    let check = |id, title, is_right: bool, seen: String| {
+        Check::new(id, title, if is_right { Verdict::Pass } else { Verdict::Fail }, seen).weighing(Weight::Guarantee)
+    };
+    let none_of = |id, title, values: &[u64], of: &str| check(id, title, values.is_empty(), format!("{}{of}{}", values.len(), ranges(values)));
+    let of_all = format!(" of {}", writes.count(Outcome::Ok) + writes.existing.len());
+    let mut checks = vec![none_of("lost", "acknowledged writes lost", &findings.lost, &of_all)];
+    if !findings.intermittent.is_empty() {
+        let settled = || writes.reads.iter().filter(|read| read.is_settled);
+        let (incomplete, all) = (settled().filter(|read| writes.is_incomplete(read)).count(), settled().count());
+        let of = format!("{of_all}, in {incomplete} of {all} reads");
+        checks = vec![none_of("lost", "acknowledged writes missing", &sorted(&findings.lost, &findings.intermittent), &of)];
+    }
+    checks.push(none_of("duplicated", "values duplicated", &findings.duplicated, ""));
+    checks.push(none_of("unexpected", "values that were never written", &findings.unexpected, ""));
+    if let Some(most) = writes.reads.iter().map(|read| read.replicas.len()).max().filter(|most| *most > 1) {
+        let lacks = |(replica, values): (&String, &Vec<u64>)| {
+            let acknowledged = values.iter().filter(|value| writes.is_acknowledged(**value)).count();
+            format!("{} lacks {}{}, {acknowledged} of them acknowledged", one_line(replica), values.len(), ranges(values))
+        };
+        let behind: Vec<String> = findings.behind.iter().map(lacks).collect();
+        let seen = if behind.is_empty() { format!("all {most} do") } else { behind.join("; ") };
+        checks.push(check("replicas", "the replicas agree", behind.is_empty(), seen));
+    }
+    checks
+}
+
+fn sorted(some: &[u64], others: &[u64]) -> Vec<u64> {
+    some.iter().chain(others).copied().collect::<BTreeSet<u64>>().into_iter().collect()
+}
+
+/// ` (3–7, 12, …)`, or nothing without values.
+fn ranges(values: &[u64]) -> String {
+    let shown = values.chunk_by(|a, b| b - a == 1).take(4).enumerate().map(|(nth, run)| match run {
+        _ if nth == 3 => "…".to_owned(),
+        [first, .., last] => format!("{first}–{last}"),
+        _ => run[0].to_string(),
+    });
+    if values.is_empty() { String::new() } else { format!(" ({})", shown.collect::<Vec<_>>().join(", ")) }
+}

@@ -1,0 +1,342 @@
+//! Checks whether the responses that clients got are consistent with the order of changes in etcd. Every response carries a
+//! revision, so the check takes O(n log n). It is stricter than linearizability of a register, because it requires the order of
+//! the revisions.
+
+use ktcw_fault::model::clock::At;
+use crate::history::ops::Answer;
+use crate::history::ops::Change;
+use crate::history::ops::Kind;
+use crate::history::ops::Member;
+use crate::history::ops::Op;
+use crate::history::ops::Outcome;
+use crate::history::ops::Restored;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::fmt;
+
+/// A violated guarantee of etcd.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "type", rename_all = "kebab-case")]
+pub enum Violation {
+    /// Acknowledged, but not in the final log.
+    LostWrite { key: String, value: u64, revision: i64 },
+    /// Acknowledged with one revision, but logged with another.
+    WrongRevision { value: u64, message: i64, logged: i64 },
+    /// One write, logged more than once.
+    Duplicate { value: u64, revisions: Vec<i64> },
+    /// Logged, but never written by the drill; or two changes with the same revision.
+    Phantom { key: String, value: u64, revision: i64 },
+    /// Definitely rejected, but logged.
+    RefusedYetApplied { value: u64, revision: i64 },
+    /// A write with a revision that had already been returned when the write began.
+    OutOfOrder { value: u64, revision: i64, floor: i64 },
+    /// A linearizable read with a lower revision than one that had already been returned when the read began.
+    StaleRead { key: String, member: Member, revision: i64, floor: i64, at: At },
+    /// Returned a value that the key did not have at the read's revision, according to the log.
+    WrongRead { key: String, member: Member, revision: i64, read: Option<u64>, logged: Option<u64> },
+    /// A member's revision or term decreased.
+    Backwards { member: Member, what: String, from: i64, to: i64, at: At },
+}
+
+impl Violation {
+    /// Whether responses alone prove it, without the final log.
+    pub fn needs_no_log(&self) -> bool {
+        matches!(self, Violation::OutOfOrder { .. } | Violation::StaleRead { .. } | Violation::Backwards { .. })
+    }
+    /// Id of the violated invariant.
+    pub fn invariant(&self) -> &'static str {
+        match self {
+            Violation::LostWrite { .. } | Violation::WrongRevision { .. } | Violation::Duplicate { .. } => "I1",
+            Violation::Backwards { .. } => "I3",
+            _ => "I4",
+        }
+    }
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let shown = |value: &Option<u64>| value.map_or("nothing".to_owned(), |v| v.to_string());
+        match self {
+            Violation::LostWrite { key, value, revision } => {
+                write!(f, "write {value} to key {key} was acknowledged at revision {revision}, but is lost")
+            }
+            Violation::WrongRevision { value, message, logged } => {
+                write!(f, "write {value} was acknowledged at revision {message}, but etcd has it at revision {logged}")
+            }
+            Violation::Duplicate { value, revisions } => {
+                write!(f, "write {value} was applied more than once, at revisions {revisions:?}")
+            }
+            Violation::Phantom { key, value, revision } => {
+                write!(
+                    f,
+                    "etcd has {key} = {value} at revision {revision}, but no client wrote it, or the revision is used twice"
+                )
+            }
+            Violation::RefusedYetApplied { value, revision } => {
+                write!(f, "write {value} was rejected, but applied at revision {revision}")
+            }
+            Violation::OutOfOrder { value, revision, floor } => {
+                write!(f, "write {value} got revision {revision}, although revision {floor} was returned before the write began")
+            }
+            Violation::StaleRead { key, revision, floor, at, .. } => {
+                write!(
+                    f,
+                    "linearizable read of {key} at {at} returned revision {revision}, although revision {floor} was returned before the read began"
+                )
+            }
+            Violation::WrongRead { key, revision, read, logged, .. } => {
+                write!(f, "read of {key} at revision {revision} returned {}, but the value was {}", shown(read), shown(logged))
+            }
+            Violation::Backwards { what, from, to, at, .. } => write!(f, "{what} decreased from {from} to {to} at {at}"),
+        }
+    }
+}
+
+/// What was checked, and the violations found.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Checked {
+    pub acked_writes: usize,
+    pub reads: usize,
+    /// Writes of unknown outcome that were applied according to the log, and those that were not.
+    pub unknown_applied: usize,
+    pub unknown_not_applied: usize,
+    /// Acknowledged writes that are lost because they came after the restored snapshot.
+    pub beyond_snapshot: usize,
+    pub violations: Vec<Violation>,
+}
+
+impl Checked {
+    pub fn lost(&self) -> usize {
+        self.violations.iter().filter(|v| matches!(v, Violation::LostWrite { .. })).count()
+    }
+}
+
+/// When each member may have restarted. After a restart a member may report a lower revision or term than before, because it
+/// remembers only what was on its disk.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Restarts(pub BTreeMap<Member, Vec<At>>);
+
+impl Restarts {
+    /// Number of restarts of a member up to a moment.
+    pub fn of(&self, member: Member, at: At) -> usize {
+        self.0.get(&member).map_or(0, |starts| starts.iter().filter(|start| **start <= at).count())
+    }
+}
+
+/// `log` must contain every change below the run's prefix up to a linearizable read made after the last request ended
+/// (in a restored cluster: every change in the snapshot, and all changes since).
+///
+/// A write of unknown outcome that is not in the log may still be applied later. That cannot contradict this check, because its
+/// revision would be higher than all revisions checked here.
+pub fn check(ops: &[Op], log: &[Change], restored: Option<Restored>, restarts: &Restarts) -> Checked {
+    let mut checked = Checked::default();
+    let index = Index::new(log, &mut checked.violations);
+    let complete_to = |op: &Op| match restored {
+        Some(r) if op.inv < r.at => r.snapshot_revision,
+        _ => i64::MAX,
+    };
+    let written: HashSet<u64> = ops.iter().filter(|op| op.is_write()).filter_map(|op| op.value).collect();
+    for change in log.iter().filter(|change| !written.contains(&change.value)) {
+        let Change { key, value, revision } = change.clone();
+        checked.violations.push(Violation::Phantom { key, value, revision });
+    }
+    for op in ops {
+        if op.is_write() {
+            check_write(op, &index, complete_to(op), &mut checked);
+        } else if let Some(answer) = op.answer {
+            checked.reads += 1;
+            if answer.revision <= complete_to(op) {
+                checked.violations.extend(check_read(op, &index));
+            }
+        }
+    }
+    let (before, after): (Vec<&Op>, Vec<&Op>) = ops.iter().partition(|op| restored.is_some_and(|r| op.inv < r.at));
+    for epoch in [before, after] {
+        check_order(&epoch, &index, &mut checked.violations);
+    }
+    checked.violations.extend(check_members(ops, restarts));
+    checked.violations.sort();
+    checked.violations.dedup();
+    checked
+}
+
+/// The log by value, and by key sorted by revision.
+struct Index<'a> {
+    by_value: HashMap<u64, &'a Change>,
+    by_key: HashMap<&'a str, Vec<(i64, u64)>>,
+}
+
+impl<'a> Index<'a> {
+    fn new(log: &'a [Change], violations: &mut Vec<Violation>) -> Index<'a> {
+        let mut revisions: BTreeMap<u64, Vec<i64>> = BTreeMap::new();
+        let mut taken: BTreeSet<i64> = BTreeSet::new();
+        let mut by_value = HashMap::new();
+        let mut by_key: HashMap<&str, Vec<(i64, u64)>> = HashMap::new();
+        for change in log {
+            revisions.entry(change.value).or_default().push(change.revision);
+            // Every put is a separate transaction, so two changes cannot have the same revision.
+            if !taken.insert(change.revision) {
+                let Change { key, value, revision } = change.clone();
+                violations.push(Violation::Phantom { key, value, revision });
+            }
+            by_value.entry(change.value).or_insert(change);
+            by_key.entry(&change.key).or_default().push((change.revision, change.value));
+        }
+        for (value, revisions) in revisions {
+            if revisions.len() > 1 {
+                violations.push(Violation::Duplicate { value, revisions });
+            }
+        }
+        for changes in by_key.values_mut() {
+            changes.sort_unstable();
+        }
+        Index { by_value, by_key }
+    }
+
+    /// Last change of a key at or before a revision.
+    fn at(&self, key: &str, revision: i64) -> Option<(i64, u64)> {
+        let changes = self.by_key.get(key)?;
+        let after = changes.partition_point(|(r, _)| *r <= revision);
+        after.checked_sub(1).and_then(|i| changes.get(i)).copied()
+    }
+
+    /// Revision at which a write took effect: from its response, otherwise from the log.
+    fn effect(&self, op: &Op) -> Option<i64> {
+        let acknowledged = op.answer.map(|answer| answer.revision);
+        acknowledged.or_else(|| op.value.and_then(|value| self.by_value.get(&value)).map(|change| change.revision))
+    }
+}
+
+fn check_write(op: &Op, index: &Index, complete_to: i64, checked: &mut Checked) {
+    let Some(value) = op.value else { return };
+    let logged = index.by_value.get(&value).map(|change| change.revision);
+    match (op.answer, logged) {
+        (Some(answer), logged) => {
+            checked.acked_writes += 1;
+            match logged {
+                None if answer.revision > complete_to => checked.beyond_snapshot += 1,
+                None => {
+                    checked.violations.push(Violation::LostWrite { key: op.key.clone(), value, revision: answer.revision });
+                }
+                Some(logged) if logged != answer.revision => {
+                    checked.violations.push(Violation::WrongRevision { value, message: answer.revision, logged });
+                }
+                Some(_) => (),
+            }
+        }
+        (None, Some(revision)) if op.outcome == Outcome::Failed => {
+            checked.violations.push(Violation::RefusedYetApplied { value, revision });
+        }
+        (None, Some(_)) => checked.unknown_applied += 1,
+        (None, None) if op.outcome == Outcome::Unknown => checked.unknown_not_applied += 1,
+        (None, None) => (),
+    }
+}
+
+fn check_read(op: &Op, index: &Index) -> Option<Violation> {
+    let answer = op.answer?;
+    let logged = index.at(&op.key, answer.revision);
+    let read = op.value.map(|value| (answer.mod_revision, value));
+    (read != logged).then(|| Violation::WrongRead {
+        key: op.key.clone(),
+        member: op.member,
+        revision: answer.revision,
+        read: op.value,
+        logged: logged.map(|(_, value)| value),
+    })
+}
+
+/// Checks the order in real time: a request must not get a lower revision than one that was returned before the request began. A
+/// write must get a higher one.
+fn check_order(ops: &[&Op], index: &Index, violations: &mut Vec<Violation>) {
+    let acked = |op: &&&Op| op.acked() && op.kind != Kind::SerialRead;
+    let mut ended: Vec<(At, i64)> = ops.iter().filter(acked).filter_map(|op| Some((op.ret, op.answer?.revision))).collect();
+    ended.sort_unstable();
+    let mut begun: Vec<(&Op, i64)> = ops
+        .iter()
+        .filter(|op| op.kind != Kind::SerialRead)
+        .filter_map(|op| {
+            let revision = if op.is_write() { index.effect(op) } else { op.answer.map(|a| a.revision) };
+            Some((*op, revision?))
+        })
+        .collect();
+    begun.sort_by_key(|(op, _)| op.inv);
+    let mut ended = ended.into_iter().peekable();
+    let mut floor = 0;
+    for (op, revision) in begun {
+        while let Some((_, seen)) = ended.next_if(|(ret, _)| *ret < op.inv) {
+            floor = floor.max(seen);
+        }
+        if op.is_write() && revision <= floor {
+            violations.push(Violation::OutOfOrder { value: op.value.unwrap_or_default(), revision, floor });
+        } else if !op.is_write() && revision < floor {
+            violations.push(Violation::StaleRead { key: op.key.clone(), member: op.member, revision, floor, at: op.inv });
+        }
+    }
+}
+
+/// Revision and term that a member reported, and when.
+#[derive(Debug, Clone, Copy)]
+pub struct Reported {
+    pub member: Member,
+    pub asked: At,
+    pub answered: At,
+    pub revision: i64,
+    pub term: u64,
+}
+
+fn check_members(ops: &[Op], restarts: &Restarts) -> Vec<Violation> {
+    let shown = |op: &Op| {
+        let Answer { revision, term, .. } = op.answer?;
+        Some(Reported { member: op.member, asked: op.inv, answered: op.ret, revision, term })
+    };
+    monotonic(ops.iter().filter_map(shown).collect(), restarts)
+}
+
+/// Checks that revision and term of a member never decrease between two restarts.
+pub fn monotonic(shown: Vec<Reported>, restarts: &Restarts) -> Vec<Violation> {
+    let mut by_restarts: BTreeMap<(Member, usize), Vec<Reported>> = BTreeMap::new();
+    for one in shown {
+        let restart_count = restarts.of(one.member, one.asked);
+        // Skip requests during which the member may have restarted.
+        if restart_count == restarts.of(one.member, one.answered) {
+            by_restarts.entry((one.member, restart_count)).or_default().push(one);
+        }
+    }
+    let mut violations = Vec::new();
+    for ((member, _), mut asked) in by_restarts {
+        let mut answered = asked.clone();
+        answered.sort_by_key(|one| one.answered);
+        asked.sort_by_key(|one| one.asked);
+        let mut answered = answered.into_iter().peekable();
+        let (mut revision, mut term) = (0, 0);
+        for one in asked {
+            while let Some(earlier) = answered.next_if(|earlier| earlier.answered < one.asked) {
+                revision = revision.max(earlier.revision);
+                term = term.max(earlier.term);
+            }
+            let at = one.asked;
+            if one.revision < revision {
+                violations.push(Violation::Backwards {
+                    member,
+                    what: "revision".to_owned(),
+                    from: revision,
+                    to: one.revision,
+                    at,
+                });
+            }
+            if one.term < term {
+                let signed = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
+                violations.push(Violation::Backwards {
+                    member,
+                    what: "term".to_owned(),
+                    from: signed(term),
+                    to: signed(one.term),
+                    at,
+                });
+            }
+        }
+    }
+    violations
+}

@@ -1,0 +1,236 @@
+//! Checks whether the targets still match the drill's target rule when the fault begins: for example, the leader may have changed
+//! since the targets were chosen. Rules such as `majority` or `worker` cannot change and are not checked.
+
+use ktcw_fault::model::clock::At;
+use ktcw_fault::model::target::FaultTarget;
+use crate::history::record::Record;
+use crate::history::record::Sample;
+use ktcw_fault::model::view::ClusterView;
+use ktcw_fault::model::view::EtcdProblem;
+use ktcw_fault::model::view::MemberView;
+use ktcw_clients::etcd::Status;
+use ktcw_model::plan::lease_holder;
+use ktcw_model::spec::NodeName;
+use std::time::Duration;
+
+/// The property of the targets that may change before the fault.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TargetRole {
+    /// Which etcd member leads, and which ones follow.
+    Leadership,
+    /// Which node holds the lease with this name.
+    Lease(&'static str),
+    /// Which node holds the API's virtual address.
+    VirtualAddress,
+    Nothing,
+}
+
+pub fn target_role(target: &FaultTarget) -> TargetRole {
+    match target {
+        FaultTarget::Leader | FaultTarget::Follower | FaultTarget::LeaderAndFollower | FaultTarget::TwoFollowers => {
+            TargetRole::Leadership
+        }
+        FaultTarget::ControllerManagerHolder | FaultTarget::SchedulerHolder | FaultTarget::LoadBalancerHolder => {
+            target.lease().map_or(TargetRole::Nothing, TargetRole::Lease)
+        }
+        FaultTarget::HostOfLeader | FaultTarget::TwoHosts => TargetRole::Leadership,
+        FaultTarget::VipHolder | FaultTarget::HostOfVip => TargetRole::VirtualAddress,
+        FaultTarget::Minority
+        | FaultTarget::Majority
+        | FaultTarget::AllMembers
+        | FaultTarget::Worker
+        | FaultTarget::BusiestWorker
+        | FaultTarget::Everything
+        | FaultTarget::Pods(_)
+        | FaultTarget::OnePod(_) | FaultTarget::Pod(_)
+        | FaultTarget::NodeOf(_)
+        | FaultTarget::Node(_)
+        | FaultTarget::AllWorkers
+        | FaultTarget::Host => TargetRole::Nothing,
+    }
+}
+
+/// Why the targets no longer match the drill's rule.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TargetChange {
+    #[error(transparent)]
+    Etcd(EtcdProblem),
+    #[error("{node} is no longer the leader, {leader} is")]
+    NotLeader { node: NodeName, leader: NodeName },
+    #[error("{0} is no longer a follower, it is the leader")]
+    NotFollower(NodeName),
+    #[error("etcd on {0} no longer responds")]
+    Silent(NodeName),
+    #[error("{node} no longer holds the lease {lease}, {}", successor(.holder.as_ref()))]
+    LeaseMoved { node: NodeName, lease: &'static str, holder: Option<NodeName> },
+    #[error("{node} no longer holds the virtual address, {}", successor(.holder.as_ref()))]
+    AddressMoved { node: NodeName, holder: Option<NodeName> },
+}
+
+fn successor(holder: Option<&NodeName>) -> String {
+    holder.map_or_else(|| "and the new holder is unknown".to_owned(), |holder| format!("{holder} does"))
+}
+
+/// What has changed. `None`: the targets still match the rule.
+pub fn target_changed(target: &FaultTarget, nodes: &[NodeName], view: &ClusterView) -> Option<TargetChange> {
+    let displaced = |holder: Option<&NodeName>| nodes.first().filter(|chosen| Some(*chosen) != holder).cloned();
+    match target_role(target) {
+        TargetRole::Nothing => None,
+        // The first node decided which host was chosen.
+        TargetRole::Leadership if target.is_host() => leadership(&FaultTarget::Leader, nodes.get(..1)?, &view.members),
+        TargetRole::Leadership => leadership(target, nodes, &view.members),
+        TargetRole::Lease(lease) => {
+            let holder = view.lease_holders.get(lease);
+            displaced(holder).map(|node| TargetChange::LeaseMoved { node, lease, holder: holder.cloned() })
+        }
+        TargetRole::VirtualAddress => {
+            let holder = view.vip_holder.as_ref();
+            displaced(holder).map(|node| TargetChange::AddressMoved { node, holder: holder.cloned() })
+        }
+    }
+}
+
+fn leadership(target: &FaultTarget, nodes: &[NodeName], members: &[MemberView]) -> Option<TargetChange> {
+    let count = match target {
+        FaultTarget::Leader => nodes.len(),
+        FaultTarget::LeaderAndFollower => 1,
+        _ => 0,
+    };
+    let (leading, following) = nodes.split_at(count.min(nodes.len()));
+    let leader = match members.iter().filter(|member| member.leader).collect::<Vec<_>>()[..] {
+        [one] => &one.node,
+        [] => return Some(TargetChange::Etcd(EtcdProblem::NoLeader)),
+        ref several => return Some(TargetChange::Etcd(EtcdProblem::SeveralLeaders(several.len()))),
+    };
+    if let Some(node) = leading.iter().find(|node| *node != leader) {
+        return Some(TargetChange::NotLeader { node: node.clone(), leader: leader.clone() });
+    }
+    if following.contains(leader) {
+        return Some(TargetChange::NotFollower(leader.clone()));
+    }
+    let silent = |node: &&NodeName| !members.iter().any(|member| member.node == **node && member.reachable);
+    following.iter().find(silent).cloned().map(TargetChange::Silent)
+}
+
+/// The members according to their last status between two moments. A member without a status in that time counts as unreachable.
+pub fn members_between(members: &[MemberView], samples: &[Sample], from: At, to: At) -> Vec<MemberView> {
+    let now = |(i, member): (usize, &MemberView)| {
+        let own = samples.iter().filter(|sample| sample.member == i && sample.at >= from && sample.at <= to);
+        let latest = own.filter_map(|sample| sample.status.as_ref()).next_back();
+        MemberView {
+            leader: latest.is_some_and(Status::is_leader),
+            term: latest.map_or(member.term, |status| status.term),
+            reachable: latest.is_some(),
+            ..member.clone()
+        }
+    };
+    members.iter().enumerate().map(now).collect()
+}
+
+/// The cluster when the fault began, according to the samples of the last `period` before it. The holder of the virtual address,
+/// and of a lease if the API was not sampled, were recorded shortly before the fault.
+pub fn cluster_at_fault(record: &Record, period: Duration) -> ClusterView {
+    let inject = record.marks.inject;
+    let members = members_between(&record.before.members, &record.samples, inject.minus(period), inject);
+    let mut view = ClusterView { members, ..record.before.clone() };
+    if let TargetRole::Lease(lease) = target_role(&record.drill.target) {
+        let samples = record.kube.as_ref().map(|kube| kube.samples.as_slice()).unwrap_or_default();
+        let held = samples.iter().rev().filter(|sample| sample.at <= inject).find_map(|sample| sample.leases.get(lease));
+        match held.map(|held| NodeName::parse(lease_holder(&held.holder))) {
+            Some(Ok(node)) => drop(view.lease_holders.insert(lease.to_owned(), node)),
+            Some(Err(_)) => drop(view.lease_holders.remove(lease)),
+            None => (),
+        }
+    }
+    view
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::sample::leader_kill;
+
+    fn node(i: u8) -> NodeName {
+        NodeName::controller(i)
+    }
+
+    /// Three members, of which the given ones lead. The last node holds the virtual address and the lease.
+    fn view(leading: &[usize]) -> ClusterView {
+        let mut view = leader_kill().before;
+        for (i, member) in view.members.iter_mut().enumerate() {
+            member.leader = leading.contains(&i);
+        }
+        view.vip_holder = Some(node(2));
+        view.lease_holders = [("kube-controller-manager".to_owned(), node(2))].into();
+        view
+    }
+
+    #[test]
+    fn each_target_rule_checks_only_its_own_property() {
+        use FaultTarget::*;
+        let changed = |target, nodes: &[u8], view: &ClusterView| {
+            let nodes: Vec<NodeName> = nodes.iter().map(|i| node(*i)).collect();
+            target_changed(&target, &nodes, view)
+        };
+        let led = view(&[1]);
+        let rows: [(FaultTarget, &[u8], Option<TargetChange>); 11] = [
+            (Leader, &[1], None),
+            (Leader, &[0], Some(TargetChange::NotLeader { node: node(0), leader: node(1) })),
+            (Follower, &[0], None),
+            (Follower, &[1], Some(TargetChange::NotFollower(node(1)))),
+            (TwoFollowers, &[0, 2], None),
+            (TwoFollowers, &[0, 1], Some(TargetChange::NotFollower(node(1)))),
+            (LeaderAndFollower, &[1, 0], None),
+            (LeaderAndFollower, &[0, 1], Some(TargetChange::NotLeader { node: node(0), leader: node(1) })),
+            (VipHolder, &[2], None),
+            (VipHolder, &[0], Some(TargetChange::AddressMoved { node: node(0), holder: Some(node(2)) })),
+            (
+                ControllerManagerHolder,
+                &[1],
+                Some(TargetChange::LeaseMoved { node: node(1), lease: "kube-controller-manager", holder: Some(node(2)) }),
+            ),
+        ];
+        for (target, nodes, expected) in rows {
+            assert_eq!(changed(target.clone(), nodes, &led), expected, "{target:?} {nodes:?}");
+        }
+        let scheduler = changed(SchedulerHolder, &[1], &led);
+        assert_eq!(scheduler, Some(TargetChange::LeaseMoved { node: node(1), lease: "kube-scheduler", holder: None }));
+        // These rules do not depend on the leader.
+        for target in [Minority, Majority, AllMembers, Worker, BusiestWorker, Everything] {
+            assert_eq!(changed(target.clone(), &[0], &view(&[])), None, "{target:?}");
+        }
+        assert_eq!(changed(Follower, &[0], &view(&[])), Some(TargetChange::Etcd(EtcdProblem::NoLeader)));
+        assert_eq!(changed(Leader, &[0], &view(&[0, 1])), Some(TargetChange::Etcd(EtcdProblem::SeveralLeaders(2))));
+        let mut silent = view(&[1]);
+        silent.members[0].reachable = false;
+        assert_eq!(changed(Follower, &[0], &silent), Some(TargetChange::Silent(node(0))));
+        assert_eq!(changed(Follower, &[2], &silent), None, "only the target has to respond");
+    }
+
+    #[test]
+    fn a_change_names_the_nodes() {
+        let changes = [
+            TargetChange::NotLeader { node: node(0), leader: node(1) },
+            TargetChange::NotFollower(node(1)),
+            TargetChange::Silent(node(0)),
+            TargetChange::LeaseMoved { node: node(1), lease: "kube-scheduler", holder: None },
+            TargetChange::AddressMoved { node: node(0), holder: Some(node(2)) },
+        ];
+        insta::assert_snapshot!(changes.map(|change| change.to_string()).join("\n"));
+    }
+
+    #[test]
+    fn only_recent_status_samples_count() {
+        let record = leader_kill();
+        let seen = |from: u64, to: u64| {
+            let members = members_between(&record.before.members, &record.samples, At(from * 1000), At(to * 1000));
+            assert!(members.iter().zip(&record.before.members).all(|(now, before)| now.id == before.id));
+            members.iter().map(|member| (member.leader, member.reachable)).collect::<Vec<_>>()
+        };
+        assert_eq!(seen(1600, 2000), [(true, true), (false, true), (false, true)]);
+        // Member 0 is killed at 2.0 s, and member 1 leads from 3.2 s on.
+        assert_eq!(seen(2400, 2800), [(false, false), (false, true), (false, true)]);
+        assert_eq!(seen(1600, 4000), [(true, true), (true, true), (false, true)], "the caller must exclude old samples");
+        assert_eq!(seen(3600, 4000), [(false, false), (true, true), (false, true)]);
+    }
+}

@@ -1,0 +1,80 @@
+//! Whether the faults of a run took effect, and were removed again.
+
+use crate::check::result::Check;
+use crate::history::record::Record;
+use ktcw_fault::model::clock::At;
+use crate::check::host::MAX_STALL;
+use crate::check::etcd::figures::silence;
+use crate::check::etcd::targets::cluster_at_fault;
+use crate::check::etcd::targets::target_changed;
+use crate::check::etcd::figures::observed;
+use ktcw_model::plural::examples;
+use ktcw_model::event::Verdict;
+use crate::check::result::Weight;
+use ktcw_fault::model::act::Claim;
+use crate::history::record::StepRecord;
+use crate::history::application::ApplicationHistory;
+use ktcw_model::spec::Role;
+use ktcw_model::spec::NodeName;
+use crate::history::failure::Blame;
+
+/// V1: every effect of each fault was observed, after the injection and again before the repair, and the first targets still matched
+/// the drill's rule when the fault began.
+pub fn proven(record: &Record) -> Check {
+    let (mut held, mut missing) = (Vec::new(), Vec::new());
+    if record.marks.inject != At::ZERO && record.watches_etcd() {
+        let then = cluster_at_fault(record, silence(record).max(MAX_STALL));
+        let why = target_changed(&record.drill.target, &record.first_step().chosen.nodes, &then);
+        missing.extend(why.map(|why| format!("wrong target just before the fault: {why}")));
+    }
+    for step in &record.steps {
+        for claim in &step.script.claims {
+            match if claim.observed() { observed(record, step, claim) } else { confirmed(step, claim) } {
+                (true, evidence) => held.push(format!("{claim} ({evidence})")),
+                (false, evidence) => missing.push(format!("no proof that {claim} ({evidence})")),
+            }
+        }
+    }
+    let (verdict, seen) =
+        if missing.is_empty() && !held.is_empty() { (Verdict::Pass, held.join("; ")) } else { (Verdict::Unknown, examples(&missing)) };
+    // If the cluster did not recover from the first part of a fault, the rest was not injected and cannot be proven.
+    let weight = if record.unmet.is_some() { Weight::Expectation } else { Weight::Premise };
+    Check::new("V1", "the fault took effect", verdict, seen).weighing(weight)
+}
+
+/// Whether the injector confirmed an effect, after the injection and, if it had to last, before the repair. And the evidence.
+pub fn confirmed(step: &StepRecord, claim: &Claim) -> (bool, String) {
+    let last = |still: bool| step.proofs.iter().rev().find(|check| check.claim == *claim && check.still == still);
+    match (last(false), last(true)) {
+        (Some(first), Some(still)) => {
+            let shown = if first.proof.held { &still.proof } else { &first.proof };
+            (first.proof.held && still.proof.held, shown.evidence.clone())
+        }
+        (Some(first), None) if !first.proof.held || !step.needs_second_proof(claim) => {
+            (first.proof.held, first.proof.evidence.clone())
+        }
+        (Some(first), None) => (false, format!("{}; not checked again before the repair", first.proof.evidence)),
+        _ => (false, "not checked".to_owned()),
+    }
+}
+
+/// A run whose faults were all on workers without a pod of the application cannot pass. It can fail, because the application may
+/// depend on other pods there. `None`: they did reach it.
+pub fn missed_the_application(record: &Record, application: &ApplicationHistory) -> Option<Check> {
+    let pods = || application.frames.iter().filter(|frame| frame.at <= record.marks.repair).flat_map(|frame| &frame.pods);
+    let matters = |node: &NodeName| node.role() == Role::Controller || pods().any(|pod| pod.node == node.to_string());
+    let names: Vec<String> = record.touched().iter().map(NodeName::to_string).collect();
+    let seen = format!("no pod in namespace {} runs on {}", record.drill.namespace(), names.join(" or "));
+    let check = Check::new("effect", "the fault reaches the application", Verdict::Unknown, seen).blaming(Blame::User);
+    (!record.touched().iter().any(matters)).then_some(check)
+}
+
+/// While a fault is still active, nothing can be expected to recover.
+pub fn repaired(record: &Record) -> Check {
+    let (verdict, seen) = match &record.after.leftovers {
+        Ok(all) if all.is_empty() => (Verdict::Pass, "nothing is left".to_owned()),
+        Ok(all) => (Verdict::Unknown, format!("still there: {}", examples(all))),
+        Err(error) => (Verdict::Unknown, error.clone()),
+    };
+    Check::new("repaired", "the fault is removed completely", verdict, seen).weighing(Weight::Premise)
+}

@@ -1,0 +1,48 @@
+//! Whether each owner of pods has its replicas again, and keeps them. One replica may answer all probes while another is broken.
+
+use crate::check::result::Check;
+use crate::history::application::ApplicationHistory;
+use crate::history::record::Record;
+use ktcw_model::event::Verdict;
+use ktcw_fault::model::clock::At;
+use ktcw_fault::model::clock::Gap;
+use crate::history::application::Wait;
+use crate::check::limit::TOO_SLOW;
+use crate::check::limit::OVERLOADED;
+use crate::check::host::starved;
+use ktcw_model::plural::examples;
+
+/// `None`: the run ended before its observation.
+pub fn check(record: &Record, application: &ApplicationHistory) -> Option<Check> {
+    let observation = application.observation?;
+    let check = |verdict, seen: String| Check::new("pods", "ready replicas", verdict, seen);
+    if application.last_frame_at < observation.to {
+        return Some(check(Verdict::Unknown, "the API did not answer at the end of the observation".to_owned()));
+    }
+        let pods = record.pod_history(&application.frames);
+    // The API shows a restart a moment later, so the frames after the observation count too.
+    let period = Gap { from: if record.is_control { record.marks.baseline } else { observation.from }, to: At(u64::MAX) };
+    let (lacking, restarted) = (pods.lacking(period), pods.restarted(period));
+    let mut problems: Vec<String> = lacking.iter().map(ToString::to_string).collect();
+    problems.extend(restarted.iter().map(|pod| format!("{} has restarted during the observation", pod.name)));
+    if problems.is_empty() {
+        let all = pods.replicas(period.to).into_iter().map(|one| format!("{} of {} of {}", one.ready, one.wanted, one.owner));
+        let ignored = pods.ignored().into_iter().map(|owner| format!("not counting {owner}, which had none before"));
+        let seen: Vec<String> = all.chain(ignored).collect();
+        return Some(check(Verdict::Pass, if seen.is_empty() { "the namespace has no pods".to_owned() } else { seen.join(", ") }));
+    }
+    let has_crashed = restarted.iter().any(|pod| !pod.was_killed);
+    let explanation = match application.pods_wait {
+        _ if has_crashed => None,
+        Wait::TimedOut => None,
+        Wait::Skipped if !record.is_control => Some("the run did not wait for pods, because a probe had not recovered".to_owned()),
+        Wait::Starved => Some(format!("{OVERLOADED} for most of the wait: {TOO_SLOW}")),
+        // Kubernetes' own probes time out on a starved host.
+        Wait::Skipped | Wait::Recovered => starved(record, observation).or_else(|| {
+            // Kubernetes may notice a silent node only after the repair.
+            let mut not_ready = application.frames.iter().filter(|frame| frame.at >= period.from).flat_map(|frame| &frame.not_ready_nodes);
+            not_ready.next().map(|node| format!("{node} itself became NotReady during the observation"))
+        }),
+    };
+    Some(check(Verdict::Fail, examples(&problems)).unless_explained(explanation))
+}

@@ -1,0 +1,78 @@
+//! The result of one check, and how much it weighs in the verdict.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde::Serialize;
+use ktcw_model::event::Verdict;
+use crate::history::failure::Blame;
+use std::fmt::Display;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Weight {
+    /// Its failure proves wrong data, whatever else has gone wrong.
+    Guarantee,
+    /// Unless it passes, expectations say nothing.
+    Premise,
+    /// Something comes back, or stays within a limit.
+    Expectation,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Check {
+    /// Such as `I1`, `V1`, `write-gap` or `recovery`. Several probes have the same.
+    pub id: String,
+    pub title: String,
+    pub verdict: Verdict,
+    pub weight: Weight,
+    /// Whose fault it is. `None`: it has passed.
+    pub blame: Option<Blame>,
+    /// What was observed.
+    pub seen: String,
+    /// What the drill expects, for its own checks.
+    pub expected: Option<String>,
+    /// The drill violates this invariant by design, or the cluster has nothing to check: the check is reported, but does not affect the
+    /// verdict.
+    pub waived: bool,
+    /// It failed only because a measured time was too long, not because something never happened.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub too_slow: bool,
+}
+
+impl Check {
+    /// An expectation.
+    pub fn new(id: &str, title: &str, verdict: Verdict, seen: impl Display) -> Check {
+        let (id, title, seen) = (id.to_owned(), title.to_owned(), seen.to_string());
+        Check { id, title, verdict, weight: Weight::Expectation, blame: None, seen, expected: None, waived: false, too_slow: false }
+    }
+
+    pub fn weighing(self, weight: Weight) -> Check {
+        Check { weight, ..self }
+    }
+
+    /// Without this, a failure is the application's, and missing evidence is ours.
+    pub fn blaming(self, blame: Blame) -> Check {
+        Check { blame: Some(blame), ..self }
+    }
+
+    /// Turns a failure into `unknown`, if the host or our connection can explain it.
+    pub fn unless_explained(self, explanation: Option<impl Display>) -> Check {
+        match explanation.filter(|_| self.verdict == Verdict::Fail) {
+            Some(why) => Check { verdict: Verdict::Unknown, too_slow: false, seen: format!("{}, but {why}", self.seen), ..self },
+            None => self,
+        }
+    }
+
+    /// What was observed and, for a failed check, what was expected instead.
+    pub fn finding(&self) -> String {
+        match &self.expected {
+            Some(expected) if self.verdict == Verdict::Fail => format!("{} (expected: {expected})", self.seen),
+            _ => self.seen.clone(),
+        }
+    }
+
+    /// One line for the reasons of a verdict.
+    pub fn reason(&self) -> String {
+        format!("{} ({}): {}", self.id, self.title, self.finding())
+    }
+}

@@ -1,0 +1,270 @@
+//! Fakes for tests of complete runs: gRPC servers that answer like etcd members, VMs that record what is done to them, and
+//! an API server. They have no Raft and store nothing.
+
+use ktcw_fault::model::injector::Environment;
+use ktcw_fault::model::injector::InjectError;
+use ktcw_fault::model::injector::Injector;
+use ktcw_fault::model::injector::Leftover;
+use ktcw_fault::model::injector::Proof;
+use ktcw_fault::kube::ApiEndpoint;
+use ktcw_fault::kube::Kube;
+use ktcw_fault::kube::KubeSample;
+use ktcw_fault::kube::KubeView;
+use ktcw_fault::kube::ObservedPod;
+use ktcw_fault::etcd::Endpoint;
+use ktcw_fault::model::act::Act;
+use ktcw_fault::model::act::Claim;
+use ktcw_fault::model::time_bounds::Timing;
+use ktcw_fault::etcd::EtcdCluster;
+use crate::run::options::{Options, Stage};
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use h2::RecvStream;
+use h2::server::{self, SendResponse};
+use http::{HeaderMap, Request, Response};
+use ktcw_model::cluster_time::{self, sleep};
+use ktcw_model::spec::NodeName;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+
+/// Reply of a fake member to a request.
+pub enum Reply {
+    Answer(Vec<u8>),
+    /// Replies after a delay.
+    Late(Duration, Vec<u8>),
+    /// Responds that the method is not implemented.
+    Refusal,
+    /// Never responds.
+    Silence,
+}
+
+/// Maps the path and message of a request to a reply.
+pub type Handler = Arc<dyn Fn(&str, &[u8]) -> Reply + Send + Sync>;
+
+/// Encodes a number as a protobuf field.
+pub fn number(field: u8, mut value: u64) -> Vec<u8> {
+    let mut out = vec![field << 3];
+    while value >= 0x80 {
+        out.push(0x80 | (value & 0x7f) as u8);
+        value >>= 7;
+    }
+    out.push(value as u8);
+    out
+}
+
+/// Encodes a protobuf field with an embedded message shorter than 128 bytes.
+pub fn message(field: u8, inner: &[u8]) -> Vec<u8> {
+    [vec![(field << 3) | 2, inner.len() as u8], inner.to_vec()].concat()
+}
+
+/// The first field of a protobuf message as text: the key in requests about keys. Shorter than 128 bytes.
+pub fn first_field(message: &[u8]) -> String {
+    match message {
+        [10, length, rest @ ..] => String::from_utf8_lossy(&rest[..usize::from(*length)]).into_owned(),
+        other => panic!("no key in {other:?}"),
+    }
+}
+
+/// Starts a fake member and returns its address.
+pub async fn member(handler: Handler) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = listener.local_addr().expect("an address");
+    tokio::spawn(async move {
+        while let Ok((socket, _)) = listener.accept().await {
+            let handler = handler.clone();
+            tokio::spawn(async move {
+                let Ok(mut connection) = server::handshake(socket).await else { return };
+                while let Some(Ok((request, respond))) = connection.accept().await {
+                    tokio::spawn(answer(request, respond, handler.clone()));
+                }
+            });
+        }
+    });
+    address
+}
+
+/// Answers one request. Ignores clients that have disconnected.
+async fn answer(request: Request<RecvStream>, mut respond: SendResponse<Bytes>, handler: Handler) {
+    let path = request.uri().path().to_owned();
+    let mut question = request.into_body();
+    let mut asked = Vec::new();
+    // A streaming request never ends; its first message is enough.
+    while !is_complete(&asked) {
+        match question.data().await {
+            Some(Ok(data)) => asked.extend_from_slice(&data),
+            Some(Err(_)) => return,
+            None => break,
+        }
+    }
+    let head = Response::builder().header("content-type", "application/grpc");
+    let message = match handler(&path, asked.get(5..).unwrap_or_default()) {
+        Reply::Answer(message) => message,
+        Reply::Late(after, message) => {
+            sleep(after).await;
+            message
+        }
+        Reply::Refusal => {
+            let refusal = head.header("grpc-status", "12").body(()).expect("a head");
+            let _ = respond.send_response(refusal, true);
+            return;
+        }
+        Reply::Silence => return std::future::pending().await,
+    };
+    let Ok(mut out) = respond.send_response(head.body(()).expect("a head"), false) else { return };
+    let length = u32::try_from(message.len()).expect("short").to_be_bytes();
+    if out.send_data(Bytes::from([vec![0], length.to_vec(), message].concat()), false).is_ok() {
+        let mut trailers = HeaderMap::new();
+        trailers.insert("grpc-status", "0".parse().expect("a value"));
+        let _ = out.send_trailers(trailers);
+    }
+}
+
+/// Whether a gRPC message is complete: one byte, its length in four bytes, and the content.
+fn is_complete(asked: &[u8]) -> bool {
+    match asked {
+        [_, a, b, c, d, message @ ..] => message.len() >= u32::from_be_bytes([*a, *b, *c, *d]) as usize,
+        _ => false,
+    }
+}
+
+/// An address on which nothing listens.
+pub async fn unused_address() -> SocketAddr {
+    TcpListener::bind("127.0.0.1:0").await.expect("a port").local_addr().expect("an address")
+}
+
+pub fn etcd_cluster(members: &[SocketAddr]) -> EtcdCluster {
+    let endpoint = |(node, address): (NodeName, &SocketAddr)| Endpoint {
+        node,
+        client_url: format!("http://{address}"),
+        peer_url: format!("http://{address}"),
+    };
+    EtcdCluster {
+        members: (0..).map(NodeName::controller).zip(members).map(endpoint).collect(),
+        tls: None,
+        quota_mib: 1638,
+        environment: Environment {
+            cluster: "lab".to_owned(),
+            acceleration: "processes".to_owned(),
+            time_dilation: Default::default(),
+            kubernetes: String::new(),
+            timing: Timing::native(),
+            host_load: 0.0,
+            host_cpus: 1,
+        },
+    }
+}
+
+pub fn options(progress: impl Fn(Stage) + Send + Sync + 'static) -> Options {
+    Options {
+        run: "a-run".to_owned(),
+        seed: 1,
+        started: jiff::Timestamp::UNIX_EPOCH,
+        directory: "/nonexistent".into(),
+        cancel: CancellationToken::new(),
+        kube: None,
+application: None,
+is_control: false,
+control: Vec::new(),
+contention: Arc::new(|| 0),
+        progress: Arc::new(move |stage, _| progress(stage)),
+    }
+}
+
+/// VMs without leftovers. Every claim about them is true.
+#[derive(Default)]
+pub struct Vms {
+    silent: bool,
+    /// Disk space for etcd's data on every member, in bytes.
+    room: Option<u64>,
+    done: Mutex<Vec<String>>,
+    /// The delay of the timers, if armed.
+    armed: Mutex<Option<Duration>>,
+}
+
+impl Vms {
+    /// VMs that do not respond.
+    pub fn silent() -> Vms {
+        Vms { silent: true, ..Vms::default() }
+    }
+    /// VMs with this many bytes for etcd's data.
+    pub fn with_room(bytes: u64) -> Vms {
+        Vms { room: Some(bytes), ..Vms::default() }
+    }
+    fn note(&self, what: String) {
+        self.done.lock().expect("what was done").push(what);
+    }
+    pub fn done(&self) -> Vec<String> {
+        self.done.lock().expect("what was done").clone()
+    }
+    pub fn armed(&self) -> Option<Duration> {
+        *self.armed.lock().expect("free")
+    }
+}
+
+impl Injector for Vms {
+    fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), InjectError>> {
+        self.note(act.to_string());
+        async { Ok(()) }.boxed()
+    }
+    fn prove<'a>(&'a self, _: &'a Claim) -> BoxFuture<'a, Result<Proof, InjectError>> {
+        async { Ok(Proof { held: true, evidence: String::new() }) }.boxed()
+    }
+    fn arm<'a>(&'a self, _: &'a [Act], after: Duration) -> BoxFuture<'a, Result<(), InjectError>> {
+        self.note("arm".to_owned());
+        *self.armed.lock().expect("free") = Some(after);
+        async { Ok(()) }.boxed()
+    }
+    fn disarm(&self) -> BoxFuture<'_, Result<(), InjectError>> {
+        self.note("disarm".to_owned());
+        async { Ok(()) }.boxed()
+    }
+    fn leftovers(&self) -> BoxFuture<'_, Result<Vec<Leftover>, InjectError>> {
+        if self.silent { futures::future::pending().boxed() } else { async { Ok(vec![]) }.boxed() }
+    }
+    fn restore_space<'a>(&'a self, _: &'a [NodeName]) -> BoxFuture<'a, Result<Option<u64>, InjectError>> {
+        async { Ok(self.room) }.boxed()
+    }
+    fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, InjectError>> {
+        async { Ok(vec![]) }.boxed()
+    }
+    fn incarnation<'a>(&'a self, _: &'a NodeName) -> BoxFuture<'a, Result<String, InjectError>> {
+        async { Ok(String::new()) }.boxed()
+    }
+}
+
+/// An API server that returns `view` after a delay and has no pods.
+#[derive(Default)]
+pub struct Kubernetes {
+    pub late: Duration,
+    pub view: KubeView,
+    /// How many requests for pods fail before one succeeds.
+    pub refusals: Mutex<u32>,
+}
+
+impl Kube for Kubernetes {
+    fn view(&self) -> BoxFuture<'_, Result<KubeView, String>> {
+        cluster_time::sleep(self.late).map(|()| Ok(self.view.clone())).boxed()
+    }
+    fn endpoints(&self) -> Vec<ApiEndpoint> {
+        vec![]
+    }
+    fn probe<'a>(&'a self, _: &'a ApiEndpoint, _: bool, _: bool) -> BoxFuture<'a, Result<(), String>> {
+        async { Ok(()) }.boxed()
+    }
+    fn sample(&self) -> BoxFuture<'_, Result<KubeSample, String>> {
+        async { Err("not asked".to_owned()) }.boxed()
+    }
+    fn pods(&self) -> BoxFuture<'_, Result<Vec<ObservedPod>, String>> {
+        let mut refusals = self.refusals.lock().expect("refusals left");
+        let answer = if *refusals == 0 { Ok(vec![]) } else { Err("connection timed out".to_owned()) };
+        *refusals = refusals.saturating_sub(1);
+        async { answer }.boxed()
+    }
+    fn forget(&self) -> BoxFuture<'_, Result<(), String>> {
+        async { Ok(()) }.boxed()
+    }
+}

@@ -1,0 +1,260 @@
+//! The parts of a drill file that describe the user's application. The doc comments are part of the published JSON schema.
+
+use ktcw_fault::model::time_bounds::Bound;
+use ktcw_fault::model::fault::Fault;
+use ktcw_fault::model::target::FaultTarget;
+use ktcw_fault::model::time_bounds::Timing;
+use crate::file::drill::Drill;
+use std::time::Duration;
+use ktcw_model::sanitize::one_line;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+
+/// Runs in this order: images, manifests, command. The result is saved as a snapshot, and every run starts from it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Setup {
+    /// Image archives, or names of images in Docker or Podman on this computer.
+    #[serde(default)]
+    pub images: Vec<String>,
+    /// Files or directories for `kubectl apply`.
+    #[serde(default)]
+    pub manifests: Vec<PathBuf>,
+    /// A shell command, which runs on this computer.
+    pub command: Option<String>,
+    /// Files or directories that the command reads, such as a Helm chart. The setup runs again when they change.
+    #[serde(default)]
+    pub inputs: Vec<PathBuf>,
+    /// For the command, and again until all probes pass.
+    #[serde(default = "seconds::<120>")]
+    pub timeout: Bound,
+}
+
+/// One of `http`, `tcp`, `command` and `condition`, repeated before, during and after the fault.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Probe {
+    /// For the report.
+    pub name: Option<String>,
+    /// `http://SERVICE[:PORT]/PATH` answers a GET with a status of 2xx. Redirects are followed, and must end where they did
+    /// before the fault.
+    pub http: Option<String>,
+    /// `SERVICE:PORT` accepts a connection.
+    pub tcp: Option<String>,
+    /// A shell command on this computer exits with 0.
+    pub command: Option<String>,
+    /// A condition, then the objects that must have it: `Available deployment/web`, or `Ready pods -l app=web`.
+    pub condition: Option<String>,
+    /// Text that the response of `http`, or the output of `command`, must contain.
+    pub contains: Option<String>,
+    /// For one attempt.
+    #[serde(default = "seconds::<2>")]
+    pub timeout: Bound,
+    /// The longest accepted time between two successes. Default: no limit.
+    pub max_gap: Option<Bound>,
+    /// The longest accepted time from the end of a fault until the probe keeps passing.
+    #[serde(default = "seconds::<90>")]
+    pub recover: Bound,
+}
+
+/// A long-lived program that answers `add` and `read` requests in JSON lines.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Client {
+    /// A shell command, which runs on this computer.
+    pub command: String,
+    /// Without an answer for this long, the outcome of an `add` is unknown.
+    #[serde(default = "seconds::<5>")]
+    pub timeout: Bound,
+    /// How long a `read` may take, and how long replicas may need to catch up after the last write.
+    #[serde(default = "seconds::<15>")]
+    pub settle: Bound,
+    /// The longest accepted time between two acknowledged writes. Default: no limit.
+    pub max_gap: Option<Bound>,
+    /// The longest accepted time from the end of a fault until writes keep succeeding. Default: the longest of the probes, or 90 s.
+    pub recover: Option<Bound>,
+}
+
+/// An application has recovered when its probes pass, each owner of pods has its ready replicas, and that lasts.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct Recovery {
+    /// How long the remaining replicas may take, once the probes pass.
+    pub pods: Bound,
+    /// For how long no pod may restart, and probes must fail no more often than in the control run. At least 1 s.
+    pub observe: Bound,
+}
+
+impl Default for Recovery {
+    fn default() -> Recovery {
+        Recovery { pods: seconds::<180>(), observe: seconds::<10>() }
+    }
+}
+
+impl Recovery {
+    pub(super) fn is_default(&self) -> bool {
+        *self == Recovery::default()
+    }
+}
+
+/// What a probe and the client's writes have in common.
+#[derive(Debug, Clone, PartialEq)]
+pub struct SeriesLimits {
+    pub name: String,
+    pub timeout: Bound,
+    pub max_gap: Option<Bound>,
+    pub recover: Bound,
+    /// How many attempts an observation needs.
+    pub min_attempts: usize,
+}
+
+/// With this many attempts, a lasting failure rate of 20 % shows at least twice in all but two of 10,000 observations.
+const MIN_ATTEMPTS: usize = 50;
+
+/// Either `fault` with `target` and `hold`, or `command`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Then {
+    /// Counted from the moment at which the first fault is confirmed.
+    pub at: Bound,
+    pub fault: Option<Fault>,
+    pub target: Option<FaultTarget>,
+    pub hold: Option<Bound>,
+    /// A shell command, which runs on this computer. It must succeed within two minutes.
+    pub command: Option<String>,
+}
+
+fn seconds<const N: u16>() -> Bound {
+    Bound::seconds(N.into())
+}
+
+/// The parts of `http://SERVICE:PORT/PATH`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Address {
+    pub service: String,
+    pub port: u16,
+    pub path: String,
+}
+
+impl Address {
+    /// `web:80/shop`
+    pub fn without_query(&self) -> String {
+        one_line(&format!("{}:{}{}", self.service, self.port, self.path.split('?').next().unwrap_or_default()))
+    }
+
+    /// Where a redirect leads. `None`: not to plain HTTP.
+    pub fn join(&self, location: &str) -> Option<Address> {
+        let url = url::Url::parse(&format!("http://{}:{}{}", self.service, self.port, self.path)).ok()?.join(location).ok()?;
+        let path = url[url::Position::BeforePath..url::Position::AfterQuery].to_owned();
+        Some(Address { service: url.host_str()?.to_owned(), port: url.port_or_known_default()?, path }).filter(|_| url.scheme() == "http")
+    }
+}
+
+impl Probe {
+    /// Its name in reports, which is never the text of its command. `index`: its position in the drill.
+    pub fn label(&self, index: usize) -> String {
+        let mut texts = [&self.name, &self.http, &self.tcp, &self.condition].into_iter().flatten();
+        texts.next().map_or_else(|| format!("probe {}", index + 1), |text| one_line(text))
+    }
+
+    /// The condition, and kubectl's arguments for its objects. `None`: it has no valid `condition`.
+    pub fn condition(&self) -> Option<(String, Vec<String>)> {
+        let mut words: Vec<String> = Vec::new();
+        for word in shlex::split(self.condition.as_ref()?)? {
+            // A selector such as `app in (web, api)` is one argument, even without quotes.
+            let is_open = |last: &&mut String| {
+                last.matches('(').count() > last.matches(')').count() || word.starts_with(['(', ',']) || ["in", "notin"].contains(&word.as_str())
+            };
+            match words.last_mut().filter(is_open) {
+                Some(last) => *last += &format!(" {word}"),
+                None => words.push(word),
+            }
+        }
+        (words.len() > 1).then(|| (words.remove(0), words))
+    }
+
+    fn subjects(&self) -> impl Iterator<Item = &String> {
+        [&self.http, &self.tcp, &self.command, &self.condition].into_iter().flatten()
+    }
+
+    /// `None`: it has no valid `http` or `tcp`.
+    pub fn address(&self) -> Option<Address> {
+        let uri: http::Uri = self.http.as_ref().or(self.tcp.as_ref())?.parse().ok()?;
+        let port = match (uri.scheme_str(), self.http.is_some()) {
+            (Some("http"), true) if uri.authority()?.as_str() == uri.host()? => 80,
+            (Some("http"), true) | (None, false) => uri.port_u16()?,
+            _ => return None,
+        };
+        Some(Address {
+            service: uri.host()?.to_owned(),
+            port,
+            path: uri.path_and_query().map_or("/", |path| path.as_str()).to_owned(),
+        })
+    }
+
+    fn problem(&self) -> Option<&'static str> {
+        let rules = [
+            (self.subjects().count() != 1, "needs exactly one of http, tcp, command and condition"),
+            (self.http.is_some() && self.address().is_none(), "accepted: http://SERVICE[:PORT]/PATH; for HTTPS, use a command"),
+            (self.tcp.is_some() && self.address().is_none(), "accepted: SERVICE:PORT"),
+            (self.condition.is_some() && self.condition().is_none(), "accepted: CONDITION KIND/NAME"),
+            (self.contains.is_some() && self.http.is_none() && self.command.is_none(), "contains needs http or command"),
+            (self.timeout.of(&Timing::native()).is_zero(), "its timeout must be above 0"),
+        ];
+        rules.into_iter().find_map(|(is_broken, problem)| is_broken.then_some(problem))
+    }
+}
+
+
+impl Drill {
+    /// Each probe, and then the client's writes.
+    pub fn series(&self) -> Vec<SeriesLimits> {
+        let of_probe = |(index, probe): (usize, &Probe)| {
+            let Probe { timeout, max_gap, recover, .. } = probe.clone();
+            // A condition is a state, so asking more often shows nothing new.
+            let min_attempts = if probe.condition.is_some() { 1 } else { MIN_ATTEMPTS };
+            SeriesLimits { name: probe.label(index), timeout, max_gap, recover, min_attempts }
+        };
+        let longest = self.probes.iter().map(|probe| &probe.recover).max_by_key(|bound| bound.of(&Timing::native()));
+        let of_client = self.client.clone().map(|Client { timeout, max_gap, recover, .. }| {
+            let recover = recover.or(longest.cloned()).unwrap_or_else(seconds::<90>);
+            SeriesLimits { name: "the client's writes".to_owned(), timeout, max_gap, recover, min_attempts: MIN_ATTEMPTS }
+        });
+        self.probes.iter().enumerate().map(of_probe).chain(of_client).collect()
+    }
+
+    /// The longest `recover` of all probes and the client.
+    pub fn recovery_limit(&self, timing: &Timing) -> Duration {
+        self.series().iter().map(|limits| limits.recover.of(timing)).max().unwrap_or_default()
+    }
+}
+
+/// What is wrong with the keys that describe the application.
+pub(super) fn problems(drill: &Drill) -> Vec<String> {
+    let mut problems = Vec::new();
+    let needs_pods = |(fault, target): (&Fault, &FaultTarget)| fault.is_for_pods() || target.needs_pods();
+    let describes_one = drill.setup.is_some() || drill.namespace.is_some() || !drill.recovery.is_default() || !drill.commands().is_empty();
+    if !drill.watches_application() && (describes_one || drill.faults().any(needs_pods)) {
+        problems.push("a drill for an application needs at least one [[probe]], or a [client]".to_owned());
+    }
+    if drill.namespace().is_empty() || !drill.namespace().chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '-')) {
+        problems.push("namespace: accepted: lower-case letters a-z, digits and '-'".to_owned());
+    }
+    let timeouts = drill.client.iter().flat_map(|client| [&client.timeout, &client.settle]);
+    if timeouts.chain(drill.setup.iter().map(|setup| &setup.timeout)).any(|bound| bound.of(&Timing::native()).is_zero()) {
+        problems.push("timeout and settle must be above 0".to_owned());
+    }
+    if drill.recovery.observe.of(&Timing::native()) < Duration::from_secs(1) {
+        problems.push("recovery.observe: that is too short to see anything; accepted: at least 1 s".to_owned());
+    }
+    for (index, probe) in drill.probes.iter().enumerate() {
+        problems.extend(probe.problem().map(|problem| format!("probe {:?}: {problem}", probe.label(index))));
+    }
+    for Then { at, fault, target, hold, command } in &drill.then {
+        if [fault.is_some(), target.is_some(), hold.is_some()] != [command.is_none(); 3] {
+            problems.push(format!("then at {at}: accepted: either fault, target and hold, or command"));
+        }
+    }
+    problems
+}

@@ -1,0 +1,120 @@
+//! Loads drills: the built-in ones from `catalogue.toml`, and users' drill files, which have the same format.
+
+use ktcw_engine::error::OpError;
+use ktcw_fault::model::fault::describe_toml_error;
+use crate::file::drill::Drill;
+use crate::file::validate::problems;
+use ktcw_model::suggest::did_you_mean;
+use serde::Deserialize;
+use std::path::Path;
+
+#[derive(Debug, thiserror::Error)]
+pub enum CatalogueError {
+    #[error("there is no drill {name:?}{near}")]
+    Unknown { name: String, near: String },
+    #[error("cannot read the drill {path}: {source}")]
+    Unreadable { path: String, source: std::io::Error },
+    #[error("{path} is not a drill: {reason}")]
+    Malformed { path: String, reason: String },
+}
+
+impl From<CatalogueError> for OpError {
+    fn from(error: CatalogueError) -> OpError {
+        let hint = match &error {
+            CatalogueError::Unknown { .. } => "ktcw-vm drill list",
+            _ => "ktcw-vm drill list --schema; examples: ktcw-vm drill new, or ktcw-vm drill list leader-kill --toml",
+        };
+        OpError::usage(error.to_string()).hint(hint)
+    }
+}
+
+#[derive(Deserialize)]
+struct File {
+    drill: Vec<Drill>,
+}
+
+/// The built-in drills, in the order of the catalogue.
+pub fn built_in() -> Result<Vec<Drill>, CatalogueError> {
+    let file: Result<File, _> = toml::from_str(include_str!("catalogue.toml"));
+    let malformed =
+        |error: toml::de::Error| CatalogueError::Malformed { path: "catalogue.toml".to_owned(), reason: error.to_string() };
+    Ok(file.map_err(malformed)?.drill)
+}
+
+/// Other names for built-in drills. There is no drill with a slow disk, because throttling in the hypervisor does not delay the
+/// flushes that etcd waits for. The closest one is `stalled-disk`.
+const ALIASES: [(&str, &str); 2] = [("slow-disk", "stalled-disk"), ("d40", "stalled-disk")];
+
+/// Finds a built-in drill by name, id or alias, or reads a drill file (any path with a '/' or ending in `.toml`).
+pub fn find(name: &str) -> Result<Drill, CatalogueError> {
+    if name.contains('/') || name.ends_with(".toml") {
+        return read_file(Path::new(name));
+    }
+    let all = built_in()?;
+    if let Some(drill) = by_name(&all, name) {
+        return Ok(drill.clone());
+    }
+    let known = || all.iter().map(|drill| drill.name.as_str());
+    let mut near = did_you_mean(name, known());
+    if near.is_empty() {
+        // Suggest drills that have a word of the name in common.
+        let words: Vec<&str> = name.split('-').filter(|word| word.len() > 3).collect();
+        let similar: Vec<&str> = known().filter(|known| words.iter().any(|word| known.contains(word))).collect();
+        near = if similar.is_empty() { String::new() } else { format!("; similar drills: {}", similar.join(", ")) };
+    }
+    Err(CatalogueError::Unknown { name: name.to_owned(), near })
+}
+
+/// Finds a drill by name, id or alias.
+fn by_name<'a>(all: &'a [Drill], name: &str) -> Option<&'a Drill> {
+    let name = ALIASES.iter().find(|(other, _)| name.eq_ignore_ascii_case(other)).map_or(name, |(_, known)| known);
+    all.iter().find(|drill| drill.name == name || drill.id.eq_ignore_ascii_case(name))
+}
+
+/// Refuses names in drill files that already mean a built-in drill to `drill run` and `drill report`.
+fn reserved(name: &str) -> Option<String> {
+    let built_in = name == "all" || by_name(&built_in().ok()?, name).is_some();
+    built_in.then(|| format!("name: {name:?} is reserved for built-in drills; accepted: another name, for example \"my-{name}\""))
+}
+
+/// Maximum size of a drill file, in bytes.
+const MAX_FILE_SIZE: u64 = 256 << 10;
+
+fn read_file(path: &Path) -> Result<Drill, CatalogueError> {
+    let shown = path.display().to_string();
+    let text = ktcw_model::input_file::read_text(path, MAX_FILE_SIZE)
+        .map_err(|source| CatalogueError::Unreadable { path: shown.clone(), source })?;
+    let own = parse(&text).and_then(|drill| reserved(&drill.name).map_or(Ok(drill), Err));
+    let mut drill = own.map_err(|reason| CatalogueError::Malformed { path: shown.clone(), reason })?;
+    if drill.watches_application() {
+        let directory = path.with_file_name("").join(drill.directory()).canonicalize();
+        drill.directory =
+            Some(directory.map_err(|error| CatalogueError::Malformed { path: shown, reason: format!("directory: {error}") })?);
+    }
+    Ok(drill)
+}
+
+/// Parses and validates a drill file. The error lists all problems.
+pub fn parse(text: &str) -> Result<Drill, String> {
+    let drill: Drill = toml::from_str(text).map_err(|error| {
+        let hint = match error.span().and_then(|span| text.get(span)) {
+            Some(header @ ("[probe]" | "[then]")) => format!("; write [{header}]"),
+            _ => String::new(),
+        };
+        describe_toml_error(&error) + &hint
+    })?;
+    let mut problems = problems(&drill);
+    match problems.len() {
+        0 => Ok(drill),
+        1 => Err(problems.remove(0)),
+        _ => Err(format!("\n  - {}", problems.join("\n  - "))),
+    }
+}
+
+/// JSON schema of a drill file.
+pub fn schema() -> schemars::Schema {
+    schemars::schema_for!(Drill)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,12 @@
+//! Drill files and the catalogue: their format, their validation, and the schedule that they describe.
+
+pub mod application;
+pub mod catalogue;
+pub mod drill;
+pub mod schedule;
+#[cfg(test)]
+mod tests;
+pub mod validate;
+
+/// What `drill new` writes.
+pub const TEMPLATE: &str = include_str!("template.toml");

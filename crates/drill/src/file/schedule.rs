@@ -1,0 +1,105 @@
+//! What a run does, as data, and what it must watch meanwhile.
+
+use ktcw_fault::model::time_bounds::Bound;
+use ktcw_fault::model::target::FaultTarget;
+use ktcw_fault::model::fault::Fault;
+use crate::file::drill::Drill;
+use crate::file::application::Then;
+use std::time::Duration;
+use ktcw_fault::model::time_bounds::Timing;
+use ktcw_fault::choose::Request;
+use crate::file::drill::Expect;
+use std::path::Path;
+
+/// Stands for the text of a command wherever a drill is recorded.
+const HIDDEN: &str = "(hidden)";
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Step {
+    /// Counted from the proof of the first step.
+    pub at: Bound,
+    pub action: Action,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub enum Action {
+    Fault { fault: Fault, target: FaultTarget, hold: Bound },
+    Command(String),
+}
+
+impl Drill {
+    /// The first fault, and then the steps of `then`, which may overlap.
+    pub fn schedule(&self) -> Vec<Step> {
+        let (fault, target, hold) = (self.fault.clone(), self.target.clone(), self.hold.clone());
+        let first = Step { at: Bound::seconds(0.0), action: Action::Fault { fault, target, hold } };
+        let later = self.then.iter().cloned().filter_map(|then| {
+            let action = match then {
+                Then { fault: Some(fault), target: Some(target), hold: Some(hold), .. } => Action::Fault { fault, target, hold },
+                Then { command, .. } => Action::Command(command?),
+            };
+            Some(Step { at: then.at, action })
+        });
+        std::iter::once(first).chain(later).collect()
+    }
+
+    /// How long the schedule is planned to last. A control run waits that long instead.
+    pub fn length(&self, timing: &Timing) -> Duration {
+        let end = |step: Step| match step.action {
+            Action::Fault { hold, .. } => step.at.of(timing) + hold.of(timing),
+            Action::Command(_) => step.at.of(timing),
+        };
+        self.schedule().into_iter().map(end).max().unwrap_or_default()
+    }
+
+    /// The first fault and those of `then`.
+    pub fn faults(&self) -> impl Iterator<Item = (&Fault, &FaultTarget)> {
+        let later = self.then.iter().filter_map(|step| step.fault.as_ref().zip(step.target.as_ref()));
+        std::iter::once((&self.fault, &self.target)).chain(later)
+    }
+
+    /// What is needed to choose the targets of one of its faults.
+    pub fn request(&self, fault: &Fault, target: &FaultTarget) -> Request {
+        let Drill { min_members, min_control_planes, min_workers, .. } = *self;
+        Request { name: self.name.clone(), fault: fault.clone(), target: target.clone(), min_members, min_control_planes, min_workers }
+    }
+
+    /// Whether a run watches the user's application, and therefore needs a control run.
+    pub fn watches_application(&self) -> bool {
+        !self.probes.is_empty() || self.client.is_some()
+    }
+
+    /// Whether a run puts load on etcd and judges it: if there is nothing else to watch, or if the drill is about etcd.
+    pub fn watches_etcd(&self) -> bool {
+        let is_about_etcd = |(fault, target): (&Fault, &FaultTarget)| {
+            fault.kind().needs_etcd() || target.is_host() || target.is_members() && *target != FaultTarget::AllMembers
+        };
+        !self.watches_application() || self.expect != Expect::default() || self.load.api || self.faults().any(is_about_etcd)
+    }
+
+    pub fn namespace(&self) -> &str {
+        self.namespace.as_deref().unwrap_or("default")
+    }
+
+    pub fn directory(&self) -> &Path {
+        self.directory.as_deref().unwrap_or(Path::new("."))
+    }
+
+    /// All shell commands. They may hold passwords.
+    pub fn commands(&self) -> Vec<String> {
+        self.clone().commands_mut().map(std::mem::take).collect()
+    }
+
+    /// The drill as a record has it. Records end up in JUnit files and support bundles, so they never have the text of a command.
+    pub fn without_commands(&self) -> Drill {
+        let mut drill = self.clone();
+        drill.commands_mut().for_each(|command| HIDDEN.clone_into(command));
+        drill
+    }
+
+    fn commands_mut(&mut self) -> impl Iterator<Item = &mut String> {
+        let optional = (self.setup.iter_mut().map(|setup| &mut setup.command))
+            .chain(self.probes.iter_mut().map(|probe| &mut probe.command))
+            .chain(self.then.iter_mut().map(|then| &mut then.command));
+        optional.flatten().chain(self.client.iter_mut().map(|client| &mut client.command))
+    }
+}

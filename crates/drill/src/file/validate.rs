@@ -1,0 +1,345 @@
+//! Validates drills: finds values and combinations that make no sense, or that would pass without checking anything.
+//! Reports all problems at once, each with the accepted values.
+
+use crate::file::schedule::Action;
+use ktcw_fault::model::time_bounds::Bound;
+use ktcw_model::spec::Role;
+use crate::file::drill::Drill;
+use ktcw_fault::model::fault::Fault;
+use ktcw_fault::model::target::FaultTarget;
+use crate::file::drill::Keys;
+use crate::file::drill::MAX_INTERVAL_MS;
+use crate::file::drill::MAX_NAME_LEN;
+use crate::file::drill::MIN_INTERVAL_MS;
+use ktcw_fault::kinds::script;
+use ktcw_fault::model::act::Claim;
+use ktcw_fault::model::time_bounds::Timing;
+use ktcw_model::spec::{MAX_ETCD, MAX_WORKERS, NodeName};
+use std::time::Duration;
+
+/// Minimum `hold` for faults that are confirmed by status samples. Members are asked ten times a second, and for the first 200 ms
+/// a response may still be from before the fault.
+const MIN_HOLD: Duration = Duration::from_millis(500);
+/// All problems of a drill, one line each.
+pub fn problems(drill: &Drill) -> Vec<String> {
+    let mut problems = Vec::new();
+    let valid_name =
+        !drill.name.is_empty() && drill.name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
+    if drill.name.len() > MAX_NAME_LEN {
+        problems.push(format!("name: {} characters are too many; accepted: up to {MAX_NAME_LEN}", drill.name.chars().count()));
+    } else if !valid_name {
+        problems.push(format!("name: {:?} is not valid; accepted: lower-case letters a-z, digits and '-'", drill.name));
+    }
+    problems.extend(size_problems(drill));
+    problems.extend(load_problems(drill));
+    for waived in &drill.expect.waive {
+        if !WAIVABLE.contains(&waived.as_str()) {
+            problems.push(format!("expect.waive: {waived:?} cannot be waived; accepted: {}", WAIVABLE.join(", ")));
+        }
+    }
+    for (index, step) in drill.schedule().iter().enumerate() {
+        let Action::Fault { fault, target, hold } = &step.action else { continue };
+        let mut own = fault.problems(target);
+        own.extend(hold_problem(fault, target, hold).filter(|_| drill.watches_etcd()));
+        // One needs a preparation before the baseline, and the other divides the history into two.
+        if index > 0 && matches!(fault, Fault::FillQuota { .. } | Fault::Restore {}) {
+            own.push("fault: this type can only be the first fault".to_owned());
+        }
+        problems.extend(own.into_iter().map(|problem| if index == 0 { problem } else { format!("then at {}: {problem}", step.at) }));
+    }
+    problems.extend(super::application::problems(drill));
+    problems.extend(gate_problems(drill));
+    problems.extend(alarm_problem(drill));
+    problems.extend(window_problem(drill));
+    problems
+}
+
+/// Minimum sizes that no cluster can reach.
+fn size_problems(drill: &Drill) -> Vec<String> {
+    let asked = [
+        ("min_members", drill.min_members, MAX_ETCD),
+        ("min_control_planes", drill.min_control_planes, MAX_ETCD),
+        ("min_workers", drill.min_workers, MAX_WORKERS),
+    ];
+    let beyond = asked.into_iter().filter(|(_, least, most)| least > most);
+    beyond.map(|(field, least, most)| format!("{field}: a cluster cannot have {least}; accepted: up to {most}")).collect()
+}
+
+/// Loads that measure nothing useful.
+fn load_problems(drill: &Drill) -> Vec<String> {
+    let mut problems = Vec::new();
+    let interval = drill.load.interval_ms;
+    let accepted = format!("accepted: {MIN_INTERVAL_MS} to {MAX_INTERVAL_MS}");
+    if interval < MIN_INTERVAL_MS {
+        problems
+            .push(format!("load.interval_ms: {interval} is too short, the load itself would slow down the cluster; {accepted}"));
+    }
+    if interval > MAX_INTERVAL_MS {
+        problems.push(format!("load.interval_ms: {interval} is too long, the baseline needs at least 20 writes; {accepted}"));
+    }
+    if matches!(drill.fault, Fault::Restore {}) && drill.load.keys != Keys::Append {
+        problems.push(
+            "load.keys: a restore deletes the history of keys, so each write needs its own key; accepted with this fault: append"
+                .to_owned(),
+        );
+    }
+    problems
+}
+
+/// Faults that end before they can be confirmed by a status sample.
+fn hold_problem(fault: &Fault, target: &FaultTarget, hold: &Bound) -> Option<String> {
+    let hits_members = target.is_members() || target.is_host() || *target == FaultTarget::Everything;
+    let nodes = match target {
+        FaultTarget::Node(node) => [node.clone()],
+        _ => [if hits_members { NodeName::controller(0) } else { NodeName::worker(0) }],
+    };
+    let timing = Timing::native();
+    let claims = script(fault, &nodes, &nodes, &timing, "").claims;
+    let sampled = claims.iter().any(|claim| matches!(claim, Claim::Silent { .. } | Claim::Alarm { .. }));
+    (sampled && hold.of(&timing) < MIN_HOLD).then(|| {
+        let least = MIN_HOLD.as_secs_f64();
+        format!("hold: {hold} is too short to confirm the fault; accepted: at least {least} s, for example 1 election")
+    })
+}
+
+/// Expectations that the drill cannot check.
+fn gate_problems(drill: &Drill) -> Vec<String> {
+    let expect = &drill.expect;
+    let mut problems = Vec::new();
+    let needs_api = [
+        ("api_gap", expect.api_gap.is_some()),
+        ("takeover", expect.takeover.is_some()),
+        ("not_ready", expect.not_ready.is_some()),
+        ("pods", expect.pods.is_some()),
+    ];
+    for (gate, _) in needs_api.iter().filter(|(_, is_set)| *is_set && !drill.load.api) {
+        problems.push(format!("expect.{gate}: this needs load.api = true, otherwise the API is not probed"));
+    }
+    if expect.takeover.is_some() && drill.target.lease().is_none() {
+        problems.push(
+            "expect.takeover: the target does not hold a lease; accepted with target controller-manager-holder, scheduler-holder, \
+             load-balancer-holder"
+                .to_owned(),
+        );
+    }
+    if expect.not_ready.is_some() && !hits_workers(&drill.target) {
+        problems
+            .push("expect.not_ready: only workers are Kubernetes nodes; accepted with target worker, busiest-worker, load-balancer-holder".to_owned());
+    }
+    if expect.pods.is_some() && !hits_workers(&drill.target) && drill.target != FaultTarget::Everything {
+        problems.push(
+            "expect.pods: only workers run pods; accepted with target worker, busiest-worker, load-balancer-holder, everything"
+                .to_owned(),
+        );
+    }
+    problems
+}
+
+fn hits_workers(target: &FaultTarget) -> bool {
+    target.is_worker()
+        || matches!(target, FaultTarget::NodeOf(_) | FaultTarget::AllWorkers)
+        || matches!(target, FaultTarget::Node(node) if node.role() == Role::Worker)
+}
+
+/// An alarm that the fault does not raise.
+fn alarm_problem(drill: &Drill) -> Option<String> {
+    let alarm = drill.expect.alarm.as_deref()?;
+    let raised = alarm == "NOSPACE" && matches!(drill.fault, Fault::FillQuota { .. });
+    (!raised).then(|| format!("expect.alarm: this fault does not raise {alarm:?}; accepted with fault fill-quota: NOSPACE"))
+}
+
+/// A time window that ends before it begins.
+fn window_problem(drill: &Drill) -> Option<String> {
+    let (earliest, latest) = drill.expect.not_ready.as_ref()?;
+    let timing = Timing::native();
+    (latest.of(&timing) <= earliest.of(&timing)).then(|| {
+        let accepted = r#"the earliest time, then the latest, for example ["0.8 grace", "1 grace + 10 s"]"#;
+        format!("expect.not_ready: {latest} is not later than {earliest}; accepted: {accepted}")
+    })
+}
+
+/// Invariants that a drill may violate. Never allowed: lost writes, two leaders in a term, inconsistent reads.
+const WAIVABLE: [&str; 6] = ["I3", "I5", "I6", "I7", "I10", "I11"];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::file::catalogue::find;
+
+    fn changed(name: &str, change: impl FnOnce(&mut Drill)) -> String {
+        let mut drill = find(name).expect("there");
+        change(&mut drill);
+        problems(&drill).join("; ")
+    }
+
+    #[test]
+    fn targets_that_do_not_fit_the_fault_are_refused() {
+        use FaultTarget::*;
+        let mut messages = Vec::new();
+        for (name, target) in [
+            ("disaster-restore", Leader),
+            ("disaster-restore", Majority),
+            ("full-quota", Follower),
+            ("replace-member", Majority),
+            ("replace-member", AllMembers),
+            ("move-leader", Follower),
+            ("leader-flap", AllMembers),
+            ("split-all", Leader),
+            ("isolate-leader", Worker),
+            ("leader-kill", Everything),
+            ("leader-kill", Worker),
+            ("apiserver-kill", Worker),
+            ("kubelet-stop", Leader),
+        ] {
+            let message = changed(name, |drill| {
+                drill.target = target.clone();
+                drill.expect.takeover = None;
+                drill.expect.not_ready = None;
+            });
+            assert!(message.contains("target: "), "{name} on {}: {message:?}", target.as_str());
+            messages.push(format!("{name} on {}: {message}", target.as_str()));
+        }
+        insta::assert_snapshot!(messages.join("\n"));
+        assert_eq!(changed("replace-member", |drill| drill.target = Leader), "");
+        assert_eq!(changed("leader-kill", |drill| drill.target = VipHolder), "");
+        assert_eq!(changed("leader-kill", |drill| drill.target = Minority), "");
+    }
+
+    #[test]
+    fn faults_without_effect_or_out_of_range_are_refused() {
+        let slow = |delay_ms, jitter_ms, loss_percent| Fault::Slow { delay_ms, jitter_ms, loss_percent };
+        let skew = |seconds| Fault::SkewClock { seconds };
+        let fill = |room_mib| Fault::FillQuota { room_mib };
+        let mut messages = Vec::new();
+        for (name, fault, field) in [
+            ("leader-flap", Fault::Flap { times: 0 }, "fault.times"),
+            ("slow-link", slow(0, 0, 0), "fault"),
+            ("slow-link", slow(0, 20, 5), "fault.jitter_ms"),
+            ("slow-link", slow(10, 0, 101), "fault.loss_percent"),
+            ("slow-link", slow(0, 0, 100), "fault.loss_percent"),
+            ("slow-link", slow(0, 0, 51), "fault.loss_percent"),
+            ("slow-link", slow(5001, 0, 0), "fault.delay_ms"),
+            ("slow-link", slow(u32::MAX, 0, 0), "fault.delay_ms"),
+            ("clock-skew", skew(0), "fault.seconds"),
+            ("clock-skew", skew(6), "fault.seconds"),
+            ("clock-skew", skew(-6), "fault.seconds"),
+            ("full-quota", fill(0), "fault.room_mib"),
+        ] {
+            let message = changed(name, |drill| drill.fault = fault.clone());
+            assert!(message.starts_with(&format!("{field}:")), "{fault:?}: {message:?}");
+            messages.push(message);
+        }
+        insta::assert_snapshot!(messages.join("\n"));
+        let fine = [
+            ("leader-flap", Fault::Flap { times: 1 }),
+            ("slow-link", slow(20, 20, 0)),
+            ("slow-link", slow(0, 0, 50)),
+            ("slow-link", slow(5000, 5000, 50)),
+            ("clock-skew", skew(7)),
+            ("clock-skew", skew(i32::MIN)),
+            ("full-quota", fill(1)),
+            ("full-quota", fill(256)),
+        ];
+        for (name, fault) in fine {
+            assert_eq!(changed(name, |drill| drill.fault = fault.clone()), "", "{fault:?}");
+        }
+    }
+
+    /// By default, a member's disk has 2 GiB and etcd's quota is 1638 MiB.
+    #[test]
+    fn the_database_is_not_filled_beyond_the_disk() {
+        let mut messages = Vec::new();
+        for room_mib in [257, 4096, u32::MAX] {
+            let message = changed("full-quota", |drill| drill.fault = Fault::FillQuota { room_mib });
+            assert!(message.starts_with("fault.room_mib:"), "{message:?}");
+            messages.push(message);
+        }
+        let judged = |room_mib, held_mib: i64, quota_mib| {
+            let fault = Fault::FillQuota { room_mib };
+            ensure_fill_fits("full-quota", &fault, held_mib << 20, quota_mib)
+        };
+        // With a quota of 1638 MiB, the database and the log of the new writes may use 659 MiB each.
+        for (room, held, quota) in [(16, 20, 1638), (256, 403, 1638), (16, 643, 1638), (16, 20, 819), (229, 20, 819)] {
+            assert_eq!(judged(room, held, quota), Ok(()), "{room} MiB on {held} of {quota}");
+        }
+        for (room, held, quota) in
+            [(256, 404, 1638), (16, 644, 1638), (230, 20, 819), (1, 0, 0), (256, i64::from(u32::MAX), 1638)]
+        {
+            let error = judged(room, held, quota).expect_err("too much");
+            assert!(matches!(error, NoTarget::InsufficientSpace { room: added, .. } if added == room), "{error}");
+        }
+        for (room, held, most) in [(256, 404, 255), (16, 700, 0)] {
+            let error = judged(room, held, 1638).expect_err("too much");
+            assert!(matches!(error, NoTarget::InsufficientSpace { max_addable, .. } if max_addable == most), "{error}");
+            messages.push(error.to_string());
+        }
+        insta::assert_snapshot!(messages.join("\n"));
+        assert_eq!(ensure_fill_fits("leader-freeze", &Fault::Freeze {}, i64::MAX, 0), Ok(()), "other faults write very little");
+    }
+
+    #[test]
+    fn loads_that_measure_nothing_useful_are_refused() {
+        let mut messages = Vec::new();
+        for interval_ms in [0, 4, 1001, u32::MAX] {
+            let message = changed("leader-kill", |drill| drill.load.interval_ms = interval_ms);
+            assert!(message.starts_with("load.interval_ms:"), "{message:?}");
+            messages.push(message);
+        }
+        for interval_ms in [5, 1000] {
+            assert_eq!(changed("leader-kill", |drill| drill.load.interval_ms = interval_ms), "");
+        }
+        let message = changed("disaster-restore", |drill| drill.load.keys = Keys::Registers);
+        assert!(message.starts_with("load.keys:"), "{message:?}");
+        messages.push(message);
+        insta::assert_snapshot!(messages.join("\n"));
+        assert_eq!(changed("leader-kill", |drill| drill.load.keys = Keys::Append), "");
+    }
+
+    #[test]
+    fn a_fault_that_is_too_short_to_be_confirmed_is_refused() {
+        let held = |name: &str, hold: &str| changed(name, |drill| drill.hold = hold.parse().expect("a bound"));
+        for name in ["leader-kill", "leader-pause", "leader-freeze", "blackout", "quorum-loss", "cert-expiry", "full-quota"] {
+            for hold in ["0 s", "499 ms", "1 latency", "0 grace"] {
+                let hold: ktcw_fault::model::time_bounds::Bound = hold.parse().expect("a bound");
+                let message = held(name, &hold.to_string());
+                assert!(message.starts_with("hold:") && message.contains(&hold.to_string()), "{message:?}");
+            }
+            for hold in ["500 ms", "0.5 election", "5 heartbeat"] {
+                assert_eq!(held(name, hold), "", "{name} for {hold}");
+            }
+        }
+        insta::assert_snapshot!(held("leader-kill", "499 ms"));
+        // These are confirmed without status samples.
+        for name in
+            ["move-leader", "rolling-restart", "leader-flap", "clock-skew", "stalled-disk", "worker-power-off", "kubelet-stop"]
+        {
+            assert_eq!(held(name, "0 s"), "", "{name}");
+        }
+        assert_eq!(changed("apiserver-kill", |drill| drill.hold = ktcw_fault::model::time_bounds::Bound::seconds(0.0)), "");
+    }
+
+    /// The name becomes part of file names.
+    #[test]
+    fn long_and_empty_names_are_refused() {
+        assert_eq!(changed("leader-kill", |drill| drill.name = "a".repeat(63)), "");
+        let messages = ["a".repeat(64), String::new()].map(|name| changed("leader-kill", |drill| drill.name = name));
+        assert!(messages.iter().all(|message| message.starts_with("name:")), "{messages:?}");
+        insta::assert_snapshot!(messages.join("\n"));
+    }
+
+    #[test]
+    fn expectations_that_cannot_be_checked_are_refused() {
+        let not_ready = Some(("1 s".parse().expect("a bound"), "2 s".parse().expect("a bound")));
+        let rows: [(&[&str], String); 5] = [
+            (&["expect.api_gap"], changed("leader-kill", |drill| drill.expect.api_gap = "1 ms".parse().ok())),
+            (&["expect.takeover"], changed("lease-holder-kill", |drill| drill.load.api = false)),
+            (&["expect.not_ready", "expect.pods"], changed("kubelet-stop", |drill| drill.load.api = false)),
+            (&["expect.takeover"], changed("lease-holder-kill", |drill| drill.target = FaultTarget::VipHolder)),
+            (&["expect.not_ready"], changed("apiserver-kill", |drill| drill.expect.not_ready = not_ready)),
+        ];
+        for (fields, message) in &rows {
+            assert!(fields.iter().all(|field| message.contains(*field)), "{fields:?}: {message:?}");
+        }
+        insta::assert_snapshot!(rows.map(|(_, message)| message).join("\n"));
+    }
+}

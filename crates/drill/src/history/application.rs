@@ -1,0 +1,83 @@
+//! What a run has seen of the user's application.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde::Serialize;
+use crate::history::attempts::Attempt;
+use crate::history::attempts::Tally;
+use crate::history::writes::Writes;
+use crate::history::pods::Frame;
+use ktcw_fault::model::clock::At;
+use ktcw_fault::model::clock::Gap;
+use std::collections::BTreeMap;
+use ktcw_model::spec::NodeName;
+use crate::history::failure::Blame;
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct ApplicationHistory {
+    /// The attempts of each probe of the drill, and then those of the client's writes.
+    pub attempts: Vec<Vec<Attempt>>,
+    /// The same series in the control run. Empty in the control run itself.
+    pub control: Vec<Tally>,
+    pub writes: Writes,
+    /// One for each change.
+    pub frames: Vec<Frame>,
+    /// When the last request for a frame was sent that the API has answered.
+    pub last_frame_at: At,
+    /// When our own way into the cluster did not work. Attempts at these times say nothing about the application.
+    pub disconnected: Vec<Gap>,
+    /// Kubernetes' events about the application's namespace and the nodes.
+    pub events: Vec<Note>,
+    /// `POD/CONTAINER (STATUS)` → its last lines.
+    pub logs: BTreeMap<String, Vec<String>>,
+    /// The nodes whose kubelets were restarted before the run, to reset their back-off.
+    pub back_off_reset: Vec<NodeName>,
+    pub probes_wait: Wait,
+    pub pods_wait: Wait,
+    /// The observation after the recovery. `None`: the run ended before it.
+    pub observation: Option<Gap>,
+}
+
+/// How the wait for a recovery ended.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Wait {
+    #[default]
+    Skipped,
+    Recovered,
+    /// The whole limit has passed, not counting the time that the host or our connection took.
+    TimedOut,
+    /// The host or our connection took so much time that the run gave up before that.
+    Starved,
+}
+
+/// An action or event, for the list in the report.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Note {
+    pub at: At,
+    pub text: String,
+}
+
+impl ApplicationHistory {
+    /// The attempts of one series that began in `period`, without those for which we are to blame.
+    pub fn usable(&self, series: usize, period: Gap) -> Vec<&Attempt> {
+        let all = self.attempts.get(series).map_or(&[][..], Vec::as_slice);
+        let is_ours = |attempt: &Attempt| {
+            attempt.failure.as_ref().is_some_and(|failure| failure.blame == Blame::KtcwVm)
+                || self.disconnected.iter().any(|gap| gap.from <= attempt.ended && attempt.sent <= gap.to)
+        };
+        let later = all[all.partition_point(|attempt| attempt.sent < period.from)..].iter();
+        later.take_while(|attempt| attempt.sent < period.to).filter(|attempt| !is_ours(attempt)).collect()
+    }
+
+    /// How often a series fails without a fault: in the control run, and in this run until `first_fault`.
+    pub fn usual(&self, series: usize, first_fault: At) -> Tally {
+        let baseline = Tally::of(&self.usable(series, Gap { from: At::ZERO, to: first_fault }));
+        baseline.plus(self.control.get(series).copied().unwrap_or_default())
+    }
+
+    /// All series of a control run, to which the runs with faults are compared.
+    pub fn tallies(&self) -> Vec<Tally> {
+        (0..self.attempts.len()).map(|series| self.usual(series, At(u64::MAX))).collect()
+    }
+}

@@ -1,0 +1,58 @@
+//! Errors that say whose they are. The verdict depends on that: only the application's own failures can be a FAIL.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde::Serialize;
+use std::fmt::Display;
+use ktcw_model::sanitize::one_line;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Blame {
+    /// What the drill tests: the user's application, or the cluster.
+    Application,
+    /// ktcw-vm, its connections, or this host.
+    KtcwVm,
+    /// The drill file, its commands or its client.
+    User,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, thiserror::Error)]
+#[error("{message}")]
+pub struct Failure {
+    pub blame: Blame,
+    pub message: String,
+    /// The last lines that a command of the user has printed. They may repeat a password, so only the terminal gets them.
+    #[serde(skip)]
+    pub output: String,
+}
+
+impl Failure {
+    pub fn application(message: impl Display) -> Failure {
+        Failure { blame: Blame::Application, message: message.to_string(), output: String::new() }
+    }
+
+    pub fn ours(message: impl Display) -> Failure {
+        Failure { blame: Blame::KtcwVm, ..Failure::application(message) }
+    }
+
+    pub fn user(message: impl Display) -> Failure {
+        Failure { blame: Blame::User, ..Failure::application(message) }
+    }
+
+    /// The same failure, with words that say where it happened.
+    pub fn during(self, what: impl Display) -> Failure {
+        Failure { message: format!("{what}: {}", self.message), ..self }
+    }
+
+    /// Adds up to eight last lines of a command's output.
+    pub fn with_output(self, output: &[u8]) -> Failure {
+        let lines: Vec<String> = String::from_utf8_lossy(output).lines().rev().take(8).map(one_line).collect();
+        Failure { output: lines.iter().rev().map(|line| format!("\n    {line}")).collect(), ..self }
+    }
+
+    /// For the terminal only.
+    pub fn with_its_output(&self) -> String {
+        format!("{}{}", self.message, self.output)
+    }
+}

@@ -1,0 +1,14 @@
+//! Everything that a run has done and observed, without any verdict, and pure queries on it.
+
+pub mod application;
+pub mod attempts;
+pub mod failure;
+pub mod host;
+pub mod kube;
+pub mod ops;
+pub mod pods;
+pub mod record;
+#[cfg(any(test, feature = "testing"))]
+pub mod sample;
+pub mod upgrade;
+pub mod writes;

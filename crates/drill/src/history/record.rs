@@ -1,0 +1,373 @@
+//! The record of a run: everything that was measured and done, without any verdict. A saved record can be judged again.
+
+use ktcw_fault::model::fault::Fault;
+use ktcw_fault::model::act::Act;
+use ktcw_fault::etcd::Endpoint;
+use crate::history::application::Note;
+use crate::history::application::ApplicationHistory;
+use crate::history::host::HostHistory;
+use crate::history::failure::Failure;
+use std::sync::LazyLock;
+use crate::history::pods::PodHistory;
+use crate::history::pods::Frame;
+use ktcw_fault::model::clock::At;
+use ktcw_fault::model::clock::Gap;
+use crate::file::drill::Drill;
+use crate::history::ops::Change;
+use crate::history::ops::Member;
+use crate::history::ops::Op;
+use crate::history::ops::Restored;
+use ktcw_fault::model::injector::Environment;
+use ktcw_fault::model::injector::Leftover;
+use ktcw_fault::model::injector::ObservedProcess;
+use ktcw_fault::model::injector::Proof;
+use crate::history::kube::KubeRecord;
+use ktcw_fault::model::script::Script;
+use ktcw_fault::model::act::Claim;
+use ktcw_fault::model::target::Chosen;
+use ktcw_fault::model::view::ClusterView;
+use crate::history::upgrade::UpgradeRecord;
+use ktcw_clients::etcd::{self, Id, Status};
+use ktcw_model::spec::NodeName;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// A status request to a member, with its response or error.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Sample {
+    pub member: Member,
+    pub sent: At,
+    pub at: At,
+    pub status: Option<Status>,
+    pub error: Option<String>,
+}
+
+/// The changes that a watch on one member delivered, in order of arrival. After a reconnect the watch continues where it stopped.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct WatchLog {
+    pub member: Member,
+    /// First requested revision.
+    pub from: i64,
+    pub changes: Vec<Change>,
+    pub connections: u32,
+    /// Set if the watch could not continue, because its next revision was compacted.
+    pub broken: Option<String>,
+}
+
+/// When the phases of a run began: `inject` to `proven` for its first fault, and `repair` for its last one.
+/// If the run ended early, the later ones are zero.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Marks {
+    /// The load started.
+    pub baseline: At,
+    /// The injection of the fault started.
+    pub inject: At,
+    /// The injection was complete.
+    pub injected: At,
+    /// The effects of the fault were confirmed.
+    pub proven: At,
+    /// The repair started.
+    pub repair: At,
+    /// The repair was complete.
+    pub repaired: At,
+    /// Every member follows one leader again.
+    pub settled: At,
+    /// The load stopped.
+    pub end: At,
+}
+
+/// A fault or a command of the schedule. Its times are zero until it gets that far.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct StepRecord {
+    pub title: String,
+    /// `None`: it is a command.
+    pub fault: Option<Fault>,
+    pub chosen: Chosen,
+    pub script: Script,
+    pub proofs: Vec<ClaimCheck>,
+    /// As in `Marks`.
+    pub inject: At,
+    pub injected: At,
+    pub proven: At,
+    pub repair: At,
+    pub repaired: At,
+    /// When a later fault stopped one of its nodes.
+    pub interrupted: Option<At>,
+}
+
+impl StepRecord {
+    /// When the fault was certainly in effect.
+    pub fn active(&self) -> Gap {
+        Gap { from: self.injected, to: self.interrupted.unwrap_or(self.repair) }
+    }
+
+    /// From when on the application can recover. A fault without a repair, such as a kill, is over at once, however long its hold is.
+    pub fn ended(&self) -> At {
+        if self.script.repair.is_empty() { self.injected } else { self.repaired }
+    }
+
+    pub fn needs_second_proof(&self, claim: &Claim) -> bool {
+        claim.must_last() && self.interrupted.is_none()
+    }
+
+    /// The nodes that should not carry our connections during the step.
+    pub fn disturbed_nodes(&self) -> BTreeSet<NodeName> {
+        self.script.inject.iter().filter(|act| act.disturbs_connections()).flat_map(Act::nodes).cloned().collect()
+    }
+}
+
+/// One check of a claim.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ClaimCheck {
+    pub at: At,
+    pub claim: Claim,
+    /// `false`: just after the injection. `true`: just before the repair.
+    pub still: bool,
+    pub proof: Proof,
+}
+
+/// Minimum length of the baseline, in writes of each client.
+pub const MIN_BASELINE_WRITES: u32 = 20;
+
+/// How fast the cluster was before the fault.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Baseline {
+    pub writes: usize,
+    pub acked: usize,
+    #[schemars(with = "u64")]
+    #[serde(with = "micros")]
+    pub p50: Duration,
+    #[schemars(with = "u64")]
+    #[serde(with = "micros")]
+    pub p99: Duration,
+    /// Interval between two writes of one client.
+    #[schemars(with = "u64")]
+    #[serde(with = "micros")]
+    pub interval: Duration,
+    /// Interval between two status requests to one member.
+    #[schemars(with = "u64")]
+    #[serde(with = "micros")]
+    pub sampling: Duration,
+}
+
+/// Serializes durations as whole microseconds.
+pub mod micros {
+    use serde::{Deserialize, Deserializer, Serializer};
+    use std::time::Duration;
+    pub fn serialize<S: Serializer>(duration: &Duration, s: S) -> Result<S::Ok, S::Error> {
+        s.serialize_u64(ktcw_fault::model::clock::micros(*duration))
+    }
+    pub fn deserialize<'de, D: Deserializer<'de>>(d: D) -> Result<Duration, D::Error> {
+        u64::deserialize(d).map(Duration::from_micros)
+    }
+}
+
+/// Source of the final log of changes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum LogSource {
+    /// A watch that replayed the history after the run.
+    Replay,
+    /// A read of all keys, each of which was written once.
+    Keys,
+    /// The watches during the run, because the history was compacted.
+    Watches,
+    /// There is no log, for this reason.
+    Missing(String),
+}
+
+/// One member's hash of its history.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Hashed {
+    pub member: Member,
+    pub hash: Result<(u32, i64), String>,
+}
+
+/// Readings after the load has ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct FinalState {
+    /// Revision of `hashes`.
+    pub hash_revision: i64,
+    pub hashes: Vec<Hashed>,
+    /// Each member's list of members.
+    pub lists: Vec<Result<Vec<etcd::Member>, String>>,
+    pub alarms: Result<Vec<(Id, String)>, String>,
+    pub alarming_logs: Result<Vec<String>, String>,
+    /// Effects of the fault that were still present after the repair.
+    pub leftovers: Result<Vec<Leftover>, String>,
+    pub log: Vec<Change>,
+    pub log_source: LogSource,
+    /// Revision up to which the log is complete. 0 in reports of old versions; then use the last change in the log.
+    #[serde(default)]
+    pub log_revision: i64,
+    /// Member IDs and process identities after the run; empty if unknown.
+    pub ids: Vec<Option<Id>>,
+    pub incarnations: Vec<Option<String>>,
+    pub processes: Result<Vec<ObservedProcess>, String>,
+}
+
+impl Default for FinalState {
+    fn default() -> FinalState {
+        let not = || "not checked".to_owned();
+        FinalState {
+            hash_revision: 0,
+            hashes: vec![],
+            lists: vec![],
+            alarms: Err(not()),
+            alarming_logs: Err(not()),
+            leftovers: Err(not()),
+            log: vec![],
+            log_source: LogSource::Missing(not()),
+            log_revision: 0,
+            ids: vec![],
+            incarnations: vec![],
+            processes: Err(not()),
+        }
+    }
+}
+
+/// One run of one drill.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Record {
+    pub run: String,
+    /// Version of ktcw-vm.
+    #[serde(default)]
+    pub ktcw_vm: String,
+    /// Wall-clock time of the start, for display only.
+    pub started: String,
+    /// Without the text of its commands.
+    pub drill: Drill,
+    pub seed: u64,
+    /// A run without faults and commands, to which the other runs are compared.
+    pub is_control: bool,
+    /// In the order of their start.
+    pub steps: Vec<StepRecord>,
+    pub nodes: Vec<NodeName>,
+    pub environment: Environment,
+    pub members: Vec<Endpoint>,
+    pub before: ClusterView,
+    pub incarnations: Vec<Option<String>>,
+    /// Processes other than etcd; `Err` if listing them failed.
+    pub processes: Result<Vec<ObservedProcess>, String>,
+    pub baseline: Baseline,
+    pub marks: Marks,
+    pub notes: Vec<Note>,
+    /// `None`: the drill has no probe and no client.
+    pub application: Option<ApplicationHistory>,
+    /// The requests to etcd. Empty, like its samples and watches, if the run did not watch etcd.
+    pub ops: Vec<Op>,
+    pub samples: Vec<Sample>,
+    pub watches: Vec<WatchLog>,
+    pub restored: Option<Restored>,
+    pub kube: Option<KubeRecord>,
+    /// Whether Kubernetes recovered in time after the repair. `None`: not checked.
+    #[serde(default)]
+    pub kube_back: Option<Result<(), String>>,
+    /// Only in runs of `ktcw-vm upgrade`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<UpgradeRecord>,
+    pub after: FinalState,
+    pub host: HostHistory,
+    /// What the cluster did not do in time between two steps of the fault. The repair then started immediately.
+    #[serde(default)]
+    pub unmet: Option<String>,
+    /// Why the run ended before its last phase.
+    pub aborted: Option<Failure>,
+}
+
+impl Record {
+    /// The record of a run that has not begun.
+    pub fn new(drill: &Drill, environment: Environment) -> Record {
+        Record {
+            run: String::new(), ktcw_vm: env!("CARGO_PKG_VERSION").to_owned(), started: String::new(), drill: drill.without_commands(), seed: 0, is_control: false,
+            steps: Vec::new(), nodes: Vec::new(), environment, members: Vec::new(), before: ClusterView::default(), incarnations: Vec::new(), processes: Err("not read".to_owned()),
+            baseline: Baseline::default(), marks: Marks::default(), notes: Vec::new(), application: None, ops: Vec::new(), samples: Vec::new(), watches: Vec::new(), restored: None,
+            kube: None, kube_back: None, upgrade: None, after: FinalState::default(), host: HostHistory::default(), unmet: None, aborted: None,
+        }
+    }
+
+    /// A control run only measures the application.
+    pub fn watches_etcd(&self) -> bool {
+        self.drill.watches_etcd() && !self.is_control
+    }
+
+    /// The fault that the drill's `expect` describes. Empty in a control run.
+    pub fn first_step(&self) -> &StepRecord {
+        static NONE: LazyLock<StepRecord> = LazyLock::new(StepRecord::default);
+        self.steps.first().unwrap_or(&NONE)
+    }
+
+    /// `marks`, with the repair of the first fault instead of the last one.
+    pub fn first_marks(&self) -> Marks {
+        if self.steps.len() > 1 { Marks { repair: self.first_step().active().to, ..self.marks } } else { self.marks }
+    }
+
+    /// When the first fault began. The end of time, if there was none.
+    pub fn first_fault(&self) -> At {
+        if self.marks.inject == At::ZERO { At(u64::MAX) } else { self.marks.inject }
+    }
+
+    /// From when on the application can recover from all steps.
+    pub fn faults_ended(&self) -> At {
+        self.steps.iter().map(StepRecord::ended).max().unwrap_or_default()
+    }
+
+    /// The periods after the first fault in which no step was active. The last one ends at `end`.
+    pub fn pauses(&self, end: At) -> Vec<Gap> {
+        let begun = || self.steps.iter().filter(|step| step.inject != At::ZERO);
+        let ends: BTreeSet<At> = begun().map(StepRecord::ended).collect();
+        let is_free = |at: &At| !begun().any(|step| (step.inject..step.ended()).contains(at));
+        let pause = |from| Gap { from, to: begun().filter(|step| step.ended() > from).map(|step| step.inject).min().unwrap_or(end) };
+        ends.into_iter().filter(is_free).map(pause).collect()
+    }
+
+    /// `frames`: those of the application, which the record only gets at the end of the run.
+    pub fn pod_history<'a>(&'a self, frames: &'a [Frame]) -> PodHistory<'a> {
+        let acts: Vec<(At, &Act)> = self.steps.iter().flat_map(|step| step.script.inject.iter().map(|act| (step.inject, act))).collect();
+        let commands = self.steps.iter().filter(|step| step.fault.is_none()).map(|step| Gap { from: step.inject, to: step.repaired });
+        PodHistory::new(frames, self.first_fault(), &acts, commands.collect())
+    }
+
+    /// Indices of the first fault's targets in `members`.
+    pub fn target_members(&self) -> Vec<Member> {
+        let of = |node: &NodeName| self.members.iter().position(|member| member.node == *node);
+        self.first_step().chosen.nodes.iter().filter_map(of).collect()
+    }
+
+    /// Nodes that the faults or their repair may have affected.
+    pub fn touched(&self) -> BTreeSet<NodeName> {
+        self.steps.iter().flat_map(|step| step.script.touches().into_iter().chain(step.chosen.nodes.iter().cloned())).collect()
+    }
+
+    /// Boot IDs of a VM before the fault and at the end of the run.
+    pub fn boots(&self, node: &NodeName) -> [Option<&str>; 2] {
+        let member = self.members.iter().position(|member| member.node == *node);
+        let before = boot(node, member, &self.incarnations, &self.processes);
+        [before, boot(node, member, &self.after.incarnations, &self.after.processes)]
+    }
+    pub fn member_name(&self, member: Member) -> String {
+        self.members.get(member).map_or_else(|| format!("member {member}"), |m| m.node.to_string())
+    }
+    /// Acknowledged writes, sorted by the time of the acknowledgement.
+    pub fn acked_writes(&self) -> Vec<&Op> {
+        let mut acked: Vec<&Op> = self.ops.iter().filter(|op| op.is_write() && op.acked()).collect();
+        acked.sort_by_key(|op| op.ret);
+        acked
+    }
+}
+
+fn boot<'a>(
+    node: &NodeName,
+    member: Option<Member>,
+    members: &'a [Option<String>],
+    processes: &'a Result<Vec<ObservedProcess>, String>,
+) -> Option<&'a str> {
+    let seen = match member {
+        Some(member) => members.get(member)?.as_ref()?,
+        None => &processes.as_ref().ok()?.iter().find(|process| process.node == *node)?.incarnation,
+    };
+    seen.split_whitespace().next()
+}
+

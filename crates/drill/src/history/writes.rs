@@ -1,0 +1,216 @@
+//! Compares the writes that an application has acknowledged with the values that it has in the end.
+//! This is Jepsen's checker for a set that only grows, extended by duplicates, replicas and repeated reads.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde::Serialize;
+use ktcw_fault::model::clock::At;
+use crate::history::ops::Outcome;
+use std::collections::BTreeMap;
+use crate::history::failure::Failure;
+use std::collections::BTreeSet;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Add {
+    /// `None`: the client never answered.
+    pub answered: Option<At>,
+    pub outcome: Outcome,
+}
+
+/// Replica → its values, in any order. A plain list of values has the name "".
+pub type ReplicaValues = BTreeMap<String, Vec<u64>>;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Read {
+    pub answered: At,
+    /// It began after the replicas had had their time to catch up, so it must be complete.
+    pub is_settled: bool,
+    pub replicas: ReplicaValues,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Writes {
+    /// Value → its number of copies before the run. These values must stay too.
+    pub existing: BTreeMap<u64, u8>,
+    /// They add consecutive values, which start above the existing ones.
+    pub adds: Vec<Add>,
+    /// All final reads that succeeded.
+    pub reads: Vec<Read>,
+    /// Whether the client has done all the final reads that it should.
+    pub is_finished: bool,
+    /// Why the client did not finish.
+    pub failure: Option<Failure>,
+}
+
+/// Each list has values in ascending order.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Findings {
+    /// Acknowledged, but in no read.
+    pub lost: Vec<u64>,
+    /// Acknowledged, and in some reads but not in others.
+    pub intermittent: Vec<u64>,
+    /// More than once on some replica.
+    pub duplicated: Vec<u64>,
+    /// Stored, although they were never added, or their `add` failed.
+    pub unexpected: Vec<u64>,
+    /// Replica → the values that it lacks, although another replica has them in the same read.
+    pub behind: BTreeMap<String, Vec<u64>>,
+}
+
+impl Writes {
+    /// Starts with the answer to a first `read`.
+    pub fn after(read: &ReplicaValues) -> Writes {
+        let mut existing = BTreeMap::new();
+        for values in read.values() {
+            let mut sorted = values.clone();
+            sorted.sort_unstable();
+            for copies in sorted.chunk_by(u64::eq) {
+                let most = existing.entry(copies[0]).or_default();
+                *most = u8::try_from(copies.len()).unwrap_or(u8::MAX).max(*most);
+            }
+        }
+        Writes { existing, ..Writes::default() }
+    }
+
+    /// The value of the first `add`.
+    pub fn first_value(&self) -> u64 {
+        self.existing.last_key_value().map_or(1, |(last, _)| last.saturating_add(1))
+    }
+
+    /// Whether the value was acknowledged in this run, or existed before it.
+    pub fn is_acknowledged(&self, value: u64) -> bool {
+        let add = value.checked_sub(self.first_value()).and_then(|nth| self.adds.get(usize::try_from(nth).ok()?));
+        add.map_or_else(|| self.existing.contains_key(&value), |add| add.outcome == Outcome::Ok)
+    }
+
+    pub fn count(&self, outcome: Outcome) -> usize {
+        self.adds.iter().filter(|add| add.outcome == outcome).count()
+    }
+
+    /// Whether a read lacks anything that it should have in the end.
+    pub fn is_incomplete(&self, read: &Read) -> bool {
+        let Findings { lost, behind, .. } = self.check_read(read);
+        !lost.is_empty() || !behind.is_empty()
+    }
+
+    /// What all reads together prove. A later read cannot take anything back. `None` without a final read.
+    pub fn findings(&self) -> Option<Findings> {
+        let mut all = Findings::default();
+        let mut missing: BTreeMap<u64, usize> = BTreeMap::new();
+        for read in &self.reads {
+            let findings = self.check_read(read);
+            all.duplicated.extend(findings.duplicated);
+            all.unexpected.extend(findings.unexpected);
+            // A replica that is still catching up has lost nothing.
+            if read.is_settled {
+                findings.lost.into_iter().for_each(|value| *missing.entry(value).or_default() += 1);
+                findings.behind.into_iter().for_each(|(replica, values)| all.behind.entry(replica).or_default().extend(values));
+            }
+        }
+        let settled = self.reads.iter().filter(|read| read.is_settled).count();
+        (all.lost, all.intermittent) = missing.keys().partition(|value| missing[value] == settled);
+        for values in [&mut all.duplicated, &mut all.unexpected].into_iter().chain(all.behind.values_mut()) {
+            values.sort_unstable();
+            values.dedup();
+        }
+        (!self.reads.is_empty()).then_some(all)
+    }
+
+    /// How many writes without a clear answer are in the last read.
+    pub fn unknown_but_stored(&self) -> usize {
+        let stored: BTreeSet<&u64> = self.reads.last().into_iter().flat_map(|read| read.replicas.values().flatten()).collect();
+        let adds = self.adds.iter().zip(self.first_value()..=u64::MAX);
+        adds.filter(|(add, value)| add.outcome == Outcome::Unknown && stored.contains(value)).count()
+    }
+
+    /// Takes linear time for the values of this run.
+    fn check_read(&self, read: &Read) -> Findings {
+        let first = self.first_value();
+        let old: Vec<u64> = self.existing.keys().copied().collect();
+        let known = old.len() + self.adds.len();
+        let position = |value: u64| match value.checked_sub(first) {
+            None => old.binary_search(&value).ok(),
+            Some(nth) => usize::try_from(nth).ok()?.checked_add(old.len()).filter(|at| *at < known),
+        };
+        let mut findings = Findings::default();
+        // For each replica, how often it has each known value.
+        let mut copies = vec![vec![0_u8; known]; read.replicas.len()];
+        for (values, copies) in read.replicas.values().zip(&mut copies) {
+            for &value in values {
+                match position(value) {
+                    Some(at) => copies[at] = copies[at].saturating_add(1),
+                    None => findings.unexpected.push(value),
+                }
+            }
+        }
+        let existing = self.existing.iter().map(|(&value, &allowed)| (value, Outcome::Ok, allowed));
+        // A late answer may have come after this read.
+        let outcome = |add: &Add| if add.answered > Some(read.answered) { Outcome::Unknown } else { add.outcome };
+        let added = self.adds.iter().zip(first..=u64::MAX).map(|(add, value)| (value, outcome(add), 1));
+        for (at, (value, outcome, allowed)) in existing.chain(added).enumerate() {
+            let most = copies.iter().map(|copies| copies[at]).max().unwrap_or(0);
+            match (outcome, most) {
+                (Outcome::Ok, 0) => findings.lost.push(value),
+                (Outcome::Failed, 1..) => findings.unexpected.push(value),
+                _ if most > allowed => findings.duplicated.push(value),
+                _ => {}
+            }
+            for (replica, _) in read.replicas.keys().zip(&copies).filter(|(_, copies)| most > 0 && copies[at] == 0) {
+                findings.behind.entry(replica.clone()).or_default().push(value);
+            }
+        }
+        findings
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Writes 1, 2, 3 … with these outcomes. Each read has a list of values for each replica.
+    fn writes(outcomes: &[Outcome], reads: &[&[&[u64]]]) -> Writes {
+        let read = |replicas: &&[&[u64]]| Read {
+            answered: At(9),
+            is_settled: true,
+            replicas: replicas.iter().enumerate().map(|(nth, values)| (format!("web-{nth}"), values.to_vec())).collect(),
+        };
+        let adds = outcomes.iter().map(|&outcome| Add { answered: Some(At(1)), outcome }).collect();
+        Writes { adds, reads: reads.iter().map(read).collect(), ..Writes::default() }
+    }
+
+    #[test]
+    fn the_checker_finds_each_kind_of_wrong_data() {
+        let check = |replicas: &[&[u64]]| {
+            writes(&[Outcome::Ok, Outcome::Ok, Outcome::Failed, Outcome::Unknown], &[replicas]).findings().expect("a read")
+        };
+        let none = Findings::default;
+        assert_eq!(check(&[&[2, 1]]), none());
+        assert_eq!(check(&[&[1, 2, 4], &[4, 2, 1]]), none(), "an unknown write may be stored");
+        assert_eq!(check(&[&[2]]), Findings { lost: vec![1], ..none() });
+        assert_eq!(check(&[&[], &[]]), Findings { lost: vec![1, 2], ..none() });
+        assert_eq!(check(&[&[1, 2, 4, 2, 4]]), Findings { duplicated: vec![2, 4], ..none() });
+        assert_eq!(check(&[&[u64::MAX, 0, 1, 2, 3, 5]]), Findings { unexpected: vec![0, 3, 5, u64::MAX], ..none() });
+        let behind = [("web-0".to_owned(), vec![4]), ("web-1".to_owned(), vec![2])].into();
+        assert_eq!(check(&[&[1, 2], &[1, 4]]), Findings { behind, ..none() });
+    }
+
+    #[test]
+    fn the_values_of_an_earlier_run_must_stay_as_they_were() {
+        let existing = Writes::after(&[(String::new(), vec![7, 3, 7])].into()).existing;
+        let check = |values: &[u64]| Writes { existing: existing.clone(), ..writes(&[Outcome::Ok], &[&[values]]) }.findings();
+        assert_eq!(check(&[3, 7, 7, 8]), Some(Findings::default()));
+        let wrong = Findings { lost: vec![3], duplicated: vec![7], unexpected: vec![4], ..Findings::default() };
+        assert_eq!(check(&[4, 7, 7, 7, 8]), Some(wrong));
+    }
+
+    #[test]
+    fn a_complete_read_does_not_undo_an_incomplete_one() {
+        let mut history = writes(&[Outcome::Ok, Outcome::Ok, Outcome::Unknown], &[&[&[2]], &[&[1, 2, 3]]]);
+        assert_eq!(history.findings(), Some(Findings { intermittent: vec![1], ..Findings::default() }));
+        assert_eq!(history.unknown_but_stored(), 1);
+        history.adds[0].answered = Some(At(10));
+        assert_eq!(history.findings(), Some(Findings::default()), "it was acknowledged after the read");
+        (history.adds[0].answered, history.reads[0].is_settled) = (Some(At(1)), false);
+        assert_eq!(history.findings(), Some(Findings::default()), "the replica still had time");
+    }
+}

@@ -1,0 +1,116 @@
+//! The rows of a report's timeline: etcd members, steps of the schedule, probes, the client's writes, pods and events.
+
+use ktcw_fault::model::clock::Gap;
+use std::fmt::Display;
+use ktcw_fault::model::clock::At;
+use crate::report::Report;
+use crate::history::record::StepRecord;
+use crate::check::limit::DISCONNECTED;
+use crate::check::limit::STALLED;
+use crate::check::etcd::windows::Lane;
+use crate::check::etcd::windows::Condition;
+use crate::history::attempts::Attempt;
+use crate::history::failure::Blame;
+use crate::history::pods::Frame;
+use crate::history::pods::PodState;
+use std::collections::BTreeMap;
+
+pub struct Row {
+    pub name: String,
+    pub bars: Vec<Bar>,
+}
+
+pub struct Bar {
+    pub time: Gap,
+    /// A class in `templates/report.css`.
+    pub class: &'static str,
+    pub tooltip: String,
+    /// Written on the bar, if it is wide enough.
+    pub label: Option<String>,
+}
+
+fn bar(from: At, to: At, class: &'static str, tooltip: impl Display) -> Bar {
+    Bar { time: Gap { from, to }, class, tooltip: tooltip.to_string(), label: None }
+}
+
+/// Joins neighbours that look the same, so that long runs stay small.
+fn row(name: impl Display, bars: impl IntoIterator<Item = Bar>) -> Row {
+    let mut joined: Vec<Bar> = Vec::new();
+    for bar in bars {
+        match joined.last_mut() {
+            Some(last) if last.time.to == bar.time.from && last.class == bar.class && last.tooltip == bar.tooltip => {
+                last.time.to = bar.time.to;
+            }
+            _ => joined.push(bar),
+        }
+    }
+    Row { name: name.to_string(), bars: joined }
+}
+
+pub fn rows(report: &Report) -> Vec<Row> {
+    let Report { record, judgement, .. } = report;
+    let step = |step: &StepRecord| {
+        row(&step.title, [bar(step.inject, step.repaired, if step.fault.is_some() { "ink" } else { "info" }, &step.title)])
+    };
+    let mut rows: Vec<Row> = record.steps.iter().filter(|step| step.inject != At::ZERO).map(step).collect();
+    for (index, lanes) in judgement.etcd.iter().flat_map(|etcd| &etcd.lanes).enumerate() {
+        let name = record.member_name(index);
+        rows.push(row(&name, lanes.iter().map(|lane| member_bar(&name, lane))));
+    }
+    if let Some(application) = &record.application {
+        for (limits, attempts) in record.drill.series().iter().zip(&application.attempts) {
+            rows.push(row(&limits.name, attempt_bars(attempts)));
+        }
+        if let (Some(findings), Some(writes)) = (&judgement.data, application.attempts.last()) {
+            let sent = |value: &u64| writes.get(usize::try_from(value.checked_sub(application.writes.first_value())?).ok()?);
+            let lost = findings.lost.iter().chain(&findings.intermittent).filter_map(sent);
+            rows.push(row("lost writes", lost.map(|write| bar(write.sent, write.ended, "bad", "lost"))));
+        }
+        rows.extend(pod_rows(&application.frames, record.marks.end));
+        rows.push(row("Kubernetes events", application.events.iter().map(|event| bar(event.at, event.at, "info", &event.text))));
+    }
+    let disconnected = record.application.iter().flat_map(|application| &application.disconnected);
+    let ours = record.host.stalls.iter().map(|gap| (gap, STALLED)).chain(disconnected.map(|gap| (gap, DISCONNECTED)));
+    rows.extend(Some(row("ktcw-vm itself", ours.map(|(gap, why)| bar(gap.from, gap.to, "odd", why)))).filter(|row| !row.bars.is_empty()));
+    rows
+}
+
+fn member_bar(name: &str, lane: &Lane) -> Bar {
+    let (class, does) = match lane.condition {
+        Condition::Leader => ("leader", "leads"),
+        Condition::Follower => ("follower", "follows"),
+        Condition::Learner => ("learner", "is a learner"),
+        Condition::Leaderless => ("leaderless", "knows no leader"),
+        Condition::Away => ("away", "does not respond"),
+    };
+    let term = if lane.condition == Condition::Away { String::new() } else { format!(" in term {}", lane.term) };
+    let label = (lane.condition == Condition::Leader).then(|| format!("term {}", lane.term));
+    Bar { label, ..bar(lane.from, lane.to, class, format!("{name} {does}{term}")) }
+}
+
+pub fn attempt_bars(attempts: &[Attempt]) -> Vec<Bar> {
+    let one = |(index, attempt): (usize, &Attempt)| {
+        let to = attempts.get(index + 1).map_or(attempt.ended, |next| next.sent);
+        match &attempt.failure {
+            None => bar(attempt.sent, to, "good", "passes"),
+            Some(failure) => bar(attempt.sent, to, if failure.blame == Blame::KtcwVm { "odd" } else { "bad" }, failure),
+        }
+    };
+    row("", attempts.iter().enumerate().map(one)).bars
+}
+
+fn pod_rows(frames: &[Frame], end: At) -> impl Iterator<Item = Row> {
+    let mut pods: BTreeMap<&String, (&PodState, Vec<Bar>)> = BTreeMap::new();
+    for (index, frame) in frames.iter().enumerate() {
+        let to = frames.get(index + 1).map_or(end, |next| next.at);
+        for pod in &frame.pods {
+            let (before, bars) = pods.entry(&pod.name).or_insert((pod, Vec::new()));
+            bars.push(bar(frame.at, to, if pod.ready { "good" } else { "bad" }, format!("{} on {}", pod.status, pod.node)));
+            if pod.restarts > before.restarts || pod.uid != before.uid {
+                bars.push(bar(frame.at, frame.at, "ink", "restarted"));
+            }
+            *before = pod;
+        }
+    }
+    pods.into_iter().map(|(name, (_, bars))| row(format!("pod {name}"), bars))
+}

@@ -1,0 +1,104 @@
+//! Runs one drill: the checks before it, a baseline, the schedule, the repair, the recovery, an observation, and the final reads.
+//!
+//! The runner only collects evidence, and never asks for a verdict. Once a fault is in the journal, every outcome (error, panic,
+//! Ctrl-C) ends with a repair.
+
+mod baseline;
+mod load_backoff;
+pub mod options;
+mod phases;
+pub mod precheck;
+#[cfg(test)]
+mod precheck_tests;
+mod recovery;
+mod retarget;
+#[cfg(test)]
+mod run_tests;
+mod settle;
+#[cfg(test)]
+mod tests;
+pub mod timeline;
+pub mod upgrade;
+mod workloads;
+
+use crate::file::drill::Drill;
+use ktcw_fault::etcd::EtcdCluster;
+use ktcw_fault::model::injector::Injector;
+use ktcw_fault::model::injector::FaultLog;
+use crate::run::options::Options;
+use crate::run::options::RunError;
+use crate::history::record::Record;
+use crate::run::phases::Phases;
+use crate::run::options::Stage;
+use crate::run::timeline::Timeline;
+use crate::run::timeline::Stop;
+use std::panic::AssertUnwindSafe;
+use crate::history::failure::Failure;
+use futures::FutureExt as _;
+
+/// Runs one drill. Also returns a record if the run ended early; see `RunError` for when there is none.
+pub async fn run(
+    drill: &Drill,
+    etcd_cluster: &EtcdCluster,
+    injector: &dyn Injector,
+    log: &dyn FaultLog,
+    options: &Options,
+) -> Result<Record, RunError> {
+    if let Some(pending) = log.pending()?.first() {
+        return Err(RunError::Active { drill: pending.drill.clone(), run: pending.run.clone() });
+    }
+    // The caller has disabled the default Ctrl-C handling, so react to it from the start.
+    let checking = Box::pin(precheck::precheck(drill, etcd_cluster, injector, options));
+    let found = options.cancel.run_until_cancelled(checking).await.ok_or(RunError::NotStarted)??;
+    let mut phases = Phases::new(drill, etcd_cluster, injector, log, options, found);
+    if phases.record.aborted.is_some() {
+        return Ok(phases.record);
+    }
+    if !phases.record.is_control {
+        phases.announce_targets(Stage::TargetsChosen, &format!("{} targets", drill.name));
+        // Write the repair script to the journal before changing anything.
+        log.record(&phases.pending(&phases.record.first_step().script.repair))?;
+    }
+
+    let mut ending = guarded(options, phases.prepare()).await;
+    let timeline = Timeline::new(&phases);
+    if ending.is_ok() {
+        ending = guarded(options, timeline.run()).await;
+    }
+    // Ignores Ctrl-C: the repair must finish.
+    let (repaired, done) = timeline.repair().await;
+    done.write_to(&mut phases.record);
+    match ending {
+        Ok(()) | Err(Stop::Unproven) => {}
+        Err(Stop::Unmet(why)) => phases.record.unmet = Some(why),
+        Err(Stop::Failed(failure)) => phases.record.aborted = Some(failure),
+    }
+
+    phases.settle(options.cancel.is_cancelled() || repaired.is_err()).await;
+    let was_interrupted = options.cancel.is_cancelled();
+    let is_unwanted = was_interrupted && repaired.is_ok();
+    let (mut record, tidied) = Box::pin(phases.finish(is_unwanted)).await;
+    // A preparation that could not be undone counts as a fault that is still active.
+    if let Err(why) = repaired.and(tidied) {
+        // The leftovers were listed before the cleanup that failed.
+        if record.after.leftovers.as_ref().is_ok_and(Vec::is_empty) {
+            record.after.leftovers = Err(why.clone());
+        }
+        return Err(RunError::NotRepaired { why, record: Some(Box::new(record)) });
+    }
+    match if record.is_control { Ok(()) } else { log.clear(&options.run) } {
+        Err(why) => Err(RunError::NotCleared { why, record: (!is_unwanted).then(|| Box::new(record)) }),
+        Ok(()) if options.cancel.is_cancelled() && record.is_control => Err(RunError::NotStarted),
+        Ok(()) if options.cancel.is_cancelled() => Err(RunError::Interrupted),
+        Ok(()) => Ok(record),
+    }
+}
+
+/// Turns Ctrl-C and a panic into errors, so that the repair can follow.
+async fn guarded(options: &Options, work: impl Future<Output = Result<(), impl Into<Stop>>>) -> Result<(), Stop> {
+    match options.cancel.run_until_cancelled(AssertUnwindSafe(Box::pin(work)).catch_unwind()).await {
+        Some(Ok(result)) => result.map_err(Into::into),
+        Some(Err(_)) => Err(Failure::ours("internal error (panic)").into()),
+        None => Err(Failure::user("interrupted").into()),
+    }
+}

@@ -1,0 +1,100 @@
+//! Waits until the application is back, and then observes it for a fixed time.
+//!
+//! The observation follows in any case, and is never repeated. So waiting longer cannot turn a failure into a success.
+
+use std::time::Duration;
+use crate::run::phases::Phases;
+use crate::workload::application::ApplicationLoad;
+use ktcw_fault::model::clock::human;
+use ktcw_fault::model::clock::At;
+use ktcw_fault::model::clock::Gap;
+use ktcw_model::cluster_time::sleep;
+use crate::history::application::ApplicationHistory;
+use crate::history::attempts::is_conclusive;
+use crate::history::attempts::Tally;
+use crate::history::attempts::STEADY;
+use crate::history::attempts::is_steady;
+use crate::history::application::Wait;
+use crate::history::host::overlap;
+
+const POLL: Duration = Duration::from_millis(500);
+/// A wait is extended by the time that the host or our connection takes, up to this multiple of its limit.
+const MAX_WAIT_FACTOR: u32 = 3;
+/// A slow or noisy probe extends the observation, up to this multiple of its length.
+const MAX_OBSERVATION_FACTOR: u32 = 6;
+
+impl Phases<'_> {
+    pub(super) async fn recover_and_observe(&self, load: &ApplicationLoad) {
+        if !self.record.is_control {
+            self.await_recovery(load).await;
+        }
+        let length = self.drill.recovery.observe.of(&self.record.environment.timing);
+        self.report_progress(&format!("observing the application for {}", human(length)));
+        let observation = Gap { from: self.clock.now(), to: At(u64::MAX) };
+        load.history().observation = Some(observation);
+        sleep(length).await;
+        let series = self.drill.series();
+        let has_enough = |history: &ApplicationHistory| {
+            // A control run compares all its attempts.
+            let period = if self.record.is_control { Gap { from: At::ZERO, ..observation } } else { observation };
+            series.iter().enumerate().all(|(index, limits)| is_conclusive(&history.usable(index, period), limits.min_attempts))
+        };
+        while !has_enough(&load.history()) && self.clock.now().since(observation.from) < length * MAX_OBSERVATION_FACTOR {
+            sleep(POLL).await;
+        }
+        load.history().observation = Some(Gap { to: self.clock.now(), ..observation });
+    }
+
+    async fn await_recovery(&self, load: &ApplicationLoad) {
+        let (timing, ended) = (&self.record.environment.timing, self.record.faults_ended());
+        let usual: Vec<Tally> = (0..self.drill.series().len()).map(|index| load.history().usual(index, self.record.first_fault())).collect();
+        // Long enough for a few attempts that time out.
+        let recently = || Gap { from: ended.max(self.clock.now().minus(STEADY * 5)), to: At(u64::MAX) };
+        let probes_are_steady = |history: &ApplicationHistory| {
+            usual.iter().enumerate().all(|(index, usual)| is_steady(&history.usable(index, recently()), *usual))
+        };
+        let pods_are_steady = |history: &ApplicationHistory| {
+            let last = Gap { from: history.last_frame_at.minus(STEADY), to: At(u64::MAX) };
+            let pods = self.record.pod_history(&history.frames);
+            last.from >= ended && pods.lacking(last).is_empty() && pods.restarted(last).is_empty()
+        };
+
+        self.report_progress("waiting for the application");
+        let limit = self.drill.recovery_limit(timing) + STEADY;
+        let probes_wait = self.wait(load, ended, limit, probes_are_steady).await;
+        load.history().probes_wait = probes_wait;
+        let is_dead = |index| !load.history().usable(index, recently()).iter().any(|attempt| attempt.is_ok());
+        if (0..usual.len()).any(is_dead) {
+            return;
+        }
+        let pods_limit = self.drill.recovery.pods.of(timing);
+        if !pods_are_steady(&load.history()) {
+            self.report_progress(&format!("waiting up to {} for all replicas", human(pods_limit)));
+        }
+        let pods_wait = self.wait(load, self.clock.now(), pods_limit + STEADY, pods_are_steady).await;
+        load.history().pods_wait = pods_wait;
+        // A replica that joins may disturb the others.
+        if probes_wait == Wait::Recovered && pods_wait == Wait::Recovered {
+            let rest = ended.plus(limit).since(self.clock.now());
+            self.wait(load, self.clock.now(), rest.max(STEADY * 2), probes_are_steady).await;
+        }
+    }
+
+    async fn wait(&self, load: &ApplicationLoad, from: At, limit: Duration, holds: impl Fn(&ApplicationHistory) -> bool) -> Wait {
+        loop {
+            if holds(&load.history()) {
+                return Wait::Recovered;
+            }
+            let waited = Gap { from, to: self.clock.now() };
+            if waited.length() >= limit {
+                let taken = self.host.history().delay(waited) + overlap(waited, &load.history().disconnected);
+                if waited.length() >= limit + taken {
+                    return Wait::TimedOut;
+                } else if waited.length() >= limit * MAX_WAIT_FACTOR {
+                    return Wait::Starved;
+                }
+            }
+            sleep(POLL).await;
+        }
+    }
+}

@@ -1,0 +1,325 @@
+//! Performs the schedule of a drill. Its steps may overlap. Each fault is journalled, injected, proven, held and repaired.
+
+use std::time::Duration;
+use ktcw_fault::model::time_bounds::Timing;
+use ktcw_fault::model::script::Script;
+use ktcw_fault::model::time_bounds::Bound;
+use crate::history::failure::Failure;
+use crate::history::record::StepRecord;
+use ktcw_fault::model::injector::Leftover;
+use ktcw_fault::model::clock::At;
+use crate::history::record::Record;
+use crate::history::record::Marks;
+use crate::history::ops::Restored;
+use ktcw_fault::model::injector::InjectError;
+use futures::future::LocalBoxFuture;
+use futures::future::Shared;
+use crate::run::phases::Phases;
+use std::cell::RefCell;
+use std::cell::Cell;
+use ktcw_fault::model::act::Act;
+use ktcw_model::cluster_time::sleep;
+use futures::future::try_join_all;
+use crate::file::schedule::Step;
+use crate::file::schedule::Action;
+use crate::run::options::Stage;
+use ktcw_fault::inject::perform;
+use ktcw_model::spec::NodeName;
+use crate::workload::etcd_keys::read_prefix;
+use futures::future::join_all;
+use ktcw_fault::model::clock::human;
+use crate::run::options::HOLDING;
+use std::panic::AssertUnwindSafe;
+use ktcw_fault::inject::repair::undo;
+use ktcw_fault::inject::repair::leftovers;
+use ktcw_fault::inject::repair::disarm_if_repaired;
+use crate::history::record::ClaimCheck;
+use ktcw_fault::model::clock::Clock;
+use ktcw_fault::model::act::Claim;
+use ktcw_fault::model::injector::Injector;
+use ktcw_fault::model::injector::Proof;
+use futures::FutureExt as _;
+
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long to retry a check that a fault took effect.
+const PROOF_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long after the planned repair the timers inside the targets fire: the longer of this and `DEAD_MAN_ELECTIONS` election timeouts.
+const DEAD_MAN_MARGIN: Duration = Duration::from_secs(30);
+const DEAD_MAN_ELECTIONS: u32 = 30;
+
+/// Time from arming until the timers inside the targets repair the fault by themselves. They only fire if this program has died.
+pub fn dead_man_timeout(hold: &Bound, script: &Script, timing: &Timing) -> Duration {
+    let margin = DEAD_MAN_MARGIN.max(timing.election() * DEAD_MAN_ELECTIONS);
+    hold.of(timing) + margin + PROOF_TIMEOUT * 2 + script.allowance(timing)
+}
+
+/// Why a schedule did not run to its end.
+#[derive(Debug)]
+pub(super) enum Stop {
+    /// The proofs of the step say what is missing.
+    Unproven,
+    /// The cluster did not recover between two parts of a fault. That is a result of the drill.
+    Unmet(String),
+    Failed(Failure),
+}
+
+impl From<Failure> for Stop {
+    fn from(failure: Failure) -> Stop {
+        Stop::Failed(failure)
+    }
+}
+
+/// What a timeline adds to the record.
+pub(super) struct Done {
+    steps: Vec<StepRecord>,
+    /// Every snapshot of etcd that a step has taken contains this revision.
+    snapshot_revision: Option<i64>,
+    leftovers: Result<Vec<Leftover>, String>,
+    ended: At,
+}
+
+impl Done {
+    pub fn write_to(self, record: &mut Record) {
+        if let Some(first) = self.steps.first().filter(|first| first.inject != At::ZERO) {
+            let repair = self.steps.iter().map(|step| step.repair).max().unwrap_or_default();
+            let StepRecord { inject, injected, proven, .. } = *first;
+            record.marks = Marks { inject, injected, proven, repair, repaired: self.ended, ..record.marks };
+            record.restored = self.snapshot_revision.map(|snapshot_revision| Restored { at: first.repair, snapshot_revision });
+        }
+        (record.steps, record.after.leftovers) = (self.steps, self.leftovers);
+    }
+}
+
+type Performing<'a> = Shared<LocalBoxFuture<'a, Result<(), InjectError>>>;
+
+pub(super) struct Timeline<'a> {
+    phases: &'a Phases<'a>,
+    /// In the order of their start.
+    steps: RefCell<Vec<StepRecord>>,
+    snapshot_revision: Cell<Option<i64>>,
+    /// The repairs that have not succeeded yet, with the time at which the nodes' own timers may do them.
+    outstanding: RefCell<Vec<(Act, At)>>,
+    /// One step at a time may replace the journal's entry and the timers.
+    arming: tokio::sync::Mutex<()>,
+    /// An abandoned act would continue on its node, so the final repair must not overtake it.
+    acts: RefCell<Vec<Performing<'a>>>,
+}
+
+impl<'a> Timeline<'a> {
+    pub fn new(phases: &'a Phases<'a>) -> Timeline<'a> {
+        let steps = RefCell::new(phases.record.steps.clone());
+        let (snapshot_revision, outstanding, arming, acts) = Default::default();
+        Timeline { phases, steps, snapshot_revision, outstanding, arming, acts }
+    }
+
+    /// With the latency that the baseline has measured, like the limits of the checks: a shorter fault would end before those limits.
+    fn timing(&self) -> &Timing {
+        &self.phases.record.environment.timing
+    }
+
+    /// Sets a time of a step to now.
+    fn mark(&self, index: usize, time: fn(&mut StepRecord) -> &mut At) {
+        *time(&mut self.steps.borrow_mut()[index]) = self.phases.clock.now();
+    }
+
+    /// Ends at the first error. In every case, `repair` must follow.
+    pub async fn run(&self) -> Result<(), Stop> {
+        let Phases { drill, record, .. } = self.phases;
+        if record.is_control {
+            self.phases.report_progress("control run: the same probes for the same time, but without a fault");
+            sleep(drill.length(self.timing())).await;
+            return Ok(());
+        }
+        // Containers may have restarted during the baseline. Other targets have just been confirmed.
+        if drill.target.needs_pods() {
+            self.steps.replace(vec![self.phases.plan_now(&drill.fault, &drill.target).await?]);
+        }
+        self.inject(0, &drill.hold).await?;
+        let later = try_join_all(drill.schedule().into_iter().skip(1).map(|step| self.later(step)));
+        tokio::try_join!(biased; self.hold(0, &drill.hold), later).map(drop)
+    }
+
+    async fn later(&self, Step { at, action }: Step) -> Result<(), Stop> {
+        sleep(at.of(self.timing())).await;
+        let add = |step| {
+            self.steps.borrow_mut().push(step);
+            self.steps.borrow().len() - 1
+        };
+        match action {
+            Action::Fault { fault, target, hold } => {
+                let index = add(self.phases.plan_now(&fault, &target).await?);
+                self.inject(index, &hold).await?;
+                self.hold(index, &hold).await
+            }
+            Action::Command(command) => {
+                let title = format!("the command at {at}");
+                self.phases.report_progress(&format!("run {title}"));
+                let index = add(StepRecord { title: title.clone(), inject: self.phases.clock.now(), ..StepRecord::default() });
+                let application = self.phases.options.application.as_ref().ok_or_else(|| Failure::ours("there is no shell"))?;
+                if let Err(failure) = application.run_command(&command, COMMAND_TIMEOUT).await {
+                    let failure = failure.during(format!("{title} failed"));
+                    (self.phases.options.progress)(Stage::Other, &failure.with_its_output());
+                    return Err(failure.into());
+                }
+                self.end(index);
+                Ok(())
+            }
+        }
+    }
+
+    async fn inject(&self, index: usize, hold: &Bound) -> Result<(), Stop> {
+        let script = self.steps.borrow()[index].script.clone();
+        self.ensure_repair(&script, dead_man_timeout(hold, &script, self.timing())).await?;
+        let active = |step: &&StepRecord| step.repaired == At::ZERO;
+        let disturbed = self.steps.borrow().iter().filter(active).flat_map(StepRecord::disturbed_nodes).collect();
+        self.phases.application.iter().for_each(|load| load.avoid(&disturbed));
+        self.mark(index, |step| &mut step.inject);
+        self.interrupt_earlier_faults(index, &script);
+        let acts = if self.phases.injector.skips_injection() { &[][..] } else { &script.inject };
+        for together in acts.chunks(if script.is_sequence { 1 } else { usize::MAX }) {
+            if together.iter().any(|act| matches!(act, Act::SaveSnapshot { .. })) {
+                self.note_snapshot_revision().await?;
+            }
+            match try_join_all(together.iter().map(|act| self.start(act))).await {
+                Ok(_) => {}
+                Err(unmet @ InjectError::Cluster { .. }) => {
+                    self.phases.report_progress(&unmet.to_string());
+                    return Err(Stop::Unmet(unmet.to_string()));
+                }
+                Err(error) => return Err(Failure::ours(error).into()),
+            }
+        }
+        self.mark(index, |step| &mut step.injected);
+        let is_proven = self.prove(index, false).await;
+        self.mark(index, |step| &mut step.proven);
+        if is_proven { Ok(()) } else { Err(Stop::Unproven) }
+    }
+
+    fn start(&self, act: &Act) -> Performing<'a> {
+        self.phases.report_act(act);
+        let (phases, own) = (self.phases, act.clone());
+        let performing = async move { perform(&phases.etcd_cluster, phases.injector, &own).await }.boxed_local().shared();
+        self.acts.borrow_mut().extend((!act.is_cancellable()).then(|| performing.clone()));
+        performing
+    }
+
+    /// A node that is off or suspended cannot prove its other faults, and most of them end with its power.
+    fn interrupt_earlier_faults(&self, index: usize, script: &Script) {
+        let stopping = script.inject.iter().filter(|act| !act.powers_off().is_empty() || matches!(act, Act::Suspend { .. }));
+        let stopped: Vec<&NodeName> = stopping.flat_map(Act::nodes).collect();
+        for (other, step) in self.steps.borrow_mut().iter_mut().enumerate() {
+            if other != index && step.repair == At::ZERO && step.script.touches().iter().any(|node| stopped.contains(&node)) {
+                step.interrupted.get_or_insert(self.phases.clock.now());
+            }
+        }
+    }
+
+    async fn note_snapshot_revision(&self) -> Result<(), Failure> {
+        let Phases { etcd_cluster, prefix, .. } = self.phases;
+        let link = etcd_cluster.link(0).ok_or_else(|| Failure::ours("there is no member"))?;
+        let (revision, _) = read_prefix(&link, prefix, etcd_cluster.ask_timeout()).await.map_err(Failure::application)?;
+        self.snapshot_revision.set(Some(revision));
+        Ok(())
+    }
+
+    /// Journals the repair and starts timers on the nodes, in case this process is killed.
+    pub(super) async fn ensure_repair(&self, script: &Script, after: Duration) -> Result<(), Failure> {
+        let (_alone, now) = (self.arming.lock().await, self.phases.clock.now());
+        if let Some((act, _)) = self.outstanding.borrow().iter().find(|(act, _)| script.repair.contains(act)) {
+            return Err(Failure::user(format!("two faults of the same kind overlap on one target, and would share one repair ({act})")));
+        }
+        self.outstanding.borrow_mut().extend(script.repair.iter().map(|act| (act.clone(), now.plus(after))));
+        self.phases.log.record(&self.phases.pending(&self.outstanding_acts())).map_err(Failure::ours)?;
+        // New timers replace all earlier ones on their nodes.
+        let nodes = script.touches();
+        let is_there = |(act, _): &&(Act, At)| script.repair.contains(act) || act.nodes().iter().any(|node| nodes.contains(node));
+        let (acts, due): (Vec<Act>, Vec<At>) = self.outstanding.borrow().iter().filter(is_there).cloned().unzip();
+        self.phases.injector.arm(&acts, due.into_iter().max().map_or(after, |due| due.since(now))).await.map_err(Failure::ours)
+    }
+
+    /// In the order of their scripts, but VMs are started first: they must be on before anything can be undone in them.
+    fn outstanding_acts(&self) -> Vec<Act> {
+        let mut acts: Vec<Act> = self.outstanding.borrow().iter().map(|(act, _)| act.clone()).collect();
+        acts.sort_by_key(|act| !matches!(act, Act::PowerOnHost { .. } | Act::PowerOn { .. } | Act::Resume { .. }));
+        acts
+    }
+
+    /// Asks the injector for proof of the step's claims. `still`: this is the second proof, at the end of the hold.
+    async fn prove(&self, index: usize, still: bool) -> bool {
+        let step = self.steps.borrow()[index].clone();
+        let claims = step.script.claims.iter().filter(|claim| !claim.observed() && (!still || step.needs_second_proof(claim)));
+        let proofs = join_all(claims.map(|claim| check_claim(self.phases.injector, claim, still, self.phases.clock))).await;
+        let all_hold = proofs.iter().all(|check| check.proof.held);
+        let step = &mut self.steps.borrow_mut()[index];
+        // A later fault may have stopped the node meanwhile.
+        step.proofs.extend(proofs.into_iter().filter(|_| !still || step.interrupted.is_none()));
+        all_hold
+    }
+
+    async fn hold(&self, index: usize, hold: &Bound) -> Result<(), Stop> {
+        let hold = hold.of(self.timing());
+        let real = self.phases.record.environment.time_dilation.to_host(hold);
+        let in_cluster = if real == hold { String::new() } else { format!(" ({} of cluster time)", human(hold)) };
+        self.phases.report_stage(Stage::Hold(real), &format!("{HOLDING} {}{in_cluster}", human(real)));
+        sleep(hold).await;
+        self.prove(index, true).await;
+        self.mark(index, |step| &mut step.repair);
+        let repair = self.steps.borrow()[index].script.repair.clone();
+        for act in &repair {
+            // What fails here, perhaps because the node is off, is repeated at the end.
+            if self.phases.with_load_backoff(self.start(act)).await.is_ok() {
+                self.outstanding.borrow_mut().retain(|(other, _)| other != act);
+            }
+        }
+        if !self.outstanding.borrow().iter().any(|(act, _)| repair.contains(act)) {
+            self.end(index);
+        }
+        Ok(())
+    }
+
+    /// Sets the remaining times of a step that has begun.
+    fn end(&self, index: usize) {
+        let step = &mut self.steps.borrow_mut()[index];
+        for time in [&mut step.injected, &mut step.repair, &mut step.repaired] {
+            if *time == At::ZERO && step.inject != At::ZERO {
+                *time = self.phases.clock.now();
+            }
+        }
+    }
+
+    /// Undoes whatever is left, waits until all nodes have booted, and lists what is still there.
+    pub async fn repair(self) -> (Result<(), String>, Done) {
+        let Phases { etcd_cluster, injector, record, clock, .. } = self.phases;
+        let (mut repaired, mut left) = (Ok(()), Ok(Vec::new()));
+        if !record.is_control {
+            let _ = AssertUnwindSafe(join_all(self.acts.take())).catch_unwind().await;
+            for step in self.steps.borrow_mut().iter_mut().filter(|step| step.inject != At::ZERO && step.repair == At::ZERO) {
+                step.repair = clock.now();
+            }
+            self.phases.report_progress("checking that nothing is left of the fault");
+            let (acts, tidy, phases) = (self.outstanding_acts(), &record.first_step().script.tidy, self.phases);
+            let (report_act, mut undone) = (|act: &Act| phases.report_act(act), Vec::new());
+            let undone = phases.with_load_backoff(undo(etcd_cluster, *injector, &acts, tidy, &mut undone, &report_act)).await;
+            let count = self.steps.borrow().len();
+            (0..count).for_each(|index| self.end(index));
+            if undone.is_err() {
+                left = leftovers(*injector, tidy).await.map_err(|error| error.to_string());
+            }
+            repaired = disarm_if_repaired(*injector, undone).await;
+        }
+        let snapshot_revision = self.snapshot_revision.get();
+        (repaired, Done { steps: self.steps.take(), snapshot_revision, leftovers: left, ended: clock.now() })
+    }
+}
+
+/// Asks the injector for proof of a claim, with retries.
+async fn check_claim(injector: &dyn Injector, claim: &Claim, still: bool, clock: Clock) -> ClaimCheck {
+    let end = clock.now().plus(if still { Duration::from_millis(300) } else { PROOF_TIMEOUT });
+    loop {
+        let proof = injector.prove(claim).await.unwrap_or_else(|error| Proof { held: false, evidence: error.to_string() });
+        if proof.held || clock.now() >= end {
+            return ClaimCheck { at: clock.now(), claim: claim.clone(), still, proof };
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
+}

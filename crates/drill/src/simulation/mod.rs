@@ -1,0 +1,232 @@
+//! A simulated application with known defects, under the real runner and checkers, on virtual time and from a seed.
+//!
+//! To see one run: `KTCW_SIMULATE=CrashLoop:17 cargo test --workspace --lib simulation::one_run -- --ignored --nocapture`.
+
+pub mod world;
+
+use crate::fake::{Kubernetes, etcd_cluster, options};
+use crate::verdict::DrillOutcome::{self, Fail, Invalid, Pass};
+use ktcw_fault::kube::KubeView;
+use ktcw_fault::model::injector::{FaultLog as _, MemoryLog};
+use world::Trait::{self, *};
+use world::World;
+
+const KILL: &str = r#"fault = { type = "kill-pod" }
+target = { pod = "db-1" }"#;
+const DELETE: &str = r#"fault = { type = "delete-pod" }
+target = { pods = "name=db-1" }"#;
+const PAUSE: &str = r#"fault = { type = "pause-pod" }
+target = { one-pod = "name=db-1" }"#;
+const POWER: &str = r#"fault = { type = "power-off" }
+target = { node-of = "name=db-1" }"#;
+const PARTITION: &str = r#"fault = { type = "partition", from = "peers" }
+target = { node-of = "name=db-1" }"#;
+const ELSEWHERE: &str = r#"fault = { type = "power-off" }
+target = { node = "worker-2" }"#;
+const ANY: &[&str] = &[KILL, DELETE, PAUSE, POWER, PARTITION];
+const RESTARTS: &[&str] = &[KILL, DELETE, POWER];
+
+/// The Service of both replicas, which hides the loss of one.
+const SERVICE: &str = r#"hold = "2 s"
+probe = [{ http = "http://db/", recover = "20 s" }]"#;
+const REPLICA: &str = r#"hold = "2 s"
+probe = [{ http = "http://db-1/", recover = "20 s" }]"#;
+const CLIENT: &str = r#"hold = "2 s"
+client = { command = "client --password=sesame", recover = "20 s", settle = "4 s" }"#;
+const WITHIN_4_S: &str = r#"hold = "14 s"
+probe = [{ http = "http://db-1/", recover = "4 s" }]"#;
+const WITHIN_4_S_AND_A_COMMAND: &str = r#"hold = "1 s"
+probe = [{ http = "http://db-1/", recover = "4 s" }]
+then = [{ at = "15 s", command = "true" }]"#;
+const GAP_OF_7_S: &str = r#"hold = "1 s"
+probe = [{ http = "http://db-1/", max_gap = "7 s" }]"#;
+const WRITE_GAP: &str = r#"hold = "25 s"
+client = { command = "client", max_gap = "10 s" }"#;
+const COMMAND: &str = r#"hold = "2 s"
+probe = [{ command = "check --password=sesame", recover = "20 s" }]
+client = { command = "client --password=sesame", settle = "4 s" }
+then = [{ at = "1 s", command = "scale --password=sesame" }]"#;
+const TWO_FAULTS: &str = r#"hold = "4 s"
+probe = [{ http = "http://db/", recover = "20 s" }]
+then = [{ at = "1 s", fault = { type = "power-off" }, target = { node = "worker-1" }, hold = "1 s" }]"#;
+
+/// An application, the faults to choose from, the rest of its drill file, the right verdict, and a part of its reasons.
+struct Scenario(&'static [Trait], &'static [&'static str], &'static str, DrillOutcome, &'static str);
+
+const HEALTHY: &[Scenario] = &[
+    Scenario(&[], ANY, SERVICE, Pass, ""),
+    Scenario(&[], ANY, CLIENT, Pass, ""),
+    Scenario(&[], ANY, COMMAND, Pass, ""),
+    Scenario(&[], &[PAUSE, PARTITION], TWO_FAULTS, Pass, ""),
+    Scenario(&[], &[KILL], WITHIN_4_S, Pass, ""),
+    Scenario(&[], &[POWER], WRITE_GAP, Pass, ""),
+    Scenario(&[SlowStart], RESTARTS, REPLICA, Pass, ""),
+    Scenario(&[SlowStart], RESTARTS, SERVICE, Pass, ""),
+    Scenario(&[Noisy], ANY, REPLICA, Pass, ""),
+    Scenario(&[Noisy], ANY, CLIENT, Pass, ""),
+    Scenario(&[Noisy, TimesOut], ANY, REPLICA, Pass, ""),
+    Scenario(&[OneHiccup], ANY, REPLICA, Pass, ""),
+    Scenario(&[OneHiccup], &[KILL], WITHIN_4_S, Pass, ""),
+    Scenario(&[OneHiccup, TimesOut], ANY, CLIENT, Pass, ""),
+    Scenario(&[InBackOff], &[KILL], GAP_OF_7_S, Pass, ""),
+    Scenario(&[ReplicaLags], ANY, CLIENT, Pass, ""),
+    Scenario(&[UserScalesDown], &[PAUSE, KILL], COMMAND, Pass, ""),
+    Scenario(&[ControllerCrashes], ANY, REPLICA, Pass, ""),
+    Scenario(&[ControllerCrashes], ANY, CLIENT, Pass, ""),
+];
+
+const DEFECTIVE: &[Scenario] = &[
+    Scenario(&[CrashLoop], RESTARTS, SERVICE, Fail, "db-1 has restarted"),
+    Scenario(&[CrashesUnseen], RESTARTS, SERVICE, Fail, "db-1 has restarted"),
+    Scenario(&[NeverReplaced], &[DELETE], SERVICE, Fail, "StatefulSet/db has 1 of 2"),
+    Scenario(&[NeverReplaced, OperatorScalesDown], &[DELETE], SERVICE, Fail, "StatefulSet/db has 1 of 2"),
+    Scenario(&[NeverStarts], RESTARTS, SERVICE, Fail, "StatefulSet/db has 1 of 2"),
+    Scenario(&[NeverStarts, KubeletIsSilent], &[KILL, POWER], SERVICE, Fail, "db-1 is not restarted yet"),
+    Scenario(&[ReturnsEmpty], RESTARTS, CLIENT, Fail, "acknowledged writes missing"),
+    Scenario(&[Redirects], RESTARTS, REPLICA, Fail, "it has not recovered"),
+    Scenario(&[SlowStart], &[KILL, DELETE], WITHIN_4_S, Fail, "≤ 4.00 s"),
+    Scenario(&[SlowStart], &[KILL], WITHIN_4_S_AND_A_COMMAND, Fail, "≤ 4.00 s"),
+    Scenario(&[LosesItsStream], RESTARTS, CLIENT, Fail, "the final read kept failing"),
+    Scenario(&[NoFailover], &[POWER], WRITE_GAP, Fail, "longest gap of the client's writes"),
+    Scenario(&[WritesOnce], ANY, CLIENT, Fail, "recovery of the client's writes"),
+    Scenario(&[FailsOneInFive], ANY, REPLICA, Fail, "it has not recovered"),
+    Scenario(&[FailsOneInFive], ANY, CLIENT, Fail, "recovery of the client's writes"),
+    Scenario(&[FailsOneInFive, TimesOut], ANY, REPLICA, Fail, "it has not recovered"),
+    Scenario(&[LosesWrites], RESTARTS, CLIENT, Fail, "acknowledged writes lost"),
+    // Our own trouble must not hide these defects.
+    Scenario(&[LosesWrites, CommandFails], RESTARTS, COMMAND, Fail, "acknowledged writes lost"),
+    Scenario(&[LosesWrites, SecondProofFails], &[POWER], CLIENT, Fail, "acknowledged writes lost"),
+    Scenario(&[LosesWrites, RepairFails], &[POWER], CLIENT, Fail, "acknowledged writes lost"),
+    Scenario(&[CrashLoop, ControllerCrashes], RESTARTS, SERVICE, Fail, "db-1 has restarted"),
+    Scenario(&[Redirects, HostIsStarved], RESTARTS, REPLICA, Fail, "it has not recovered"),
+    Scenario(&[SlowStart, HostStalls], &[KILL], WITHIN_4_S, Fail, "≤ 4.00 s"),
+    Scenario(&[ForgetsByItself], ANY, CLIENT, Fail, "without any fault: lost"),
+];
+
+const WITHOUT_EVIDENCE: &[Scenario] = &[
+    Scenario(&[SameNode], &[PARTITION], SERVICE, Invalid, "separates nothing: all 2 replicas"),
+    Scenario(&[], &[ELSEWHERE], SERVICE, Invalid, "no pod in namespace default runs on worker-2"),
+    Scenario(&[FaultHasNoEffect], ANY, SERVICE, Invalid, "no proof"),
+    Scenario(&[SecondProofFails], &[POWER, PARTITION], SERVICE, Invalid, "no proof"),
+    Scenario(&[RepairFails], &[POWER], SERVICE, Invalid, "still there"),
+    Scenario(&[CommandFails], ANY, COMMAND, Invalid, "the command at 1 s failed"),
+    Scenario(&[ClientCrashes], ANY, CLIENT, Invalid, "it exited"),
+    Scenario(&[ControllerCrashes, NoOtherController], ANY, REPLICA, Invalid, "own connection"),
+    Scenario(&[HostIsStarved, SlowStart], &[KILL], WITHIN_4_S, Invalid, "the host was overloaded"),
+    // Only a control run of the full length can see that.
+    Scenario(&[DiesByItself], &[KILL], WITHIN_4_S, Invalid, "without any fault: baseline"),
+];
+
+/// Runs the control run and, if that passes, the run with the fault. Returns the last report.
+fn simulate(Scenario(traits, faults, rest, ..): &Scenario, seed: u64) -> Report {
+    let fault = faults[seed as usize % faults.len()];
+    let text = format!("name = 'db'\nload = {{ interval_ms = 100 }}\nrecovery = {{ pods = '20 s' }}\n{fault}\n{rest}");
+    let drill = parse(&text).expect("a valid drill");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
+    let workers = (0..3).map(|nth| WorkerView { node: NodeName::worker(nth), ready: true, pods: 0 }).collect();
+    let kube = Arc::new(Kubernetes { view: KubeView { workers, ..KubeView::default() }, ..Kubernetes::default() });
+    // The drill does not watch etcd, so nothing connects to this address.
+    let etcd_cluster = etcd_cluster(&[([127, 0, 0, 1], 1).into()]);
+    let one_run = async |world: &World, is_control, control| {
+        let (application, contention) = (Arc::new(world.clone()), world.contention());
+        let options = Options { seed, is_control, control, contention, application: Some(application), kube: Some(kube.clone()), ..options(|_| ()) };
+        let log = MemoryLog::default();
+        let ended = crate::run::run(&drill, &etcd_cluster, world, &log, &options).await;
+        assert_eq!(log.pending().expect("a list").is_empty(), ended.is_ok(), "only a failed repair stays in the journal");
+        match ended {
+            Ok(record) => Report::new(record),
+            Err(RunError::NotRepaired { record: Some(record), .. }) => Report::new(*record),
+            Err(error) => panic!("{traits:?}, seed {seed}: {error}"),
+        }
+    };
+    runtime.block_on(async {
+        let world = World::new(traits, seed);
+        let control = one_run(&world, true, Vec::new()).await;
+        if control.is_passing_control() { one_run(&world, false, control.tallies()).await } else { control }
+    })
+}
+
+const SEEDS: u64 = 40;
+const _: () = assert!((HEALTHY.len() + DEFECTIVE.len() + WITHOUT_EVIDENCE.len()) as u64 * SEEDS >= 2000);
+
+/// `KTCW_SIMULATION_SEEDS` tries more seeds.
+fn assert_right_verdicts(scenarios: &[Scenario]) {
+    let seeds = std::env::var("KTCW_SIMULATION_SEEDS").map_or(SEEDS, |seeds| seeds.parse().expect("a number"));
+    for scenario @ Scenario(traits, _, _, verdict, reason) in scenarios {
+        for seed in 0..seeds {
+            let report = simulate(scenario, seed);
+            let is_right = report.judgement.result == *verdict && report.judgement.reasons.concat().contains(reason);
+            assert!(is_right, "{traits:?}, seed {seed}: expected {verdict:?} and {reason:?}\n{}", text(&report, true));
+        }
+    }
+}
+
+#[test]
+fn healthy_applications_pass() {
+    assert_right_verdicts(HEALTHY);
+}
+
+#[test]
+fn each_defect_fails() {
+    assert_right_verdicts(DEFECTIVE);
+}
+
+#[test]
+fn only_missing_evidence_is_invalid() {
+    assert_right_verdicts(WITHOUT_EVIDENCE);
+}
+
+#[test]
+fn no_report_has_the_text_of_a_command() {
+    for traits in [&[CommandFails, FailsOneInFive], &[ClientCrashes, Noisy], &[LosesItsStream, Redirects]] {
+        let report = simulate(&Scenario(traits, &[KILL], COMMAND, Fail, ""), 1);
+        let all = [text(&report, true), report.to_json().expect("JSON"), html(&report).expect("a page")].concat();
+        assert!(report.judgement.result != Pass && !all.contains("sesame"), "{traits:?}: {}", text(&report, true));
+    }
+}
+
+#[test]
+fn errors_say_whose_they_are() {
+    let blame = |traits, fault, rest| simulate(&Scenario(traits, fault, rest, Fail, ""), 0).judgement.blame;
+    assert_eq!(blame(&[], &[KILL], CLIENT), None);
+    assert_eq!(blame(&[LosesItsStream], &[KILL], CLIENT), Some(Blame::Application));
+    assert_eq!(blame(&[ClientCrashes], &[KILL], CLIENT), Some(Blame::User));
+    assert_eq!(blame(&[CommandFails], &[KILL], COMMAND), Some(Blame::User));
+    assert_eq!(blame(&[ControllerCrashes, NoOtherController], &[KILL], REPLICA), Some(Blame::KtcwVm));
+}
+
+#[test]
+fn the_outage_leads_the_report_and_the_report_matches_its_schema() {
+    let long_outage = simulate(&Scenario(&[NoFailover, InBackOff], &[KILL], COMMAND, Pass, ""), 0);
+    let crash_loop = simulate(&Scenario(&[CrashLoop], &[POWER], SERVICE, Fail, ""), 0);
+    insta::assert_snapshot!([&long_outage, &crash_loop].map(|report| text(report, false)).join("\n"));
+    for report in [long_outage, crash_loop] {
+        let json = report.to_json().expect("JSON");
+        assert!(jsonschema::is_valid(&crate::report::schema().to_value(), &serde_json::from_str(&json).expect("JSON")));
+        assert_eq!(Report::from_json("a file", &json).expect("readable").judgement, report.judgement);
+        assert!(!html(&report).expect("a page").contains("</script> in"), "an event or a log must not end an element");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_application_that_is_already_broken_is_reported_at_once() {
+    let (world, clock, said) = (World::new(&[AlreadyBroken], 0), Clock::start(), Arc::new(Mutex::new(Vec::new())));
+    let lines = said.clone();
+    let progress = Arc::new(move |_, text: &str| lines.lock().expect("free").push((clock.now(), text.to_owned())));
+    let options = Options { progress, application: Some(Arc::new(world.clone())), ..options(|_| ()) };
+    let drill = parse(&format!("name = 'db'\n{KILL}\n{SERVICE}")).expect("a valid drill");
+    let ended = crate::run::run(&drill, &etcd_cluster(&[]), &world, &MemoryLog::default(), &options).await;
+    assert!(matches!(ended, Err(RunError::ApplicationDown { .. })));
+    let said = said.lock().expect("free");
+    assert!(said.iter().any(|(at, text)| at.seconds() < 1.0 && text.contains("StatefulSet/db has 1 of 2")), "{said:?}");
+}
+
+#[test]
+#[ignore = "prints the runs that KTCW_SIMULATE names"]
+fn one_run() {
+    let wanted = std::env::var("KTCW_SIMULATE").expect("TRAIT:SEED");
+    let (name, seed) = wanted.split_once(':').expect("TRAIT:SEED");
+    for scenario in HEALTHY.iter().chain(DEFECTIVE).chain(WITHOUT_EVIDENCE).filter(|it| format!("{:?}", it.0).contains(name)) {
+        println!("{:?}\n{}", scenario.0, text(&simulate(scenario, seed.parse().expect("a seed")), true));
+    }
+}

@@ -1,0 +1,394 @@
+//! A database with the replicas db-0 and db-1, its nodes, Kubernetes' view of them, and the way to it. The faults hit db-1.
+
+use futures::FutureExt as _;
+use rand::rngs::SmallRng;
+use rand::{Rng as _, SeedableRng as _};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, DuplexStream};
+
+const NEVER: At = At(u64::MAX);
+const BOOT: Duration = Duration::from_secs(4);
+
+/// How the world differs from a healthy one. Defects begin with the first fault, unless they say otherwise.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Trait {
+    /// A replica needs 9 s to start, instead of 1 or 2.
+    SlowStart,
+    /// 1 to 4 % of all attempts fail, also without a fault.
+    Noisy,
+    /// One attempt fails, some seconds after the replica is back.
+    OneHiccup,
+    /// Failing attempts take their whole timeout.
+    TimesOut,
+    /// Earlier runs have restarted the replica, so its kubelet waits 20 s.
+    InBackOff,
+    /// Reads from db-1 lack the writes of the last two seconds.
+    ReplicaLags,
+    UserScalesDown,
+    CrashLoop,
+    /// Like `CrashLoop`, but it restarts too quickly for the API to show it as not ready.
+    CrashesUnseen,
+    NeverReplaced,
+    OperatorScalesDown,
+    NeverStarts,
+    /// The API keeps showing the pod as it was before the fault.
+    KubeletIsSilent,
+    ReturnsEmpty,
+    Redirects,
+    LosesItsStream,
+    /// Writes need db-1.
+    NoFailover,
+    WritesOnce,
+    FailsOneInFive,
+    LosesWrites,
+    /// Without any fault.
+    ForgetsByItself,
+    /// 20 s after its start, without any fault.
+    DiesByItself,
+    AlreadyBroken,
+    SameNode,
+    FaultHasNoEffect,
+    SecondProofFails,
+    RepairFails,
+    CommandFails,
+    ClientCrashes,
+    /// The node that carries our connections crashes within 12 s of the fault.
+    ControllerCrashes,
+    NoOtherController,
+    /// Threads wait for 60 % of the time.
+    HostIsStarved,
+    /// The host stands still for a second during the fault.
+    HostStalls,
+}
+
+#[derive(Clone)]
+pub struct World {
+    traits: &'static [Trait],
+    clock: Clock,
+    state: Arc<Mutex<State>>,
+}
+
+struct State {
+    random: SmallRng,
+    noise: f64,
+    /// When each container of db-1 runs.
+    lives: Vec<Gap>,
+    /// How often db-1 was deleted, and the number of its lives until the last time.
+    deletions: (usize, usize),
+    /// The API shows db-1 as it was at the start of this period.
+    unreported: Gap,
+    is_paused: bool,
+    is_off: bool,
+    is_scaled_down: bool,
+    back_off: Duration,
+    first_fault: At,
+    hiccup: At,
+    controller_crash: At,
+    proofs: usize,
+    /// Each with the time of its write.
+    values: Vec<(u64, At)>,
+}
+
+impl World {
+    pub fn new(traits: &'static [Trait], seed: u64) -> World {
+        let (mut random, has) = (SmallRng::seed_from_u64(seed), |it| traits.contains(&it));
+        let mut lives = vec![Gap { from: At::ZERO, to: if has(Trait::AlreadyBroken) { At::ZERO } else { NEVER } }];
+        if has(Trait::InBackOff) {
+            lives.insert(0, Gap { from: At::ZERO, to: At::ZERO });
+        }
+        let state = State {
+            noise: if has(Trait::Noisy) { random.random_range(0.01..0.04) } else { 0.0 },
+            random,
+            lives,
+            deletions: (0, 0),
+            unreported: Gap { from: NEVER, to: NEVER },
+            is_paused: false,
+            is_off: false,
+            is_scaled_down: false,
+            back_off: Duration::from_secs(if has(Trait::InBackOff) { 20 } else { 0 }),
+            first_fault: NEVER,
+            hiccup: NEVER,
+            controller_crash: NEVER,
+            proofs: 0,
+            values: Vec::new(),
+        };
+        World { traits, clock: Clock::start(), state: Arc::new(Mutex::new(state)) }
+    }
+
+    pub fn contention(&self) -> Contention {
+        let waiting_percent = if self.has(Trait::HostIsStarved) { 60 } else { 0 };
+        Arc::new(move || waiting_percent)
+    }
+
+    fn has(&self, it: Trait) -> bool {
+        self.traits.contains(&it)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("free")
+    }
+
+    /// Whether the world has a defect, and the first fault has set it off.
+    fn suffers(&self, state: &State, defect: Trait) -> bool {
+        self.has(defect) && self.clock.now() >= state.first_fault
+    }
+
+    fn node_of_replica(&self) -> NodeName {
+        NodeName::worker(u8::from(!self.has(Trait::SameNode)))
+    }
+
+    fn replica_serves(&self, state: &State) -> bool {
+        let now = self.clock.now();
+        let has_died = self.has(Trait::DiesByItself) && now.seconds() > 20.0;
+        !state.is_paused && !has_died && state.lives.iter().any(|life| (life.from..life.to).contains(&now))
+    }
+
+    fn stop_replica(&self, state: &mut State) {
+        let now = self.clock.now();
+        state.lives.retain(|life| life.from <= now);
+        state.lives.iter_mut().for_each(|life| life.to = life.to.min(now));
+        state.is_paused = false;
+        state.unreported = Gap { from: now.minus(Duration::from_millis(1)), to: now.plus(Duration::from_secs(1)) };
+        if self.has(Trait::LosesWrites) {
+            state.values.truncate(state.values.len() - 2);
+        }
+    }
+
+    fn start_replica(&self, state: &mut State, delay: Duration) {
+        let startup = if self.has(Trait::SlowStart) { 9.0 } else { state.random.random_range(1.0..2.0) };
+        let from = self.clock.now().plus(delay + Duration::from_secs_f64(startup));
+        let crashing = |pause: u64| {
+            let start = move |nth| from.plus(Duration::from_secs((5 + pause) * nth));
+            (0..20).map(move |nth| Gap { from: start(nth), to: start(nth).plus(Duration::from_secs(5)) })
+        };
+        match self.traits {
+            _ if self.has(Trait::NeverStarts) || self.has(Trait::NeverReplaced) => {}
+            _ if self.has(Trait::CrashLoop) => state.lives.extend(crashing(10)),
+            _ if self.has(Trait::CrashesUnseen) => state.lives.extend(crashing(0)),
+            _ => state.lives.push(Gap { from, to: NEVER }),
+        }
+    }
+
+    /// Whether an attempt fails although the replicas that it needs are up.
+    fn fails_by_chance(&self, state: &mut State) -> bool {
+        let rate = if self.suffers(state, Trait::FailsOneInFive) { 0.2 } else { state.noise };
+        let is_hiccup = self.clock.now() >= state.hiccup;
+        state.hiccup = if is_hiccup { NEVER } else { state.hiccup };
+        is_hiccup || state.random.random_bool(rate)
+    }
+
+    fn is_disconnected(&self) -> bool {
+        self.clock.now() >= self.state().controller_crash
+    }
+
+    fn apply(&self, act: &Act) -> Result<(), String> {
+        let (mut state, now) = (self.state(), self.clock.now());
+        let state = &mut *state;
+        if state.first_fault == NEVER && !matches!(act, Act::ResetBackOff { .. }) {
+            state.first_fault = now;
+            let mut soon = |is_due, least: f64| if is_due { now.plus(Duration::from_secs_f64(state.random.random_range(least..12.0))) } else { NEVER };
+            (state.hiccup, state.controller_crash) = (soon(self.has(Trait::OneHiccup), 4.0), soon(self.has(Trait::ControllerCrashes), 0.0));
+        }
+        if self.has(Trait::FaultHasNoEffect) || !act.nodes().contains(&&self.node_of_replica()) {
+            return Ok(());
+        }
+        match act {
+            Act::KillPod { .. } => {
+                self.stop_replica(state);
+                self.start_replica(state, state.back_off);
+            }
+            Act::DeletePod { .. } => {
+                self.stop_replica(state);
+                (state.deletions, state.unreported.to) = ((state.deletions.0 + 1, state.lives.len()), now);
+                self.start_replica(state, Duration::ZERO);
+            }
+            Act::CutPower { .. } => {
+                self.stop_replica(state);
+                (state.is_off, state.unreported.to) = (true, NEVER);
+            }
+            Act::PowerOn { .. } if self.has(Trait::RepairFails) => return Err("libvirt does not answer".to_owned()),
+            Act::PowerOn { .. } if state.is_off => {
+                (state.is_off, state.unreported.to) = (false, now.plus(BOOT));
+                self.start_replica(state, BOOT);
+            }
+            Act::PausePod { .. } => state.is_paused = true,
+            Act::ContinuePod { .. } | Act::Reconnect { .. } if state.is_off => return Err("no route to host".to_owned()),
+            Act::ContinuePod { .. } => state.is_paused = false,
+            Act::ResetBackOff { .. } => state.back_off = Duration::ZERO,
+            _without_effect_on_the_replica => {}
+        }
+        Ok(())
+    }
+
+    fn pod_states(&self) -> Vec<PodState> {
+        let (state, now) = (self.state(), self.clock.now());
+        let is_stale = now >= state.unreported.from && (now < state.unreported.to || self.has(Trait::KubeletIsSilent));
+        let reported = if is_stale { state.unreported.from } else { now };
+        let begun = state.lives.iter().filter(|life| life.from <= reported).count();
+        let ready = state.lives.iter().any(|life| (life.from..life.to).contains(&reported));
+        let pod = |name: &str, node: NodeName, containers: Vec<String>| PodState {
+            name: name.to_owned(),
+            uid: name.to_owned(),
+            owner: Some("StatefulSet/db".to_owned()),
+            node: node.to_string(),
+            ready: !containers.is_empty(),
+            active: true,
+            status: if containers.is_empty() { "CrashLoopBackOff" } else { "Running" }.to_owned(),
+            containers,
+            ..PodState::default()
+        };
+        let replica = PodState {
+            uid: format!("db-1-{}", state.deletions.0),
+            restarts: i32::try_from(begun - state.deletions.1).expect("few").max(1) - 1,
+            ..pod("db-1", self.node_of_replica(), Vec::from_iter(ready.then(|| format!("life-{begun}"))))
+        };
+        let finished_job = PodState { owner: None, active: false, ..pod("migration", NodeName::worker(0), Vec::new()) };
+        let is_gone = state.is_scaled_down || self.suffers(&state, Trait::NeverReplaced);
+        [pod("db-0", NodeName::worker(0), vec!["primary".to_owned()]), finished_job].into_iter().chain((!is_gone).then_some(replica)).collect()
+    }
+
+    /// The rest of the client's answer. The error is the application's.
+    fn answer(&self, value: Option<u64>) -> Result<String, &'static str> {
+        let (mut state, now) = (self.state(), self.clock.now());
+        let state = &mut *state;
+        if self.suffers(state, Trait::LosesItsStream) {
+            return Err("no such stream; started with --password=sesame");
+        }
+        let Some(value) = value else {
+            let is_replica = self.replica_serves(state) && state.random.random_bool(0.5);
+            let is_there = |(value, written): &&(u64, At)| match is_replica {
+                _ if self.has(Trait::ForgetsByItself) => value % 100 != 7,
+                true if self.suffers(state, Trait::ReturnsEmpty) => *written > state.first_fault,
+                true if self.has(Trait::ReplicaLags) => now.since(*written) > Duration::from_secs(2),
+                _ => true,
+            };
+            return Ok(format!(r#", "values": {:?}"#, state.values.iter().filter(is_there).map(|(value, _)| value).collect::<Vec<_>>()));
+        };
+        let has_written_once = state.values.last().is_some_and(|(_, written)| written.since(state.first_fault) > Duration::from_secs(3));
+        if self.has(Trait::NoFailover) && !self.replica_serves(state) || self.has(Trait::WritesOnce) && has_written_once {
+            return Err("read-only");
+        } else if self.fails_by_chance(state) {
+            return Err("busy");
+        }
+        state.values.push((value, now));
+        Ok(String::new())
+    }
+
+    async fn be_the_client(self, pipe: DuplexStream) {
+        let (input, mut output) = tokio::io::split(pipe);
+        let mut lines = BufReader::new(input).lines();
+        while let Ok(Some(line)) = lines.next_line().await {
+            if self.suffers(&self.state(), Trait::ClientCrashes) {
+                return;
+            }
+            let request: Value = serde_json::from_str(&line).expect("JSON");
+            let answer = if self.is_disconnected() { Err("connection closed") } else { self.answer(request["value"].as_u64()) };
+            sleep(Duration::from_millis(if answer.is_err() && self.has(Trait::TimesOut) { 5500 } else { 5 })).await;
+            let result = answer.map_or_else(|error| format!(r#""unknown", "error": "{error}""#), |rest| format!(r#""ok"{rest}"#));
+            let _ = output.write_all(format!("{{\"id\": {}, \"result\": {result}}}\n", request["id"]).as_bytes()).await;
+        }
+    }
+}
+
+impl Injector for World {
+    fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), InjectError>> {
+        let done = self.apply(act).map_err(|reason| InjectError::Act { act: act.to_string(), reason });
+        async {
+            sleep(Duration::from_millis(10)).await;
+            done
+        }
+        .boxed()
+    }
+    fn prove<'a>(&'a self, _: &'a Claim) -> BoxFuture<'a, Result<Proof, InjectError>> {
+        self.state().proofs += 1;
+        let held = !self.has(Trait::FaultHasNoEffect) && (self.state().proofs == 1 || !self.has(Trait::SecondProofFails));
+        async move {
+            if self.has(Trait::HostStalls) {
+                tokio::time::advance(Duration::from_secs(1)).await;
+            }
+            Ok(Proof { held, evidence: "simulated".to_owned() })
+        }
+        .boxed()
+    }
+    fn arm<'a>(&'a self, _: &'a [Act], _: Duration) -> BoxFuture<'a, Result<(), InjectError>> {
+        async { Ok(()) }.boxed()
+    }
+    fn disarm(&self) -> BoxFuture<'_, Result<(), InjectError>> {
+        async { Ok(()) }.boxed()
+    }
+    fn leftovers(&self) -> BoxFuture<'_, Result<Vec<Leftover>, InjectError>> {
+        let node = self.node_of_replica();
+        let off = self.state().is_off.then(|| Leftover { node: node.clone(), what: "a powered-off VM".to_owned(), undo: Act::PowerOn { node } });
+        async { Ok(Vec::from_iter(off)) }.boxed()
+    }
+    fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, InjectError>> {
+        async { Ok(Vec::new()) }.boxed()
+    }
+    fn incarnation<'a>(&'a self, _: &'a NodeName) -> BoxFuture<'a, Result<String, InjectError>> {
+        async { Ok(String::new()) }.boxed()
+    }
+}
+
+impl Application for World {
+    fn probe<'a>(&'a self, probe: &'a Probe, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>> {
+        // A dead controller looks exactly like a silent application.
+        let is_silent = self.is_disconnected();
+        let mut state = self.state();
+        let is_down = probe.http.as_deref() == Some("http://db-1/") && !self.replica_serves(&state);
+        let (took, problem) = match () {
+            () if is_silent || is_down && (state.is_paused || state.is_off) => (timeout, Some("no answer")),
+            () if is_down => (Duration::from_millis(5), Some("connection refused")),
+            () if self.suffers(&state, Trait::Redirects) => (Duration::from_millis(5), Some("it leads to /install instead of /")),
+            () if self.fails_by_chance(&mut state) => (if self.has(Trait::TimesOut) { timeout } else { Duration::from_millis(5) }, Some("busy")),
+            () => (Duration::from_millis(5), None),
+        };
+        let output = probe.command.as_deref().unwrap_or_default().as_bytes();
+        sleep(took).map(move |()| problem.map_or(Ok(()), |problem| Err(Failure::application(problem).with_output(output)))).boxed()
+    }
+    fn start_client(&self, command: &str) -> Result<ClientPipes, Failure> {
+        let ((ours, its), mut process) = (tokio::io::duplex(1 << 16), JoinSet::new());
+        process.spawn(self.clone().be_the_client(its));
+        let ((output, input), errors) = (tokio::io::split(ours), std::io::Cursor::new(format!("+ {command}")));
+        Ok(ClientPipes { input: Box::pin(input), output: Box::pin(output), errors: Box::pin(errors), process: Box::new(process) })
+    }
+    fn run_command<'a>(&'a self, command: &'a str, _: Duration) -> BoxFuture<'a, Result<(), Failure>> {
+        self.state().is_scaled_down = self.has(Trait::UserScalesDown);
+        let failure = self.has(Trait::CommandFails).then(|| Failure::user("exit status: 1").with_output(command.as_bytes()));
+        sleep(Duration::from_millis(200)).map(|()| failure.map_or(Ok(()), Err)).boxed()
+    }
+    fn frame(&self) -> BoxFuture<'_, Result<Frame, Failure>> {
+        let (pods, state) = (self.pod_states(), self.state());
+        let replicas = if state.is_scaled_down || self.suffers(&state, Trait::OperatorScalesDown) { 1 } else { 2 };
+        let workloads = [("StatefulSet/db".to_owned(), Workload { replicas, is_managed: self.has(Trait::OperatorScalesDown) })].into();
+        async { Ok(Frame { pods, workloads, ..Frame::default() }) }.boxed()
+    }
+    fn pods<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<Vec<PodView>, Failure>> {
+        let view = |PodState { name, uid, owner, node, containers, .. }| {
+            let (is_match, node) = (name == "db-1", NodeName::parse(&node).expect("a node"));
+            PodView { pod: TargetPod { namespace: "default".to_owned(), name, uid, node, containers }, owner, is_match }
+        };
+        let views = self.pod_states().into_iter().filter(|pod| pod.ready).map(view).collect();
+        async { Ok(views) }.boxed()
+    }
+    fn check_drain<'a>(&'a self, _: &'a NodeName) -> BoxFuture<'a, Result<(), Failure>> {
+        async { Ok(()) }.boxed()
+    }
+    fn watch_events<'a>(&'a self, on_event: &'a (dyn Fn(String) + Sync)) -> BoxFuture<'a, ()> {
+        on_event("db-1: Unhealthy: unexpected </script> in its answer".to_owned());
+        std::future::pending().boxed()
+    }
+    fn logs(&self) -> BoxFuture<'_, BTreeMap<String, Vec<String>>> {
+        async { [("db-1/db (Running)".to_owned(), vec!["unexpected </script> in the data file".to_owned()])].into() }.boxed()
+    }
+    fn is_connected(&self) -> BoxFuture<'_, bool> {
+        let is_connected = !self.is_disconnected();
+        sleep(Duration::from_millis(if is_connected { 1 } else { 2000 })).map(move |()| is_connected).boxed()
+    }
+    fn fail_over(&self) {
+        if !self.has(Trait::NoOtherController) {
+            self.state().controller_crash = NEVER;
+        }
+    }
+    fn avoid(&self, _: &BTreeSet<NodeName>) -> bool {
+        false
+    }
+}

@@ -1,0 +1,94 @@
+use super::*;
+use crate::file::TEMPLATE;
+use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
+
+fn pod(name: &str, worker: u8, volume: &str, labels: Value) -> Pod {
+    let (owner, _) = name.split_once('-').expect("OWNER-NUMBER");
+    let kind = if owner == "backup" { "Job" } else { "StatefulSet" };
+    let owners = json!([{ "apiVersion": "v1", "kind": kind, "name": owner, "uid": owner }]);
+    let pod = json!({
+        "metadata": { "namespace": "default", "name": name, "uid": name, "labels": labels, "ownerReferences": owners },
+        "spec": { "nodeName": format!("worker-{worker}"), "volumes": [{ volume: {} }] },
+        "status": { "containerStatuses": [{ "containerID": "containerd://1", "state": { "running": {} } }] },
+    });
+    serde_json::from_value(pod).expect("a pod")
+}
+
+fn cluster() -> ClusterView {
+    let workers = (0..2).map(|nth| WorkerView { node: NodeName::worker(nth), ready: true, pods: 0 }).collect();
+    ClusterView { members: vec![MemberView::unknown(NodeName::controller(0))], workers, ..ClusterView::default() }
+}
+
+fn shop() -> Vec<Pod> {
+    let web = |nth: u8| json!({ "app": "web", "apps.kubernetes.io/pod-index": nth.to_string() });
+    vec![pod("web-0", 0, "emptyDir", web(0)), pod("web-1", 0, "emptyDir", web(1)), pod("db-0", 1, "hostPath", json!({ "app": "db" }))]
+}
+
+fn shop_cells() -> Vec<Cell> {
+    cells(&parse(TEMPLATE).expect("valid"), &shop(), &cluster())
+}
+
+fn run(result: DrillOutcome) -> RunResult {
+    RunResult { run: String::new(), result, reasons: Vec::new(), seed: 7, target: FaultTarget::Pod("web-1".to_owned()) }
+}
+
+#[test]
+fn a_sweep_runs_each_applicable_cell_once_before_it_repeats_one() {
+    let cells = shop_cells();
+    for cell in &cells {
+        assert_eq!(parse(&toml::to_string(&cell.drill).expect("TOML")).as_ref(), Ok(&cell.drill), "an ordinary drill file");
+    }
+    let count = cells.iter().filter(|cell| cell.not_applicable.is_none()).count();
+    let column = Column { digest: String::new(), snapshot: String::new(), seed: 0, control: Vec::new(), cells };
+    let mut matrix = Matrix { columns: [("shop".to_owned(), column)].into(), spare_snapshot: None };
+    let selection = Selection { drills: vec!["shop".to_owned()], faults: Vec::new(), runs: 2 };
+    for nth in 0..=count {
+        let (column, index) = matrix.next(&selection).expect("a cell");
+        column.cells[index].runs.push(run(if nth == count { Fail } else { Pass }));
+    }
+    insta::assert_snapshot!(matrix.table(&selection));
+    assert_eq!(matrix.next(&Selection { runs: 1, ..selection }), None);
+}
+
+#[test]
+fn a_partition_applies_only_if_it_comes_between_pods() {
+    let why_not = |pods: &[Pod]| -> Vec<Option<String>> {
+        let cells = cells(&parse(TEMPLATE).expect("valid"), pods, &cluster()).into_iter();
+        cells.filter(|cell| cell.fault == "partition-peers").map(|cell| cell.not_applicable).collect()
+    };
+    let nothing = |why| Some(format!("the partition separates nothing: {why}"));
+    assert_eq!(why_not(&shop()), [None, nothing("all 2 replicas of StatefulSet/web are on worker-0")]);
+    assert_eq!(why_not(&shop()[2..]), [nothing("all pods of the application are on worker-1")]);
+}
+
+#[test]
+fn a_role_means_exactly_its_own_pods() {
+    let pods = [
+        pod("db-0", 0, "emptyDir", json!({ "app": "db", "primary": "yes", "instance": "db-0" })),
+        pod("db-1", 1, "emptyDir", json!({ "app": "db", "instance": "db-1" })),
+        pod("db-2", 1, "emptyDir", json!({ "app": "db", "instance": "db-2" })),
+        pod("pool-0", 1, "emptyDir", json!({ "app": "db", "tier": "pool" })),
+        pod("backup-0", 1, "emptyDir", json!({ "app": "db", "job-name": "backup" })),
+    ];
+    let sizes: Vec<(String, usize)> = roles(&pods).into_iter().map(|(role, own)| (role, own.len())).collect();
+    let expected = [("app=db,!primary,!tier", 2), ("app=db,primary=yes", 1), ("app=db,tier=pool", 1)];
+    assert_eq!(sizes, expected.map(|(role, size)| (role.to_owned(), size)));
+
+    // The selector of the first role also matches the pod of the Job.
+    let matching = [&pods[4], &pods[2], &pods[1]].into_iter().filter_map(|pod| view(pod, true)).collect();
+    let (cluster, cell) = (ClusterView { pods: matching, ..cluster() }, &shop_cells()[0].drill);
+    let hit = |seed| choose(&cell.request(&cell.fault, &cell.target), &cluster, seed).expect("a pod").pods.remove(0).name;
+    assert_eq!([40, 41, 42].map(hit), ["db-1", "db-2", "db-1"], "consecutive runs take the replicas in turn");
+}
+
+#[test]
+fn the_file_of_a_failure_has_its_seed_and_its_target() {
+    let cell = |results: &[DrillOutcome]| Cell { runs: results.iter().copied().map(run).collect(), ..shop_cells().remove(0) };
+    assert_eq!(cell(&[Pass, Invalid]).repetition(), None);
+    let file = toml::to_string(&cell(&[Fail, Pass]).repetition().expect("a drill")).expect("TOML");
+    let drill = parse(&file).expect("an ordinary drill file");
+    assert_eq!((drill.seed, drill.target), (Some(7), FaultTarget::Pod("web-1".to_owned())));
+
+    assert_eq!(cell(&[Fail, Fail, Pass, Invalid, Fail]).tally(), "FAILED in 3 of 4 runs, 1 invalid");
+    assert_eq!([cell(&[Invalid]).tally(), cell(&[]).tally()], ["1 invalid", "not run yet"]);
+}

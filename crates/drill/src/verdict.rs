@@ -1,0 +1,124 @@
+//! The one rule that turns the checks of any run into its verdict. The first line that applies decides:
+//!
+//! 1. A guarantee is violated: FAIL. Missing evidence cannot undo a proof.
+//! 2. The run ended early, or a premise does not hold: INVALID.
+//! 3. Something did not come back, or exceeded a limit: FAIL. In a control run that is INVALID, because no fault caused it.
+//! 4. A check has no data, or the host or our connection can explain its failure: INVALID.
+//! 5. PASS.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde::Serialize;
+use crate::history::failure::Blame;
+use crate::check::result::Check;
+use crate::check::availability::Availability;
+use crate::history::writes::Findings;
+use crate::check::etcd::EtcdResults;
+use crate::history::record::Record;
+use crate::check::result::Weight;
+use crate::check::etcd::upgrade::v1_versions_changed;
+use ktcw_model::event::Verdict;
+use ktcw_fault::model::clock::At;
+use crate::check::{self, fault};
+
+/// Result of a drill.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum DrillOutcome {
+    Pass,
+    Fail,
+    /// The run says nothing about the cluster: there is no proof that the fault or the load happened, or a check has no data.
+    Invalid,
+}
+
+impl DrillOutcome {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            DrillOutcome::Pass => "PASS",
+            DrillOutcome::Fail => "FAIL",
+            DrillOutcome::Invalid => "INVALID",
+        }
+    }
+}
+
+/// The verdict and everything it is based on.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Judgement {
+    pub result: DrillOutcome,
+    /// What failed, or what makes the run invalid; one line each, starting with the id of the check.
+    pub reasons: Vec<String>,
+    /// Whose fault the first reason is.
+    pub blame: Option<Blame>,
+    pub checks: Vec<Check>,
+    /// For each probe, and for the client's writes.
+    pub availability: Vec<Availability>,
+    /// What the client's final reads have shown.
+    pub data: Option<Findings>,
+    /// `None`: the run did not watch etcd.
+    #[serde(flatten)]
+    pub etcd: Option<EtcdResults>,
+}
+
+impl Judgement {
+    /// The probe, or the client, that was down for the longest time.
+    pub fn longest_outage(&self) -> Option<&Availability> {
+        self.availability.iter().max_by_key(|series| series.outage.length())
+    }
+}
+
+/// The same record always gives the same judgement.
+pub fn judge(record: &Record) -> Judgement {
+    let (mut checks, mut availability, mut data, mut etcd) = (Vec::new(), Vec::new(), None, None);
+    if !record.is_control {
+        checks.push(record.upgrade.as_ref().map_or_else(|| fault::proven(record), |upgrade| v1_versions_changed(upgrade).weighing(Weight::Premise)));
+    }
+    if record.watches_etcd() {
+        let (own, results) = check::etcd::check(record, checks.iter().all(|proof| proof.verdict == Verdict::Pass));
+        checks.extend(own);
+        etcd = Some(results);
+    }
+    if let Some(application) = &record.application {
+        if record.drill.client.is_some() {
+            let (own, findings) = check::data::check(&application.writes);
+            checks.extend(own);
+            data = findings;
+        }
+        let (own, figures) = check::availability::check(record, application);
+        checks.extend(own.into_iter().chain(check::pods::check(record, application)));
+        checks.extend(fault::missed_the_application(record, application).filter(|_| !record.is_control));
+        availability = figures;
+    }
+    checks.extend((!record.is_control).then(|| fault::repaired(record)));
+    checks.push(check::host::check(record));
+    // A run that never started has nothing to show but the reason.
+    if record.aborted.is_some() && record.marks.end == At::ZERO {
+        checks.clear();
+    }
+    for check in &mut checks {
+        check.waived |= record.drill.expect.waive.contains(&check.id);
+        check.blame = match check.verdict {
+            Verdict::Pass => None,
+            Verdict::Fail => check.blame.or(Some(Blame::Application)),
+            _ => check.blame.or(Some(Blame::KtcwVm)),
+        };
+    }
+    let (result, causes) = decide(record, &checks);
+    let (blame, reasons) = (causes.first().and_then(|(blame, _)| *blame), causes.into_iter().map(|(_, reason)| reason).collect());
+    Judgement { result, reasons, blame, checks, availability, data, etcd }
+}
+
+fn decide(record: &Record, checks: &[Check]) -> (DrillOutcome, Vec<(Option<Blame>, String)>) {
+    let prefix = if record.is_control { "without any fault: " } else { "" };
+    let those = |applies: fn(&Check) -> bool| {
+        let counted = checks.iter().filter(|check| !check.waived && check.verdict != Verdict::Pass && applies(check));
+        counted.map(|check| (check.blame, format!("{prefix}{}", check.reason()))).collect::<Vec<_>>()
+    };
+    let aborted = record.aborted.iter().map(|why| (Some(why.blame), format!("the run ended early: {why}")));
+    let rules = [
+        (DrillOutcome::Fail, those(|check| check.weight == Weight::Guarantee && check.verdict == Verdict::Fail)),
+        (DrillOutcome::Invalid, aborted.chain(those(|check| check.weight == Weight::Premise)).collect()),
+        (if record.is_control { DrillOutcome::Invalid } else { DrillOutcome::Fail }, those(|check| check.verdict == Verdict::Fail)),
+        (DrillOutcome::Invalid, those(|_| true)),
+    ];
+    rules.into_iter().find(|(_, causes)| !causes.is_empty()).unwrap_or((DrillOutcome::Pass, Vec::new()))
+}

@@ -1,0 +1,227 @@
+//! Watches the user's application during a run: its probes, its client, its pods, and our own connection to it.
+
+use std::time::Duration;
+use std::sync::Arc;
+use crate::workload::world::Application;
+use crate::file::drill::Drill;
+use ktcw_fault::model::time_bounds::Timing;
+use ktcw_fault::model::clock::Clock;
+use crate::history::application::ApplicationHistory;
+use std::sync::Mutex;
+use tokio_util::sync::CancellationToken;
+use tokio::task::JoinSet;
+use std::sync::MutexGuard;
+use ktcw_model::spec::NodeName;
+use std::collections::BTreeSet;
+use ktcw_fault::model::clock::Gap;
+use ktcw_model::wait::retry;
+use crate::history::attempts::Attempt;
+use ktcw_model::cluster_time::sleep;
+use crate::history::failure::Failure;
+use crate::history::pods::Frame;
+use crate::history::application::Note;
+use ktcw_fault::model::clock::At;
+use crate::file::application::Probe;
+use futures::future::try_join_all;
+use crate::history::pods::PodHistory;
+use crate::history::failure::Blame;
+use super::{client, lock};
+
+/// The pause between two attempts of a probe.
+const PROBE_PAUSE: Duration = Duration::from_millis(100);
+/// The same for probes that start a process, which costs the host far more. The observation needs many attempts even of these.
+const PROCESS_PAUSE: Duration = Duration::from_millis(500);
+const POLL_PAUSE: Duration = Duration::from_millis(500);
+/// How long the API may take to show the pods at the end of a run.
+const LAST_FRAME_TIMEOUT: Duration = Duration::from_secs(30);
+const MAX_EVENTS: usize = 2000;
+
+/// Shows a text on the terminal only.
+pub type Show = Arc<dyn Fn(&str) + Send + Sync>;
+
+/// What the tasks of the workload share.
+pub(super) struct Watch {
+    pub application: Arc<dyn Application>,
+    pub drill: Drill,
+    pub timing: Timing,
+    pub clock: Clock,
+    pub show: Show,
+    pub history: Mutex<ApplicationHistory>,
+}
+
+/// Stops when it is dropped.
+pub struct ApplicationLoad {
+    watch: Arc<Watch>,
+    stop_writing: CancellationToken,
+    observers: JoinSet<()>,
+    client: JoinSet<()>,
+}
+
+impl ApplicationLoad {
+    /// `history`: what is known before the run.
+    pub fn start(
+        application: Arc<dyn Application>,
+        drill: &Drill,
+        timing: &Timing,
+        clock: Clock,
+        show: Show,
+        history: ApplicationHistory,
+    ) -> ApplicationLoad {
+        let history = Mutex::new(ApplicationHistory { attempts: vec![Vec::new(); drill.series().len()], ..history });
+        let watch = Arc::new(Watch { application, drill: drill.clone(), timing: timing.clone(), clock, show, history });
+        let (mut observers, mut client, stop_writing) = (JoinSet::new(), JoinSet::new(), CancellationToken::new());
+        for index in 0..drill.probes.len() {
+            observers.spawn(watch.clone().keep_probing(index));
+        }
+        observers.spawn(watch.clone().follow_pods());
+        observers.spawn(watch.clone().follow_events());
+        observers.spawn(watch.clone().keep_connected());
+        client.spawn(client::run(watch.clone(), stop_writing.clone()));
+        ApplicationLoad { watch, stop_writing, observers, client }
+    }
+
+    pub fn history(&self) -> MutexGuard<'_, ApplicationHistory> {
+        self.watch.history()
+    }
+
+    /// Moves our connections away from nodes that a fault is about to disturb.
+    pub fn avoid(&self, nodes: &BTreeSet<NodeName>) {
+        let from = self.watch.clock.now();
+        if self.watch.application.avoid(nodes) {
+            self.history().disconnected.push(Gap { from, to: from.plus(POLL_PAUSE) });
+        }
+    }
+
+    /// Takes a last look at the pods, and lets the client do its final reads.
+    pub async fn conclude(&mut self) {
+        self.stop_writing.cancel();
+        // The checker reports what is missing.
+        let _ = retry("the pods", LAST_FRAME_TIMEOUT, || self.watch.add_frame()).await;
+        let seen = {
+let history = self.history();
+(history.frames.len(), history.last_frame_at)
+};
+        self.client.join_next().await;
+        self.observers.shutdown().await;
+        let logs = self.watch.application.logs().await;
+        // How long the reads take must not change the length of the observation.
+        let mut history = self.history();
+        history.frames.truncate(seen.0);
+(history.last_frame_at, history.logs) = (seen.1, logs);
+    }
+}
+
+impl Watch {
+    pub fn history(&self) -> MutexGuard<'_, ApplicationHistory> {
+        lock(&self.history)
+    }
+
+    async fn keep_probing(self: Arc<Self>, index: usize) {
+        let (probe, mut has_shown_output) = (&self.drill.probes[index], false);
+        loop {
+            let sent = self.clock.now();
+            let failure = self.application.probe(probe, probe.timeout.of(&self.timing)).await.err();
+            if let Some(failure) = failure.as_ref().filter(|failure| !has_shown_output && !failure.output.is_empty()) {
+                (self.show)(&format!("{}: {}", probe.label(index), failure.with_its_output()));
+                has_shown_output = true;
+            }
+            let observation = {
+                let mut history = self.history();
+                history.attempts[index].push(Attempt { sent, ended: self.clock.now(), failure });
+                history.observation
+            };
+            match observation {
+                Some(observation) if observation.to <= self.clock.now() => return,
+                Some(_) if probe.command.is_some() => sleep(PROBE_PAUSE).await,
+                _ => sleep(if probe.address().is_some() { PROBE_PAUSE } else { PROCESS_PAUSE }).await,
+            }
+        }
+    }
+
+    async fn add_frame(&self) -> Result<(), Failure> {
+        let sent = self.clock.now();
+        let frame = self.application.frame().await?;
+        let mut history = self.history();
+        // A slow answer must not follow a newer one.
+        if sent >= history.last_frame_at {
+            history.last_frame_at = sent;
+            if history.frames.last().is_none_or(|last| *last != Frame { at: last.at, ..frame.clone() }) {
+                history.frames.push(Frame { at: self.clock.now(), ..frame });
+            }
+        }
+        Ok(())
+    }
+
+    /// While the API does not answer, the last frame stays.
+    async fn follow_pods(self: Arc<Self>) {
+        loop {
+            let _ = self.add_frame().await;
+            sleep(POLL_PAUSE).await;
+        }
+    }
+
+    async fn follow_events(self: Arc<Self>) {
+        let on_event = |text| {
+            let events = &mut self.history().events;
+            events.extend((events.len() < MAX_EVENTS).then(|| Note { at: self.clock.now(), text }));
+        };
+        self.application.watch_events(&on_event).await;
+    }
+
+    /// A node that has crashed looks like a silent application. Only a request to the node itself tells them apart.
+    async fn keep_connected(self: Arc<Self>) {
+        let mut last_answer = self.clock.now();
+        loop {
+            let sent = self.clock.now();
+            if !self.application.is_connected().await {
+                let index = self.history().disconnected.len();
+                self.history().disconnected.push(Gap { from: last_answer, to: At(u64::MAX) });
+                (self.show)("the node that carries the connections of the probes does not answer; trying another");
+                self.application.fail_over();
+                while !self.application.is_connected().await {
+                    self.application.fail_over();
+                    sleep(PROBE_PAUSE).await;
+                }
+                self.history().disconnected[index].to = self.clock.now();
+                last_answer = self.clock.now();
+            }
+            last_answer = last_answer.max(sent);
+            sleep(POLL_PAUSE).await;
+        }
+    }
+}
+
+/// Waits until all probes pass and no owner lacks replicas. Calls `on_problem` as soon as there is one, and when it changes.
+///
+/// # Errors
+/// The last problem after `deadline`. A mistake in the drill file ends the wait at once.
+pub async fn await_working(
+    application: &dyn Application,
+    drill: &Drill,
+    timing: &Timing,
+    deadline: Duration,
+    on_problem: impl Fn(&Failure),
+) -> Result<Frame, Failure> {
+    let look = async || {
+        let probe = async |(index, probe): (usize, &Probe)| {
+            application.probe(probe, probe.timeout.of(timing)).await.map_err(|failure| failure.during(probe.label(index)))
+        };
+        try_join_all(drill.probes.iter().enumerate().map(|each| probe(each))).await?;
+        let frames = [application.frame().await?];
+        let lacking = PodHistory::new(&frames, At::ZERO, &[], Vec::new()).lacking(Gap { from: At::ZERO, to: At::ZERO });
+        let [frame] = frames;
+        lacking.first().map_or(Ok(frame), |replicas| Err(Failure::application(replicas)))
+    };
+    let (clock, mut last) = (Clock::start(), String::new());
+    loop {
+        match look().await {
+            Err(problem) if problem.blame != Blame::User && clock.now() < At::after(deadline) => {
+                if std::mem::replace(&mut last, problem.message.clone()) != problem.message {
+                    on_problem(&problem);
+                }
+                sleep(POLL_PAUSE).await;
+            }
+            result => return result,
+        }
+    }
+}

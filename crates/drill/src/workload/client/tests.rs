@@ -1,0 +1,54 @@
+//! The protocol, against scripted clients on virtual time.
+
+use super::*;
+use crate::simulation::world::World;
+
+/// Answers the first read, and then prints one entry of `answers` for each further request. It gets one `add`, then the final read.
+async fn talk_to(answers: &'static [&str]) -> Result<Writes, Failure> {
+    let text = "name = 'db'\nfault = { type = 'kill-pod' }\ntarget = { pod = 'db-0' }\nhold = '1 s'\nclient = { command = 'client' }";
+    let (drill, history) = (parse(text).expect("valid"), ApplicationHistory { attempts: vec![Vec::new()], ..Default::default() });
+    let (application, show) = (Arc::new(World::new(&[], 0)), Arc::new(|_: &str| ()));
+    let watch = Watch { application, drill, timing: Timing::native(), clock: Clock::start(), show, history: Mutex::new(history) };
+    let (stop, (ours, theirs)) = (CancellationToken::new(), tokio::io::duplex(4096));
+    let stop_writing = stop.clone();
+    tokio::spawn(async move {
+        let mut theirs = BufReader::new(theirs);
+        for (nth, answer) in ["{\"id\": 0, \"result\": \"ok\", \"values\": []}\n"].iter().chain(answers).enumerate() {
+            theirs.read_line(&mut String::new()).await.expect("a request");
+            (nth == 1).then(|| stop_writing.cancel());
+            theirs.write_all(answer.as_bytes()).await.expect("written");
+        }
+        sleep(Duration::from_secs(if answers.is_empty() { 0 } else { 600 })).await;
+    });
+    let ((output, input), client) = (tokio::io::split(ours), watch.drill.client.as_ref().expect("a client"));
+    let output = BufReader::new(Box::pin(output) as Pin<Box<dyn AsyncRead + Send>>);
+    Conversation { watch: &watch, client, input: Box::pin(input), output, line: Vec::new(), requests: Vec::new() }.run(&stop).await?;
+    Ok(watch.history().writes.clone())
+}
+
+const ADDED: &str = "{\"id\": 1, \"result\": \"ok\"}\n";
+
+#[tokio::test(start_paused = true)]
+async fn no_answer_means_unknown_and_a_late_answer_counts() {
+    let silent = &["", "{\"id\": 2, \"result\": \"ok\", \"replicas\": {\"a\": []}}\n"];
+    let late = &["", "{\"id\": 1, \"result\": \"ok\"}\n{\"id\": 2, \"result\": \"ok\", \"replicas\": {\"a\": [1]}}\n"];
+    for (answers, outcome) in [(silent, Outcome::Unknown), (late, Outcome::Ok)] {
+        let writes = talk_to(answers).await.expect("a complete conversation");
+        assert_eq!((writes.adds[0].outcome, writes.findings()), (outcome, Some(Findings::default())));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_misbehaves_is_the_users_problem() {
+    let cases: [(&[&str], &str); 5] = [
+        (&[], "it exited"),
+        (&["hello\n"], "no answer\n    hello"),
+        (&[ADDED, ADDED], "no request with the id 1"),
+        (&[ADDED], "did not answer the final read"),
+        (&[ADDED, "{\"id\": 2, \"result\": \"ok\"}\n"], "either values or replicas"),
+    ];
+    for (answers, reason) in cases {
+        let failure = talk_to(answers).await.expect_err(reason);
+        assert!(failure.blame == Blame::User && failure.with_its_output().contains(reason), "{failure:?}");
+    }
+}

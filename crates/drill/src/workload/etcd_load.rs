@@ -1,0 +1,475 @@
+//! The client load on etcd during a drill. Records every request and its result.
+//!
+//! Clients never wait for their previous request and never retry, and every written value is unique.
+
+use ktcw_fault::model::clock::At;
+use ktcw_fault::model::clock::Clock;
+use ktcw_fault::model::clock::micros;
+use crate::file::drill::Keys;
+use crate::history::ops::Answer;
+use crate::history::ops::Code;
+use crate::history::ops::Kind;
+use crate::history::ops::Member;
+use crate::history::ops::Op;
+use crate::history::ops::Outcome;
+use crate::history::ops::Session;
+use crate::history::ops::classify;
+use ktcw_fault::etcd::EtcdCluster;
+use etcd_client::GetOptions;
+use ktcw_clients::etcd::link::{EtcdError, Link};
+use ktcw_model::cluster_time;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+/// Settings of the load.
+#[derive(Debug, Clone)]
+pub struct Plan {
+    /// Prefix of all keys, ending with '/'.
+    pub prefix: String,
+    /// Time between two writes of one client. `Load::set_interval` changes it.
+    pub interval: Duration,
+    pub keys: Keys,
+    /// Request timeout. It must be longer than etcd's own (5 s and two election timeouts), to receive etcd's final response.
+    pub timeout: Duration,
+    /// Without a response after this time, the failover client turns to the next member. `Load::set_failover_baseline` can raise
+    /// it.
+    pub failover_after: Duration,
+    /// The first member that the failover client uses.
+    pub first: Member,
+}
+
+/// Open requests per client. At this limit a client skips requests.
+const MAX_OPEN: usize = 512;
+/// A reader sends one request per this many writes of a writer.
+const READ_EVERY: u32 = 4;
+
+/// All requests so far. A request is added as unknown when it begins, and updated when it ends.
+#[derive(Default)]
+pub struct Recorder {
+    ops: Mutex<Vec<Op>>,
+}
+
+impl Recorder {
+    fn lock(&self) -> std::sync::MutexGuard<'_, Vec<Op>> {
+        // Each change is a single assignment, so the list is consistent even after a panic.
+        self.ops.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+    }
+    fn begin(&self, op: Op) -> usize {
+        let mut ops = self.lock();
+        ops.push(op);
+        ops.len() - 1
+    }
+    fn end(&self, index: usize, ret: At, result: Result<(Answer, Option<u64>), EtcdError>) {
+        if let Some(op) = self.lock().get_mut(index) {
+            op.ret = ret;
+            match result {
+                Ok((answer, value)) => {
+                    op.outcome = Outcome::Ok;
+                    op.answer = Some(answer);
+                    if op.kind != Kind::Write {
+                        op.value = value;
+                    }
+                }
+                Err(error) => {
+                    op.outcome = classify(error.code().map(Code));
+                    op.error = Some(error.to_string());
+                }
+            }
+        }
+    }
+    /// Members through which no write has succeeded that began after `after`.
+    pub fn silent(&self, after: At, members: usize) -> Vec<Member> {
+        let ops = self.lock();
+        let heard = |member: &Member| {
+            ops.iter().rev().take_while(|op| op.inv >= after).any(|op| op.session == Session::Pinned(*member) && op.acked())
+        };
+        (0..members).filter(|member| !heard(member)).collect()
+    }
+    /// A copy of all requests so far. Open ones get the result unknown, ending `now`.
+    pub fn recorded(&self, now: At) -> Vec<Op> {
+        let mut ops = self.lock().clone();
+        for op in ops.iter_mut().filter(|op| op.ret == At(u64::MAX)) {
+            op.ret = now;
+            op.error = Some("still open when the run ended".to_owned());
+        }
+        ops
+    }
+}
+
+/// A running load.
+pub struct Load {
+    pub recorder: Arc<Recorder>,
+    shared: Arc<Shared>,
+    stop: watch::Sender<bool>,
+    interval: watch::Sender<Duration>,
+    tasks: JoinSet<()>,
+}
+
+struct Shared {
+    etcd_cluster: EtcdCluster,
+    plan: Plan,
+    clock: Clock,
+    recorder: Arc<Recorder>,
+    /// The next value to write, from 1. Each is used once.
+    next_value: AtomicU64,
+    /// The member that the failover client uses.
+    current: AtomicUsize,
+    /// How long the failover client waits for a response, in µs.
+    failover_after: AtomicU64,
+    /// Members whose last request failed, from any client, like the balancer of etcd's client tracks broken connections.
+    failing: Vec<AtomicBool>,
+    /// The last value written successfully. Readers of single keys read it.
+    acked: AtomicU64,
+}
+
+impl Load {
+    /// Starts one failover writer, and a pinned writer and two readers per member. Each has its own connections, so that a member
+    /// that hangs does not block other clients.
+    pub fn start(etcd_cluster: &EtcdCluster, plan: Plan, clock: Clock) -> Load {
+        let recorder = Arc::new(Recorder::default());
+        let (stop, stopped) = watch::channel(false);
+        let (interval, pace) = watch::channel(plan.interval);
+        let shared = Arc::new(Shared {
+            etcd_cluster: etcd_cluster.clone(),
+            current: AtomicUsize::new(plan.first),
+            failover_after: AtomicU64::new(micros(plan.failover_after)),
+            plan,
+            clock,
+            recorder: recorder.clone(),
+            next_value: AtomicU64::new(1),
+            failing: etcd_cluster.members.iter().map(|_| AtomicBool::new(false)).collect(),
+            acked: AtomicU64::new(0),
+        });
+        let mut sessions = vec![Session::Failover];
+        for member in 0..etcd_cluster.members.len() {
+            sessions.extend([Session::Pinned(member), Session::Reader(member), Session::Serial(member)]);
+        }
+        let mut tasks = JoinSet::new();
+        let count = sessions.len() as u32;
+        for (i, session) in sessions.into_iter().enumerate() {
+            // Staggered, for a finer time resolution across all clients.
+            let offset = shared.plan.interval * i as u32 / count;
+            tasks.spawn(session_loop(shared.clone(), session, offset, pace.clone(), stopped.clone()));
+        }
+        Load { recorder, shared, stop, interval, tasks }
+    }
+
+    /// Changes the time between two writes of one client.
+    pub fn set_interval(&self, interval: Duration) {
+        self.interval.send_replace(interval);
+    }
+
+    /// The current time between two writes of one client.
+    pub fn interval(&self) -> Duration {
+        *self.interval.borrow()
+    }
+
+    /// Makes the failover client use this member, until a request to it fails or times out.
+    pub fn prefer_member(&self, member: Member) {
+        self.shared.current.store(member, Ordering::Relaxed);
+    }
+
+    /// Like `prefer_member`, and raises the failover delay to twice the `slowest` latency seen without a fault.
+    pub fn set_failover_baseline(&self, member: Member, slowest: Duration) {
+        self.shared.failover_after.fetch_max(micros(slowest * 2), Ordering::Relaxed);
+        self.prefer_member(member);
+    }
+
+    /// Stops sending requests, waits up to `grace` for open ones, and returns all.
+    pub async fn finish(mut self, clock: Clock, grace: Duration) -> Vec<Op> {
+        let _ = self.stop.send(true);
+        let all = async { while self.tasks.join_next().await.is_some() {} };
+        let _ = cluster_time::timeout(grace, all).await;
+        self.tasks.abort_all();
+        self.recorder.recorded(clock.now())
+    }
+}
+
+async fn session_loop(
+    shared: Arc<Shared>,
+    session: Session,
+    offset: Duration,
+    mut pace: watch::Receiver<Duration>,
+    mut stopped: watch::Receiver<bool>,
+) {
+    let links: Vec<Arc<Link>> = (0..shared.etcd_cluster.members.len()).filter_map(|i| shared.etcd_cluster.link(i)).collect();
+    let beat = |interval: Duration| match session {
+        Session::Failover | Session::Pinned(_) => interval,
+        Session::Reader(_) | Session::Serial(_) => interval * READ_EVERY,
+    };
+    let every = |beat: Duration, first: Duration| {
+        let mut tick = cluster_time::interval_at(cluster_time::Instant::now() + first, beat);
+        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        tick
+    };
+    let mut tick = every(beat(*pace.borrow_and_update()), offset);
+    let mut requests = JoinSet::new();
+    loop {
+        tokio::select! {
+            _ = stopped.changed() => break,
+            // The sender lives as long as the load.
+            Ok(()) = pace.changed() => {
+                let interval = *pace.borrow_and_update();
+                // Keep the clients staggered.
+                let first = offset.mul_f64(interval.as_secs_f64() / shared.plan.interval.as_secs_f64().max(0.001));
+                tick = every(beat(interval), first);
+                continue;
+            }
+            _ = tick.tick() => (),
+        }
+        while requests.try_join_next().is_some() {}
+        if requests.len() >= MAX_OPEN {
+            continue;
+        }
+        let member = match session {
+            Session::Failover => shared.current.load(Ordering::Relaxed) % links.len().max(1),
+            Session::Pinned(member) | Session::Reader(member) | Session::Serial(member) => member,
+        };
+        if let Some(link) = links.get(member) {
+            requests.spawn(request(shared.clone(), session, member, link.clone()));
+        }
+    }
+    while requests.join_next().await.is_some() {}
+}
+
+async fn request(shared: Arc<Shared>, session: Session, member: Member, link: Arc<Link>) {
+    let kind = match session {
+        Session::Failover | Session::Pinned(_) => Kind::Write,
+        Session::Reader(_) => Kind::Read,
+        Session::Serial(_) => Kind::SerialRead,
+    };
+    let value = (kind == Kind::Write).then(|| shared.next_value.fetch_add(1, Ordering::Relaxed));
+    let key = key(&shared, session, value);
+    let index = shared.recorder.begin(Op {
+        session,
+        kind,
+        key: key.clone(),
+        value,
+        member,
+        inv: shared.clock.now(),
+        ret: At(u64::MAX),
+        outcome: Outcome::Unknown,
+        answer: None,
+        error: None,
+    });
+    let path = format!("{}{key}", shared.plan.prefix);
+    let asked = async {
+        match value {
+            Some(value) => put(&link, &path, value, shared.plan.timeout).await,
+            None => get(&link, &path, kind == Kind::SerialRead, shared.plan.timeout).await,
+        }
+    };
+    let result = if session == Session::Failover {
+        tokio::pin!(asked);
+        let failover_after = Duration::from_micros(shared.failover_after.load(Ordering::Relaxed));
+        match cluster_time::timeout(failover_after, &mut asked).await {
+            Ok(result) => {
+                if result.is_err() {
+                    fail_over(&shared, member);
+                }
+                result
+            }
+            Err(_) => {
+                fail_over(&shared, member);
+                asked.await
+            }
+        }
+    } else {
+        asked.await
+    };
+    if let Some(failing) = shared.failing.get(member) {
+        failing.store(result.is_err(), Ordering::Relaxed);
+    }
+    if let (Ok(_), Some(value)) = (&result, value) {
+        shared.acked.fetch_max(value, Ordering::Relaxed);
+    }
+    shared.recorder.end(index, shared.clock.now(), result);
+}
+
+/// Moves the failover client from `member` to the next working one, like etcd's own client, unless another request has already
+/// done so.
+fn fail_over(shared: &Shared, member: Member) {
+    let failing: Vec<bool> = shared.failing.iter().map(|failing| failing.load(Ordering::Relaxed)).collect();
+    let now = shared.current.load(Ordering::Relaxed);
+    if now % failing.len().max(1) == member {
+        let next = next_member(&failing, now);
+        let _ = shared.current.compare_exchange(now, next, Ordering::Relaxed, Ordering::Relaxed);
+    }
+}
+
+/// The next member after `now` that is not failing, or simply the next if all others are failing.
+fn next_member(failing: &[bool], now: usize) -> usize {
+    let count = failing.len().max(1);
+    let good = (now + 1..now + count).find(|turn| failing.get(turn % count) == Some(&false));
+    good.unwrap_or(now + 1)
+}
+
+fn key(shared: &Shared, session: Session, value: Option<u64>) -> String {
+    match (shared.plan.keys, session, value) {
+        (Keys::Append, _, Some(value)) => format!("log/{value}"),
+        (Keys::Append, _, None) => format!("log/{}", shared.acked.load(Ordering::Relaxed)),
+        (Keys::Registers, Session::Failover, _) => "failover".to_owned(),
+        // Readers read the key that most clients write.
+        (Keys::Registers, ..) => "shared".to_owned(),
+    }
+}
+
+async fn put(link: &Link, key: &str, value: u64, timeout: Duration) -> Result<(Answer, Option<u64>), EtcdError> {
+    let response = link.ask(timeout, |mut client| async move { client.put(key, value.to_string(), None).await }).await?;
+    let (revision, term) = response.header().map_or((0, 0), |header| (header.revision(), header.raft_term()));
+    Ok((Answer { revision, mod_revision: revision, term }, Some(value)))
+}
+
+async fn get(link: &Link, key: &str, serial: bool, timeout: Duration) -> Result<(Answer, Option<u64>), EtcdError> {
+    let options = serial.then(|| GetOptions::new().with_serializable());
+    let response = link.ask(timeout, |mut client| async move { client.get(key, options).await }).await?;
+    let (revision, term) = response.header().map_or((0, 0), |header| (header.revision(), header.raft_term()));
+    let found = response.kvs().first();
+    let value = found.and_then(|kv| std::str::from_utf8(kv.value()).ok()?.parse().ok());
+    let mod_revision = found.map_or(0, |kv| kv.mod_revision());
+    Ok((Answer { revision, mod_revision, term }, value))
+}
+
+/// How long to wait for open requests when the load ends. With long election timeouts, normal writes may take half of one, and a
+/// request that is aborted counts as failed.
+pub fn grace_period(election: Duration) -> Duration {
+    Duration::from_secs(2).max(election)
+}
+
+/// Median latency of a few consecutive writes.
+pub async fn measure(etcd_cluster: &EtcdCluster, key: &str) -> Result<Duration, EtcdError> {
+    let link = etcd_cluster.link(0).ok_or_else(|| EtcdError::Other("there is no member".to_owned()))?;
+    let mut taken = Vec::new();
+    for i in 0..6u8 {
+        let start = cluster_time::Instant::now();
+        link.ask(etcd_cluster.ask_timeout() * 5, |mut client| async move { client.put(key, [b'0' + i], None).await }).await?;
+        taken.push(start.elapsed());
+    }
+    // The first write included the connection setup.
+    taken.remove(0);
+    taken.sort_unstable();
+    Ok(taken.get(taken.len() / 2).copied().unwrap_or_default())
+}
+
+/// The write interval for a cluster: the wanted one, but long enough that the four clients of three members take turns. A higher
+/// load keeps etcd busy all the time, and etcd has priority over an API server that restarts on the same node.
+pub fn pace(wanted: Duration, median: Duration) -> Duration {
+    wanted.max(median * 4).min(Duration::from_secs(2)).max(wanted)
+}
+
+/// Number of writes begun in a period, how many of them succeeded, and their latencies. Open writes count with their duration so
+/// far, because leaving them out would hide the slowest. Failed writes have no latency.
+pub fn write_stats(ops: &[Op], from: At, until: At) -> (usize, usize, Vec<Duration>) {
+    let writes = || ops.iter().filter(|op| op.is_write() && op.inv >= from && op.inv < until);
+    let taken = writes().filter(|op| op.outcome != Outcome::Failed).map(Op::latency).collect();
+    (writes().count(), writes().filter(|op| op.acked()).count(), taken)
+}
+
+/// Highest p99 latency of a cluster that is not overloaded, as a fraction of the election timeout.
+const MAX_P99: f64 = 0.25;
+/// Longest useful write interval, as a fraction of the election timeout. With a longer one, gaps between writes would look like
+/// outages.
+const MAX_INTERVAL: f64 = 0.2;
+
+/// A longer interval for an overloaded cluster. `None` if it is not overloaded, or if a longer interval could not detect outages.
+///
+/// The latency of single writes is no guide: with three VMs on two slow cores, one write takes 20 ms, but at a hundred per
+/// second each takes 200 ms, and elections happen without a fault.
+pub fn slower_if_overloaded(interval: Duration, p99: Duration, election: Duration) -> Option<Duration> {
+    slower(interval, election).filter(|_| p99 > election.mul_f64(MAX_P99))
+}
+
+/// Twice the interval, unless that is too long to detect outages.
+pub fn slower(interval: Duration, election: Duration) -> Option<Duration> {
+    Some(interval * 2).filter(|slower| *slower <= election.mul_f64(MAX_INTERVAL))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_write_interval_grows_with_latency_but_never_shrinks() {
+        let ms = Duration::from_millis;
+        assert_eq!(pace(ms(25), ms(2)), ms(25));
+        assert_eq!(pace(ms(25), ms(40)), ms(160));
+        assert_eq!(pace(ms(25), ms(1700)), ms(2000));
+    }
+
+    #[test]
+    fn an_overloaded_cluster_gets_a_longer_interval_up_to_the_limit() {
+        let ms = Duration::from_millis;
+        assert_eq!(slower_if_overloaded(ms(25), ms(250), ms(1000)), None, "not overloaded");
+        assert_eq!(slower_if_overloaded(ms(25), ms(251), ms(1000)), Some(ms(50)));
+        assert_eq!(slower_if_overloaded(ms(41), ms(600), ms(1000)), Some(ms(82)));
+        assert_eq!(slower_if_overloaded(ms(100), ms(600), ms(1000)), Some(ms(200)));
+        assert_eq!(slower_if_overloaded(ms(101), ms(600), ms(1000)), None, "too long to detect outages");
+        assert_eq!(slower_if_overloaded(ms(2000), ms(1700), ms(5000)), None, "already at the limit");
+        assert_eq!((slower(ms(100), ms(1000)), slower(ms(101), ms(1000))), (Some(ms(200)), None));
+    }
+
+    #[test]
+    fn failover_picks_the_next_working_member() {
+        assert_eq!(next_member(&[false, false, false], 0), 1);
+        assert_eq!(next_member(&[false, false, true], 1), 3, "skips the failing member and wraps around");
+        assert_eq!(next_member(&[true, true, true], 4), 5);
+        assert_eq!(next_member(&[true, false, true], 1), 2, "never the current member");
+        assert_eq!(next_member(&[false], 0), 1);
+    }
+
+    /// A write without a response.
+    fn open(inv: u64) -> Op {
+        Op {
+            session: Session::Failover,
+            kind: Kind::Write,
+            key: "k".to_owned(),
+            value: Some(1),
+            member: 0,
+            inv: At(inv),
+            ret: At(u64::MAX),
+            outcome: Outcome::Unknown,
+            answer: None,
+            error: None,
+        }
+    }
+
+    /// Seen under emulation: 33 of 48 writes had succeeded quickly, and the cluster was not considered overloaded.
+    #[test]
+    fn an_open_write_counts_with_its_duration_so_far() {
+        let recorder = Recorder::default();
+        for at in [5, 10, 15, 20, 90] {
+            recorder.begin(open(at));
+        }
+        recorder.end(0, At(7), Ok((Answer { revision: 3, mod_revision: 3, term: 1 }, Some(1))));
+        recorder.end(1, At(11), Err(EtcdError::Other("refused".to_owned())));
+        let mut ops = recorder.recorded(At(100));
+        let us = Duration::from_micros;
+        assert_eq!(write_stats(&ops, At(5), At(90)), (4, 1, vec![us(2), us(1), us(85), us(80)]));
+        ops[1].outcome = Outcome::Failed;
+        assert_eq!(write_stats(&ops, At(5), At(90)), (4, 1, vec![us(2), us(85), us(80)]));
+        assert_eq!(write_stats(&ops, At(10), At(20)), (2, 0, vec![us(85)]));
+    }
+
+    /// A baseline with writes of half an election timeout is accepted, and 2 % of the writes may take longer.
+    #[test]
+    fn writes_as_slow_as_the_baseline_can_finish_in_the_grace_period() {
+        for election in [Duration::from_secs(1), Duration::from_secs(5)] {
+            assert!(grace_period(election) >= election.mul_f64(crate::check::etcd::SLOWEST_WRITE) * 2);
+        }
+    }
+
+    #[test]
+    fn a_request_still_open_at_the_end_is_unknown() {
+        let recorder = Recorder::default();
+        let op = open(5);
+        let (first, _) = (recorder.begin(op.clone()), recorder.begin(op));
+        recorder.end(first, At(7), Ok((Answer { revision: 3, mod_revision: 3, term: 1 }, Some(1))));
+        let ops = recorder.recorded(At(9));
+        assert_eq!((ops[0].outcome, ops[0].ret), (Outcome::Ok, At(7)));
+        assert_eq!((ops[1].outcome, ops[1].ret), (Outcome::Unknown, At(9)));
+        assert!(ops[1].error.is_some());
+    }
+}

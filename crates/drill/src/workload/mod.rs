@@ -1,0 +1,18 @@
+//! What runs beside the faults: load, probes and meters. Each runs until it is stopped, and only appends to its history.
+
+pub mod api;
+pub mod application;
+mod client;
+pub mod etcd_keys;
+pub mod etcd_load;
+pub mod final_state;
+pub mod host;
+pub mod telemetry;
+pub mod world;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// A history only grows, so it is consistent even after a panic.
+fn lock<T>(history: &Mutex<T>) -> MutexGuard<'_, T> {
+    history.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,56 @@
+//! How a run reaches the user's application. `access` implements it for VMs, and tests simulate it.
+
+use tokio::io::AsyncReadExt as _;
+use tokio::io::AsyncWrite;
+use std::pin::Pin;
+use tokio::io::AsyncRead;
+use crate::history::failure::Failure;
+use futures::future::BoxFuture;
+use std::time::Duration;
+use crate::file::application::Probe;
+use crate::history::pods::Frame;
+use ktcw_fault::model::view::PodView;
+use ktcw_model::spec::NodeName;
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+
+/// The pipes of a running client. Dropping `process` ends it.
+pub struct ClientPipes {
+    pub input: Pin<Box<dyn AsyncWrite + Send>>,
+    pub output: Pin<Box<dyn AsyncRead + Send>>,
+    pub errors: Pin<Box<dyn AsyncRead + Send>>,
+    pub process: Box<dyn Send>,
+}
+
+/// Every method limits its own duration.
+pub trait Application: Send + Sync {
+    /// One attempt of a probe.
+    fn probe<'a>(&'a self, probe: &'a Probe, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>>;
+    fn start_client(&self, command: &str) -> Result<ClientPipes, Failure>;
+    fn run_command<'a>(&'a self, command: &'a str, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>>;
+
+    /// The pods of the namespace, their owners and the nodes. The caller sets its time.
+    fn frame(&self) -> BoxFuture<'_, Result<Frame, Failure>>;
+    /// The running pods of the namespace, and whether each matches the label selector.
+    fn pods<'a>(&'a self, selector: &'a str) -> BoxFuture<'a, Result<Vec<PodView>, Failure>>;
+    /// Fails if draining the node would destroy the user's work.
+    fn check_drain<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<(), Failure>>;
+    /// Calls `on_event` for each new event of Kubernetes. Never returns.
+    fn watch_events<'a>(&'a self, on_event: &'a (dyn Fn(String) + Sync)) -> BoxFuture<'a, ()>;
+    /// `POD/CONTAINER (STATUS)` → its last lines, for the pods that look worst.
+    fn logs(&self) -> BoxFuture<'_, BTreeMap<String, Vec<String>>>;
+
+    /// Whether the node that carries the connections of probes and the client answers.
+    fn is_connected(&self) -> BoxFuture<'_, bool>;
+    /// Lets the next node carry them.
+    fn fail_over(&self);
+    /// Moves them away from these nodes, if any other is left. Returns whether that has closed open connections.
+    fn avoid(&self, nodes: &BTreeSet<NodeName>) -> bool;
+}
+
+/// Reads a stream to its end, and keeps its last MiB.
+pub async fn keep_end(mut stream: impl AsyncRead + Unpin, kept: &mut Vec<u8>) {
+    while stream.read_buf(kept).await.is_ok_and(|bytes| bytes > 0) {
+        kept.drain(..kept.len().saturating_sub(1 << 20));
+    }
+}

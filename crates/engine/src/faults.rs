@@ -1,0 +1,220 @@
+//! Everything that drills need of a locked cluster: VMs, etcd members, API and the log of faults. All repairing goes through it.
+//! Every operation that changes a cluster first repairs the fault of an interrupted drill.
+
+use ktcw_fault::etcd::disagreement;
+use ktcw_fault::etcd::statuses;
+use std::time::Duration;
+use ktcw_fault::inject::repair::RepairError;
+use crate::cluster::preconditions::{self, ClusterState, Command};
+use crate::cluster::session::Session;
+use crate::env::Env;
+use crate::error::OpError;
+use crate::power::state::Power;
+use jiff::Timestamp;
+use ktcw_clients::libvirt::{Host, blocking};
+use ktcw_clients::ssh::Guest;
+use ktcw_fault::etcd::etcd_cluster;
+use ktcw_fault::kube::probes::ApiProbes;
+use ktcw_fault::journal::JournalLog;
+use ktcw_fault::vms::Vms;
+use ktcw_fault::model::injector::FaultLog as _;
+use ktcw_fault::kube::Kube as _;
+use ktcw_fault::etcd::await_healthy;
+use ktcw_fault::kinds::restore::partial;
+use ktcw_fault::etcd::EtcdCluster;
+use ktcw_fault::kinds::restore::SNAPSHOT;
+use ktcw_fault::inject::repair::repair;
+use ktcw_model::plan::Plan;
+use ktcw_model::wait::{self, Readiness};
+use ktcw_state::{ClusterDir, Lock};
+use std::sync::Arc;
+
+pub struct DrillContext {
+    pub env: Env,
+    pub dir: ClusterDir,
+    pub plan: Arc<Plan>,
+    pub vms: Vms,
+    pub etcd_cluster: EtcdCluster,
+    pub log: JournalLog,
+    pub kube: Arc<ApiProbes>,
+}
+
+impl DrillContext {
+    pub fn new(session: Session, lock: &Lock, host: Arc<dyn Host>, verb: &str) -> Result<DrillContext, OpError> {
+        // After an interrupted restore VMs must not run, not even to repair them.
+        preconditions::check(Command::Start, &session.dir)?;
+        DrillContext::with(session, lock, host, verb)
+    }
+
+    /// For a restore of etcd's data, which must also be possible after an interrupted one.
+    pub fn for_restore(session: Session, lock: &Lock, host: Arc<dyn Host>) -> Result<DrillContext, OpError> {
+        DrillContext::with(session, lock, host, "snapshot")
+    }
+
+    fn with(session: Session, lock: &Lock, host: Arc<dyn Host>, verb: &str) -> Result<DrillContext, OpError> {
+        let guest: Arc<dyn Guest> = session.guests()?;
+        let (plan, owner) = (session.plan.clone(), session.owner());
+        let (kept, fresh) = (session.api()?, session.api()?.unpooled());
+        let (load, cpus) = host_load_and_cpus();
+        let etcd_cluster = etcd_cluster(&plan, &session.keyring, load, cpus).ok_or_else(|| {
+            OpError::failed("etcd's CA or the host's client certificate is not in the key store")
+                .hint(format!("ktcw-vm up -c {} creates missing keys and certificates", plan.cluster))
+        })?;
+        let (journal, _) = session.dir.journal(lock, ktcw_state::random_id(), verb)?;
+        let log = JournalLog { journal: Arc::new(journal), path: session.dir.journal_path() };
+        let clock = Timestamp::now;
+        let vms = Vms {
+            plan: plan.clone(),
+            host,
+            guest: guest.clone(),
+            owner,
+            keyring: Arc::new(session.keyring),
+            clock,
+            logs_from: std::sync::Mutex::default(),
+            switched_on: std::sync::Mutex::default(),
+            domain_locks: std::sync::Mutex::default(),
+            api: Some(fresh.clone()),
+            for_real: false,
+        };
+        let kube = Arc::new(ApiProbes { plan: plan.clone(), kept, fresh, guest, clock, load_balancer: None, only_vip: false });
+        Ok(DrillContext { env: session.env, dir: session.dir, plan, vms, etcd_cluster, log, kube })
+    }
+
+    /// For other commands: repairs the fault of an interrupted drill. If the journal has none, does nothing else.
+    pub async fn repair_after_a_crash(
+        env: &Env,
+        dir: &ClusterDir,
+        lock: &Lock,
+        host: Arc<dyn Host>,
+        verb: &str,
+    ) -> Result<(), OpError> {
+        let open = ktcw_fault::journal::open(&dir.history()?).map_err(OpError::failed)?;
+        if open.is_empty() {
+            return Ok(());
+        }
+        DrillContext::new(Session::open(&env.of(dir.name()))?, lock, host, verb)?.repair_active_fault().await
+    }
+
+    /// Removes the faults and files that drills left behind. Returns what was repaired.
+    pub async fn repair(&self) -> Result<Vec<String>, OpError> {
+        let open = !self.log.pending().map_err(OpError::failed)?.is_empty();
+        let done = repair(&self.etcd_cluster, &self.vms, &self.log).await.map_err(|error| not_repaired(&self.plan, &error))?;
+        self.forget_snapshot()?;
+        self.forget_probes(open).await;
+        Ok(done)
+    }
+
+    /// Deletes the objects that probes created. After a fault, waits for the API. If it does not answer, only reports that they may remain.
+    pub async fn forget_probes(&self, after_a_fault: bool) {
+        let mut gone = self.kube.forget().await;
+        if gone.is_err() && after_a_fault {
+            let again = || self.kube.forget();
+            let timeout = self.plan.timers.apiserver_deadline() / 3;
+            let waited = wait::retry("the API", timeout, again).await;
+            gone = waited.map_err(|error| error.to_string());
+        }
+        if let Err(why) = gone {
+            self.env.status(&format!("could not delete the ConfigMaps default/ktcw-drill-probe…: {why}"));
+        }
+    }
+
+    /// Deletes a drill's copy of etcd's data, complete or not, because it has all secrets of the cluster.
+    pub fn forget_snapshot(&self) -> Result<(), OpError> {
+        let path = self.dir.path().join(SNAPSHOT);
+        for path in [partial(&path), path] {
+            match std::fs::remove_file(&path) {
+                Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                    return Err(OpError::failed(format!("{}: {error}", path.display()))
+                        .left("A copy of etcd's data, including all secrets, was not deleted."));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Repairs the fault of an interrupted run. Does nothing if the journal has none.
+    pub async fn repair_active_fault(&self) -> Result<(), OpError> {
+        let open = self.log.pending().map_err(OpError::failed)?;
+        for fault in &open {
+            self.env.status(&format!("drill {} (run {}) was interrupted; removing its fault first", fault.drill, fault.run));
+        }
+        if !open.is_empty() {
+            self.repair().await?.iter().for_each(|what| self.env.status(&format!("repaired: {what}")));
+        }
+        Ok(())
+    }
+
+    /// Refuses a cluster that the user paused or stopped, wholly or in part: `drill repair` must not undo that. Allows everything while a
+    /// fault is active, because that may be the cause.
+    pub async fn ensure_not_stopped(&self) -> Result<(), OpError> {
+        if !self.log.pending().map_err(OpError::failed)?.is_empty() {
+            return Ok(());
+        }
+        let host = self.vms.host.clone();
+        let seen = blocking(move || host.observe()).await?;
+        if let Some(outage) = seen.outages().next() {
+            return Err(outage.into());
+        }
+        let (power, cluster) = (Power::of(&self.plan, &seen), self.plan.cluster.as_str());
+        preconditions::check_vms(Command::RepairDrill, &power, cluster)?;
+        let stopped = ClusterState::stopped_nodes(&power, &self.dir.history()?, &self.plan);
+        preconditions::allowed(Command::RepairDrill, &stopped, cluster)
+    }
+
+    /// Waits until etcd members, API servers and nodes are healthy.
+    pub async fn settle(&self) -> Result<(), OpError> {
+        let timeout = self.plan.timers.node_ready_deadline();
+        if let Some(problem) = disagreement(&self.etcd_cluster, &statuses(&self.etcd_cluster).await) {
+            self.env.status(&format!("waiting for etcd: {problem}"));
+        }
+        await_healthy(&self.etcd_cluster, timeout).await.map_err(OpError::failed)?;
+        let ask = || async {
+            for node in self.plan.control_planes() {
+                if let Err(error) = self.kube.fresh.ready(node.ip).await {
+                    return Readiness::NotYet(format!("{}: {error}", node.name));
+                }
+            }
+            for node in self.plan.kubelets().filter(|_| self.plan.spec.network.cni.is_built_in()) {
+                if let Err(error) = self.kube.fresh.node_ready(&node.name).await {
+                    return Readiness::NotYet(format!("{}: {error}", node.name));
+                }
+            }
+            Readiness::from(self.kube.fresh.leaders_elected().await)
+        };
+        let say = |problem: &str| self.env.status(&format!("waiting for the cluster: {problem}"));
+        let waited = wait::until("all API servers and nodes to be ready", timeout, Duration::from_millis(500), say, ask);
+        waited.await.map_err(|error| OpError::failed(error).hint(format!("ktcw-vm verify -c {}", self.plan.cluster)))
+    }
+}
+
+impl DrillContext {
+    /// The etcd cluster for the next run, with the current load of the host.
+    pub fn current_etcd_cluster(&self) -> EtcdCluster {
+        let mut etcd_cluster = self.etcd_cluster.clone();
+        (etcd_cluster.environment.host_load, etcd_cluster.environment.host_cpus) = host_load_and_cpus();
+        etcd_cluster
+    }
+
+    /// `forget_snapshot`, unless an active fault needs the copy.
+    pub fn forget_snapshot_unless_needed(&self) -> Result<(), OpError> {
+        if self.log.pending().map_err(OpError::failed)?.is_empty() { self.forget_snapshot() } else { Ok(()) }
+    }
+}
+
+/// The host's load average over one minute and its number of processors; 0 if unknown.
+fn host_load_and_cpus() -> (f64, usize) {
+    let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
+    let load = text.split_whitespace().next().and_then(|first| first.parse().ok()).unwrap_or(0.0);
+    (load, std::thread::available_parallelism().map_or(0, |n| n.get()))
+}
+
+/// Converts a failed repair to an error with hints for this cluster.
+pub fn not_repaired(plan: &Plan, error: &RepairError) -> OpError {
+    let again = format!("ktcw-vm drill repair -c {}", plan.cluster);
+    match error {
+        RepairError::NotRepaired(_) => OpError::failed(error).left("The fault may still be active.").hint(again),
+        // The most likely reason for an unwritable journal is a full disk.
+        RepairError::Log(_) => OpError::failed(error).hint(format!("free disk space (df -h), then: {again}")),
+    }
+}

@@ -1,0 +1,249 @@
+//! The cluster's etcd members: their addresses, whether they agree on a leader, and the keys that drills write.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde::Serialize;
+use ktcw_pki::Keyring;
+use ktcw_model::plan::Plan;
+use ktcw_model::plan::Ca;
+use ktcw_model::plan::Accel;
+use crate::model::time_bounds::Timing;
+use ktcw_model::wait::Readiness;
+use ktcw_model::wait;
+use etcd_client::AlarmAction;
+use etcd_client::AlarmType;
+use crate::model::injector::Environment;
+use crate::model::view::MemberView;
+use futures::future::join_all;
+use ktcw_clients::etcd::link::{EtcdError, Link};
+use ktcw_clients::etcd::{Id, Status};
+use ktcw_clients::tls::Tls;
+use ktcw_model::spec::NodeName;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Prefix of the keys that the load writes, followed by the name of the run.
+pub const PROBE_KEYS: &str = "/ktcw/probe/";
+/// Prefix of the keys that `load::measure` writes. Separate, because the history of the probe keys is judged.
+pub const WARM_KEYS: &str = "/ktcw/warm/";
+/// Prefix of the keys written to exhaust the quota.
+pub const FILL_KEYS: &str = "/ktcw/fill/";
+/// The default of the controller manager, which `ktcw-vm` does not change.
+const NODE_MONITOR_GRACE_MS: u64 = 50_000;
+
+/// Addresses of an etcd member.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Endpoint {
+    pub node: NodeName,
+    /// `https://192.168.122.10:2379`
+    pub client_url: String,
+    /// `https://192.168.122.10:2380`
+    pub peer_url: String,
+}
+
+/// The cluster being drilled, as reached from the host.
+#[derive(Clone)]
+pub struct EtcdCluster {
+    pub members: Vec<Endpoint>,
+    pub tls: Option<Tls>,
+    /// The members' configured quota. Their disks are sized for it.
+    pub quota_mib: u32,
+    pub environment: Environment,
+}
+
+impl EtcdCluster {
+    pub fn nodes(&self) -> Vec<NodeName> {
+        self.members.iter().map(|member| member.node.clone()).collect()
+    }
+    /// Timeout for connecting to a member.
+    pub fn connect_timeout(&self) -> Duration {
+        (self.environment.timing.election() / 2).max(Duration::from_millis(300))
+    }
+    /// Timeout for a quick request to one member.
+    pub fn ask_timeout(&self) -> Duration {
+        self.environment.timing.election().max(Duration::from_secs(1)) * 2
+    }
+    pub fn link(&self, member: usize) -> Option<Arc<Link>> {
+        let endpoint = self.members.get(member)?;
+        let max_silence = self.environment.timing.election();
+        Some(Arc::new(Link::new(&endpoint.client_url, self.tls.as_ref(), self.connect_timeout(), max_silence)))
+    }
+}
+
+/// Status of all members, requested in parallel.
+pub async fn statuses(etcd_cluster: &EtcdCluster) -> Vec<Result<Status, EtcdError>> {
+    join_all((0..etcd_cluster.members.len()).map(|i| async move {
+        let link = etcd_cluster.link(i).ok_or_else(|| EtcdError::Other("no such member".to_owned()))?;
+        link.status(etcd_cluster.ask_timeout()).await
+    }))
+    .await
+}
+
+/// Converts statuses to the form that `target` expects.
+pub fn views(etcd_cluster: &EtcdCluster, statuses: &[Result<Status, EtcdError>]) -> Vec<MemberView> {
+    let view = |(endpoint, status): (&Endpoint, &Result<Status, EtcdError>)| match status {
+        Ok(status) => MemberView {
+            node: endpoint.node.clone(),
+            id: status.id,
+            leader: status.is_leader(),
+            term: status.term,
+            reachable: true,
+            db_bytes: status.db_bytes,
+        },
+        Err(_) => MemberView::unknown(endpoint.node.clone()),
+    };
+    etcd_cluster.members.iter().zip(statuses).map(view).collect()
+}
+
+/// Why the members do not all follow one leader, or `None` if they do.
+pub fn disagreement(etcd_cluster: &EtcdCluster, statuses: &[Result<Status, EtcdError>]) -> Option<String> {
+    let mut leaders = Vec::new();
+    for (endpoint, status) in etcd_cluster.members.iter().zip(statuses) {
+        match status {
+            Err(error) => return Some(format!("{}: {error}", endpoint.node)),
+            Ok(status) if status.learner => return Some(format!("{} is a learner", endpoint.node)),
+            Ok(status) if status.leader == Id::NONE => return Some(format!("{} has no leader", endpoint.node)),
+            Ok(status) => leaders.push(status.leader),
+        }
+    }
+    leaders.dedup();
+    // An empty list of members is in agreement.
+    (leaders.len() > 1 || (leaders.is_empty() && !etcd_cluster.members.is_empty()))
+        .then(|| format!("members follow {} different leaders", leaders.len()))
+}
+
+
+/// Returns `None` if the key store lacks etcd's CA or the host's client certificate.
+pub fn etcd_cluster(plan: &Plan, keyring: &Keyring, host_load: f64, host_cpus: usize) -> Option<EtcdCluster> {
+    let identity = keyring.identity("etcd-admin")?;
+    let tls = Tls { ca: keyring.ca_pem(Ca::Etcd)?.to_owned(), cert: identity.cert, key: identity.key };
+    let member = |node: &ktcw_model::plan::NodePlan| Endpoint {
+        node: node.name.clone(),
+        client_url: format!("https://{}:2379", node.ip),
+        peer_url: format!("https://{}:2380", node.ip),
+    };
+    let acceleration = match plan.resolved.accel {
+        Accel::Kvm { .. } => "kvm",
+        Accel::Tcg => "tcg",
+    };
+    Some(EtcdCluster {
+        members: plan.controllers().map(member).collect(),
+        tls: Some(tls),
+        quota_mib: plan.etcd_quota_mib(),
+        environment: Environment {
+            cluster: plan.cluster.to_string(),
+            acceleration: acceleration.to_owned(),
+            time_dilation: plan.resolved.dilation,
+            kubernetes: format!("v{}", plan.releases().kubernetes),
+            timing: timing(plan),
+            host_load,
+            host_cpus,
+        },
+    })
+}
+
+fn timing(plan: &Plan) -> Timing {
+    let timers = &plan.timers;
+    let ms = |seconds: u32| u64::from(seconds) * 1000;
+    Timing {
+        heartbeat_ms: u64::from(timers.etcd_heartbeat_ms),
+        election_ms: u64::from(timers.etcd_election_ms),
+        lease_ms: ms(timers.lease_duration_s),
+        retry_ms: ms(timers.retry_period_s),
+        vip_ms: ms(timers.vip_interval_s),
+        grace_ms: NODE_MONITOR_GRACE_MS,
+        // The configured deadline is for the first boot, which includes cloud-init and new file systems. Later boots take a
+        // third.
+        boot_ms: ms(timers.boot_deadline_s) / 3,
+        latency_ms: 10,
+    }
+}
+
+/// How long a member may take to recover: a boot, or 20 election timeouts if that is longer.
+pub fn recovery_timeout(etcd_cluster: &EtcdCluster) -> Duration {
+    let timing = &etcd_cluster.environment.timing;
+    Duration::from_millis(timing.boot_ms).max(timing.election() * 20)
+}
+
+/// Waits until every member follows one leader.
+pub async fn await_healthy(etcd_cluster: &EtcdCluster, deadline: Duration) -> Result<(), String> {
+    let probe = || async {
+        match disagreement(etcd_cluster, &statuses(etcd_cluster).await) {
+            None => Readiness::Ready(()),
+            Some(why) => Readiness::NotYet(why),
+        }
+    };
+    wait::until("all etcd members to follow one leader", deadline, Duration::from_millis(100), |_| (), probe)
+        .await
+        .map_err(|error| error.to_string())
+}
+
+/// All active alarms: member ID and kind.
+pub async fn list_alarms(etcd_cluster: &EtcdCluster) -> Result<Vec<(Id, String)>, String> {
+    let mut last = "no member".to_owned();
+    for i in 0..etcd_cluster.members.len() {
+        let link = link(etcd_cluster, i)?;
+        let asked =
+            link.ask(etcd_cluster.ask_timeout(), |mut client| async move {
+                client.alarm(AlarmAction::Get, AlarmType::None, None).await
+            })
+            .await;
+        match asked {
+            Ok(answer) => {
+                let name = |alarm: AlarmType| match alarm {
+                    AlarmType::None => "NONE",
+                    AlarmType::Nospace => "NOSPACE",
+                    AlarmType::Corrupt => "CORRUPT",
+                };
+                return Ok(answer.alarms().iter().map(|a| (Id(a.member_id()), name(a.alarm()).to_owned())).collect());
+            }
+            Err(error) => last = error.to_string(),
+        }
+    }
+    Err(last)
+}
+
+/// Whether a member's status reports an alarm.
+pub fn has_alarm(errors: &[String], alarm: &str) -> bool {
+    errors.iter().any(|error| error.contains(alarm))
+}
+
+/// Deletes all keys with these prefixes and returns their number. Tries each member. If all refuse, the keys (a few hundred
+/// kilobytes) stay until the next repair.
+pub async fn delete_keys(etcd_cluster: &EtcdCluster, prefixes: &[String]) -> i64 {
+    let mut removed = 0;
+    for prefix in prefixes {
+        let mut answered = false;
+        for link in (0..etcd_cluster.members.len()).filter_map(|member| etcd_cluster.link(member)) {
+            let options = etcd_client::DeleteOptions::new().with_prefix();
+            let asked = link
+                .ask(etcd_cluster.ask_timeout(), |mut client| async move { client.delete(prefix.as_str(), Some(options)).await });
+            if let Ok(answer) = asked.await {
+                removed += answer.deleted();
+                answered = true;
+                break;
+            }
+        }
+        // If no member accepts this deletion, none will accept the next.
+        if !answered {
+            break;
+        }
+    }
+    removed
+}
+
+pub(crate) fn index(etcd_cluster: &EtcdCluster, node: &NodeName) -> Result<usize, String> {
+    etcd_cluster.members.iter().position(|member| member.node == *node).ok_or_else(|| format!("{node} is not an etcd member"))
+}
+
+pub(crate) fn link(etcd_cluster: &EtcdCluster, member: usize) -> Result<Arc<Link>, String> {
+    etcd_cluster.link(member).ok_or_else(|| format!("there is no member {member}"))
+}
+
+pub(crate) async fn until<F, Fut>(what: &str, deadline: Duration, probe: F) -> Result<(), String>
+where
+    F: FnMut() -> Fut,
+    Fut: Future<Output = Readiness<()>>,
+{
+    wait::until(what, deadline, Duration::from_millis(200), |_| (), probe).await.map_err(|error| error.to_string())
+}

@@ -1,0 +1,154 @@
+//! Sends each act and each claim to the file of its fault. No arm is a wildcard, so the compiler finds a forgotten one.
+
+use crate::model::injector::InjectError;
+use crate::model::act::Act;
+use crate::model::injector::Injector;
+use crate::etcd::EtcdCluster;
+use crate::etcd::recovery_timeout;
+use crate::etcd::await_healthy;
+use std::time::Duration;
+use ktcw_model::cluster_time::sleep;
+use crate::vms::Vms;
+use crate::model::packets::networks_of;
+use crate::vms::ETCD_DIR;
+use crate::model::target::TargetPod;
+use ktcw_model::spec::NodeName;
+use crate::model::injector::Proof;
+use crate::model::act::Claim;
+use ktcw_model::host::DomainState;
+use crate::kinds::{
+    cut, delete_pod, drain, expire_cert, fill_disk, fill_quota, flap, freeze, kill, kill_pod, move_leader, partition, pause, pause_pod,
+    power_off, replace_member, restore, skew_clock, slow, stall_disk,
+};
+
+/// Performs one act: a request to etcd, or else through the injector.
+pub async fn perform(etcd_cluster: &EtcdCluster, injector: &dyn Injector, act: &Act) -> Result<(), InjectError> {
+    let failed = |reason: String| InjectError::Act { act: act.to_string(), reason };
+    let cluster = |reason: String| InjectError::Cluster { act: act.to_string(), reason };
+    match act {
+        Act::MoveLeader { from, to } => move_leader::move_leader(etcd_cluster, from, to).await.map_err(failed),
+        Act::RemoveMember { node } => replace_member::remove_member(etcd_cluster, node).await.map_err(failed),
+        Act::Rejoin { node } => replace_member::rejoin(etcd_cluster, injector, node).await.map_err(failed),
+        Act::Fill => fill_quota::fill(etcd_cluster).await.map_err(failed),
+        Act::FreeSpace => fill_quota::free_space(etcd_cluster).await.map_err(failed),
+        Act::SaveSnapshot { snapshot } => restore::save_snapshot(etcd_cluster, snapshot).await.map_err(failed),
+        Act::Flap { times } => flap::flap(etcd_cluster, injector, *times, cluster).await,
+        Act::AwaitHealthy => await_healthy(etcd_cluster, recovery_timeout(etcd_cluster)).await.map_err(cluster),
+        Act::Rest { ms } => {
+            sleep(Duration::from_millis(u64::from(*ms))).await;
+            Ok(())
+        }
+        on_vms => injector.perform(on_vms).await,
+    }
+}
+
+pub(super) async fn perform_on_vms(vms: &Vms, act: &Act) -> Result<(), String> {
+    match act {
+        Act::Down { node, process, graceful } => vms.change(node, kill::down(*process, *graceful)).await,
+        Act::Pause { node, process } => vms.change(node, pause::pause(*process)).await,
+        Act::Cut { node, rules } => cut::inject(vms, node, rules).await,
+        Act::Slow { node, delay_ms, jitter_ms, loss_percent } => {
+            vms.change(node, slow::slow(*delay_ms, *jitter_ms, *loss_percent)).await
+        }
+        Act::SlowLink { node, peers, delay_ms, jitter_ms, loss_percent } => {
+            let networks: Vec<String> = vms.plans_of(peers.iter())?.into_iter().flat_map(networks_of).collect();
+            vms.change(node, slow::slow_link(&networks, *delay_ms, *jitter_ms, *loss_percent)).await
+        }
+        Act::StallDisk { node } => vms.change(node, stall_disk::stall_disk(ETCD_DIR)).await,
+        Act::StallVolumes { node } => vms.change(node, stall_disk::stall_disk("/")).await,
+        Act::FillVolumes { node } => vms.change(node, fill_disk::fill()).await,
+        Act::Suspend { node } => freeze::suspend(vms, node).await,
+        Act::Resume { node } => freeze::resume(vms, node).await,
+        Act::CutPower { nodes } => power_off::cut_power(vms, nodes).await,
+        Act::PowerOn { node } => power_off::power_on(vms, node).await,
+        Act::PowerOffHost { host, nodes } => vms.power_off_host(host, nodes).await,
+        Act::PowerOnHost { host, .. } => vms.power_on_host(host).await,
+        Act::SkewClock { node, seconds } => skew_clock::set_clock(vms, node, *seconds).await,
+        Act::SetClock { node } => skew_clock::set_clock(vms, node, 0).await,
+        Act::Quota { node, mib } => vms.change(node, fill_quota::quota(*mib)).await,
+        Act::ExpireCert { node, seconds } => vms.expire_cert(node, *seconds).await,
+        Act::RenewCert { node } => vms.renew_cert(node).await,
+        Act::Wipe { node } => vms.change(node, replace_member::wipe()).await,
+        Act::StartJoining { node } => vms.change(node, replace_member::start_joining()).await,
+        Act::RestoreData { nodes, snapshot } => vms.restore(nodes, snapshot).await,
+        Act::DeletePod { pod } => vms.delete_pod(pod).await,
+        Act::KillPod { pod } => vms.change(&pod.node, kill_pod::kill(pod)).await,
+        Act::ResetBackOff { node } => vms.within(vms.deadline() * 3, node, kill_pod::reset_back_off()).await.map(drop),
+        Act::PausePod { pod } => vms.change(&pod.node, pause_pod::set_frozen(pod, true)).await,
+        Act::Drain { node } => vms.drain(node).await,
+        Act::Uncordon { node } => vms.cordon(node, false).await,
+        Act::Partition { node, from } => vms.change(node, partition::disconnect(&vms.plan, node, *from)).await,
+        Act::Start { node, .. }
+        | Act::Continue { node, .. }
+        | Act::Uncut { node }
+        | Act::Unslow { node }
+        | Act::UnstallDisk { node }
+        | Act::UnstallVolumes { node }
+        | Act::FreeVolumes { node }
+        | Act::Reconnect { node, .. }
+        | Act::ContinuePod { pod: TargetPod { node, .. } } => {
+            vms.change(node, undo_in_guest(act, node).ok_or("it has no script")?).await
+        }
+        Act::MoveLeader { .. }
+        | Act::RemoveMember { .. }
+        | Act::Rejoin { .. }
+        | Act::Fill
+        | Act::FreeSpace
+        | Act::SaveSnapshot { .. }
+        | Act::Flap { .. }
+        | Act::AwaitHealthy
+        | Act::Rest { .. } => Err("it is a request to etcd".to_owned()),
+    }
+}
+
+/// The script for a repair that the guest can perform without the host. `None` for all other acts, and for those of another node.
+pub(super) fn undo_in_guest(act: &Act, node: &NodeName) -> Option<String> {
+    let script = match act {
+        Act::Start { process, .. } => kill::start(*process),
+        Act::Continue { process, .. } => pause::resume(*process),
+        Act::Uncut { .. } => cut::remove_partition(),
+        Act::Unslow { .. } => slow::remove_netem(),
+        Act::UnstallDisk { .. } => stall_disk::unstall_disk(ETCD_DIR),
+        Act::UnstallVolumes { .. } => stall_disk::unstall_disk("/"),
+        Act::FreeVolumes { .. } => fill_disk::free(),
+        Act::SetClock { .. } => skew_clock::unskew(),
+        Act::RenewCert { .. } => expire_cert::restore_cert(expire_cert::SERVER_CERT),
+        Act::Reconnect { from, .. } => partition::reconnect(*from),
+        Act::ContinuePod { pod } => pause_pod::set_frozen(pod, false),
+        _not_a_repair_in_the_guest => return None,
+    };
+    (act.nodes() == [node]).then_some(script)
+}
+
+pub(super) async fn prove(vms: &Vms, claim: &Claim) -> Result<Proof, String> {
+    match claim {
+        Claim::Down { node, process } => kill::prove(vms, node, *process, false).await,
+        Claim::Running { node, process } => kill::prove(vms, node, *process, true).await,
+        Claim::Paused { node, process } => pause::prove(vms, node, *process).await,
+        Claim::Dropping { node } => cut::prove(vms, node).await,
+        Claim::Slowed { node, delay_ms, jitter_ms, loss_percent } => {
+            slow::prove(vms, node, *delay_ms, *jitter_ms, *loss_percent).await
+        }
+        Claim::DiskStalled { node } => stall_disk::prove(vms, node, ETCD_DIR).await,
+        Claim::VolumesStalled { node } => stall_disk::prove(vms, node, "/").await,
+        Claim::VolumesFull { node } => fill_disk::prove(vms, node).await,
+        Claim::Suspended { node } => vms.prove_state(node, DomainState::Paused).await,
+        Claim::PoweredOff { node } => vms.prove_state(node, DomainState::ShutOff).await,
+        Claim::HostDown { host, .. } => vms.prove_host_down(host).await,
+        Claim::ClockOff { node, seconds } => skew_clock::prove(vms, node, *seconds).await,
+        Claim::CertExpired { node } => expire_cert::prove(vms, node).await,
+        Claim::Wiped { node } => replace_member::prove_wiped(vms, node).await,
+        Claim::PodDeleted { pod } => delete_pod::prove(vms, pod).await,
+        Claim::PodKilled { pod } => kill_pod::prove(vms, pod).await,
+        Claim::PodPaused { pod } => pause_pod::prove(vms, pod).await,
+        Claim::Drained { node } => drain::prove(vms, node).await,
+        Claim::Partitioned { node, from } => partition::prove(vms, node, *from).await,
+        Claim::Silent { .. }
+        | Claim::LeaderMoved { .. }
+        | Claim::Alarm { .. }
+        | Claim::NewIdentity { .. }
+        | Claim::Booted { .. }
+        | Claim::Restarted { .. }
+        | Claim::Elections { .. } => Err("only the samples of etcd can show that".to_owned()),
+    }
+}

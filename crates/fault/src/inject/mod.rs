@@ -1,0 +1,150 @@
+//! Injects faults into VMs through SSH and libvirt, and observes their effects.
+
+mod dispatch;
+mod leftovers;
+pub mod repair;
+mod shell;
+
+pub use dispatch::perform;
+
+use crate::vms::Vms;
+use crate::model::fault::Process;
+use crate::model::view::HostView;
+use crate::model::injector::{InjectError, Injector, Leftover, ObservedProcess, Proof};
+use crate::model::act::Act;
+use crate::model::act::Claim;
+use futures::FutureExt;
+use futures::future::{BoxFuture, join_all};
+use ktcw_clients::ssh::Output;
+use ktcw_model::plan::NodePlan;
+use ktcw_model::spec::{NodeName, Role};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+impl Injector for Vms {
+    fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), InjectError>> {
+        let failed = |reason: String| InjectError::Act { act: act.to_string(), reason };
+        async move { dispatch::perform_on_vms(self, act).await.map_err(failed) }.boxed()
+    }
+
+    fn prove<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Proof, InjectError>> {
+        let failed = |reason: String| InjectError::Look { what: claim.to_string(), reason };
+        async move { dispatch::prove(self, claim).await.map_err(failed) }.boxed()
+    }
+
+    fn hosts(&self) -> Vec<HostView> {
+        self.host_views()
+    }
+
+    fn arm<'a>(&'a self, undo: &'a [Act], after: Duration) -> BoxFuture<'a, Result<(), InjectError>> {
+        async move {
+            let armed = join_all(self.plan.nodes.iter().map(|node| async {
+                let Some(script) = shell::arm(undo, &node.name, after) else { return Ok(()) };
+                self.on(&node.name, script).await.map(|_| ())
+            }));
+            let failed = |reason: String| InjectError::Act { act: "start the timers that undo the fault".to_owned(), reason };
+            armed.await.into_iter().collect::<Result<Vec<()>, String>>().map(|_| ()).map_err(failed)
+        }
+        .boxed()
+    }
+
+    fn disarm(&self) -> BoxFuture<'_, Result<(), InjectError>> {
+        async move {
+            let all = self.plan.nodes.iter().map(|node| self.on(&node.name, shell::disarm()));
+            let failed = |reason: String| InjectError::Act { act: "remove the timers that undo the fault".to_owned(), reason };
+            join_all(all).await.into_iter().collect::<Result<Vec<Output>, String>>().map(|_| ()).map_err(failed)
+        }
+        .boxed()
+    }
+
+    fn leftovers(&self) -> BoxFuture<'_, Result<Vec<Leftover>, InjectError>> {
+        let failed = |reason: String| InjectError::Look { what: "earlier faults left anything behind".to_owned(), reason };
+        async move { self.all_leftovers().await.map_err(failed) }.boxed()
+    }
+
+    fn begin(&self) -> BoxFuture<'_, Result<(), InjectError>> {
+        async move {
+            let all = join_all(self.plan.controllers().map(|node| self.on(&node.name, shell::log_cursor()))).await;
+            let failed = |reason: String| InjectError::Look { what: "etcd's logs are readable".to_owned(), reason };
+            let mut from = BTreeMap::new();
+            for (node, output) in self.plan.controllers().zip(all) {
+                from.insert(node.name.clone(), output.map_err(failed)?.stdout_text().trim().to_owned());
+            }
+            *self.logs_from() = from;
+            Ok(())
+        }
+        .boxed()
+    }
+
+    /// API servers and kubelets. Excludes controller managers and schedulers, which exit by design when they cannot renew their
+    /// leases.
+    fn processes(&self) -> BoxFuture<'_, Result<Vec<ObservedProcess>, InjectError>> {
+        async move {
+            let process = |node: &NodePlan| match node.role {
+                Role::Worker => Some(Process::Kubelet),
+                Role::Controller => node.control_plane.then_some(Process::KubeApiserver),
+            };
+            let asked = self.plan.nodes.iter().filter_map(|node| Some((&node.name, process(node)?)));
+            let seen = join_all(asked.map(|(node, process)| async move {
+                let text = self.on(node, shell::incarnation_of(process.as_str())).await?.stdout_text();
+                let incarnation = text.split_whitespace().collect::<Vec<_>>().join(" ");
+                Ok(ObservedProcess { node: node.clone(), name: process.to_string(), incarnation })
+            }));
+            let failed = |reason: String| InjectError::Look { what: "other processes have restarted".to_owned(), reason };
+            seen.await.into_iter().collect::<Result<Vec<ObservedProcess>, String>>().map_err(failed)
+        }
+        .boxed()
+    }
+
+    fn restore_space<'a>(&'a self, nodes: &'a [NodeName]) -> BoxFuture<'a, Result<Option<u64>, InjectError>> {
+        let failed =
+            |reason: String| InjectError::Look { what: "etcd's disks have enough room for a restore".to_owned(), reason };
+        async move {
+            let asked = join_all(nodes.iter().map(|node| self.restore_space_on(node))).await;
+            let all = asked.into_iter().collect::<Result<Vec<u64>, String>>().map_err(failed)?;
+            Ok(all.into_iter().min())
+        }
+        .boxed()
+    }
+
+    fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, InjectError>> {
+        async move {
+            let from = self.logs_from().clone();
+            let asked = self.plan.controllers().map(|node| {
+                let cursor = from.get(&node.name).cloned();
+                async move {
+                    let cursor = cursor.ok_or_else(|| format!("{}: the start of the run in its log is unknown", node.name))?;
+                    let text = self.on(&node.name, shell::alarming_logs(&cursor)).await?.stdout_text();
+                    parse_alarming_logs(&node.name, &text)
+                }
+            });
+            let failed = |reason: String| InjectError::Look { what: "etcd has logged fatal errors".to_owned(), reason };
+            let all = join_all(asked).await.into_iter().collect::<Result<Vec<Vec<String>>, String>>();
+            Ok(all.map_err(failed)?.concat())
+        }
+        .boxed()
+    }
+
+    fn incarnation<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<String, InjectError>> {
+        async move {
+            let failed = |reason: String| InjectError::Look { what: format!("etcd on {node} has restarted"), reason };
+            let text = self.on(node, shell::incarnation_of("etcd")).await.map_err(failed)?.stdout_text();
+            Ok(text.split_whitespace().collect::<Vec<_>>().join(" "))
+        }
+        .boxed()
+    }
+}
+
+/// Parses the output of `shell::alarming_logs` and adds the node. Output without its last line is incomplete.
+fn parse_alarming_logs(node: &NodeName, text: &str) -> Result<Vec<String>, String> {
+    let mut lines: Vec<&str> = text.lines().collect();
+    match lines.pop() {
+        Some(last) if last.strip_prefix("read ").is_some_and(|count| count.parse::<u64>().is_ok()) => {
+            Ok(lines.into_iter().map(|line| format!("{node}: {line}")).collect())
+        }
+        other => Err(format!("{node}: incomplete log, ending in {:?}", other.unwrap_or_default())),
+    }
+}
+
+#[cfg(test)]
+mod tests;

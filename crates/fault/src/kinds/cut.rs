@@ -1,0 +1,126 @@
+//! `cut`: packets between etcd members, from etcd's clients, or between hosts are dropped.
+
+use crate::model::fault::Shape;
+use crate::model::fault::Ports;
+use crate::kinds::Kind;
+use crate::model::target::FaultTarget;
+use super::ONE_HOST;
+use super::only;
+use super::NEEDS_MEMBERS;
+use super::only_members;
+use crate::model::script::Script;
+use crate::kinds::Scene;
+use ktcw_model::spec::NodeName;
+use crate::model::act::Rule;
+use crate::model::act::Direction;
+use crate::model::act::Act;
+use crate::model::act::Claim;
+use crate::model::view::HostView;
+use crate::model::packets::TABLE;
+use crate::vms::load_rules;
+use crate::vms::Vms;
+use std::collections::BTreeSet;
+use crate::model::packets::ruleset_for_all_ports;
+use crate::model::packets::ruleset;
+use crate::model::injector::Proof;
+use crate::model::packets::dropped;
+
+pub(super) struct Cut {
+    pub shape: Shape,
+    pub ports: Ports,
+}
+
+impl Kind for Cut {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+        use FaultTarget::{AllMembers, LeaderAndFollower, TwoFollowers, TwoHosts};
+        match (self.shape, self.ports) {
+            (Shape::Isolate, Ports::All) => only(target, "this fault isolates one host", &ONE_HOST),
+            (Shape::Bridge, Ports::All) => only(target, "this fault cuts the link between two hosts", &[TwoHosts]),
+            (_, Ports::All) => Err("fault.shape: only hosts can be isolated on all ports; accepted: isolate, bridge".to_owned()),
+            (Shape::Bridge, _) => only(target, "the shape bridge needs two members", &[LeaderAndFollower, TwoFollowers]),
+            (Shape::SplitAll, _) => only(target, "the shape split-all affects all members", &[AllMembers]),
+            (Shape::Isolate | Shape::Deaf | Shape::Mute, _) => only_members(target, NEEDS_MEMBERS),
+        }
+    }
+
+    fn min_members(&self) -> u8 {
+        if self.ports == Ports::Client { 1 } else { 2 }
+    }
+
+    fn needs_etcd(&self) -> bool {
+        true
+    }
+
+    fn script(&self, scene: &Scene) -> Script {
+        match scene.target_hosts()[..] {
+            [] => between_members(self.shape, self.ports, scene.nodes, scene.members),
+            [host] => {
+                let others = scene.hosts.iter().filter(|other| *other != host).flat_map(|other| other.nodes.clone());
+                between_hosts(host, &others.collect::<Vec<_>>())
+            }
+            [host, other, ..] => between_hosts(host, &other.nodes),
+        }
+    }
+}
+
+pub(super) fn between_members(shape: Shape, ports: Ports, targets: &[NodeName], members: &[NodeName]) -> Script {
+    let rules = |node: &NodeName, directions: &[Direction]| -> Vec<Rule> {
+        // Clients can have any address.
+        let peers: Vec<Option<NodeName>> = match (shape, ports) {
+            (Shape::Bridge, _) => targets.iter().filter(|t| *t != node).cloned().map(Some).collect(),
+            (_, Ports::Client) => vec![None],
+            (_, Ports::Peer | Ports::All) => members.iter().filter(|m| *m != node).cloned().map(Some).collect(),
+        };
+        peers.iter().flat_map(|peer| directions.iter().map(|&direction| Rule { peer: peer.clone(), direction, ports })).collect()
+    };
+    let both = [Direction::In, Direction::Out];
+    let at: Vec<(NodeName, Vec<Rule>)> = match shape {
+        Shape::Isolate => targets.iter().map(|t| (t.clone(), rules(t, &both))).collect(),
+        Shape::Deaf => targets.iter().map(|t| (t.clone(), rules(t, &[Direction::In]))).collect(),
+        Shape::Mute => targets.iter().map(|t| (t.clone(), rules(t, &[Direction::Out]))).collect(),
+        // Rules on one of the two nodes are enough, because they drop packets in both directions.
+        Shape::Bridge => targets.first().map(|t| (t.clone(), rules(t, &both))).into_iter().collect(),
+        Shape::SplitAll => members.iter().map(|m| (m.clone(), rules(m, &both))).collect(),
+    };
+    Script {
+        inject: at.iter().map(|(node, rules)| Act::Cut { node: node.clone(), rules: rules.clone() }).collect(),
+        claims: at.iter().map(|(node, _)| Claim::Dropping { node: node.clone() }).collect(),
+        repair: at.iter().map(|(node, _)| Act::Uncut { node: node.clone() }).collect(),
+        ..Script::default()
+    }
+}
+
+
+/// Rules on one side are enough, because they drop packets in both directions. This computer still reaches every node.
+fn between_hosts(host: &HostView, peers: &[NodeName]) -> Script {
+    let both = |peer: &NodeName| {
+        [Direction::In, Direction::Out].map(|direction| Rule { peer: Some(peer.clone()), direction, ports: Ports::All })
+    };
+    let rules: Vec<Rule> = peers.iter().flat_map(both).collect();
+    Script {
+        inject: host.nodes.iter().map(|node| Act::Cut { node: node.clone(), rules: rules.clone() }).collect(),
+        claims: host.talkers().into_iter().map(|node| Claim::Dropping { node }).collect(),
+        repair: host.nodes.iter().map(|node| Act::Uncut { node: node.clone() }).collect(),
+        ..Script::default()
+    }
+}
+
+
+pub(crate) fn remove_partition() -> String {
+    load_rules(&format!("table {TABLE}\ndelete table {TABLE}\n"))
+}
+
+pub(crate) async fn inject(vms: &Vms, node: &NodeName, rules: &[Rule]) -> Result<(), String> {
+    let ruleset = if rules.iter().any(|rule| rule.ports == Ports::All) {
+        let peers: BTreeSet<&NodeName> = rules.iter().filter_map(|rule| rule.peer.as_ref()).collect();
+        ruleset_for_all_ports(&vms.plans_of(peers.into_iter())?)
+    } else {
+        ruleset(rules, &|node| vms.plan.node(node).map(|node| node.ip))?
+    };
+    vms.change(node, load_rules(&ruleset)).await
+}
+
+pub(crate) async fn prove(vms: &Vms, node: &NodeName) -> Result<Proof, String> {
+    let packets = dropped(&vms.output(node, format!("nft list table {TABLE} 2>/dev/null\n")).await?);
+    Ok(Proof { held: packets > 0, evidence: format!("{packets} packets dropped") })
+}

@@ -1,0 +1,71 @@
+//! `drain`: a node is cordoned, and its pods are evicted.
+
+use crate::kinds::Kind;
+use crate::model::target::FaultTarget;
+use super::only_nodes;
+use crate::model::script::Script;
+use crate::kinds::Scene;
+use crate::model::act::Act;
+use crate::model::act::Claim;
+use ktcw_clients::kube::ApiError;
+use ktcw_model::spec::NodeName;
+use ktcw_clients::kube::Api;
+use ktcw_clients::kube::objects::full_name;
+use crate::model::injector::Proof;
+use crate::vms::Vms;
+use ktcw_model::wait::retry;
+use ktcw_clients::kube::Pods;
+use crate::model::act::POD_TERMINATION;
+
+pub(super) struct Drain;
+
+impl Kind for Drain {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+        only_nodes(target)
+    }
+
+    fn needs_kubelet(&self) -> bool {
+        true
+    }
+
+    fn script(&self, scene: &Scene) -> Script {
+        Script::new(
+            scene.each_node(|node| Act::Drain { node }),
+            scene.each_node(|node| Claim::Drained { node }),
+            scene.each_node(|node| Act::Uncordon { node }),
+        )
+    }
+}
+
+/// Why draining this node would destroy the user's work, if it would. `has_snapshot`: a snapshot can bring deleted pods back.
+pub async fn obstacle(api: &Api, node: &NodeName, has_snapshot: bool) -> Result<Option<String>, ApiError> {
+    // The repair would undo the user's own cordon.
+    if api.node(node).await?.spec.is_some_and(|spec| spec.unschedulable == Some(true)) {
+        return Ok(Some(format!("{node} is already cordoned")));
+    }
+    let evicted = api.evictable_pods(node).await?;
+    Ok(evicted.iter().find(|pod| !has_snapshot && pod.metadata.owner_references.is_none()).map(|pod| {
+        format!("a drain would delete pod {} for good: it has no controller, and the drill has no setup", full_name(&pod.metadata))
+    }))
+}
+
+pub(crate) async fn prove(vms: &Vms, node: &NodeName) -> Result<Proof, String> {
+    let left = vms.api()?.evictable_pods(node).await.map_err(|error| error.to_string())?.len();
+    Ok(Proof { held: left == 0, evidence: format!("{left} pods are left, apart from DaemonSets") })
+}
+
+impl Vms {
+    pub(crate) async fn cordon(&self, node: &NodeName, cordoned: bool) -> Result<(), String> {
+        let api = self.api()?;
+        retry("the API", self.deadline(), || api.cordon(node, cordoned)).await.map_err(|error| error.to_string())
+    }
+
+    pub(crate) async fn drain(&self, node: &NodeName) -> Result<(), String> {
+        self.cordon(node, true).await?;
+        let evict = || async {
+            let left = self.api()?.evict(node, Pods::All).await.map_err(|error| error.to_string())?;
+            if left.is_empty() { Ok(()) } else { Err(left.join("; ")) }
+        };
+        retry("its pods to end", POD_TERMINATION, evict).await.map_err(|error| error.to_string())
+    }
+}

@@ -1,0 +1,160 @@
+//! `fill-quota`: etcd gets a small quota, and its database is filled until it raises the alarm NOSPACE.
+
+use crate::kinds::Kind;
+use crate::model::fault::MAX_ROOM_MIB;
+use crate::model::target::FaultTarget;
+use super::only;
+use crate::model::script::Script;
+use crate::kinds::Scene;
+use crate::model::act::Act;
+use crate::model::act::Claim;
+use crate::model::target::NoTarget;
+use crate::model::fault::Fault;
+use crate::vms::override_unit;
+use crate::vms::OVERRIDE;
+use crate::etcd::EtcdCluster;
+use crate::etcd::link;
+use crate::etcd::FILL_KEYS;
+use crate::etcd::has_alarm;
+use crate::etcd::statuses;
+use ktcw_model::wait::Readiness;
+use crate::etcd::recovery_timeout;
+use crate::etcd::until;
+use ktcw_clients::etcd::link::EtcdError;
+use crate::etcd::await_healthy;
+use etcd_client::DeleteOptions;
+use etcd_client::CompactionOptions;
+use crate::etcd::list_alarms;
+use etcd_client::AlarmType;
+use etcd_client::AlarmAction;
+
+/// Size of each of those values. etcd refuses requests above 1.5 MiB.
+const FILL_BYTES: usize = 1 << 20;
+
+/// Number of values that exceeds every quota (8 GiB).
+const MAX_FILLS: usize = 8192;
+/// Maximum size of etcd's old write-ahead log: five files of 64 MiB.
+const OLD_LOG_MIB: u32 = 320;
+
+pub(super) struct FillQuota {
+    pub room_mib: u32,
+}
+
+impl Kind for FillQuota {
+    fn problems(&self) -> Vec<String> {
+        let why = match self.room_mib {
+            0 => "leaves no space to fill",
+            1..=MAX_ROOM_MIB => return Vec::new(),
+            _ => "may fill a member's disk completely, and etcd cannot recover from that",
+        };
+        vec![format!("fault.room_mib: {} {why}; accepted: 1 to {MAX_ROOM_MIB}", self.room_mib)]
+    }
+
+    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+        only(target, "the quota is set on all members", &[FaultTarget::AllMembers])
+    }
+
+    fn needs_etcd(&self) -> bool {
+        true
+    }
+
+    fn script(&self, scene: &Scene) -> Script {
+        let set_quota = |mib| scene.each_node(|node| [Act::Quota { node, mib }, Act::AwaitHealthy]).concat();
+        Script {
+            prepare: set_quota(Some(self.room_mib)),
+            tidy: set_quota(None),
+            ..Script::new(vec![Act::Fill], vec![Claim::Alarm { name: "NOSPACE".to_owned() }], vec![Act::FreeSpace])
+        }
+    }
+}
+
+/// Checks that `fill-quota` cannot fill the members' disks completely, because etcd could not be repaired after that. `bytes` is
+/// the current database size, `quota_mib` the normal quota, which depends on the size of the disk.
+pub fn ensure_fill_fits(name: &str, fault: &Fault, bytes: i64, quota_mib: u32) -> Result<(), NoTarget> {
+    let Fault::FillQuota { room_mib: room } = *fault else { return Ok(()) };
+    let Fault::FillQuota { room_mib: raised } = fault.for_database_size(bytes) else { return Ok(()) };
+    // Everything written is also in the write-ahead log, and there are too few writes for etcd to clean it up. Free space inside
+    // the database is filled too, so its whole size counts.
+    let available = quota_mib.saturating_sub(OLD_LOG_MIB) / 2;
+    if raised <= available {
+        return Ok(());
+    }
+    let held = raised.saturating_sub(room);
+    Err(NoTarget::InsufficientSpace { drill: name.to_owned(), room, held, max_addable: available.saturating_sub(held) })
+}
+
+pub(crate) fn quota(mib: Option<u32>) -> String {
+    let definition = match mib {
+        Some(mib) => override_unit(&format!("s/--quota-backend-bytes=[0-9]+/--quota-backend-bytes={}/", u64::from(mib) << 20)),
+        None => format!("[ -e {OVERRIDE} ] || exit 0\nrm -f {OVERRIDE}\nsystemctl daemon-reload\n"),
+    };
+    format!("{definition}systemctl stop etcd.service\nsystemctl start --no-block etcd.service\n")
+}
+
+/// Writes until etcd refuses, and waits until all members report the alarm.
+pub(crate) async fn fill(etcd_cluster: &EtcdCluster) -> Result<(), String> {
+    let link = link(etcd_cluster, 0)?;
+    let value = vec![b'x'; FILL_BYTES];
+    let mut refused = None;
+    for i in 0..MAX_FILLS {
+        let (key, value) = (format!("{FILL_KEYS}{i}"), value.clone());
+        match link.ask(etcd_cluster.ask_timeout() * 5, |mut client| async move { client.put(key, value, None).await }).await {
+            Ok(_) => (),
+            Err(error) if error.to_string().contains("database space exceeded") => {
+                refused = Some(i);
+                break;
+            }
+            Err(error) => return Err(format!("after {i} MiB: {error}")),
+        }
+    }
+    if refused.is_none() {
+        return Err(format!("etcd accepted {MAX_FILLS} MiB without reaching its quota"));
+    }
+    let probe = || async {
+        let alarmed =
+            statuses(etcd_cluster).await.iter().filter(|s| s.as_ref().is_ok_and(|s| has_alarm(&s.errors, "NOSPACE"))).count();
+        if alarmed == etcd_cluster.members.len() {
+            Readiness::Ready(())
+        } else {
+            Readiness::NotYet(format!("{alarmed} members report it"))
+        }
+    };
+    until("every etcd member to report the NOSPACE alarm", recovery_timeout(etcd_cluster), probe).await
+}
+
+pub(crate) async fn free_space(etcd_cluster: &EtcdCluster) -> Result<(), String> {
+    let ask = |error: EtcdError| error.to_string();
+    // After an interrupted run a member may still be starting.
+    await_healthy(etcd_cluster, recovery_timeout(etcd_cluster)).await?;
+    let first = link(etcd_cluster, 0)?;
+    let deadline = etcd_cluster.ask_timeout() * 5;
+    let deleted = first
+        .ask(deadline, |mut client| async move { client.delete(FILL_KEYS, Some(DeleteOptions::new().with_prefix())).await })
+        .await
+        .map_err(ask)?;
+    let revision = deleted.header().map_or(0, |header| header.revision());
+    // Waits until the compaction has finished. An earlier defragmentation would copy the old data.
+    let physical = Some(CompactionOptions::new().with_physical());
+    let compacted = first.ask(deadline, |mut client| async move { client.compact(revision, physical).await }).await;
+    match compacted {
+        Ok(_) => (),
+        // An earlier repair has already compacted.
+        Err(error) if error.to_string().contains("has been compacted") => (),
+        Err(error) => return Err(error.to_string()),
+    }
+    for i in 0..etcd_cluster.members.len() {
+        let link = link(etcd_cluster, i)?;
+        link.ask(deadline * 2, |mut client| async move { client.defragment().await }).await.map_err(ask)?;
+    }
+    for alarm in list_alarms(etcd_cluster).await? {
+        first
+            .ask(deadline, |mut client| async move {
+                let mut options = etcd_client::AlarmOptions::new();
+                options.with_member(alarm.0.0);
+                client.alarm(AlarmAction::Deactivate, AlarmType::Nospace, Some(options)).await
+            })
+            .await
+            .map_err(ask)?;
+    }
+    Ok(())
+}

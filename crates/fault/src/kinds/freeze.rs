@@ -1,0 +1,36 @@
+//! `freeze`: a VM is suspended, including its clock.
+
+use crate::kinds::Kind;
+use crate::model::target::FaultTarget;
+use super::only_nodes;
+use crate::model::script::Script;
+use crate::kinds::Scene;
+use crate::model::act::Act;
+use crate::model::act::Claim;
+use ktcw_model::spec::NodeName;
+use crate::vms::Vms;
+
+pub(super) struct Freeze;
+
+impl Kind for Freeze {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+        only_nodes(target)
+    }
+
+    fn script(&self, scene: &Scene) -> Script {
+        Script::new(
+            scene.each_node(|node| Act::Suspend { node }),
+            [scene.each_node(|node| Claim::Suspended { node }), scene.silent_members()].concat(),
+            [scene.each_node(|node| Act::Resume { node }), scene.each_node(|node| Act::SetClock { node })].concat(),
+        )
+    }
+}
+
+pub(crate) async fn suspend(vms: &Vms, node: &NodeName) -> Result<(), String> {
+    vms.with_domain(node, |host, domain, owner| host.suspend(domain, owner)).await
+}
+
+pub(crate) async fn resume(vms: &Vms, node: &NodeName) -> Result<(), String> {
+    vms.with_domain(node, |host, domain, owner| host.resume(domain, owner)).await?;
+    super::skew_clock::set_clock(vms, node, 0).await
+}

@@ -1,0 +1,196 @@
+//! One file for each fault: which options and targets it accepts, its script, and how its acts are performed and proven.
+
+pub mod cut;
+pub(crate) mod delete_pod;
+pub mod drain;
+pub(crate) mod expire_cert;
+pub(crate) mod fill_disk;
+pub mod fill_quota;
+pub(crate) mod flap;
+pub(crate) mod freeze;
+pub(crate) mod kill;
+pub(crate) mod kill_pod;
+pub(crate) mod move_leader;
+pub(crate) mod partition;
+pub(crate) mod pause;
+pub(crate) mod pause_pod;
+pub(crate) mod power_off;
+pub(crate) mod replace_member;
+pub mod restore;
+pub(crate) mod rolling_restart;
+pub(crate) mod skew_clock;
+pub(crate) mod slow;
+pub(crate) mod stall_disk;
+#[cfg(test)]
+mod tests;
+pub(crate) mod upgrade;
+
+use crate::model::target::FaultTarget;
+use crate::model::view::ClusterView;
+use crate::model::target::Chosen;
+use crate::model::script::Script;
+use crate::model::fault::Fault;
+use ktcw_model::spec::NodeName;
+use crate::model::target::TargetPod;
+use crate::model::view::HostView;
+use crate::model::time_bounds::Timing;
+use crate::model::act::Claim;
+use ktcw_model::spec::Role;
+use crate::model::fault::Process;
+
+/// What validation, labs, drills and sweeps need to know about a fault. All methods are pure.
+pub trait Kind {
+    /// What is wrong with its options, one line each, with the accepted values.
+    fn problems(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// # Errors
+    /// The fault cannot have this target on any cluster. The message lists the accepted ones.
+    fn accepts(&self, target: &FaultTarget) -> Result<(), String>;
+
+    /// # Errors
+    /// The fault would have no effect on these targets, and why.
+    fn applies(&self, _chosen: &Chosen, _view: &ClusterView) -> Result<(), String> {
+        Ok(())
+    }
+
+    fn min_members(&self) -> u8 {
+        1
+    }
+
+    /// Whether it works on etcd itself, so that a drill must observe etcd to prove and to judge it.
+    fn needs_etcd(&self) -> bool {
+        false
+    }
+
+    fn needs_kubelet(&self) -> bool {
+        false
+    }
+
+    fn script(&self, scene: &Scene) -> Script;
+}
+
+impl Fault {
+    pub fn kind(&self) -> Box<dyn Kind> {
+        match *self {
+            Fault::Kill { process } => Box::new(kill::Kill { process, graceful: false }),
+            Fault::Stop { process } => Box::new(kill::Kill { process, graceful: true }),
+            Fault::Pause { process } => Box::new(pause::Pause { process }),
+            Fault::Freeze {} => Box::new(freeze::Freeze),
+            Fault::PowerOff {} => Box::new(power_off::PowerOff),
+            Fault::MoveLeader {} => Box::new(move_leader::MoveLeader),
+            Fault::RollingRestart {} => Box::new(rolling_restart::RollingRestart),
+            Fault::Upgrade {} => Box::new(upgrade::Upgrade),
+            Fault::Flap { times } => Box::new(flap::Flap { times }),
+            Fault::Cut { shape, ports } => Box::new(cut::Cut { shape, ports }),
+            Fault::Slow { delay_ms, jitter_ms, loss_percent } => Box::new(slow::Slow { delay_ms, jitter_ms, loss_percent }),
+            Fault::StallDisk {} => Box::new(stall_disk::StallDisk),
+            Fault::FillDisk {} => Box::new(fill_disk::FillDisk),
+            Fault::DeletePod {} => Box::new(delete_pod::DeletePod),
+            Fault::KillPod {} => Box::new(kill_pod::KillPod),
+            Fault::PausePod {} => Box::new(pause_pod::PausePod),
+            Fault::Drain {} => Box::new(drain::Drain),
+            Fault::Partition { from } => Box::new(partition::Partition { from }),
+            Fault::FillQuota { room_mib } => Box::new(fill_quota::FillQuota { room_mib }),
+            Fault::ReplaceMember {} => Box::new(replace_member::ReplaceMember),
+            Fault::Restore {} => Box::new(restore::Restore),
+            Fault::SkewClock { seconds } => Box::new(skew_clock::SkewClock { seconds }),
+            Fault::ExpireCert { seconds } => Box::new(expire_cert::ExpireCert { seconds }),
+        }
+    }
+
+    /// All problems of this fault with this target, one line each.
+    pub fn problems(&self, target: &FaultTarget) -> Vec<String> {
+        let mut problems = self.kind().problems();
+        match target.selector().is_some_and(|selector| selector.trim().is_empty()) {
+            true => problems.push("target: the selector is empty".to_owned()),
+            false => problems.extend(self.kind().accepts(target).err()),
+        }
+        problems
+    }
+}
+
+/// The targets of a fault, and what else its script depends on.
+pub struct Scene<'a> {
+    pub target: &'a FaultTarget,
+    pub nodes: &'a [NodeName],
+    pub pods: &'a [TargetPod],
+    /// All etcd members.
+    pub members: &'a [NodeName],
+    /// All physical hosts. Empty if this computer runs all nodes.
+    pub hosts: &'a [HostView],
+    pub timing: &'a Timing,
+    /// The path for a snapshot of etcd, if the fault needs one.
+    pub snapshot: &'a str,
+}
+
+impl Scene<'_> {
+    fn each_node<T>(&self, make: impl Fn(NodeName) -> T) -> Vec<T> {
+        self.nodes.iter().cloned().map(make).collect()
+    }
+
+    fn each_pod<T>(&self, make: impl Fn(TargetPod) -> T) -> Vec<T> {
+        self.pods.iter().cloned().map(make).collect()
+    }
+
+    /// The claims that the etcd members among the targets do not respond.
+    fn silent_members(&self) -> Vec<Claim> {
+        let members = self.nodes.iter().filter(|node| node.role() == Role::Controller);
+        members.map(|node| Claim::Silent { node: node.clone() }).collect()
+    }
+
+    /// The hosts that are the target, starting with that of the first node. Empty for other targets.
+    fn target_hosts(&self) -> Vec<&HostView> {
+        let is_target = |host: &&HostView| self.target.is_host() && host.nodes.iter().any(|node| self.nodes.contains(node));
+        let mut hosts: Vec<&HostView> = self.hosts.iter().filter(is_target).collect();
+        hosts.sort_by_key(|host| self.nodes.first().is_none_or(|first| !host.nodes.contains(first)));
+        hosts
+    }
+}
+
+/// The script of a fault on single nodes of the control plane. For pods, hosts and the disks of workers, use [`Kind::script`].
+pub fn script(fault: &Fault, nodes: &[NodeName], members: &[NodeName], timing: &Timing, snapshot: &str) -> Script {
+    fault.kind().script(&Scene { target: &FaultTarget::AllMembers, nodes, pods: &[], members, hosts: &[], timing, snapshot })
+}
+
+const ONE_HOST: [FaultTarget; 3] = [FaultTarget::Host, FaultTarget::HostOfLeader, FaultTarget::HostOfVip];
+
+fn only(target: &FaultTarget, why: &str, accepted: &[FaultTarget]) -> Result<(), String> {
+    let names: Vec<&str> = accepted.iter().map(FaultTarget::as_str).collect();
+    accepted.contains(target).then_some(()).ok_or_else(|| format!("target: {why}; accepted: {}", names.join(", ")))
+}
+
+fn only_members(target: &FaultTarget, why: &str) -> Result<(), String> {
+    match target {
+        FaultTarget::Node(node) if node.role() == Role::Controller => Ok(()),
+        _ => only(target, why, &FaultTarget::MEMBERS),
+    }
+}
+
+fn only_nodes(target: &FaultTarget) -> Result<(), String> {
+    match target {
+        _ if target.is_pods() => Err("target: this fault affects nodes; use node-of".to_owned()),
+        _ if target.is_host() => Err("target: this fault needs single nodes, such as leader, worker or node-of".to_owned()),
+        _ => Ok(()),
+    }
+}
+
+fn only_pods(target: &FaultTarget) -> Result<(), String> {
+    let problem = "target: this fault affects pods; accepted: { pods = \"…\" }, { one-pod = \"…\" } or { pod = \"NAME\" }";
+    target.is_pods().then_some(()).ok_or_else(|| problem.to_owned())
+}
+
+fn only_nodes_of(process: Process, target: &FaultTarget) -> Result<(), String> {
+    match process {
+        // With `--controller-kubelet`, all members have one.
+        Process::Kubelet if target.is_members() && *target != FaultTarget::AllMembers => {
+            only(target, "kubelet runs only on workers", &[FaultTarget::Worker, FaultTarget::BusiestWorker])
+        }
+        Process::Kubelet => only_nodes(target),
+        _ if target.is_worker() => only_members(target, &format!("{process} runs only on controllers")),
+        _ => only_members(target, NEEDS_MEMBERS),
+    }
+}
+
+const NEEDS_MEMBERS: &str = "this fault needs etcd members";

@@ -1,0 +1,42 @@
+//! `move-leader`: the etcd leader hands over to a follower.
+
+use crate::kinds::Kind;
+use crate::model::target::FaultTarget;
+use super::only;
+use crate::model::script::Script;
+use crate::kinds::Scene;
+use ktcw_model::spec::NodeName;
+use crate::model::act::Claim;
+use crate::model::act::Act;
+use crate::etcd::EtcdCluster;
+use crate::etcd::index;
+use crate::etcd::link;
+
+pub(super) struct MoveLeader;
+
+impl Kind for MoveLeader {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+        only(target, "only the leader can hand over its leadership", &[FaultTarget::Leader])
+    }
+
+    fn min_members(&self) -> u8 {
+        2
+    }
+
+    fn needs_etcd(&self) -> bool {
+        true
+    }
+
+    fn script(&self, scene: &Scene) -> Script {
+        let from = scene.nodes.first().cloned().unwrap_or(NodeName::controller(0));
+        let to = scene.members.iter().find(|member| **member != from).cloned().unwrap_or(from.clone());
+        Script::new(vec![Act::MoveLeader { from: from.clone(), to }], vec![Claim::LeaderMoved { from }], Vec::new())
+    }
+}
+
+pub(crate) async fn move_leader(etcd_cluster: &EtcdCluster, from: &NodeName, to: &NodeName) -> Result<(), String> {
+    let (from, to) = (link(etcd_cluster, index(etcd_cluster, from)?)?, link(etcd_cluster, index(etcd_cluster, to)?)?);
+    let to = to.status(etcd_cluster.ask_timeout()).await.map_err(|error| error.to_string())?.id;
+    let asked = from.ask(etcd_cluster.ask_timeout(), |mut client| async move { client.move_leader(to.0).await }).await;
+    asked.map(|_| ()).map_err(|error| error.to_string())
+}

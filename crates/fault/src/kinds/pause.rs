@@ -1,0 +1,54 @@
+//! `pause`: a process gets SIGSTOP. Its connections stay open, but it does not respond.
+
+use crate::model::fault::Process;
+use crate::kinds::Kind;
+use crate::model::target::FaultTarget;
+use super::only_nodes_of;
+use crate::model::script::Script;
+use crate::kinds::Scene;
+use crate::model::act::Claim;
+use crate::model::act::Act;
+use crate::model::injector::Proof;
+use ktcw_model::spec::NodeName;
+use crate::vms::Vms;
+use crate::vms::PROCESSES;
+use crate::vms::one_line_or;
+
+pub(super) struct Pause {
+    pub process: Process,
+}
+
+impl Kind for Pause {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+        only_nodes_of(self.process, target)
+    }
+
+    fn needs_kubelet(&self) -> bool {
+        self.process == Process::Kubelet
+    }
+
+    fn script(&self, scene: &Scene) -> Script {
+        let process = self.process;
+        let mut claims = scene.each_node(|node| Claim::Paused { node, process });
+        if process == Process::Etcd {
+            claims.extend(scene.silent_members());
+        }
+        let inject = scene.each_node(|node| Act::Pause { node, process });
+        Script::new(inject, claims, scene.each_node(|node| Act::Continue { node, process }))
+    }
+}
+
+pub(crate) fn pause(process: Process) -> String {
+    format!("systemctl kill --signal=STOP {process}.service\n")
+}
+
+pub(crate) fn resume(process: Process) -> String {
+    format!("systemctl kill --signal=CONT {process}.service\n")
+}
+
+pub(crate) async fn prove(vms: &Vms, node: &NodeName, process: Process) -> Result<Proof, String> {
+    let seen = vms.output(node, format!("{PROCESSES}processes {process}\n")).await?;
+    let states: Vec<&str> = seen.lines().filter_map(|line| line.split(' ').nth(1)).collect();
+    let held = !states.is_empty() && states.iter().all(|state| *state == "T");
+    Ok(Proof { held, evidence: one_line_or(&seen, "no process") })
+}

@@ -1,0 +1,38 @@
+//! `pause-pod`: all processes of pods are frozen. Their connections stay open, but they do not respond.
+
+use crate::kinds::Kind;
+use crate::model::target::FaultTarget;
+use super::only_pods;
+use crate::model::script::Script;
+use crate::kinds::Scene;
+use crate::model::act::Act;
+use crate::model::act::Claim;
+use crate::model::target::TargetPod;
+use crate::vms::for_containers;
+use crate::model::injector::Proof;
+use crate::vms::Vms;
+
+pub(super) struct PausePod;
+
+impl Kind for PausePod {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+        only_pods(target)
+    }
+
+    fn script(&self, scene: &Scene) -> Script {
+        Script::new(
+            scene.each_pod(|pod| Act::PausePod { pod }),
+            scene.each_pod(|pod| Claim::PodPaused { pod }),
+            scene.each_pod(|pod| Act::ContinuePod { pod }),
+        )
+    }
+}
+
+pub(crate) fn set_frozen(pod: &TargetPod, is_frozen: bool) -> String {
+    for_containers(pod, &format!("echo {} >$group/cgroup.freeze", u8::from(is_frozen)))
+}
+
+pub(crate) async fn prove(vms: &Vms, pod: &TargetPod) -> Result<Proof, String> {
+    let (frozen, all) = (vms.count_containers(pod, "frozen 1").await?, pod.containers.len());
+    Ok(Proof { held: frozen > 0 && frozen == all, evidence: format!("{frozen} of {all} containers are frozen") })
+}

@@ -1,0 +1,159 @@
+//! `power-off`: VMs lose their power at one instant. With `--for-real`, the user's own commands switch off a whole host.
+
+use std::time::Duration;
+use crate::kinds::Kind;
+use crate::model::target::FaultTarget;
+use super::only_nodes;
+use super::ONE_HOST;
+use super::only;
+use crate::model::script::Script;
+use crate::kinds::Scene;
+use crate::model::act::Act;
+use crate::model::act::Claim;
+use crate::model::view::HostView;
+use ktcw_model::spec::NodeName;
+use crate::vms::Vms;
+use futures::future::try_join_all;
+use futures::future::join_all;
+use ktcw_model::host::HostError;
+use ktcw_model::host::Done;
+use ktcw_model::host::Owner;
+use ktcw_model::plan::DomainPlan;
+use ktcw_model::plan::Plan;
+use ktcw_clients::libvirt::Host;
+use ktcw_clients::libvirt::ensure_pools_and_network;
+use ktcw_model::spec::HostName;
+use ktcw_model::wait::Readiness;
+use ktcw_model::host::Cause;
+use ktcw_model::wait::until;
+use crate::model::injector::Proof;
+use ktcw_clients::libvirt::fleet::Member;
+use std::sync::Arc;
+use ktcw_clients::libvirt::blocking;
+use ktcw_clients::ssh::quote;
+use ktcw_clients::hosts::Shell;
+
+/// The user's command may only begin a shutdown.
+const OFF_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Servers test their memory for minutes.
+const BOOT_TIMEOUT: Duration = Duration::from_secs(600);
+
+pub(super) struct PowerOff;
+
+impl Kind for PowerOff {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+        if target.is_host() { only(target, "only one host can lose power", &ONE_HOST) } else { only_nodes(target) }
+    }
+
+    fn script(&self, scene: &Scene) -> Script {
+        let nodes = scene.nodes.to_vec();
+        let mut script = Script::new(
+            vec![Act::CutPower { nodes: nodes.clone() }],
+            scene.each_node(|node| Claim::PoweredOff { node }),
+            scene.each_node(|node| Act::PowerOn { node }),
+        );
+        if let [HostView { name: host, real_power: true, .. }] = scene.target_hosts()[..] {
+            script.inject = vec![Act::PowerOffHost { host: host.clone(), nodes: nodes.clone() }];
+            script.claims = vec![Claim::HostDown { host: host.clone(), nodes: nodes.clone() }];
+            script.repair.insert(0, Act::PowerOnHost { host: host.clone(), nodes });
+        }
+        script.claims.extend([scene.silent_members(), scene.each_node(|node| Claim::Booted { node })].concat());
+        script
+    }
+}
+
+pub(crate) async fn cut_power(vms: &Vms, nodes: &[NodeName]) -> Result<(), String> {
+    // Ending QEMU takes so long that a VM would see the others die, and react.
+    if nodes.len() > 1 {
+        try_join_all(nodes.iter().map(|node| super::freeze::suspend(vms, node))).await?;
+    }
+    let switch_off = async |node| {
+        vms.with_domain(node, |host, domain, owner| host.power_off(domain, owner)).await?;
+        // An existing connection would only notice by a timeout.
+        vms.guest.forget(node).await;
+        Ok(())
+    };
+    join_all(nodes.iter().map(|node| switch_off(node))).await.into_iter().collect()
+}
+
+pub(crate) async fn power_on(vms: &Vms, node: &NodeName) -> Result<(), String> {
+    vms.guest.forget(node).await;
+    let (plan, name) = (vms.plan.clone(), node.clone());
+    vms.with_domain(node, move |host, domain, owner| start_domain(host, &plan, domain, &name, owner)).await?;
+    vms.switched_on().insert(node.clone());
+    Ok(())
+}
+
+/// Starts a VM. Defines it again, with its existing disks, if it is missing in libvirt.
+fn start_domain(host: &dyn Host, plan: &Plan, domain: &DomainPlan, node: &NodeName, owner: &Owner) -> Result<Done, HostError> {
+    ensure_pools_and_network(host, plan, owner)?;
+    match host.ensure_running(domain, owner) {
+        Err(HostError::Missing { .. }) => {
+            host.ensure_domain(domain, &plan.storage, node, owner)?;
+            host.ensure_running(domain, owner)
+        }
+        done => done,
+    }
+}
+
+impl Vms {
+    pub(crate) async fn power_off_host(&self, host: &HostName, nodes: &[NodeName]) -> Result<(), String> {
+        let member = self.member(host)?;
+        run_command("run the power-off command", member.entry.power_off.as_deref()).await?;
+        let is_off = || async {
+            match probe(&member).await {
+                Err((Cause::NoAnswer, _)) => Readiness::Ready(()),
+                _ => Readiness::NotYet("it still answers".to_owned()),
+            }
+        };
+        until(format!("host {host} to power off"), OFF_TIMEOUT, Duration::from_millis(200), |_| (), is_off)
+            .await
+            .map_err(|late| late.to_string())?;
+        join_all(nodes.iter().map(|node| self.guest.forget(node))).await;
+        Ok(())
+    }
+
+    /// Waits until the host's libvirt answers. Does not run the command for a host that is on, because it may toggle the power.
+    pub(crate) async fn power_on_host(&self, host: &HostName) -> Result<(), String> {
+        let member = self.member(host)?;
+        if let Err((Cause::NoAnswer, _)) = probe(&member).await {
+            run_command("run the power-on command", member.entry.power_on.as_deref()).await?;
+        }
+        let is_on = || async { probe(&member).await.map_or_else(|(_, detail)| Readiness::NotYet(detail), Readiness::Ready) };
+        until(format!("host {host} to boot"), BOOT_TIMEOUT, Duration::from_secs(1), |_| (), is_on)
+            .await
+            .map_err(|late| late.to_string())
+    }
+
+    pub(crate) async fn prove_host_down(&self, host: &HostName) -> Result<Proof, String> {
+        Ok(match probe(&self.member(host)?).await {
+            Ok(()) => Proof { held: false, evidence: "its libvirt answers".to_owned() },
+            Err((cause, evidence)) => Proof { held: cause == Cause::NoAnswer, evidence },
+        })
+    }
+
+    fn member(&self, host: &HostName) -> Result<Arc<Member>, String> {
+        let fleet = self.host.fleet().ok_or("the cluster has no hosts")?;
+        fleet.member(host).cloned().map_err(|error| error.to_string())
+    }
+}
+
+/// Opens a new connection to the host's libvirt.
+async fn probe(member: &Arc<Member>) -> Result<(), (Cause, String)> {
+    let member = member.clone();
+    let connected = blocking(move || {
+        member.disconnect();
+        member.libvirt().map(drop)
+    });
+    connected.await.map_err(|error| {
+        error.outage().map_or_else(|| (Cause::Libvirt, error.to_string()), |outage| (outage.cause, outage.detail))
+    })
+}
+
+/// Errors do not show the command, which may contain a password.
+async fn run_command(action: &'static str, command: Option<&str>) -> Result<(), String> {
+    let script =
+        format!("sh -c {} || exit 1", quote(command.ok_or("the host has no such command; see ktcw-vm host add --help")?));
+    blocking(move || Shell::Local.run(action, &script)).await.map(drop).map_err(|error| error.to_string())
+}

@@ -1,0 +1,183 @@
+//! `replace-member`: an etcd member loses its data, is removed, and joins again as a learner.
+
+use crate::kinds::Kind;
+use crate::model::target::FaultTarget;
+use super::only;
+use crate::model::script::Script;
+use crate::kinds::Scene;
+use crate::model::fault::Process;
+use ktcw_model::spec::NodeName;
+use crate::model::act::Act;
+use crate::model::act::Claim;
+use crate::vms::DATA_DIR;
+use crate::vms::WIPED_MARKER;
+use crate::vms::override_unit;
+use crate::model::injector::Proof;
+use crate::vms::Vms;
+use ktcw_clients::etcd::link::Link;
+use std::sync::Arc;
+use crate::etcd::EtcdCluster;
+use crate::etcd::link;
+use ktcw_clients::etcd::Id;
+use ktcw_clients::etcd::Member;
+use crate::etcd::index;
+use ktcw_model::wait::Readiness;
+use crate::etcd::recovery_timeout;
+use crate::etcd::until;
+use crate::model::injector::Injector;
+use crate::model::injector::InjectError;
+use ktcw_clients::etcd::link::EtcdError;
+use etcd_client::MemberAddOptions;
+
+pub(super) struct ReplaceMember;
+
+impl Kind for ReplaceMember {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+        use FaultTarget::{ControllerManagerHolder, Follower, Leader, SchedulerHolder, VipHolder};
+        let accepted = [Leader, Follower, ControllerManagerHolder, SchedulerHolder, VipHolder];
+        only(target, "only one member can be replaced at a time", &accepted)
+    }
+
+    /// With two members, losing one costs the quorum, so it cannot be added again.
+    fn min_members(&self) -> u8 {
+        3
+    }
+
+    fn needs_etcd(&self) -> bool {
+        true
+    }
+
+    fn script(&self, scene: &Scene) -> Script {
+        let process = Process::Etcd;
+        let remove = |node: NodeName| {
+            let down = Act::Down { node: node.clone(), process, graceful: false };
+            [down, Act::RemoveMember { node: node.clone() }, Act::Wipe { node }]
+        };
+        let claims = [
+            scene.each_node(|node| Claim::Down { node, process }),
+            scene.each_node(|node| Claim::Wiped { node }),
+            scene.each_node(|node| Claim::NewIdentity { node }),
+        ];
+        Script::new(scene.each_node(remove).concat(), claims.concat(), scene.each_node(|node| Act::Rejoin { node })).in_sequence()
+    }
+}
+
+pub(crate) fn wipe() -> String {
+    format!(
+        "if systemctl is-active --quiet etcd.service; then echo 'etcd is running' >&2; exit 1; fi\ntouch {WIPED_MARKER}\nrm -rf {DATA_DIR}\n"
+    )
+}
+
+pub(crate) fn start_joining() -> String {
+    let existing = override_unit("s/--initial-cluster-state=new/--initial-cluster-state=existing/");
+    format!(
+        "{existing}rm -f {WIPED_MARKER}\nsystemctl reset-failed etcd.service 2>/dev/null || true\nsystemctl start --no-block etcd.service\n"
+    )
+}
+
+pub(crate) async fn prove_wiped(vms: &Vms, node: &NodeName) -> Result<Proof, String> {
+    let seen = vms.output(node, format!("if [ -e {DATA_DIR} ]; then echo data; else echo none; fi\n")).await?;
+    Ok(Proof { held: seen.trim() == "none", evidence: format!("{DATA_DIR}: {}", seen.trim()) })
+}
+
+/// Connects to a member other than `node` that has a leader.
+async fn healthy_peer(etcd_cluster: &EtcdCluster, node: &NodeName) -> Result<Arc<Link>, String> {
+    let mut last = "there is no other member".to_owned();
+    for (i, member) in etcd_cluster.members.iter().enumerate().filter(|(_, member)| member.node != *node) {
+        let link = link(etcd_cluster, i)?;
+        match link.status(etcd_cluster.ask_timeout()).await {
+            Ok(status) if status.leader != Id(0) => return Ok(link),
+            Ok(_) => last = format!("{} has no leader", member.node),
+            Err(error) => last = format!("{}: {error}", member.node),
+        }
+    }
+    Err(last)
+}
+
+/// The entry of a node in the member list. Matches the peer URL, because the name is empty before a member's first start.
+async fn find_member(etcd_cluster: &EtcdCluster, link: &Link, node: &NodeName) -> Result<Option<Member>, String> {
+    let url = &etcd_cluster.members.get(index(etcd_cluster, node)?).ok_or("no such member")?.peer_url;
+    let list = link.members(etcd_cluster.ask_timeout()).await.map_err(|error| error.to_string())?;
+    Ok(list.into_iter().find(|member| member.peer_urls.contains(url)))
+}
+
+pub(crate) async fn remove_member(etcd_cluster: &EtcdCluster, node: &NodeName) -> Result<(), String> {
+    // With one of three members down, etcd refuses the removal until the others have been connected for 5 s.
+    let probe = || async {
+        let removed = async {
+            let healthy_peer = healthy_peer(etcd_cluster, node).await?;
+            let Some(member) = find_member(etcd_cluster, &healthy_peer, node).await? else { return Ok(()) };
+            let asked = healthy_peer
+                .ask(etcd_cluster.ask_timeout(), |mut client| async move { client.member_remove(member.id.0).await })
+                .await;
+            asked.map(|_| ()).map_err(|error| error.to_string())
+        };
+        match removed.await {
+            Ok(()) => Readiness::Ready(()),
+            Err::<(), String>(why) => Readiness::NotYet(why),
+        }
+    };
+    until("the etcd member to be removed", recovery_timeout(etcd_cluster), probe).await
+}
+
+/// Brings a node back as a voting member, whether it is absent, added, started or a learner.
+pub(crate) async fn rejoin(etcd_cluster: &EtcdCluster, injector: &dyn Injector, node: &NodeName) -> Result<(), String> {
+    let url = etcd_cluster.members.get(index(etcd_cluster, node)?).ok_or("no such member")?.peer_url.clone();
+    let probe = || async {
+        match rejoin_once(etcd_cluster, injector, node, &url).await {
+            Ok(None) => Readiness::Ready(()),
+            Ok(Some(now)) | Err(now) => Readiness::NotYet(now),
+        }
+    };
+    until("the etcd member to become a voting member", recovery_timeout(etcd_cluster), probe).await
+}
+
+/// Performs the next step and returns its name, or `None` when finished.
+async fn rejoin_once(
+    etcd_cluster: &EtcdCluster,
+    injector: &dyn Injector,
+    node: &NodeName,
+    url: &str,
+) -> Result<Option<String>, String> {
+    let inject = |error: InjectError| error.to_string();
+    let ask = |error: EtcdError| error.to_string();
+    let healthy_peer = healthy_peer(etcd_cluster, node).await?;
+    match find_member(etcd_cluster, &healthy_peer, node).await? {
+        None => {
+            let options = MemberAddOptions::new().with_is_learner();
+            let deadline = etcd_cluster.ask_timeout();
+            healthy_peer
+                .ask(deadline, |mut client| async move { client.member_add([url], Some(options)).await })
+                .await
+                .map_err(ask)?;
+            // The data on its disk belongs to the removed member.
+            injector.perform(&Act::Down { node: node.clone(), process: Process::Etcd, graceful: false }).await.map_err(inject)?;
+            injector.perform(&Act::Wipe { node: node.clone() }).await.map_err(inject)?;
+            injector.perform(&Act::StartJoining { node: node.clone() }).await.map_err(inject)?;
+            let started = until("the new etcd member to start", recovery_timeout(etcd_cluster) / 2, || async {
+                match find_member(etcd_cluster, &healthy_peer, node).await {
+                    Ok(Some(member)) if !member.name.is_empty() => Readiness::Ready(()),
+                    Ok(_) => Readiness::NotYet("it has not published its name".to_owned()),
+                    Err(error) => Readiness::NotYet(error),
+                }
+            });
+            started.await?;
+            Ok(Some("started".to_owned()))
+        }
+        // An earlier attempt was interrupted. The disk may hold the removed member's data, or entries that the new member has already
+        // acknowledged. Raft does not allow a member to forget those, so start again with a new member ID.
+        Some(member) if member.name.is_empty() => remove_member(etcd_cluster, node).await.map(|()| Some("removed".to_owned())),
+        Some(member) if member.learner => {
+            let deadline = etcd_cluster.ask_timeout();
+            healthy_peer
+                .ask(deadline, |mut client| async move { client.member_promote(member.id.0).await })
+                .await
+                .map_err(ask)?;
+            Ok(Some("promoted".to_owned()))
+        }
+        Some(_) => {
+            injector.perform(&Act::Start { node: node.clone(), process: Process::Etcd }).await.map_err(inject)?;
+            Ok(None)
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! `rolling-restart`: etcd members restart one after the other, each after the one before is healthy.
+
+use crate::kinds::Kind;
+use crate::model::target::FaultTarget;
+use super::NEEDS_MEMBERS;
+use super::only_members;
+use crate::model::script::Script;
+use crate::kinds::Scene;
+use crate::model::fault::Process;
+use crate::model::act::Act;
+use crate::model::act::Claim;
+use crate::model::time_bounds::Timing;
+use ktcw_model::spec::NodeName;
+
+pub(super) struct RollingRestart;
+
+impl Kind for RollingRestart {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+        only_members(target, NEEDS_MEMBERS)
+    }
+
+    fn needs_etcd(&self) -> bool {
+        true
+    }
+
+    fn script(&self, scene: &Scene) -> Script {
+        let inject = scene.nodes.iter().flat_map(|node| restart(node, scene.timing)).collect();
+        let repair = scene.each_node(|node| Act::Start { node, process: Process::Etcd });
+        Script::new(inject, vec![Claim::Restarted { nodes: scene.nodes.to_vec() }], repair).in_sequence()
+    }
+}
+
+fn restart(node: &NodeName, timing: &Timing) -> [Act; 4] {
+    let (node, process) = (node.clone(), Process::Etcd);
+    let rest = u32::try_from(timing.election_ms).unwrap_or(u32::MAX);
+    [
+        Act::Down { node: node.clone(), process, graceful: true },
+        Act::Start { node, process },
+        Act::AwaitHealthy,
+        Act::Rest { ms: rest },
+    ]
+}

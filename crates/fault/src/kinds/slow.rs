@@ -1,0 +1,163 @@
+//! `slow`: the packets that a node sends, or those between two hosts, are delayed or lost.
+
+use crate::kinds::Kind;
+use crate::model::fault::MAX_DELAY_MS;
+use crate::model::fault::MAX_LOSS_PERCENT;
+use crate::model::target::FaultTarget;
+use super::only_nodes;
+use super::only;
+use crate::model::script::Script;
+use crate::kinds::Scene;
+use crate::model::act::Claim;
+use crate::model::act::Act;
+use crate::model::view::HostView;
+use ktcw_model::spec::NodeName;
+use crate::model::injector::Proof;
+use crate::vms::Vms;
+use crate::vms::one_line_or;
+
+/// Whether `slow` or `slow_link` is in effect.
+pub(crate) const IS_SLOWED: &str = "tc qdisc show dev eth0 root | grep -qE 'netem|htb 6b74:'";
+
+pub(super) struct Slow {
+    pub delay_ms: u32,
+    pub jitter_ms: u32,
+    pub loss_percent: u8,
+}
+
+impl Kind for Slow {
+    fn problems(&self) -> Vec<String> {
+        let Slow { delay_ms, jitter_ms, loss_percent } = *self;
+        let mut problems = Vec::new();
+        if delay_ms == 0 && loss_percent == 0 {
+            problems.push("fault: without delay_ms and loss_percent it does nothing; accepted: one of them above 0".to_owned());
+        }
+        if jitter_ms > delay_ms {
+            let why = "a delay cannot be negative";
+            problems.push(format!("fault.jitter_ms: {jitter_ms} is above delay_ms, {why}; accepted: 0 to {delay_ms}"));
+        }
+        let why = "ktcw-vm needs the same link to repair the fault";
+        if delay_ms > MAX_DELAY_MS {
+            problems.push(format!("fault.delay_ms: {delay_ms} is too long, {why}; accepted: up to {MAX_DELAY_MS}"));
+        }
+        if loss_percent > MAX_LOSS_PERCENT {
+            let much = if loss_percent > 100 { "more than 100 %" } else { "too much" };
+            problems.push(format!("fault.loss_percent: {loss_percent} is {much}, {why}; accepted: up to {MAX_LOSS_PERCENT}"));
+        }
+        problems
+    }
+
+    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+        if target.is_host() { only(target, "a link has two ends", &[FaultTarget::TwoHosts]) } else { only_nodes(target) }
+    }
+
+    fn script(&self, scene: &Scene) -> Script {
+        let Slow { delay_ms, jitter_ms, loss_percent } = *self;
+        let claim = |node| Claim::Slowed { node, delay_ms, jitter_ms, loss_percent };
+        let repair = scene.each_node(|node| Act::Unslow { node });
+        let [a, b] = scene.target_hosts()[..] else {
+            let inject = scene.each_node(|node| Act::Slow { node, delay_ms, jitter_ms, loss_percent });
+            return Script::new(inject, scene.each_node(claim), repair);
+        };
+        let ends = [(a, b), (b, a)].into_iter().flat_map(|(from, to)| from.nodes.iter().map(move |node| (node, to)));
+        let link = |(node, to): (&NodeName, &HostView)| Act::SlowLink {
+            node: node.clone(),
+            peers: to.nodes.clone(),
+            delay_ms,
+            jitter_ms,
+            loss_percent,
+        };
+        Script::new(ends.map(link).collect(), a.talkers().into_iter().chain(b.talkers()).map(claim).collect(), repair)
+    }
+}
+
+pub(crate) fn slow(delay_ms: u32, jitter_ms: u32, loss_percent: u8) -> String {
+    format!("tc qdisc replace dev eth0 root {}\n", netem(delay_ms, jitter_ms, loss_percent))
+}
+
+/// Like `slow`, for packets to these networks. HTB only sorts the packets: it sends those that no filter matches at once.
+pub(crate) fn slow_link(networks: &[String], delay_ms: u32, jitter_ms: u32, loss_percent: u8) -> String {
+    let filter =
+        |network| format!("filter add dev eth0 parent 6b74: protocol ip prio 1 u32 match ip dst {network} flowid 6b74:1\n");
+    format!(
+        "{}tc -batch - <<'RULES'\nqdisc add dev eth0 root handle 6b74: htb\n\
+         class add dev eth0 parent 6b74: classid 6b74:1 htb rate 10gbit quantum 60000\nqdisc add dev eth0 parent 6b74:1 {}\n{}RULES\n",
+        remove_netem(),
+        netem(delay_ms, jitter_ms, loss_percent),
+        networks.iter().map(filter).collect::<String>()
+    )
+}
+
+pub(crate) fn remove_netem() -> String {
+    format!("if {IS_SLOWED}; then tc qdisc del dev eth0 root; fi\n")
+}
+
+fn netem(delay_ms: u32, jitter_ms: u32, loss_percent: u8) -> String {
+    // The queue must hold all delayed packets. The default limit of 1000 is too low for a delay of seconds.
+    format!("netem limit 20000 delay {delay_ms}ms {jitter_ms}ms loss {loss_percent}%")
+}
+
+pub(crate) async fn prove(vms: &Vms, node: &NodeName, delay_ms: u32, jitter_ms: u32, loss_percent: u8) -> Result<Proof, String> {
+    let seen = vms.output(node, "tc -s qdisc show dev eth0 | grep -A 2 '^qdisc netem'\n".to_owned()).await?;
+    Ok(Proof { held: slowed(&seen, delay_ms, jitter_ms, loss_percent), evidence: one_line_or(&seen, "no queue discipline") })
+}
+
+/// Whether the output of `tc -s` shows this delay, jitter and loss, and packets affected by them.
+fn slowed(listing: &str, delay_ms: u32, jitter_ms: u32, loss_percent: u8) -> bool {
+    let words: Vec<&str> = listing.split_whitespace().collect();
+    let nth_after = |word: &str, n: usize| words.iter().position(|w| *w == word).and_then(|at| words.get(at + n)).copied();
+    let after = |word: &str| nth_after(word, 1);
+    let ms = |text: &str| -> Option<f64> {
+        let split = text.find(|c: char| c.is_ascii_alphabetic())?;
+        let (number, unit) = text.split_at(split);
+        let number: f64 = number.parse().ok()?;
+        match unit {
+            "us" => Some(number / 1e3),
+            "ms" => Some(number),
+            "s" => Some(number * 1e3),
+            _ => None,
+        }
+    };
+    let delay = after("delay").and_then(ms).unwrap_or(0.0);
+    // `delay 200ms  20ms`: the jitter follows the delay without a keyword. Without jitter, another option follows.
+    let jitter = nth_after("delay", 2).and_then(ms).unwrap_or(0.0);
+    let loss = after("loss").and_then(|text| text.trim_end_matches('%').parse::<f64>().ok()).unwrap_or(0.0);
+    // `Sent 1200 bytes 12 pkt`
+    let sent =
+        words.iter().position(|w| *w == "pkt").and_then(|at| words.get(at.checked_sub(1)?)).and_then(|n| n.parse::<u64>().ok());
+    let near = |seen: f64, wanted: f64| (seen - wanted).abs() <= wanted * 0.01 + 0.01;
+    words.contains(&"netem")
+        && near(delay, f64::from(delay_ms))
+        && near(jitter, f64::from(jitter_ms))
+        && near(loss, f64::from(loss_percent))
+        && sent.is_some_and(|n| n > 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_delay_claim_needs_matching_settings_and_affected_packets() {
+        let listing = |rest: &str, packets: u32| {
+            format!(
+                "qdisc netem 8001: root refcnt 2 limit 20000 {rest}\n Sent 1234 bytes {packets} pkt (dropped 0, overlimits 0 requeues 0)\n"
+            )
+        };
+        assert!(slowed(&listing("delay 200ms  20ms", 12), 200, 20, 0));
+        assert!(slowed(&listing("delay 1.5s loss 5%", 12), 1500, 0, 5));
+        assert!(slowed(&listing("loss 30%", 12), 0, 0, 30));
+        for (listing, why) in [
+            (listing("delay 20ms  20ms", 12), "another delay"),
+            (listing("delay 200ms", 12), "no jitter"),
+            (listing("delay 200ms  2ms", 12), "another jitter"),
+            (listing("delay 200ms  20ms loss 5%", 12), "an unexpected loss"),
+            (listing("delay 200ms  20ms", 0), "no packet went through"),
+            (listing("limit 1000", 12), "no delay"),
+            ("qdisc fq_codel 0: root refcnt 2 delay 200ms\n Sent 1 bytes 1 pkt\n".to_owned(), "another discipline"),
+            (String::new(), "nothing"),
+        ] {
+            assert!(!slowed(&listing, 200, 20, 0), "{why}");
+        }
+    }
+}

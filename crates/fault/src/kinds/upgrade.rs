@@ -1,0 +1,22 @@
+//! `upgrade`: stands for an upgrade in its report. `ktcw-vm upgrade` performs the steps itself, and there is nothing to undo.
+
+use crate::kinds::Kind;
+use crate::model::target::FaultTarget;
+use crate::model::script::Script;
+use crate::kinds::Scene;
+
+pub(super) struct Upgrade;
+
+impl Kind for Upgrade {
+    fn problems(&self) -> Vec<String> {
+        vec!["fault: an upgrade cannot be part of a drill file; use ktcw-vm upgrade".to_owned()]
+    }
+
+    fn accepts(&self, _: &FaultTarget) -> Result<(), String> {
+        Ok(())
+    }
+
+    fn script(&self, _: &Scene) -> Script {
+        Script::default()
+    }
+}

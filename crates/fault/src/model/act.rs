@@ -1,0 +1,560 @@
+//! The elements of a script: acts that change something, packet rules, and claims that must be confirmed.
+//! The journal stores acts, so their serialized form must stay readable.
+
+use crate::model::fault::Side;
+use crate::model::target::TargetPod;
+use crate::model::fault::Ports;
+use crate::model::fault::Process;
+use crate::model::time_bounds::Timing;
+use ktcw_model::spec::{HostName, NodeName};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::time::Duration;
+
+/// Election timeouts that etcd gets to stop and to serve again. On a busy host, the start alone takes 10 s.
+pub const RESTART_ELECTIONS: u32 = 40;
+
+/// How long pods get to end after a deletion or an eviction: four times the default grace period.
+pub const POD_TERMINATION: Duration = Duration::from_secs(120);
+
+/// One action on the cluster. All are idempotent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "act", rename_all = "kebab-case")]
+pub enum Act {
+    /// Kills or stops a process, and keeps systemd from restarting it.
+    Down {
+        node: NodeName,
+        process: Process,
+        graceful: bool,
+    },
+    Start {
+        node: NodeName,
+        process: Process,
+    },
+    Pause {
+        node: NodeName,
+        process: Process,
+    },
+    Continue {
+        node: NodeName,
+        process: Process,
+    },
+    /// Drops packets on `node` with nftables.
+    Cut {
+        node: NodeName,
+        rules: Vec<Rule>,
+    },
+    Uncut {
+        node: NodeName,
+    },
+    Slow {
+        node: NodeName,
+        delay_ms: u32,
+        jitter_ms: u32,
+        loss_percent: u8,
+    },
+    /// Like `Slow`, but only for packets to these nodes and their pods.
+    SlowLink {
+        node: NodeName,
+        peers: Vec<NodeName>,
+        delay_ms: u32,
+        jitter_ms: u32,
+        loss_percent: u8,
+    },
+    Unslow {
+        node: NodeName,
+    },
+    StallDisk {
+        node: NodeName,
+    },
+    UnstallDisk {
+        node: NodeName,
+    },
+    Suspend {
+        node: NodeName,
+    },
+    Resume {
+        node: NodeName,
+    },
+    PowerOn {
+        node: NodeName,
+    },
+    /// Runs the user's command, and waits until the host is down.
+    PowerOffHost {
+        host: HostName,
+        nodes: Vec<NodeName>,
+    },
+    /// Runs the user's command, and waits until the host answers.
+    PowerOnHost {
+        host: HostName,
+        nodes: Vec<NodeName>,
+    },
+    SkewClock {
+        node: NodeName,
+        seconds: i32,
+    },
+    /// Sets the clock to the host's.
+    SetClock {
+        node: NodeName,
+    },
+    /// Restarts etcd with another quota. `None`: the normal quota.
+    Quota {
+        node: NodeName,
+        mib: Option<u32>,
+    },
+    ExpireCert {
+        node: NodeName,
+        seconds: u32,
+    },
+    RenewCert {
+        node: NodeName,
+    },
+    /// Deletes the data of a stopped member.
+    Wipe {
+        node: NodeName,
+    },
+    /// Starts a member without data so that it joins the existing cluster.
+    StartJoining {
+        node: NodeName,
+    },
+    /// Restores the snapshot on stopped members without data. Does nothing if all members have data.
+    RestoreData {
+        nodes: Vec<NodeName>,
+        /// File on the host.
+        snapshot: String,
+    },
+    /// Switches these VMs off at one instant.
+    CutPower {
+        nodes: Vec<NodeName>,
+    },
+    DeletePod {
+        pod: TargetPod,
+    },
+    KillPod {
+        pod: TargetPod,
+    },
+    /// Makes a kubelet forget earlier restarts of its containers, after which it would wait longer and longer.
+    ResetBackOff {
+ node: NodeName,
+},
+    PausePod {
+        pod: TargetPod,
+    },
+    ContinuePod {
+        pod: TargetPod,
+    },
+    Drain {
+        node: NodeName,
+    },
+    Uncordon {
+        node: NodeName,
+    },
+    Partition {
+        node: NodeName,
+        from: Side,
+    },
+    Reconnect {
+        node: NodeName,
+        from: Side,
+    },
+    StallVolumes {
+        node: NodeName,
+    },
+    UnstallVolumes {
+        node: NodeName,
+    },
+    FillVolumes {
+        node: NodeName,
+    },
+    FreeVolumes {
+        node: NodeName,
+    },
+    // The following acts are requests to etcd, not to the injector.
+    MoveLeader {
+        from: NodeName,
+        to: NodeName,
+    },
+    RemoveMember {
+        node: NodeName,
+    },
+    /// Adds a removed member as a learner, starts it, and promotes it when it has caught up.
+    Rejoin {
+        node: NodeName,
+    },
+    /// Writes until etcd rejects writes because the quota is reached.
+    Fill,
+    /// Compacts the history, defragments every member and clears the alarm.
+    FreeSpace,
+    SaveSnapshot {
+        /// File on the host.
+        snapshot: String,
+    },
+    /// Kills the current leader, waits for a new one and restarts the old one, `times` times.
+    Flap {
+        times: u8,
+    },
+    /// Waits until every member follows one leader.
+    AwaitHealthy,
+    /// Waits. etcd rejects membership changes until the cluster has been healthy for 5 s.
+    Rest {
+        ms: u32,
+    },
+}
+
+impl Act {
+    /// Nodes that the act affects. Empty for requests to the etcd cluster as a whole.
+    pub fn nodes(&self) -> Vec<&NodeName> {
+        match self {
+            Act::Down { node, .. }
+            | Act::Start { node, .. }
+            | Act::Pause { node, .. }
+            | Act::Continue { node, .. }
+            | Act::Cut { node, .. }
+            | Act::Uncut { node }
+            | Act::Slow { node, .. }
+            | Act::SlowLink { node, .. }
+            | Act::Unslow { node }
+            | Act::StallDisk { node }
+            | Act::UnstallDisk { node }
+            | Act::Suspend { node }
+            | Act::Resume { node }
+            | Act::ResetBackOff { node }
+            | Act::PowerOn { node }
+            | Act::SkewClock { node, .. }
+            | Act::SetClock { node }
+            | Act::Quota { node, .. }
+            | Act::ExpireCert { node, .. }
+            | Act::RenewCert { node }
+            | Act::Wipe { node }
+            | Act::StartJoining { node }
+            | Act::RemoveMember { node }
+            | Act::Drain { node }
+            | Act::Uncordon { node }
+            | Act::Partition { node, .. }
+            | Act::Reconnect { node, .. }
+            | Act::StallVolumes { node }
+            | Act::UnstallVolumes { node }
+            | Act::FillVolumes { node }
+            | Act::FreeVolumes { node }
+            | Act::Rejoin { node } => vec![node],
+            Act::DeletePod { pod } | Act::KillPod { pod } | Act::PausePod { pod } | Act::ContinuePod { pod } => vec![&pod.node],
+            Act::CutPower { nodes }
+            | Act::RestoreData { nodes, .. }
+            | Act::PowerOffHost { nodes, .. }
+            | Act::PowerOnHost { nodes, .. } => nodes.iter().collect(),
+            Act::MoveLeader { from, to } => vec![from, to],
+            Act::Fill | Act::FreeSpace | Act::SaveSnapshot { .. } | Act::Flap { .. } | Act::AwaitHealthy | Act::Rest { .. } => {
+                vec![]
+            }
+        }
+    }
+
+    /// Maximum duration on an otherwise healthy cluster.
+    pub fn allowance(&self, timing: &Timing) -> Duration {
+        let (election, boot) = (timing.election(), Duration::from_millis(timing.boot_ms));
+        let request = election.max(Duration::from_secs(1)) * 2;
+        match self {
+            // A kill, an election, a start, and the wait for the member.
+            Act::Flap { times } => (election * 5 + Duration::from_secs(10)) * u32::from(*times),
+            Act::Drain { .. } | Act::DeletePod { .. } => POD_TERMINATION,
+            Act::AwaitHealthy => (election * 20).max(boot),
+            Act::Rest { ms } => Duration::from_millis(u64::from(*ms)),
+            Act::ExpireCert { seconds, .. } => {
+                Duration::from_secs(u64::from(*seconds)) + request * 5 + election * RESTART_ELECTIONS
+            }
+            // A leader with open watches waits for them before it exits.
+            Act::Down { graceful: true, .. } => request + Duration::from_secs(10),
+            Act::Fill | Act::FreeSpace | Act::SaveSnapshot { .. } | Act::RestoreData { .. } | Act::Rejoin { .. } => {
+                Duration::from_secs(30) + election * 20
+            }
+            _ => request,
+        }
+    }
+
+    /// The nodes whose processes all end.
+    pub fn powers_off(&self) -> &[NodeName] {
+        match self {
+            Act::CutPower { nodes } | Act::PowerOffHost { nodes, .. } => nodes,
+            _ => &[],
+        }
+    }
+
+    /// Whether connections through its nodes suffer.
+    pub fn disturbs_connections(&self) -> bool {
+        !self.powers_off().is_empty()
+            || matches!(self, Act::Suspend { .. } | Act::Slow { .. } | Act::SlowLink { .. } | Act::StallVolumes { .. })
+            || matches!(self, Act::Cut { rules, .. } if rules.iter().any(|rule| rule.ports == Ports::All))
+    }
+
+    /// Whether it spends most of its time waiting, and is safe to cancel at any point. Other acts would continue on their node, and
+    /// could overtake their repair.
+    pub fn is_cancellable(&self) -> bool {
+        self.nodes().is_empty()
+            || matches!(self, Act::Drain { .. } | Act::DeletePod { .. } | Act::ExpireCert { .. } | Act::RemoveMember { .. })
+    }
+
+    /// Whether the act needs libvirt, other members or a file on the host, so that a timer on the node cannot perform it.
+    pub fn needs_the_host(&self) -> bool {
+        matches!(
+            self,
+            Act::Resume { .. }
+                | Act::Uncordon { .. }
+                | Act::PowerOn { .. }
+                | Act::PowerOnHost { .. }
+                | Act::Quota { .. }
+                | Act::RestoreData { .. }
+                | Act::MoveLeader { .. }
+                | Act::RemoveMember { .. }
+                | Act::Rejoin { .. }
+                | Act::FreeSpace
+        )
+    }
+}
+
+impl fmt::Display for Act {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Act::Down { node, process, graceful: true } => write!(f, "stop {process} on {node}"),
+            Act::Down { node, process, graceful: false } => write!(f, "kill {process} on {node}"),
+            Act::Start { node, process } => write!(f, "start {process} on {node}"),
+            Act::Pause { node, process } => write!(f, "pause {process} on {node}"),
+            Act::Continue { node, process } => write!(f, "continue {process} on {node}"),
+            Act::Cut { node, rules } => write!(f, "drop packets on {node} ({} rules)", rules.len()),
+            Act::Uncut { node } => write!(f, "remove packet rules on {node}"),
+            Act::Slow { node, delay_ms, loss_percent, .. } => {
+                write!(f, "delay packets from {node} by {delay_ms} ms and drop {loss_percent} %")
+            }
+            Act::SlowLink { node, peers, delay_ms, loss_percent, .. } => {
+                write!(f, "delay packets from {node} to {} nodes by {delay_ms} ms and drop {loss_percent} %", peers.len())
+            }
+            
+            Act::PowerOffHost { host, .. } => write!(f, "cut the power of {host}"),
+            Act::PowerOnHost { host, .. } => write!(f, "restore the power of {host}"),
+            Act::Unslow { node } => write!(f, "remove the packet delay on {node}"),
+            Act::StallDisk { node } => write!(f, "freeze etcd's disk on {node}"),
+            Act::UnstallDisk { node } => write!(f, "unfreeze etcd's disk on {node}"),
+            Act::Suspend { node } => write!(f, "suspend {node}"),
+            Act::Resume { node } => write!(f, "resume {node}"),
+            Act::ResetBackOff { node } => write!(f, "restart the kubelet of {node}, to reset its back-off"),
+            Act::PowerOn { node } => write!(f, "power on {node}"),
+            Act::SkewClock { node, seconds } => write!(f, "change the clock of {node} by {seconds:+} s"),
+            Act::SetClock { node } => write!(f, "correct the clock of {node}"),
+            Act::Quota { node, mib: Some(mib) } => write!(f, "restart etcd on {node} with a quota of {mib} MiB"),
+            Act::Quota { node, mib: None } => write!(f, "restart etcd on {node} with its normal quota"),
+            Act::ExpireCert { node, seconds } => write!(f, "give etcd on {node} a certificate that expires in {seconds} s"),
+            Act::RenewCert { node } => write!(f, "restore the etcd certificate of {node}"),
+            Act::Wipe { node } => write!(f, "delete etcd's data on {node}"),
+            Act::StartJoining { node } => write!(f, "start etcd on {node} to join the cluster"),
+            Act::RestoreData { nodes, .. } => write!(f, "restore the snapshot on {} members", nodes.len()),
+            Act::MoveLeader { from, to } => write!(f, "move leadership from {from} to {to}"),
+            Act::RemoveMember { node } => write!(f, "remove {node} from the etcd cluster"),
+            Act::Rejoin { node } => write!(f, "add {node} to the etcd cluster again"),
+            Act::CutPower { nodes } => {
+                write!(f, "power off {}", nodes.iter().map(NodeName::to_string).collect::<Vec<_>>().join(", "))
+            }
+            Act::DeletePod { pod } => write!(f, "delete pod {}", pod.name),
+            Act::KillPod { pod } => write!(f, "kill pod {}", pod.name),
+            Act::PausePod { pod } => write!(f, "pause pod {}", pod.name),
+            Act::ContinuePod { pod } => write!(f, "continue pod {}", pod.name),
+            Act::Drain { node } => write!(f, "drain {node}"),
+            Act::Uncordon { node } => write!(f, "uncordon {node}"),
+            Act::Partition { node, from } => write!(f, "cut {node} off from its {}", from.as_str()),
+            Act::Reconnect { node, from } => write!(f, "reconnect {node} to its {}", from.as_str()),
+            Act::StallVolumes { node } => write!(f, "stall the disk of {node}"),
+            Act::UnstallVolumes { node } => write!(f, "release the disk of {node}"),
+            Act::FillVolumes { node } => write!(f, "fill the disk of {node}"),
+            Act::FreeVolumes { node } => write!(f, "free the disk of {node}"),
+            Act::Fill => f.write_str("fill the etcd database"),
+            Act::FreeSpace => f.write_str("compact and defragment etcd, and clear the alarm"),
+            Act::SaveSnapshot { .. } => f.write_str("save a snapshot"),
+            Act::Flap { times } => write!(f, "kill the leader {times} times"),
+            Act::AwaitHealthy => f.write_str("wait until all members follow one leader"),
+            Act::Rest { ms } => write!(f, "wait {ms} ms"),
+        }
+    }
+}
+
+/// Packets to drop on a node. Without `peer`: packets from or to any address.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Rule {
+    pub peer: Option<NodeName>,
+    pub direction: Direction,
+    pub ports: Ports,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Direction {
+    In,
+    Out,
+}
+
+/// Tolerance in seconds when checking a changed clock. Clock changes must be more than twice as large, so that an unchanged clock
+/// cannot be mistaken for a changed one.
+pub const CLOCK_TOLERANCE_SECONDS: u32 = 3;
+
+/// An effect that must be observed to prove the fault.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "claim", rename_all = "kebab-case")]
+pub enum Claim {
+    // The injector checks these during the run.
+    Down {
+        node: NodeName,
+        process: Process,
+    },
+    Paused {
+        node: NodeName,
+        process: Process,
+    },
+    /// The rules exist and have dropped packets.
+    Dropping {
+        node: NodeName,
+    },
+    /// Packets are delayed and lost as configured.
+    Slowed {
+        node: NodeName,
+        delay_ms: u32,
+        // Missing in reports of old versions.
+        #[serde(default)]
+        jitter_ms: u32,
+        loss_percent: u8,
+    },
+    DiskStalled {
+        node: NodeName,
+    },
+    Suspended {
+        node: NodeName,
+    },
+    PoweredOff {
+        node: NodeName,
+    },
+    /// The host does not answer.
+    HostDown {
+        host: HostName,
+        nodes: Vec<NodeName>,
+    },
+    ClockOff {
+        node: NodeName,
+        seconds: i32,
+    },
+    CertExpired {
+        node: NodeName,
+    },
+    /// The process is running, so the fault did not just stop it.
+    Running {
+        node: NodeName,
+        process: Process,
+    },
+    Wiped {
+        node: NodeName,
+    },
+    PodDeleted {
+        pod: TargetPod,
+    },
+    PodKilled {
+        pod: TargetPod,
+    },
+    PodPaused {
+        pod: TargetPod,
+    },
+    Drained {
+        node: NodeName,
+    },
+    Partitioned {
+        node: NodeName,
+        from: Side,
+    },
+    VolumesStalled {
+        node: NodeName,
+    },
+    VolumesFull {
+        node: NodeName,
+    },
+    // The judge checks these after the run, in the status samples.
+    /// The member does not respond.
+    Silent {
+        node: NodeName,
+    },
+    /// Another member leads.
+    LeaderMoved {
+        from: NodeName,
+    },
+    /// The alarm was raised.
+    Alarm {
+        name: String,
+    },
+    /// The member has a new ID.
+    NewIdentity {
+        node: NodeName,
+    },
+    /// The VM was rebooted.
+    Booted {
+        node: NodeName,
+    },
+    /// The process of every target was restarted.
+    Restarted {
+        nodes: Vec<NodeName>,
+    },
+    /// There were at least this many elections.
+    Elections {
+        times: u8,
+    },
+}
+
+impl Claim {
+    /// Whether it must hold until the repair. Kubernetes may rightly end the others: it restarts a paused pod, and frees disk space.
+    pub fn must_last(&self) -> bool {
+        use Claim::{Drained, PodDeleted, PodKilled, PodPaused, VolumesFull};
+        !matches!(self, PodDeleted { .. } | PodKilled { .. } | PodPaused { .. } | VolumesFull { .. } | Drained { .. })
+    }
+
+    /// Whether the judge checks it after the run, not the injector during the run.
+    pub fn observed(&self) -> bool {
+        matches!(
+            self,
+            Claim::Silent { .. }
+                | Claim::LeaderMoved { .. }
+                | Claim::Alarm { .. }
+                | Claim::NewIdentity { .. }
+                | Claim::Booted { .. }
+                | Claim::Restarted { .. }
+                | Claim::Elections { .. }
+        )
+    }
+}
+
+impl fmt::Display for Claim {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Claim::Down { node, process } => write!(f, "{process} on {node} is down"),
+            Claim::Paused { node, process } => write!(f, "{process} on {node} is paused"),
+            Claim::Dropping { node } => write!(f, "{node} drops packets"),
+            Claim::Slowed { node, delay_ms, jitter_ms, loss_percent } => {
+                write!(f, "{node} delays its packets by {delay_ms} ± {jitter_ms} ms and drops {loss_percent} %")
+            }
+            Claim::DiskStalled { node } => write!(f, "writes to etcd's disk on {node} are blocked"),
+            Claim::Suspended { node } => write!(f, "{node} is suspended"),
+            Claim::PoweredOff { node } => write!(f, "{node} is switched off"),
+            Claim::HostDown { host, .. } => write!(f, "host {host} is down"),
+            Claim::ClockOff { node, seconds } => write!(f, "the clock of {node} is off by {seconds:+} s"),
+            Claim::CertExpired { node } => write!(f, "the etcd certificate of {node} has expired"),
+            Claim::Running { node, process } => write!(f, "{process} on {node} is running"),
+            Claim::PodDeleted { pod } => write!(f, "pod {} is gone", pod.name),
+            Claim::PodKilled { pod } => write!(f, "the processes of pod {} are gone", pod.name),
+            Claim::PodPaused { pod } => write!(f, "pod {} is paused", pod.name),
+            Claim::Drained { node } => write!(f, "{node} is drained"),
+            Claim::Partitioned { node, from } => write!(f, "{node} does not reach its {}", from.as_str()),
+            Claim::VolumesStalled { node } => write!(f, "writes to the disk of {node} are blocked"),
+            Claim::VolumesFull { node } => write!(f, "the disk of {node} is full"),
+            Claim::Wiped { node } => write!(f, "{node} has no etcd data"),
+            Claim::Silent { node } => write!(f, "etcd on {node} does not respond"),
+            Claim::LeaderMoved { from } => write!(f, "{from} is no longer the leader"),
+            Claim::Alarm { name } => write!(f, "etcd raised the alarm {name}"),
+            Claim::NewIdentity { node } => write!(f, "{node} has a new etcd member ID"),
+            Claim::Booted { node } => write!(f, "{node} was rebooted"),
+            Claim::Restarted { nodes } => write!(f, "{} members were restarted", nodes.len()),
+            Claim::Elections { times } => write!(f, "etcd elected a leader at least {times} times"),
+        }
+    }
+}

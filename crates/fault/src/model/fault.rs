@@ -1,0 +1,202 @@
+//! Faults and their options, as in drill files and labs. The doc comments are part of the published JSON schemas.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde::Serialize;
+use std::fmt;
+
+// Variants without options need braces. Otherwise serde ignores unknown fields in them.
+/// What happens to the targets.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "type", rename_all = "kebab-case", deny_unknown_fields)]
+pub enum Fault {
+    /// Kills the process with SIGKILL. It stays down until the repair.
+    Kill { process: Process },
+    /// Stops the process gracefully. It stays down until the repair.
+    Stop { process: Process },
+    /// Pauses the process (SIGSTOP): its connections stay open, but it does not respond.
+    Pause { process: Process },
+    /// Suspends the VM, including its clock.
+    Freeze {},
+    /// Switches the VM off without a shutdown. The repair switches it on.
+    PowerOff {},
+    /// Asks the leader to hand over to a follower.
+    MoveLeader {},
+    /// Restarts the targets one after the other, each after the one before is healthy.
+    RollingRestart {},
+    /// Replaces the versions of etcd and Kubernetes. Only in reports of `ktcw-vm upgrade`.
+    Upgrade {},
+    /// Kills and restarts the current leader, `times` times.
+    Flap { times: u8 },
+    /// Drops packets between members, or from clients.
+    Cut {
+        shape: Shape,
+        #[serde(default)]
+        ports: Ports,
+    },
+    /// Delays or drops packets that the target sends: by up to 5 s, and up to half of them. ktcw-vm needs the same link for the
+    /// repair.
+    Slow {
+        #[schemars(range(max = MAX_DELAY_MS))]
+        #[serde(default)]
+        delay_ms: u32,
+        #[serde(default)]
+        jitter_ms: u32,
+        #[serde(default)]
+        #[schemars(range(max = MAX_LOSS_PERCENT))]
+        loss_percent: u8,
+    },
+    /// Blocks all writes. With etcd members as the target, to etcd's disk; otherwise to the system disk, which has the volumes of pods.
+    StallDisk {},
+    /// Fills the disk that has the volumes of the node's pods.
+    FillDisk {},
+    /// Deletes pods with their normal grace period.
+    DeletePod {},
+    /// Kills all processes of pods with SIGKILL. The kubelet restarts their containers.
+    KillPod {},
+    /// Freezes all processes of pods: their connections stay open, but they do not respond.
+    PausePod {},
+    /// Cordons the node and evicts its pods.
+    Drain {},
+    /// Cuts a worker off. Probes and the client still reach it.
+    Partition { from: Side },
+    /// Sets a quota `room_mib` above the size of the database and fills it. At most 256 MiB, or less if the members' disks are
+    /// small.
+    FillQuota {
+        #[schemars(range(min = 1, max = MAX_ROOM_MIB))]
+        room_mib: u32,
+    },
+    /// Deletes a member's data, removes the member, and lets it join again as a learner.
+    ReplaceMember {},
+    /// Deletes all data and restores it from a snapshot taken just before. Needs `load.keys = "append"`.
+    Restore {},
+    /// Changes the clock of the target by this number of seconds.
+    SkewClock { seconds: i32 },
+    /// Replaces the target's etcd server certificate by one that expires after this number of seconds, at most 600.
+    ExpireCert {
+        #[schemars(range(max = MAX_CERT_SECONDS))]
+        seconds: u32,
+    },
+}
+
+impl Fault {
+    /// The same fault with the quota counted from the current database size, in bytes.
+    pub fn for_database_size(&self, bytes: i64) -> Fault {
+        match self {
+            Fault::FillQuota { room_mib } => {
+                let size_mib = bytes.max(0).unsigned_abs().div_ceil(1 << 20);
+                Fault::FillQuota { room_mib: room_mib.saturating_add(u32::try_from(size_mib).unwrap_or(u32::MAX)) }
+            }
+            other => other.clone(),
+        }
+    }
+
+    /// Whether only the pods of an application can show its effect.
+    pub fn is_for_pods(&self) -> bool {
+        use Fault::{DeletePod, Drain, FillDisk, KillPod, Partition, PausePod};
+        matches!(self, DeletePod {} | KillPod {} | PausePod {} | Drain {} | Partition { .. } | FillDisk {})
+    }
+
+    /// The process that the fault stops or pauses, if it is a single one.
+    pub fn process(&self) -> Option<Process> {
+        match self {
+            Fault::Kill { process } | Fault::Stop { process } | Fault::Pause { process } => Some(*process),
+            _ => None,
+        }
+    }
+}
+
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Process {
+    Etcd,
+    KubeApiserver,
+    KubeControllerManager,
+    KubeScheduler,
+    Kubelet,
+}
+
+impl Process {
+    /// Whether it runs only on control plane nodes. Not every etcd member is one.
+    pub fn of_control_plane(self) -> bool {
+        matches!(self, Process::KubeApiserver | Process::KubeControllerManager | Process::KubeScheduler)
+    }
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Process::Etcd => "etcd",
+            Process::KubeApiserver => "kube-apiserver",
+            Process::KubeControllerManager => "kube-controller-manager",
+            Process::KubeScheduler => "kube-scheduler",
+            Process::Kubelet => "kubelet",
+        }
+    }
+}
+
+impl fmt::Display for Process {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+/// Which network links are cut.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Shape {
+    /// All links of the target, in both directions.
+    Isolate,
+    /// The target receives nothing from the others.
+    Deaf,
+    /// The others receive nothing from the target.
+    Mute,
+    /// Only the link between the two targets.
+    Bridge,
+    /// All links between members.
+    SplitAll,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Ports {
+    /// Traffic between etcd members (port 2380).
+    #[default]
+    Peer,
+    /// Traffic from etcd clients (port 2379).
+    Client,
+    /// All IP traffic, including that of pods. Only with hosts as the target.
+    All,
+}
+/// What a worker is cut off from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Side {
+    /// The other workers, and the pods on all other nodes.
+    Peers,
+    /// The API servers, for its kubelet and its pods.
+    Api,
+}
+
+impl Side {
+    pub fn as_str(self) -> &'static str {
+        if self == Side::Peers { "peers" } else { "API" }
+    }
+}
+
+/// Maximum delay and loss of `slow` faults. ktcw-vm controls the node over the same link, and each command needs several packets.
+pub const MAX_DELAY_MS: u32 = 5000;
+
+pub const MAX_LOSS_PERCENT: u8 = 50;
+
+/// Maximum of `room_mib`: enough to see the alarm, and quick to fill.
+pub const MAX_ROOM_MIB: u32 = 256;
+
+/// Maximum lifetime of the certificate in an `expire-cert` fault, in seconds. The run waits until it has expired.
+pub const MAX_CERT_SECONDS: u32 = 600;
+
+/// The message of a TOML error, with its line. Corrects serde's "there are no fields" for faults without options, which still
+/// have a `type`.
+pub fn describe_toml_error(error: &toml::de::Error) -> String {
+    let no_options = "; this fault has no options besides its type";
+    error.to_string().trim_end().replace(", there are no fields", no_options)
+}

@@ -1,0 +1,180 @@
+//! The trait for injecting faults, implemented for virtual machines and, in tests, for processes in network namespaces.
+//! Implementations must observe whether a fault is active. They must not rely on remembering what they did.
+
+use crate::model::view::HostView;
+use crate::model::act::Act;
+use crate::model::act::Claim;
+use crate::model::time_bounds::Timing;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use ktcw_model::dilation::Dilation;
+use ktcw_model::spec::NodeName;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::time::Duration;
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum InjectError {
+    #[error("failed to {act}: {reason}")]
+    Act { act: String, reason: String },
+    /// The cluster did not do what the act needed. This counts against the cluster, not against the injector.
+    #[error("{act}: {reason}")]
+    Cluster { act: String, reason: String },
+    #[error("cannot check whether {what}: {reason}")]
+    Look { what: String, reason: String },
+    #[error("cannot {act} on this cluster: {reason}")]
+    Unsupported { act: String, reason: String },
+}
+
+/// Evidence for or against a claim.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Proof {
+    pub held: bool,
+    /// What was observed.
+    pub evidence: String,
+}
+
+/// An observed effect of a fault that is still present, and the act that undoes it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Leftover {
+    pub node: NodeName,
+    /// Description for the user.
+    pub what: String,
+    pub undo: Act,
+}
+
+impl fmt::Display for Leftover {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} on {}", self.what, self.node)
+    }
+}
+
+/// A process that must not restart during a drill, with its identity.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ObservedProcess {
+    pub node: NodeName,
+    pub name: String,
+    /// Changes with every restart. For processes on VMs, the first word is the boot ID.
+    pub incarnation: String,
+}
+
+/// Injects faults into a cluster and observes their effects.
+pub trait Injector: Send + Sync {
+    /// Performs an act on a VM or process. Acts that are requests to etcd are not passed to it.
+    fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), InjectError>>;
+    /// Checks whether a claim is true now.
+    fn prove<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Proof, InjectError>>;
+    /// The physical hosts that run nodes. Empty if this computer runs all of them.
+    fn hosts(&self) -> Vec<HostView> {
+        Vec::new()
+    }
+    /// For tests only: skip the injection, but do everything else. Such a run must be invalid.
+    fn skips_injection(&self) -> bool {
+        false
+    }
+    /// Starts timers on the targets that perform `undo` after a while, in case ktcw-vm dies. Acts that need the host are skipped.
+    fn arm<'a>(&'a self, undo: &'a [Act], after: Duration) -> BoxFuture<'a, Result<(), InjectError>>;
+    /// Removes those timers.
+    fn disarm(&self) -> BoxFuture<'_, Result<(), InjectError>>;
+    /// All observed effects of faults that are still present, from any drill.
+    fn leftovers(&self) -> BoxFuture<'_, Result<Vec<Leftover>, InjectError>>;
+    /// Marks the start of a run, from which on `alarming_logs` reads the logs.
+    fn begin(&self) -> BoxFuture<'_, Result<(), InjectError>> {
+        async { Ok(()) }.boxed()
+    }
+    /// Processes other than etcd that must not restart, except on nodes that the fault affects.
+    fn processes(&self) -> BoxFuture<'_, Result<Vec<ObservedProcess>, InjectError>> {
+        async { Ok(vec![]) }.boxed()
+    }
+    /// Bytes available for etcd data on the fullest disk of `nodes`: free space plus current etcd data. `None`: unknown.
+    fn restore_space<'a>(&'a self, _nodes: &'a [NodeName]) -> BoxFuture<'a, Result<Option<u64>, InjectError>> {
+        async { Ok(None) }.boxed()
+    }
+    /// Lines in etcd's logs since the start of the run that report panics, fatal errors or data loss.
+    fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, InjectError>>;
+    /// Identity of the etcd process on a node, which changes with a restart. On VMs: the boot ID, then the start time of the
+    /// unit.
+    fn incarnation<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<String, InjectError>>;
+}
+
+/// Records a fault before it is injected and removes it after the repair.
+pub trait FaultLog: Send + Sync {
+    /// Durable on return. Replaces an earlier record of the same run, because the targets may change before the injection.
+    fn record(&self, fault: &Pending) -> Result<(), FaultLogError>;
+    fn clear(&self, run: &str) -> Result<(), FaultLogError>;
+    /// Faults that are recorded and not removed, from this process or one that died.
+    fn pending(&self) -> Result<Vec<Pending>, FaultLogError>;
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("cannot access the fault log {path}: {reason}")]
+pub struct FaultLogError {
+    pub path: String,
+    pub reason: String,
+}
+
+/// A fault that may be active.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pending {
+    pub run: String,
+    pub drill: String,
+    /// Undoes the fault, even if its injection was interrupted.
+    pub repair: Vec<Act>,
+    /// Undoes the preparation for the fault.
+    pub tidy: Vec<Act>,
+}
+
+/// The cluster and the host, for the report.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Environment {
+    pub cluster: String,
+    /// `processes`, `kvm` or `tcg`.
+    pub acceleration: String,
+    /// All durations in the report are cluster time. On the host, they took this many times as long.
+    #[serde(default)]
+    pub time_dilation: Dilation,
+    pub kubernetes: String,
+    pub timing: Timing,
+    /// One-minute load average of the host at the start.
+    pub host_load: f64,
+    pub host_cpus: usize,
+}
+
+impl Environment {
+    /// `kvm`, or `tcg, time dilation 8 (durations are cluster time)`.
+    pub fn describe_acceleration(&self) -> String {
+        match self.time_dilation {
+            Dilation::NONE => self.acceleration.clone(),
+            factor => format!("{}, time dilation {factor} (durations are cluster time)", self.acceleration),
+        }
+    }
+}
+
+/// A fault log in memory, for tests and for clusters that end with the process.
+#[derive(Default)]
+pub struct MemoryLog(std::sync::Mutex<Vec<Pending>>);
+
+impl MemoryLog {
+    fn with<T>(&self, f: impl FnOnce(&mut Vec<Pending>) -> T) -> T {
+        // A panic cannot leave the list half changed, so ignore the poisoning.
+        f(&mut self.0.lock().unwrap_or_else(|poisoned| poisoned.into_inner()))
+    }
+}
+
+impl FaultLog for MemoryLog {
+    fn record(&self, fault: &Pending) -> Result<(), FaultLogError> {
+        self.with(|all| {
+            all.retain(|earlier| earlier.run != fault.run);
+            all.push(fault.clone());
+        });
+        Ok(())
+    }
+    fn clear(&self, run: &str) -> Result<(), FaultLogError> {
+        self.with(|all| all.retain(|fault| fault.run != run));
+        Ok(())
+    }
+    fn pending(&self) -> Result<Vec<Pending>, FaultLogError> {
+        Ok(self.with(|all| all.clone()))
+    }
+}

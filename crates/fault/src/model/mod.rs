@@ -1,0 +1,12 @@
+//! Plain data: faults, their targets, the acts and claims of their scripts, and the trait that performs them.
+
+pub mod act;
+pub mod clock;
+pub mod fault;
+pub mod injector;
+pub mod packets;
+pub mod restore_limits;
+pub mod script;
+pub mod target;
+pub mod time_bounds;
+pub mod view;

@@ -1,0 +1,113 @@
+//! Creates the nftables rules for network faults and reads their packet counters.
+
+use crate::model::fault::Ports;
+use crate::model::act::Direction;
+use crate::model::act::Rule;
+use ktcw_model::plan::NodePlan;
+use ktcw_model::spec::NodeName;
+use std::fmt::Write as _;
+use std::net::Ipv4Addr;
+
+/// The nftables table of all drills. If it exists, a fault is active; deleting it repairs the fault.
+pub const TABLE: &str = "inet ktcw_drill";
+
+/// A ruleset that replaces the table. It drops packets by port in both directions of a connection, because the rules are
+/// stateless.
+pub fn ruleset(rules: &[Rule], address: &dyn Fn(&NodeName) -> Option<Ipv4Addr>) -> Result<String, String> {
+    let mut chains = [String::new(), String::new()];
+    for rule in rules {
+        let port = match rule.ports {
+            Ports::Peer => 2380,
+            Ports::Client => 2379,
+            Ports::All => return Err("rules for all ports need the nodes' MAC addresses".to_owned()),
+        };
+        let (chain, field) = match rule.direction {
+            Direction::In => (&mut chains[0], "saddr"),
+            Direction::Out => (&mut chains[1], "daddr"),
+        };
+        let who = match &rule.peer {
+            Some(peer) => format!("ip {field} {} ", address(peer).ok_or_else(|| format!("{peer} has no address"))?),
+            None => String::new(),
+        };
+        for end in ["dport", "sport"] {
+            // Do not block this node's own requests to the client ports of other members.
+            let to_this_node = (end == "dport") == (rule.direction == Direction::In);
+            if rule.ports == Ports::Peer || to_this_node {
+                let _ = writeln!(chain, "    {who}tcp {end} {port} counter drop");
+            }
+        }
+    }
+    let [input, output] = chains;
+    Ok(format!(
+        "table {TABLE}\ndelete table {TABLE}\ntable {TABLE} {{\n\
+         \x20 chain in {{\n    type filter hook input priority -300; policy accept;\n    iif lo accept\n{input}  }}\n\
+         \x20 chain out {{\n    type filter hook output priority -300; policy accept;\n    oif lo accept\n{output}  }}\n}}\n"
+    ))
+}
+
+/// A ruleset that drops all IP packets from and to these nodes, including those that are forwarded for pods. Incoming packets are
+/// recognised by their MAC address, because they may also come from a virtual address.
+pub fn ruleset_for_all_ports(peers: &[&NodePlan]) -> String {
+    let macs: Vec<&str> = peers.iter().map(|peer| peer.mac.as_str()).collect();
+    let networks: Vec<String> = peers.iter().flat_map(|peer| networks_of(peer)).collect();
+    format!(
+        "table {TABLE}\ndelete table {TABLE}\ntable {TABLE} {{\n\
+         \x20 chain in {{\n    type filter hook prerouting priority -300; policy accept;\n    ether saddr {{ {} }} counter drop\n  }}\n\
+         \x20 chain out {{\n    type filter hook postrouting priority -300; policy accept;\n    ip daddr {{ {} }} counter drop\n  }}\n}}\n",
+        macs.join(", "),
+        networks.join(", ")
+    )
+}
+
+/// A node's address and the network of its pods.
+pub fn networks_of(node: &NodePlan) -> impl Iterator<Item = String> {
+    std::iter::once(format!("{}/32", node.ip)).chain(node.pod_subnet.map(|subnet| subnet.to_string()))
+}
+
+/// Number of dropped packets, from the output of `nft list table`.
+pub fn dropped(listing: &str) -> u64 {
+    let counts = listing.lines().filter(|line| line.trim_end().ends_with("drop")).filter_map(|line| {
+        let (_, rest) = line.split_once("counter packets ")?;
+        rest.split_whitespace().next()?.parse::<u64>().ok()
+    });
+    // Saturate, because the output comes from a node and may contain any number.
+    counts.fold(0, u64::saturating_add)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn address(node: &NodeName) -> Option<Ipv4Addr> {
+        Some(Ipv4Addr::new(10, 0, 0, node.index() + 10))
+    }
+
+    #[test]
+    fn a_peer_cut_drops_both_ends_of_both_directions() {
+        let rule = |direction| Rule { peer: Some(NodeName::controller(1)), direction, ports: Ports::Peer };
+        let text = ruleset(&[rule(Direction::In), rule(Direction::Out)], &address).expect("renders");
+        for line in
+            ["ip saddr 10.0.0.11 tcp dport 2380", "ip saddr 10.0.0.11 tcp sport 2380", "ip daddr 10.0.0.11 tcp dport 2380"]
+        {
+            assert!(text.contains(line), "{text}");
+        }
+        assert!(text.starts_with("table inet ktcw_drill\ndelete table inet ktcw_drill\n"));
+    }
+
+    #[test]
+    fn a_client_cut_does_not_block_requests_to_other_members() {
+        let rule = Rule { peer: None, direction: Direction::In, ports: Ports::Client };
+        let text = ruleset(&[rule], &address).expect("renders");
+        assert!(text.contains("    tcp dport 2379 counter drop") && !text.contains("sport"), "{text}");
+    }
+
+    #[test]
+    fn packet_counters_are_summed() {
+        let listing = "\
+            ip saddr 10.0.0.11 tcp dport 2380 counter packets 12 bytes 720 drop\n\
+            ip saddr 10.0.0.11 tcp sport 2380 counter packets 3 bytes 180 drop\n";
+        assert_eq!((dropped(listing), dropped("")), (15, 0));
+        let most = format!("counter packets {} bytes 1 drop\n", u64::MAX);
+        assert_eq!(dropped(&most.repeat(2)), u64::MAX);
+    }
+}

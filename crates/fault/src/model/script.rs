@@ -1,0 +1,55 @@
+//! A fault on its targets, as data: the acts that prepare, inject and undo it, and the effects that must be observed.
+//! The journal stores the acts that undo it, so that another process can repair the cluster if ktcw-vm dies.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde::Serialize;
+use crate::model::act::Act;
+use crate::model::act::Claim;
+use ktcw_model::spec::NodeName;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use crate::model::time_bounds::Timing;
+
+/// All acts of a drill, and how to confirm its fault.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Script {
+    /// Prepares the cluster for the fault, before the baseline.
+    pub prepare: Vec<Act>,
+    pub inject: Vec<Act>,
+    /// Must be true after the injection and still before the repair.
+    pub claims: Vec<Claim>,
+    /// Undoes the fault, even if its injection was interrupted.
+    pub repair: Vec<Act>,
+    /// Undoes `prepare`, after the checks.
+    pub tidy: Vec<Act>,
+    /// Each act of `inject` must wait for the one before. Otherwise they all begin at once.
+    #[serde(default)]
+    pub is_sequence: bool,
+}
+
+impl Script {
+    pub fn new(inject: Vec<Act>, claims: Vec<Claim>, repair: Vec<Act>) -> Script {
+        Script { inject, claims, repair, ..Script::default() }
+    }
+
+    pub fn in_sequence(self) -> Script {
+        Script { is_sequence: true, ..self }
+    }
+
+    /// Nodes that any of the acts affects.
+    pub fn touches(&self) -> BTreeSet<NodeName> {
+        let acts = self.prepare.iter().chain(&self.inject).chain(&self.repair).chain(&self.tidy);
+        acts.flat_map(Act::nodes).cloned().collect()
+    }
+
+    /// Maximum duration of the injection.
+    pub fn allowance(&self, timing: &Timing) -> Duration {
+        self.inject.iter().map(|act| act.allowance(timing)).sum()
+    }
+
+    /// Whether timers on the nodes cannot undo everything.
+    pub fn needs_the_host(&self) -> bool {
+        self.repair.iter().chain(&self.tidy).any(Act::needs_the_host)
+    }
+}

@@ -1,0 +1,128 @@
+//! The observed cluster, from which the targets of a fault are chosen.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde::Serialize;
+use ktcw_model::spec::NodeName;
+use std::collections::BTreeMap;
+use ktcw_clients::etcd::Id;
+use ktcw_clients::etcd::current_leader;
+use crate::model::target::TargetPod;
+use ktcw_model::spec::HostName;
+use ktcw_model::spec::Role;
+
+/// State of a cluster before the fault.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct ClusterView {
+    pub members: Vec<MemberView>,
+    /// Controllers with an API server. Empty if there is no Kubernetes.
+    #[serde(default)]
+    pub control_planes: Vec<NodeName>,
+    pub workers: Vec<WorkerView>,
+    /// Node that holds each leader-election lease, by the name of the lease.
+    #[schemars(with = "BTreeMap<String, String>")]
+    pub lease_holders: BTreeMap<String, NodeName>,
+    pub vip_holder: Option<NodeName>,
+    /// Empty if this computer runs all nodes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<HostView>,
+    /// Whether the controllers run kubelets too.
+    #[serde(default)]
+    pub controller_kubelets: bool,
+    /// Empty unless a drill watches an application.
+    #[serde(skip)]
+    pub pods: Vec<PodView>,
+}
+
+impl ClusterView {
+    /// Largest database size of the members, in bytes.
+    pub fn database_size(&self) -> i64 {
+        self.members.iter().map(|member| member.db_bytes).max().unwrap_or(0)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct MemberView {
+    pub node: NodeName,
+    pub id: Id,
+    pub leader: bool,
+    pub term: u64,
+    pub reachable: bool,
+    /// Size of its database on disk, in bytes. The quota limits this size.
+    #[serde(default)]
+    pub db_bytes: i64,
+}
+
+impl MemberView {
+    /// A member that has not answered, or was not asked.
+    pub fn unknown(node: NodeName) -> MemberView {
+        MemberView { node, id: Id::NONE, leader: false, term: 0, reachable: false, db_bytes: 0 }
+    }
+}
+
+/// The leader, with its position in `members`.
+pub fn leader_among(members: &[MemberView]) -> Option<(usize, &MemberView)> {
+    let claims = members.iter().enumerate().filter(|(_, member)| member.leader);
+    current_leader(claims.map(|claim| (claim, claim.1.term)))
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct WorkerView {
+    pub node: NodeName,
+    pub ready: bool,
+    pub pods: u32,
+}
+
+/// A running pod in the application's namespace.
+#[derive(Debug, Clone, PartialEq)]
+pub struct PodView {
+    pub pod: TargetPod,
+    /// Such as `StatefulSet/db`. `None`: it belongs to a Job.
+    pub owner: Option<String>,
+    /// Whether the label selector of the target matches it.
+    pub is_match: bool,
+}
+
+/// A physical host that runs nodes of the cluster.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct HostView {
+    pub name: HostName,
+    pub nodes: Vec<NodeName>,
+    /// Whether a power cut uses the user's command. Otherwise it switches off only the host's VMs.
+    pub real_power: bool,
+}
+
+impl HostView {
+    pub(crate) fn members(&self) -> impl Iterator<Item = &NodeName> {
+        self.nodes.iter().filter(|node| node.role() == Role::Controller)
+    }
+
+    /// The nodes that certainly exchange packets with other hosts: etcd members, or else kubelets.
+    pub(crate) fn talkers(&self) -> Vec<NodeName> {
+        if self.members().next().is_some() { self.members().cloned().collect() } else { self.nodes.clone() }
+    }
+}
+
+/// Why etcd is not healthy enough for a drill.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum EtcdProblem {
+    #[error("etcd does not respond on {}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))]
+    Silent(Vec<NodeName>),
+    #[error("etcd has no leader")]
+    NoLeader,
+    #[error("{0} etcd members claim to be the leader")]
+    SeveralLeaders(usize),
+}
+
+/// `None`: etcd is healthy enough for a drill.
+pub fn etcd_problem(view: &ClusterView) -> Option<EtcdProblem> {
+    let silent: Vec<NodeName> = view.members.iter().filter(|m| !m.reachable).map(|m| m.node.clone()).collect();
+    if !silent.is_empty() {
+        return Some(EtcdProblem::Silent(silent));
+    }
+    match view.members.iter().filter(|m| m.leader).count() {
+        1 => None,
+        0 => Some(EtcdProblem::NoLeader),
+        n => Some(EtcdProblem::SeveralLeaders(n)),
+    }
+}

@@ -1,0 +1,216 @@
+//! The VMs of a cluster, and the few ways in which faults reach them: scripts over SSH, calls to libvirt, and the API.
+
+use ktcw_model::plan::Plan;
+use std::sync::Arc;
+use ktcw_clients::libvirt::Host;
+use ktcw_clients::ssh::Guest;
+use ktcw_clients::kube::Api;
+use ktcw_model::host::Owner;
+use ktcw_pki::Keyring;
+use jiff::Timestamp;
+use ktcw_model::spec::NodeName;
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::collections::BTreeSet;
+use ktcw_model::plan::NodePlan;
+use std::sync::MutexGuard;
+use std::sync::PoisonError;
+use std::time::Duration;
+use ktcw_clients::ssh::Output;
+use ktcw_clients::ssh::run_ok;
+use ktcw_clients::ssh::Cmd;
+use crate::model::target::TargetPod;
+use ktcw_model::host::HostError;
+use ktcw_model::plan::DomainPlan;
+use ktcw_clients::libvirt::blocking;
+use tokio::sync::OwnedMutexGuard;
+use ktcw_model::host_time;
+use ktcw_clients::libvirt::CALL_TIMEOUT;
+use ktcw_model::host::DomainState;
+use crate::model::injector::Proof;
+use crate::model::view::HostView;
+use ktcw_model::spec::HostName;
+use ktcw_clients::ssh::quote;
+
+/// Directory for files of faults on a node. Lost at a reboot.
+pub(crate) const STATE_DIR: &str = "/run/ktcw-drill";
+/// Mount point of etcd's disk.
+pub const ETCD_DIR: &str = "/var/lib/etcd";
+
+/// etcd's data directory. If it is missing, etcd starts with an empty database.
+pub const DATA_DIR: &str = "/var/lib/etcd/data";
+
+/// Marks data that must not be used. Exists from the wipe until the member has restored data, because a VM that boots in
+/// between starts etcd, which creates an empty database.
+pub const WIPED_MARKER: &str = "/var/lib/etcd/ktcw-wiped";
+
+/// Whether the member has valid data.
+pub const HAS_DATA: &str = "[ -e /var/lib/etcd/data/member ] && [ ! -e /var/lib/etcd/ktcw-wiped ]";
+
+/// Quadlet prefers a unit definition at this path. Lost at a reboot.
+pub const OVERRIDE: &str = "/run/containers/systemd/etcd.container";
+
+const DEFINITION: &str = "/etc/containers/systemd/etcd.container";
+
+/// Whether the override makes a member join a cluster, rather than change its quota. Members added by `node add` have this flag
+/// in their normal definition, too.
+pub const JOINING: &str = "grep -qs -e --initial-cluster-state=existing /run/containers/systemd/etcd.container && \
+     { ! grep -qs -e --initial-cluster-state=existing /etc/containers/systemd/etcd.container || \
+     [ \"$(cat /run/containers/systemd/etcd.container)\" = \"$(cat /etc/containers/systemd/etcd.container)\" ]; }";
+
+/// Lists the processes of a unit as `pid state`, without podman's own helpers.
+pub const PROCESSES: &str = r#"processes() {
+  find "/sys/fs/cgroup/system.slice/$1.service" -name cgroup.procs -exec cat {} + 2>/dev/null | while read -r pid; do
+    sed -nE 's/^([0-9]+) \((.*)\) (.) .*/\1 \3 \2/p' "/proc/$pid/stat" 2>/dev/null
+  done | grep -vE ' (conmon|catatonit|crun|podman)$' || true
+}
+"#;
+
+/// The VMs of a cluster, as targets of faults.
+pub struct Vms {
+    pub plan: Arc<Plan>,
+    pub host: Arc<dyn Host>,
+    pub guest: Arc<dyn Guest>,
+    /// Only faults on pods need it.
+    pub api: Option<Api>,
+    pub owner: Owner,
+    pub keyring: Arc<Keyring>,
+    /// Clock of the host. Guest clocks are set to it.
+    pub clock: fn() -> Timestamp,
+    /// End of each member's log when the run began, as a journal cursor.
+    pub logs_from: Mutex<BTreeMap<NodeName, String>>,
+    /// VMs that were powered on and whose clocks are not set yet. Hardware clocks only provide whole seconds.
+    pub switched_on: Mutex<BTreeSet<NodeName>>,
+    /// Allows one libvirt call per VM at a time.
+    pub domain_locks: Mutex<BTreeMap<NodeName, Arc<tokio::sync::Mutex<()>>>>,
+    /// Cut the power of hosts with the user's own commands.
+    pub for_real: bool,
+}
+
+impl Vms {
+    pub(crate) fn node(&self, name: &NodeName) -> Result<&NodePlan, String> {
+        self.plan.node(name).ok_or_else(|| format!("the cluster has no node {name}"))
+    }
+
+    pub(crate) fn switched_on(&self) -> MutexGuard<'_, BTreeSet<NodeName>> {
+        // Each change is a single call, so the set is consistent even after a panic.
+        self.switched_on.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn logs_from(&self) -> MutexGuard<'_, BTreeMap<NodeName, String>> {
+        self.logs_from.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Timeout for a script on a node.
+    pub(crate) fn deadline(&self) -> Duration {
+        self.plan.timers.probe_deadline()
+    }
+
+    /// Runs a script that must succeed.
+    pub(crate) async fn on(&self, node: &NodeName, script: String) -> Result<Output, String> {
+        self.within(self.deadline(), node, script).await
+    }
+
+    /// Like `on`, with another timeout.
+    pub(crate) async fn within(&self, deadline: Duration, node: &NodeName, script: String) -> Result<Output, String> {
+        run_ok(&*self.guest, node, Cmd::script(script, deadline)).await.map_err(|error| error.to_string())
+    }
+
+    pub(crate) fn plans_of<'a>(&self, nodes: impl Iterator<Item = &'a NodeName>) -> Result<Vec<&NodePlan>, String> {
+        nodes.map(|node| self.node(node)).collect()
+    }
+
+    pub(crate) fn api(&self) -> Result<&Api, String> {
+        self.api.as_ref().ok_or_else(|| "there is no connection to the API".to_owned())
+    }
+
+    /// Runs a script that stops at its first error.
+    pub(crate) async fn change(&self, node: &NodeName, script: String) -> Result<(), String> {
+        self.on(node, format!("set -e\n{script}")).await.map(drop)
+    }
+
+    /// What a script prints, whatever its exit code is.
+    pub(crate) async fn output(&self, node: &NodeName, script: String) -> Result<String, String> {
+        let output = self.guest.run(node, Cmd::script(script, self.deadline())).await;
+        output.map(|output| output.stdout_text()).map_err(|error| error.to_string())
+    }
+
+    /// How many containers of a pod have this line in their `cgroup.events`.
+    pub(crate) async fn count_containers(&self, pod: &TargetPod, event: &str) -> Result<usize, String> {
+        let events = self.on(&pod.node, for_containers(pod, "cat $group/cgroup.events || true")).await?;
+        Ok(events.stdout_text().lines().filter(|line| *line == event).count())
+    }
+
+    pub(crate) async fn with_domain<T: Send + 'static>(
+        &self,
+        node: &NodeName,
+        work: impl FnOnce(&dyn Host, &DomainPlan, &Owner) -> Result<T, HostError> + Send + 'static,
+    ) -> Result<(), String> {
+        let (host, domain, owner) = (self.host.clone(), self.node(node)?.domain.clone(), self.owner.clone());
+        let guard = self.lock_domain(node).await?;
+        let done = blocking(move || {
+            let done = work(&*host, &domain, &owner);
+            // Held until the call ends, even if the caller has stopped waiting.
+            drop(guard);
+            done
+        });
+        done.await.map(|_| ()).map_err(|error| error.to_string())
+    }
+
+    /// Waits for the previous libvirt call about this VM. After Ctrl-C during a power-off, the call continues in the
+    /// background: without the lock, the repair would find the VM running, and it would go off afterwards.
+    async fn lock_domain(&self, node: &NodeName) -> Result<OwnedMutexGuard<()>, String> {
+        let lock = self.domain_locks.lock().unwrap_or_else(PoisonError::into_inner).entry(node.clone()).or_default().clone();
+        let waited = host_time::timeout(CALL_TIMEOUT, lock.lock_owned()).await;
+        waited.map_err(|_| format!("{node}: an earlier call to libvirt has not ended within {} s", CALL_TIMEOUT.as_secs()))
+    }
+
+    /// State of each node's VM. VMs missing in libvirt are left out.
+    pub(crate) async fn states(&self) -> Result<BTreeMap<NodeName, DomainState>, String> {
+        let host = self.host.clone();
+        let seen = blocking(move || host.observe()).await.map_err(|error| error.to_string())?;
+        Ok(self.plan.nodes.iter().filter_map(|node| Some((node.name.clone(), seen.state_of(&node.domain)?))).collect())
+    }
+
+    pub(crate) async fn prove_state(&self, node: &NodeName, wanted: DomainState) -> Result<Proof, String> {
+        let state = self.states().await?.remove(node);
+        let evidence = state.map_or("no VM".to_owned(), |state| format!("libvirt says {state:?}"));
+        Ok(Proof { held: state == Some(wanted), evidence })
+    }
+
+    pub(crate) fn host_views(&self) -> Vec<HostView> {
+        let Some(placement) = &self.plan.spec.placement else { return Vec::new() };
+        let view = |name: &HostName| HostView {
+            name: name.clone(),
+            nodes: placement.nodes_on(name).cloned().collect(),
+            real_power: self.for_real,
+        };
+        placement.hosts.keys().map(view).filter(|host| !host.nodes.is_empty()).collect()
+    }
+}
+
+/// Runs `command` for the cgroup `$group` of each container of the pod that still has one.
+pub(crate) fn for_containers(pod: &TargetPod, command: &str) -> String {
+    let names: String = pod.containers.iter().map(|id| format!(" -o -name {}", quote(&format!("*{id}*")))).collect();
+    format!("for group in $(find /sys/fs/cgroup/kubepods* -type d \\( -false{names} \\) -prune); do {command}; done\n")
+}
+
+/// Loads nftables rules in one transaction.
+pub(crate) fn load_rules(ruleset: &str) -> String {
+    format!("nft -f - <<'RULES'\n{ruleset}RULES\n")
+}
+
+/// Installs a changed copy of etcd's unit definition.
+pub(crate) fn override_unit(change: &str) -> String {
+    format!(
+        "mkdir -p /run/containers/systemd\nsed -E {} {DEFINITION} >{OVERRIDE}.new\nmv {OVERRIDE}.new {OVERRIDE}\n\
+         systemctl daemon-reload\n",
+        quote(change)
+    )
+}
+
+/// Joins the lines of a text, or returns `none` for an empty text.
+pub(crate) fn one_line_or(text: &str, none: &str) -> String {
+    let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    if text.is_empty() { none.to_owned() } else { text }
+}
