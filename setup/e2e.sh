@@ -28,7 +28,7 @@ suite=${1:-}
 # With --workspace, dependencies get the same features as in `make test`, so nothing is compiled twice.
 cargo_flags=(--locked --workspace)
 case $suite in
-  e2e) deadline=3600 filter=(bad_input:: kernel_crashes:: kvm::) ;;
+  e2e) deadline=3600 filter=(bad_input:: kernel_crashes:: kvm:: power_cuts::) ;;
   full) deadline=28800 filter=(--skip bench:: --skip soak:: --skip emulated::) ;;
   bench) deadline=14400 filter=(bench::) ;;
   soak) deadline=$((${KTCW_SOAK_SECONDS:-3600} + 3600)) filter=(soak::) ;;

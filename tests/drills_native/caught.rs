@@ -7,8 +7,7 @@ use crate::injector::Native;
 use crate::passes::{DATA, NETWORKS, PROCESSES};
 use crate::runs::{drill, run_drill};
 use ktcw_drill::check::etcd::checker::Violation;
-use ktcw_drill::verdict::DrillOutcome;
-use ktcw_drill::verdict::Judgement;
+use ktcw_drill::verdict::{DrillOutcome, Judgement};
 use ktcw_fault::etcd::await_healthy;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +16,7 @@ use std::time::Duration;
 fn all_invalid(flaw: Flaw, names: &[&str]) {
     let cluster = Arc::new(Cluster::start(3));
     let etcd_cluster = cluster.etcd_cluster();
-    cluster.block_on(async {
+    cluster.block_on(async || {
         for name in names {
             let flawed = Flawed::new(Native::new(cluster.clone()), flaw);
             let (_, judgement) = run_drill(&drill(name), &etcd_cluster, &flawed, &cluster).await;
@@ -59,7 +58,7 @@ fn a_fault_that_does_not_last_is_invalid() {
 /// Runs drills through proxies that misbehave. All must fail.
 fn all_fail(fault: StoreFault, names: &[&str], check: impl Fn(&str, &Judgement) + Sync) {
     let cluster = Arc::new(Cluster::start(3));
-    cluster.block_on(async {
+    cluster.block_on(async || {
         let mut etcd_cluster = cluster.etcd_cluster();
         await_healthy(&etcd_cluster, Duration::from_secs(30)).await.expect("healthy");
         let store = FaultyStore::new(fault);
@@ -81,8 +80,18 @@ fn all_fail(fault: StoreFault, names: &[&str], check: impl Fn(&str, &Judgement) 
 fn a_store_that_drops_acknowledged_writes_fails() {
     let drills = ["follower-kill", "leader-kill", "isolate-leader", "quorum-loss"];
     all_fail(StoreFault::Drops { every: 40 }, &drills, |name, judgement| {
-        assert!(judgement.figures.lost_acknowledged_writes.is_some_and(|lost| lost > 0), "{name}");
-        let lost = judgement.checked.violations.iter().filter(|violation| matches!(violation, Violation::LostWrite { .. }));
+        assert!(
+            judgement.etcd.as_ref().expect("etcd was watched").figures.lost_acknowledged_writes.is_some_and(|lost| lost > 0),
+            "{name}"
+        );
+        let lost = judgement
+            .etcd
+            .as_ref()
+            .expect("etcd was watched")
+            .checked
+            .violations
+            .iter()
+            .filter(|violation| matches!(violation, Violation::LostWrite { .. }));
         let names_loss = |reason: &String| lost.clone().any(|violation| reason.contains(&violation.to_string()));
         let named = judgement.reasons.iter().any(|reason| reason.starts_with("I1") && names_loss(reason));
         assert!(named, "{name}: {:?}", judgement.reasons);
@@ -93,7 +102,7 @@ fn a_store_that_drops_acknowledged_writes_fails() {
 #[test]
 fn a_store_that_drops_a_single_write_fails() {
     all_fail(StoreFault::DropsOne { nth: 60 }, &["isolate-follower"], |name, judgement| {
-        assert_eq!(judgement.figures.lost_acknowledged_writes, Some(1), "{name}");
+        assert_eq!(judgement.etcd.as_ref().expect("etcd was watched").figures.lost_acknowledged_writes, Some(1), "{name}");
     });
 }
 
@@ -101,6 +110,10 @@ fn a_store_that_drops_a_single_write_fails() {
 fn a_store_that_returns_stale_reads_fails() {
     all_fail(StoreFault::Stale { every: 30 }, &["follower-kill", "leader-kill"], |name, judgement| {
         assert!(judgement.reasons.iter().any(|reason| reason.starts_with("I3") || reason.starts_with("I4")), "{name}");
-        assert_eq!(judgement.figures.lost_acknowledged_writes, Some(0), "{name}: nothing was dropped");
+        assert_eq!(
+            judgement.etcd.as_ref().expect("etcd was watched").figures.lost_acknowledged_writes,
+            Some(0),
+            "{name}: nothing was dropped"
+        );
     });
 }

@@ -2,16 +2,17 @@
 //!
 //! Keeps all state in the kernel and in files, so that another process can attach to the cluster.
 
-use crate::process::{self, Process};
+use crate::process;
+use crate::process::Process;
+use ktcw_fault::etcd::{Endpoint, EtcdCluster};
 use ktcw_fault::model::injector::Environment;
-use ktcw_fault::etcd::Endpoint;
 use ktcw_fault::model::time_bounds::Timing;
-use ktcw_fault::etcd::EtcdCluster;
 use ktcw_model::spec::NodeName;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use std::fs::{self, File};
+use std::fs;
+use std::fs::File;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -337,8 +338,8 @@ impl Cluster {
         }
     }
 
-    /// Runs a future on threads in the hub's namespace, from which the members can be reached.
-    pub fn block_on<T: Send>(&self, future: impl Future<Output = T> + Send) -> T {
+    /// Runs `work` on threads in the hub's namespace, from which the members can be reached.
+    pub fn block_on<T: Send>(&self, work: impl AsyncFnOnce() -> T + Send) -> T {
         let hub = File::open(format!("/run/netns/{}", self.hub)).expect("the hub");
         std::thread::scope(|scope| {
             let inside = scope.spawn(|| {
@@ -350,7 +351,7 @@ impl Cluster {
                     .on_thread_start(move || setns(&hub, CloneFlags::CLONE_NEWNET).expect("setns"))
                     .build()
                     .expect("a runtime")
-                    .block_on(future)
+                    .block_on(work())
             });
             inside.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         })

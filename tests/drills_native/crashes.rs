@@ -6,14 +6,13 @@ use crate::cluster::Cluster;
 use crate::driver::{Driver, journal};
 use crate::injector::Native;
 use crate::runs::{drill, options};
+use Next::{Drill, KilledRepair, Repair};
 use ktcw_drill::file::catalogue::built_in;
-use ktcw_fault::model::fault::Fault;
-use ktcw_fault::model::fault::Process;
-use ktcw_fault::model::injector::FaultLog;
-use ktcw_fault::model::injector::Injector;
-use ktcw_fault::etcd::await_healthy;
 use ktcw_drill::run::options::RunError;
 use ktcw_drill::run::run;
+use ktcw_fault::etcd::await_healthy;
+use ktcw_fault::model::fault::{Fault, Process};
+use ktcw_fault::model::injector::{FaultLog, Injector};
 use std::collections::BTreeSet;
 use std::process::Command;
 use std::sync::Arc;
@@ -28,7 +27,6 @@ enum Next {
     /// Another drill, which repairs first.
     Drill(&'static str),
 }
-use Next::{Drill, KilledRepair, Repair};
 
 /// Drill, step at which to kill it, which occurrence of that step, delay in milliseconds, and what happens next.
 type Row = (&'static str, &'static str, usize, u64, Next);
@@ -132,7 +130,7 @@ fn kill_and_check(rows: &[Row]) {
     let cluster = Arc::new(Cluster::start(3));
     for (i, row) in rows.iter().enumerate() {
         let (name, step, nth, delay, next) = *row;
-        let healthy = || cluster.block_on(async { await_healthy(&cluster.etcd_cluster(), Duration::from_secs(30)).await });
+        let healthy = || cluster.block_on(async || await_healthy(&cluster.etcd_cluster(), Duration::from_secs(30)).await);
         healthy().unwrap_or_else(|error| panic!("before {row:?}: {error}"));
         let marker = (format!("/marker/{i}"), name);
         etcdctl(&cluster, 0, &["put", &marker.0, marker.1]);
@@ -178,7 +176,7 @@ fn kill_and_check(rows: &[Row]) {
 fn assert_refused(cluster: &Arc<Cluster>, killed_drill: &str) {
     let (native, log) = (Native::new(cluster.clone()), journal(cluster));
     let refused =
-        cluster.block_on(async { run(&drill("leader-kill"), &cluster.etcd_cluster(), &native, &log, &options(cluster)).await });
+        cluster.block_on(async || run(&drill("leader-kill"), &cluster.etcd_cluster(), &native, &log, &options(cluster)).await);
     match refused {
         Err(RunError::Active { drill, .. }) => assert_eq!(drill, killed_drill),
         other => panic!("{killed_drill} is still active, but another run returned {:?}", other.map(|_| ())),
@@ -207,7 +205,7 @@ fn residue(cluster: &Arc<Cluster>) -> Vec<String> {
     add_if(format!("{} keys", keys.split_whitespace().count()), !keys.trim().is_empty());
     add_if("an open fault in the journal".to_owned(), !journal(cluster).pending().expect("pending faults").is_empty());
     let native = Native::new(cluster.clone());
-    let engine = cluster.block_on(async { native.leftovers().await.expect("leftovers") });
+    let engine = cluster.block_on(async || native.leftovers().await.expect("leftovers"));
     add_if(format!("leftovers found by the engine: {engine:?}"), !engine.is_empty());
     left
 }

@@ -25,11 +25,11 @@ fn series(runs: usize) -> (Vec<Value>, Value) {
     let native = Native::new(cluster.clone());
     let etcd_cluster = cluster.etcd_cluster();
     let drill = drill("leader-kill");
-    let all = cluster.block_on(async {
+    let all = cluster.block_on(async || {
         let mut all = Vec::new();
         for _ in 0..runs {
             let Steady { record, judgement, discarded } = run_with_retries(&drill, &etcd_cluster, &native, &cluster).await;
-            let figures = &judgement.figures;
+            let figures = &judgement.etcd.as_ref().expect("etcd was watched").figures;
             all.push(json!({
                 "result": judgement.result,
                 "reasons": judgement.reasons,
@@ -40,7 +40,7 @@ fn series(runs: usize) -> (Vec<Value>, Value) {
                 "full_membership_ms": figures.time_to_full_membership_us.map(|us| us as f64 / 1e3),
                 "baseline_p99_ms": record.baseline.p99.as_secs_f64() * 1e3,
                 "lost": figures.lost_acknowledged_writes,
-                "killed": record.chosen.nodes,
+                "killed": record.first_step().chosen.nodes,
             }));
         }
         all

@@ -4,14 +4,13 @@
 use crate::cluster::Cluster;
 use crate::injector::Native;
 use crate::runs::{drill, options};
-use ktcw_fault::journal::JournalLog;
-use ktcw_drill::verdict::DrillOutcome;
-use ktcw_drill::verdict::judge;
-use ktcw_fault::model::injector::FaultLog;
-use ktcw_fault::model::act::Act;
 use ktcw_drill::run::options::{Options, Stage};
-use ktcw_fault::inject::repair::repair;
 use ktcw_drill::run::run;
+use ktcw_drill::verdict::{DrillOutcome, judge};
+use ktcw_fault::inject::repair::repair;
+use ktcw_fault::journal::JournalLog;
+use ktcw_fault::model::act::Act;
+use ktcw_fault::model::injector::FaultLog;
 use ktcw_state::journal::Journal;
 use std::io::{BufRead, BufReader, Lines};
 use std::process::{Child, ChildStderr, Command, Stdio};
@@ -38,7 +37,7 @@ fn run_command() {
     let cluster = Arc::new(Cluster::attached());
     let native = Native::new(cluster.clone());
     let (etcd_cluster, log) = (cluster.etcd_cluster(), journal(&cluster));
-    cluster.block_on(async {
+    cluster.block_on(async || {
         if command == "repair" || !log.pending().expect("pending faults").is_empty() {
             let done = repair(&etcd_cluster, &native, &log).await.expect("repaired");
             done.iter().for_each(|what| report(&format!("repaired: {what}")));

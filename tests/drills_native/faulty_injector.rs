@@ -3,12 +3,8 @@
 use crate::injector::Native;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use ktcw_fault::model::injector::InjectError;
-use ktcw_fault::model::injector::Injector;
-use ktcw_fault::model::injector::Leftover;
-use ktcw_fault::model::injector::Proof;
-use ktcw_fault::model::act::Act;
-use ktcw_fault::model::act::Claim;
+use ktcw_fault::model::act::{Act, Claim};
+use ktcw_fault::model::injector::{InjectError, Injector, Leftover, Proof};
 use ktcw_model::spec::NodeName;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;

@@ -5,11 +5,10 @@
 use crate::cluster::Cluster;
 use crate::injector::Native;
 use crate::runs::{Steady, drill, results_dir, run_drill, run_with_retries};
-use ktcw_drill::verdict::DrillOutcome;
 use ktcw_drill::file::catalogue::find;
 use ktcw_drill::file::drill::Drill;
-use ktcw_fault::etcd::await_healthy;
-use ktcw_fault::etcd::list_alarms;
+use ktcw_drill::verdict::DrillOutcome;
+use ktcw_fault::etcd::{await_healthy, list_alarms};
 use ktcw_model::event::Verdict;
 use ktcw_model::wait::{Readiness, until};
 use std::sync::Arc;
@@ -26,7 +25,7 @@ fn all_pass(names: &[&str]) {
     let cluster = Arc::new(Cluster::start(3));
     let native = Native::new(cluster.clone());
     let etcd_cluster = cluster.etcd_cluster();
-    let failures: Vec<String> = cluster.block_on(async {
+    let failures: Vec<String> = cluster.block_on(async || {
         let mut failures = Vec::new();
         for name in names {
             let Steady { record, judgement, .. } = run_with_retries(&drill(name), &etcd_cluster, &native, &cluster).await;
@@ -70,7 +69,7 @@ fn quiet_watches_survive_a_compaction() {
     let native = Native::new(cluster.clone());
     let etcd_cluster = cluster.etcd_cluster();
     let full_quota = Drill { hold: "6 s".parse().expect("a bound"), ..drill("full-quota") };
-    let (record, judgement) = cluster.block_on(async {
+    let (record, judgement) = cluster.block_on(async || {
         await_healthy(&etcd_cluster, Duration::from_secs(30)).await.expect("healthy");
         let (link, timeout) = (etcd_cluster.link(0).expect("a member"), Duration::from_secs(10));
         let other_keys = ["/other/0", "/other/1"];
@@ -123,7 +122,7 @@ fn one() {
     let name = std::env::var("KTCW_DRILL").expect("KTCW_DRILL is a drill or a file");
     let cluster = Arc::new(Cluster::start(3));
     let native = Native::new(cluster.clone());
-    cluster.block_on(async {
+    cluster.block_on(async || {
         let (record, judgement) = run_drill(&drill(&name), &cluster.etcd_cluster(), &native, &cluster).await;
         for note in &record.notes {
             eprintln!("{:>9} {}", note.at.to_string(), note.text);

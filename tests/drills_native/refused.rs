@@ -3,17 +3,14 @@
 use crate::cluster::Cluster;
 use crate::injector::Native;
 use crate::runs::{drill, options};
-use ktcw_fault::model::fault::Process;
-use ktcw_fault::model::injector::FaultLog;
-use ktcw_fault::model::injector::Injector;
-use ktcw_fault::model::injector::MemoryLog;
-use ktcw_fault::model::injector::Pending;
-use ktcw_fault::model::act::Act;
-use ktcw_fault::model::target::NoTarget;
-use ktcw_fault::etcd::await_healthy;
 use ktcw_drill::run::options::RunError;
-use ktcw_fault::inject::repair::repair;
 use ktcw_drill::run::run;
+use ktcw_fault::etcd::await_healthy;
+use ktcw_fault::inject::repair::repair;
+use ktcw_fault::model::act::Act;
+use ktcw_fault::model::fault::Process;
+use ktcw_fault::model::injector::{FaultLog, Injector, MemoryLog, Pending};
+use ktcw_fault::model::target::NoTarget;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +20,7 @@ fn refused_drills_change_nothing() {
     let cluster = Arc::new(Cluster::start(3));
     let native = Native::new(cluster.clone());
     let etcd_cluster = cluster.etcd_cluster();
-    cluster.block_on(async {
+    cluster.block_on(async || {
         await_healthy(&etcd_cluster, Duration::from_secs(30)).await.expect("healthy");
         let processes = || (0..3).map(|i| cluster.process(i).map(|process| process.identity())).collect::<Vec<_>>();
         let before = processes();

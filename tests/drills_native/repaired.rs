@@ -3,13 +3,11 @@
 use crate::cluster::Cluster;
 use crate::injector::Native;
 use crate::runs::{drill, options};
-use ktcw_fault::model::injector::FaultLog;
-use ktcw_fault::model::injector::Injector;
-use ktcw_fault::model::injector::MemoryLog;
-use ktcw_fault::model::act::Act;
-use ktcw_fault::etcd::await_healthy;
 use ktcw_drill::run::options::RunError;
 use ktcw_drill::run::run;
+use ktcw_fault::etcd::await_healthy;
+use ktcw_fault::model::act::Act;
+use ktcw_fault::model::injector::{FaultLog, Injector, MemoryLog};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +17,7 @@ fn ctrl_c_and_timers_undo_a_fault() {
     let cluster = Arc::new(Cluster::start(3));
     let native = Native::new(cluster.clone());
     let etcd_cluster = cluster.etcd_cluster();
-    cluster.block_on(async {
+    cluster.block_on(async || {
         await_healthy(&etcd_cluster, Duration::from_secs(30)).await.expect("healthy");
         let (log, options) = (MemoryLog::default(), options(&cluster));
         let cancel = options.cancel.clone();

@@ -102,20 +102,19 @@ fn the_slider_shows_the_cluster_of_an_application_at_each_moment() {
         Object.assign(byId("slider"), { value: second * 1e6 }).dispatchEvent(new Event("input"));
         return [all(".node.off").length, all(".link.broken").length, all("#cluster circle + text")[0].textContent];
       });
-      const lanes = all("#timeline .name title").map((title) => title.textContent);
+      const lanes = all("#timeline .name").map((title) => title.textContent);
       const marks = all("#timeline rect").map((bar) => bar.textContent).filter((text) => /lost|restarted|Rebooted/.test(text));
       byId("seen").textContent = JSON.stringify({ moments, lanes, marks, requests: performance.getEntriesByType("resource") });
     </script>"##;
     let Some(browser) = browser() else { return };
-    let mut record = application::sample::power_cut();
-    record.history.adds[9].outcome = application::lost_writes::Outcome::Ok;
+    let record = ktcw_drill::history::sample::power_cut();
     let expected = serde_json::json!({
         "moments": [[0, 0, "web-0: Running, restarts: 0"], [1, 2, "web-0: the API still says Running"], [0, 0, "web-0: Running, restarts: 1"]],
-        "lanes": ["power cut", "probe http://web/", "writes", "lost writes", "pod web-0", "Kubernetes events"],
-        "marks": ["9.0 s: lost", "12.0 s: restarted", "11.0 s: worker-0: Rebooted"],
+        "lanes": ["power off worker-0", "http://web/", "the client's writes", "lost writes", "pod web-0", "Kubernetes events"],
+        "marks": ["lost, 4.00–4.00 s", "restarted, 12.00–12.00 s", "worker-0: Rebooted, 11.00–11.00 s"],
         "requests": [],
     });
-    assert_eq!(inspect(browser, &application::report::Report::new(record).html().expect("a page"), SLIDE), expected);
+    assert_eq!(inspect(browser, &html(&Report::new(record)).expect("a page"), SLIDE), expected);
 }
 
 #[test]
@@ -124,7 +123,7 @@ fn the_report_renders_without_console_messages_or_requests() {
     let cluster = Arc::new(Cluster::start(3));
     let native = Native::new(cluster.clone());
     let Steady { record, judgement, .. } =
-        cluster.block_on(async { run_with_retries(&drill("leader-kill"), &cluster.etcd_cluster(), &native, &cluster).await });
+        cluster.block_on(async || run_with_retries(&drill("leader-kill"), &cluster.etcd_cluster(), &native, &cluster).await);
     let page = html(&Report::new(record)).expect("a page");
     let temp_dir = tempfile::tempdir().expect("a directory");
     let file = |name: &str| -> PathBuf { temp_dir.path().join(name) };

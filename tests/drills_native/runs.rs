@@ -1,21 +1,16 @@
 //! Runs single drills for the tests of this suite, and prints one line for each.
 
 use crate::cluster::Cluster;
-use ktcw_drill::check::limit::STALLED;
-use ktcw_drill::verdict::DrillOutcome;
-use ktcw_drill::verdict::Judgement;
-use ktcw_drill::verdict::judge;
+use ktcw_drill::check::limit::{OVERLOADED, STALLED};
 use ktcw_drill::file::catalogue::find;
-use ktcw_fault::model::clock::human;
 use ktcw_drill::file::drill::Drill;
-use ktcw_fault::model::injector::FaultLog;
-use ktcw_fault::model::injector::Injector;
-use ktcw_fault::model::injector::MemoryLog;
 use ktcw_drill::history::record::Record;
-use ktcw_fault::etcd::await_healthy;
-use ktcw_fault::etcd::EtcdCluster;
 use ktcw_drill::run::options::Options;
 use ktcw_drill::run::run;
+use ktcw_drill::verdict::{DrillOutcome, Judgement, judge};
+use ktcw_fault::etcd::{EtcdCluster, await_healthy};
+use ktcw_fault::model::clock::human;
+use ktcw_fault::model::injector::{FaultLog, Injector, MemoryLog};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -44,6 +39,10 @@ pub fn options(cluster: &Cluster) -> Options {
         directory: cluster.path(""),
         cancel: CancellationToken::new(),
         kube: None,
+        application: None,
+        is_control: false,
+        control: Vec::new(),
+        contention: ktcw_drill::workload::host::of_this_computer(),
         progress: Arc::new(|_, text| {
             if std::env::var_os("KTCW_DRILL").is_some() {
                 eprintln!("· {text}");
@@ -97,17 +96,17 @@ pub async fn run_with_retries(drill: &Drill, etcd_cluster: &EtcdCluster, injecto
 
 /// Whether the run is invalid only because the host stalled.
 fn stalled(judgement: &Judgement) -> bool {
-    judgement.reasons.iter().all(|reason| reason.contains(STALLED))
+    judgement.reasons.iter().all(|reason| reason.contains(STALLED) || reason.contains(OVERLOADED))
 }
 
 fn summary_line(record: &Record, judgement: &Judgement) -> String {
     let us = |us: Option<u64>| us.map_or("–".to_owned(), |us| human(Duration::from_micros(us)));
-    let figures = &judgement.figures;
+    let figures = &judgement.etcd.as_ref().expect("etcd was watched").figures;
     format!(
         "{:18} {:7} {} gap {} (client {}), new leader {}, full after {}, lost {}, {} acked {} failed {} unknown, {} ops, {:.1} s {}",
         record.drill.name,
         format!("{:?}", judgement.result),
-        record.chosen.nodes.iter().map(|n| n.to_string()).collect::<Vec<_>>().join("+"),
+        record.first_step().chosen.nodes.iter().map(|n| n.to_string()).collect::<Vec<_>>().join("+"),
         human(figures.longest_write_gap.length()),
         human(figures.client_gap.length()),
         us(figures.time_to_new_leader_us),

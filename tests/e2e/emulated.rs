@@ -3,7 +3,6 @@
 
 use crate::cluster::{NODES, SIZE};
 use crate::drill_runs::{in_figures, passing_report};
-use crate::examples::{example, has_lost_writes, valid_run};
 use crate::rig::{Rig, clocks_are_right, eventually, step, timeout_flag, virsh};
 use crate::writer::{get, put};
 use std::time::Duration;
@@ -100,15 +99,4 @@ fn a_pod_behind_a_service_keeps_its_volume_after_a_power_cut() {
     clocks_are_right(&rig, &NODES);
     assert_eq!(rig.on(client, "swapon --show=name --noheadings"), "/dev/zram0");
     rig.on(client, "grep iscsi_tcp /proc/modules");
-}
-
-#[test]
-fn redis_loses_data_in_a_power_cut_if_it_flushes_once_a_second() {
-    let rig = from_golden();
-    // A cut right after a flush loses nothing.
-    let failed =
-        (0..3).map(|_| valid_run(&rig, &example("redis/everysec"), &[])).find(|report| !report.judgement.reasons.is_empty());
-    let report = failed.expect("one of three runs fails");
-    // If its file ends in zeros, Redis does not start again.
-    assert!(has_lost_writes(&report) || report.text().contains("Bad file format"), "{}", report.text());
 }

@@ -1,7 +1,7 @@
 //! Runs the drills in `examples/`. `setup/e2e.sh` builds their images.
 
 use crate::rig::{Rig, step};
-use ktcw_drill::report::Report;
+use ktcw_drill::report::{Report, text};
 
 pub fn example(name: &str) -> String {
     format!("{}/examples/{name}.toml", env!("CARGO_MANIFEST_DIR"))
@@ -11,8 +11,8 @@ pub fn example(name: &str) -> String {
 pub fn valid_run(rig: &Rig, file: &str, flags: &[&str]) -> Report {
     let run = rig.run_json(&[&["drill", "run", file, "--yes"], flags].concat());
     let report: Report = serde_json::from_str(&run.out).unwrap_or_else(|_| panic!("no report: {}{}", run.out, run.err));
-    step(&report.text());
-    assert_eq!(run.code, if report.judgement.reasons.is_empty() { 0 } else { 3 }, "{}", report.text());
+    step(&text(&report, false));
+    assert_eq!(run.code, if report.judgement.reasons.is_empty() { 0 } else { 3 }, "{}", text(&report, false));
     report
 }
 

@@ -5,6 +5,7 @@
 use crate::kernel_crashes::healthy;
 use crate::rig::{Rig, step};
 use crate::running_drill::{RunningDrill, residue};
+use Next::{Drill, KilledRepair, Repair, Up};
 use ktcw_drill::file::catalogue::built_in;
 use ktcw_drill::run::options::HOLDING;
 use std::collections::BTreeSet;
@@ -20,7 +21,6 @@ pub enum Next {
     /// The next drill repairs first.
     Drill(&'static str),
 }
-use Next::{Drill, KilledRepair, Repair, Up};
 
 /// A drill, the step at which it is killed (name, occurrence, and seconds into it), and what runs next.
 pub type Row = (&'static str, &'static str, usize, u64, Next);

@@ -1,7 +1,8 @@
 //! The VM suite: the real program and real VMs. `setup/e2e.sh` starts it in a network namespace with a libvirt of its own,
 //! and selects tests by the names of their modules:
 //!
-//! - `emulated`: the cluster that `make up` creates without KVM. `kvm`: one VM with KVM. `bad_input` needs no VM. All are in `make e2e`.
+//! - `emulated`: the cluster that `make up` creates without KVM. `power_cuts`: Redis on a small one. `kvm`: one VM with KVM.
+//!   `bad_input` needs no VM. All are in `make e2e`.
 //! - `make e2e-full` adds `cluster` (cases on a shared cluster, which `down` removes), `hosts` (three simulated hosts), `upgrade` (older
 //!   versions) and `full` (long runs and other clusters).
 //! - `bench`: `make bench`; `soak`: `make soak`.
@@ -33,6 +34,7 @@ mod killed_drills;
 mod kvm;
 mod lab_runs;
 mod lan;
+mod power_cuts;
 mod random;
 mod rig;
 mod running_drill;

@@ -1,29 +1,20 @@
 //! Fakes for tests of complete runs: gRPC servers that answer like etcd members, VMs that record what is done to them, and
 //! an API server. They have no Raft and store nothing.
 
-use ktcw_fault::model::injector::Environment;
-use ktcw_fault::model::injector::InjectError;
-use ktcw_fault::model::injector::Injector;
-use ktcw_fault::model::injector::Leftover;
-use ktcw_fault::model::injector::Proof;
-use ktcw_fault::kube::ApiEndpoint;
-use ktcw_fault::kube::Kube;
-use ktcw_fault::kube::KubeSample;
-use ktcw_fault::kube::KubeView;
-use ktcw_fault::kube::ObservedPod;
-use ktcw_fault::etcd::Endpoint;
-use ktcw_fault::model::act::Act;
-use ktcw_fault::model::act::Claim;
-use ktcw_fault::model::time_bounds::Timing;
-use ktcw_fault::etcd::EtcdCluster;
 use crate::run::options::{Options, Stage};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use h2::RecvStream;
-use h2::server::{self, SendResponse};
+use h2::server::SendResponse;
+use h2::{RecvStream, server};
 use http::{HeaderMap, Request, Response};
-use ktcw_model::cluster_time::{self, sleep};
+use ktcw_fault::etcd::{Endpoint, EtcdCluster};
+use ktcw_fault::kube::{ApiEndpoint, Kube, KubeSample, KubeView, ObservedPod};
+use ktcw_fault::model::act::{Act, Claim};
+use ktcw_fault::model::injector::{Environment, InjectError, Injector, Leftover, Proof};
+use ktcw_fault::model::time_bounds::Timing;
+use ktcw_model::cluster_time;
+use ktcw_model::cluster_time::sleep;
 use ktcw_model::spec::NodeName;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -166,10 +157,10 @@ pub fn options(progress: impl Fn(Stage) + Send + Sync + 'static) -> Options {
         directory: "/nonexistent".into(),
         cancel: CancellationToken::new(),
         kube: None,
-application: None,
-is_control: false,
-control: Vec::new(),
-contention: Arc::new(|| 0),
+        application: None,
+        is_control: false,
+        control: Vec::new(),
+        contention: Arc::new(|| 0),
         progress: Arc::new(move |stage, _| progress(stage)),
     }
 }

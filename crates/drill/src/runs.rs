@@ -1,24 +1,19 @@
 //! What drills and upgrades share when they run on a real cluster: options, Ctrl-C, errors, and saving the report.
 
-use std::path::PathBuf;
-use ktcw_engine::error::Kind;
-use crate::run::options::RunError;
-use crate::history::failure::Blame;
-use crate::history::failure::Failure;
-use ktcw_engine::error::reason::Reason;
-use ktcw_fault::model::target::NoTarget;
-use ktcw_fault::model::target::NoHost;
-use ktcw_model::plan::Plan;
-use ktcw_engine::faults::not_repaired;
-use ktcw_fault::inject::repair::RepairError;
-use ktcw_engine::env::{Env, Stop};
-use ktcw_engine::error::OpError;
-use ktcw_engine::faults::DrillContext;
-use jiff::Timestamp;
 use crate::file::drill::Drill;
+use crate::history::failure::{Blame, Failure};
 use crate::report::{MAX_REPORT_BYTES, Report, RunSummary, Shortened, hint, html, quote_logs, shortened};
-use crate::run::options::Options;
+use crate::run::options::{Options, RunError};
+use jiff::Timestamp;
+use ktcw_engine::env::{Env, Stop};
+use ktcw_engine::error::reason::Reason;
+use ktcw_engine::error::{Kind, OpError};
+use ktcw_engine::faults::{DrillContext, not_repaired};
+use ktcw_fault::inject::repair::RepairError;
+use ktcw_fault::model::target::{NoHost, NoTarget};
+use ktcw_model::plan::Plan;
 use ktcw_state::ClusterDir;
+use std::path::PathBuf;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
@@ -41,10 +36,10 @@ pub fn options(context: &DrillContext, drill: &Drill, seed: u64, cancel: &Cancel
         directory: context.dir.path().to_owned(),
         cancel: cancel.clone(),
         kube: Some(context.kube.clone()),
-application: None,
-is_control: false,
-control: Vec::new(),
-contention: crate::workload::host::of_this_computer(),
+        application: None,
+        is_control: false,
+        control: Vec::new(),
+        contention: crate::workload::host::of_this_computer(),
         progress: {
             let env = context.env.clone();
             Arc::new(move |_, text| env.status(&format!("  · {text}")))
@@ -69,7 +64,8 @@ pub fn cancel_on_interrupt(mut interrupted: Stop) -> CancellationToken {
 pub fn judged(env: &Env, observer: &mut dyn RunObserver, dir: &ClusterDir, report: &Report) -> RunSummary {
     observer.judged(report);
     let run = &report.record.run;
-    let not_saved = |error: OpError| OpError { message: format!("could not save the report of {run}: {}", error.message), ..error };
+    let not_saved =
+        |error: OpError| OpError { message: format!("could not save the report of {run}: {}", error.message), ..error };
     let path = save_report(env, observer, dir, report.clone()).map_err(|error| observer.save_failed(&not_saved(error)));
     RunSummary::of(&report.record, &report.judgement, path.ok())
 }
@@ -115,13 +111,17 @@ pub fn explain(plan: &Plan, error: RunError) -> OpError {
     let output = OpError { reason: reason(&error), ..OpError::new(kind(&error), error.to_string()) };
     let name = &plan.cluster;
     match &error {
-        RunError::NoTarget(NoTarget::NoMatch { wanted: "a pod", .. }) => {
-            output.reason(Reason::NotFound).hint(format!("ktcw-vm -c {name} kubectl get pods --all-namespaces -o wide --show-labels"))
-        }
+        RunError::NoTarget(NoTarget::NoMatch { wanted: "a pod", .. }) => output
+            .reason(Reason::NotFound)
+            .hint(format!("ktcw-vm -c {name} kubectl get pods --all-namespaces -o wide --show-labels")),
         RunError::NoTarget(_) => output.hint(format!("ktcw-vm drill list; ktcw-vm status -c {name}")),
-        RunError::Unusable(_) => output.hint(format!("ktcw-vm -c {name} kubectl get pods,services --all-namespaces --show-labels")),
-        RunError::ApplicationDown { logs, .. } => OpError { message: format!("{error}\n{}", quote_logs(logs)).trim_end().to_owned(), ..output }
-            .hint(format!("ktcw-vm -c {name} kubectl get pods --all-namespaces")),
+        RunError::Unusable(_) => {
+            output.hint(format!("ktcw-vm -c {name} kubectl get pods,services --all-namespaces --show-labels"))
+        }
+        RunError::ApplicationDown { logs, .. } => {
+            OpError { message: format!("{error}\n{}", quote_logs(logs)).trim_end().to_owned(), ..output }
+                .hint(format!("ktcw-vm -c {name} kubectl get pods --all-namespaces"))
+        }
         RunError::NotStarted | RunError::Interrupted => output,
         RunError::Unhealthy(_) | RunError::Injector(_) => output.hint(format!("ktcw-vm verify -c {name}; ktcw-vm up -c {name}")),
         RunError::NotRepaired { why, .. } => not_repaired(plan, &RepairError::NotRepaired(why.clone())),
@@ -136,8 +136,8 @@ pub fn explain(plan: &Plan, error: RunError) -> OpError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::verdict::DrillOutcome;
     use crate::history::sample::leader_kill;
+    use crate::verdict::DrillOutcome;
     use ktcw_model::spec::{RawSpec, validate};
 
     /// Records what it receives.
@@ -152,7 +152,7 @@ mod tests {
         fn json(&mut self, json: &str) {
             json.clone_into(&mut self.json);
         }
-        fn saved(&mut self, _: &str, _: Option<String>) {}
+        fn saved(&mut self, _: &str, _: Option<PathBuf>, _: Option<String>) {}
         fn save_failed(&mut self, why: &OpError) {
             self.unsaved.push(why.message.clone());
         }
@@ -165,7 +165,7 @@ mod tests {
         let (dir, _lock) = ClusterDir::create(parent.path(), &spec, "up", Timestamp::UNIX_EPOCH).expect("made");
         let env = ktcw_engine::samples::env(parent.path(), &spec.name);
         let mut notes = Notes::default();
-        let mut judge = |record| match judged(&env, &mut notes, &dir, Report::new(record)) {
+        let mut judge = |record| match judged(&env, &mut notes, &dir, &Report::new(record)) {
             RunSummary::Judged { result, report, .. } => (result, report.is_some()),
             RunSummary::Skipped { .. } => panic!("it was run"),
         };
@@ -185,7 +185,6 @@ mod tests {
         assert_eq!(Report::from_json("json", &notes.json).expect("whole"), Report::new(leader_kill()));
         assert!(dir.reports().join("sample.json").is_file());
     }
-
 
     #[test]
     fn ctrl_c_always_gives_the_same_exit_code() {

@@ -1,27 +1,20 @@
 //! Plans a sweep, which tries every applicable fault on every role of an application, and counts its results. No I/O.
 
-use ktcw_fault::model::fault::Fault;
-use ktcw_fault::model::fault::Side;
-use serde::Deserialize;
-use serde::Serialize;
-use crate::verdict::DrillOutcome;
-use ktcw_fault::model::target::FaultTarget;
-use crate::report::RunSummary;
-use crate::file::drill::Drill;
-use crate::report::Report;
-use ktcw_fault::model::target::Chosen;
-use ktcw_model::plural::counted;
-use std::collections::BTreeMap;
-use k8s_openapi::api::core::v1::Pod;
-use std::collections::BTreeSet;
-use ktcw_fault::model::view::ClusterView;
-use ktcw_model::spec::NodeName;
-use crate::file::drill::Expect;
-use ktcw_fault::choose::choose;
-use ktcw_fault::model::time_bounds::Bound;
-use ktcw_fault::model::time_bounds::Timing;
-use crate::history::attempts::Tally;
 use crate::access::pods::view;
+use crate::file::drill::{Drill, Expect};
+use crate::history::attempts::Tally;
+use crate::report::{Report, RunSummary};
+use crate::verdict::DrillOutcome;
+use k8s_openapi::api::core::v1::Pod;
+use ktcw_fault::choose::choose;
+use ktcw_fault::model::fault::{Fault, Side};
+use ktcw_fault::model::target::{Chosen, FaultTarget};
+use ktcw_fault::model::time_bounds::{Bound, Timing};
+use ktcw_fault::model::view::ClusterView;
+use ktcw_model::plural::counted;
+use ktcw_model::spec::NodeName;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The faults of a sweep by name, the most telling ones first.
 pub const FAULTS: [(&str, Fault); 12] = [
@@ -80,7 +73,13 @@ impl RunResult {
             (FaultTarget::NodeOf(_), [node], _) => FaultTarget::Node(node.clone()),
             (exact, ..) => exact.clone(),
         };
-        RunResult { run: record.run.clone(), result: judgement.result, reasons: judgement.reasons.clone(), seed: record.seed, target }
+        RunResult {
+            run: record.run.clone(),
+            result: judgement.result,
+            reasons: judgement.reasons.clone(),
+            seed: record.seed,
+            target,
+        }
     }
 }
 
@@ -136,7 +135,9 @@ impl Cell {
 /// The labels that a pod shares with the other pods of its role.
 fn role_labels(pod: &Pod) -> BTreeMap<&String, &String> {
     // Operators often repeat the name of a pod in a label.
-    let is_shared = |(key, value): &(&String, &String)| !INSTANCE_LABELS.contains(&key.as_str()) && Some(*value) != pod.metadata.name.as_ref();
+    let is_shared = |(key, value): &(&String, &String)| {
+        !INSTANCE_LABELS.contains(&key.as_str()) && Some(*value) != pod.metadata.name.as_ref()
+    };
     pod.metadata.labels.iter().flatten().filter(is_shared).collect()
 }
 
@@ -148,7 +149,8 @@ fn roles(pods: &[Pod]) -> BTreeMap<String, Vec<&Pod>> {
     for pod in permanent() {
         let own = role_labels(pod);
         let with_more = permanent().map(role_labels).filter(|other| own.iter().all(|(key, value)| other.get(key) == Some(value)));
-        let excluded: BTreeSet<&String> = with_more.filter_map(|other| other.into_keys().find(|key| !own.contains_key(key))).collect();
+        let excluded: BTreeSet<&String> =
+            with_more.filter_map(|other| other.into_keys().find(|key| !own.contains_key(key))).collect();
         let terms = own.iter().map(|(key, value)| format!("{key}={value}")).chain(excluded.iter().map(|key| format!("!{key}")));
         if !own.is_empty() {
             roles.entry(terms.collect::<Vec<_>>().join(",")).or_default().push(pod);
@@ -163,9 +165,11 @@ pub fn cells(drill: &Drill, pods: &[Pod], cluster: &ClusterView) -> Vec<Cell> {
     let nodes: BTreeSet<NodeName> = pods.iter().filter_map(|pod| view(pod, false)).map(|pod| pod.pod.node).collect();
     let mut cells = Vec::new();
     for (name, fault) in FAULTS {
-        let target = if fault.kind().accepts(&FaultTarget::AllWorkers).is_ok() { FaultTarget::NodeOf } else { FaultTarget::OnePod };
+        let target =
+            if fault.kind().accepts(&FaultTarget::AllWorkers).is_ok() { FaultTarget::NodeOf } else { FaultTarget::OnePod };
         let of_roles = roles.iter().map(|(role, own)| (role.as_str(), target(role.clone()), own.as_slice()));
-        let of_all = (fault == Fault::PowerOff {} && nodes.len() > 1).then_some(("all workers", FaultTarget::AllWorkers, &[][..]));
+        let of_all =
+            (fault == Fault::PowerOff {} && nodes.len() > 1).then_some(("all workers", FaultTarget::AllWorkers, &[][..]));
         for (nth, (role, target, own)) in of_roles.chain(of_all).enumerate() {
             let drill = Drill {
                 name: format!("{:.42}-{name}-{}", drill.name, nth + 1),
@@ -252,7 +256,8 @@ impl Matrix {
     /// The selected cells with their drill's name and their index in its column.
     pub fn selected<'a>(&'a self, selection: &'a Selection) -> impl Iterator<Item = (&'a String, usize, &'a Cell)> {
         let columns = selection.drills.iter().filter_map(|name| self.columns.get_key_value(name));
-        let cells = columns.flat_map(|(name, column)| column.cells.iter().enumerate().map(move |(index, cell)| (name, index, cell)));
+        let cells =
+            columns.flat_map(|(name, column)| column.cells.iter().enumerate().map(move |(index, cell)| (name, index, cell)));
         cells.filter(|(.., cell)| selection.has(cell))
     }
 

@@ -6,20 +6,19 @@
 //! 4. A check has no data, or the host or our connection can explain its failure: INVALID.
 //! 5. PASS.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-use serde::Serialize;
-use crate::history::failure::Blame;
-use crate::check::result::Check;
+use crate::check;
 use crate::check::availability::Availability;
-use crate::history::writes::Findings;
 use crate::check::etcd::EtcdResults;
-use crate::history::record::Record;
-use crate::check::result::Weight;
 use crate::check::etcd::upgrade::v1_versions_changed;
-use ktcw_model::event::Verdict;
+use crate::check::fault;
+use crate::check::result::{Check, Weight};
+use crate::history::failure::Blame;
+use crate::history::record::Record;
+use crate::history::writes::Findings;
 use ktcw_fault::model::clock::At;
-use crate::check::{self, fault};
+use ktcw_model::event::Verdict;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// Result of a drill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -70,7 +69,12 @@ impl Judgement {
 pub fn judge(record: &Record) -> Judgement {
     let (mut checks, mut availability, mut data, mut etcd) = (Vec::new(), Vec::new(), None, None);
     if !record.is_control {
-        checks.push(record.upgrade.as_ref().map_or_else(|| fault::proven(record), |upgrade| v1_versions_changed(upgrade).weighing(Weight::Premise)));
+        checks.push(
+            record
+                .upgrade
+                .as_ref()
+                .map_or_else(|| fault::proven(record), |upgrade| v1_versions_changed(upgrade).weighing(Weight::Premise)),
+        );
     }
     if record.watches_etcd() {
         let (own, results) = check::etcd::check(record, checks.iter().all(|proof| proof.verdict == Verdict::Pass));
@@ -117,7 +121,10 @@ fn decide(record: &Record, checks: &[Check]) -> (DrillOutcome, Vec<(Option<Blame
     let rules = [
         (DrillOutcome::Fail, those(|check| check.weight == Weight::Guarantee && check.verdict == Verdict::Fail)),
         (DrillOutcome::Invalid, aborted.chain(those(|check| check.weight == Weight::Premise)).collect()),
-        (if record.is_control { DrillOutcome::Invalid } else { DrillOutcome::Fail }, those(|check| check.verdict == Verdict::Fail)),
+        (
+            if record.is_control { DrillOutcome::Invalid } else { DrillOutcome::Fail },
+            those(|check| check.verdict == Verdict::Fail),
+        ),
         (DrillOutcome::Invalid, those(|_| true)),
     ];
     rules.into_iter().find(|(_, causes)| !causes.is_empty()).unwrap_or((DrillOutcome::Pass, Vec::new()))

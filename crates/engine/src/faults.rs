@@ -1,11 +1,8 @@
 //! Everything that drills need of a locked cluster: VMs, etcd members, API and the log of faults. All repairing goes through it.
 //! Every operation that changes a cluster first repairs the fault of an interrupted drill.
 
-use ktcw_fault::etcd::disagreement;
-use ktcw_fault::etcd::statuses;
-use std::time::Duration;
-use ktcw_fault::inject::repair::RepairError;
-use crate::cluster::preconditions::{self, ClusterState, Command};
+use crate::cluster::preconditions;
+use crate::cluster::preconditions::{ClusterState, Command};
 use crate::cluster::session::Session;
 use crate::env::Env;
 use crate::error::OpError;
@@ -13,21 +10,20 @@ use crate::power::state::Power;
 use jiff::Timestamp;
 use ktcw_clients::libvirt::{Host, blocking};
 use ktcw_clients::ssh::Guest;
-use ktcw_fault::etcd::etcd_cluster;
-use ktcw_fault::kube::probes::ApiProbes;
+use ktcw_fault::etcd::{EtcdCluster, await_healthy, disagreement, etcd_cluster, statuses};
+use ktcw_fault::inject::repair::{RepairError, repair};
 use ktcw_fault::journal::JournalLog;
-use ktcw_fault::vms::Vms;
-use ktcw_fault::model::injector::FaultLog as _;
+use ktcw_fault::kinds::restore::{SNAPSHOT, partial};
 use ktcw_fault::kube::Kube as _;
-use ktcw_fault::etcd::await_healthy;
-use ktcw_fault::kinds::restore::partial;
-use ktcw_fault::etcd::EtcdCluster;
-use ktcw_fault::kinds::restore::SNAPSHOT;
-use ktcw_fault::inject::repair::repair;
+use ktcw_fault::kube::probes::ApiProbes;
+use ktcw_fault::model::injector::FaultLog as _;
+use ktcw_fault::vms::Vms;
 use ktcw_model::plan::Plan;
-use ktcw_model::wait::{self, Readiness};
+use ktcw_model::wait;
+use ktcw_model::wait::Readiness;
 use ktcw_state::{ClusterDir, Lock};
 use std::sync::Arc;
+use std::time::Duration;
 
 pub struct DrillContext {
     pub env: Env,

@@ -1,25 +1,14 @@
 //! Chooses the targets of a fault from the observed cluster. The same observation and seed give the same targets.
 
-use serde::Deserialize;
 use crate::model::fault::Fault;
-use crate::model::target::FaultTarget;
-use crate::model::target::NoTarget;
-use crate::model::target::Chosen;
-use crate::model::view::ClusterView;
+use crate::model::target::{Chosen, FaultTarget, LOAD_BALANCER, NoHost, NoTarget, TargetPod};
+use crate::model::view::{ClusterView, HostView, PodView, WorkerView, leader_among};
+use ktcw_model::spec::{NodeName, Role, failure_tolerance};
 use rand::rngs::StdRng;
-use crate::model::view::leader_among;
-use ktcw_model::spec::NodeName;
-use std::collections::BTreeSet;
-use ktcw_model::spec::failure_tolerance;
-use crate::model::target::LOAD_BALANCER;
-use crate::model::view::WorkerView;
-use ktcw_model::spec::Role;
-use crate::model::target::TargetPod;
-use crate::model::view::PodView;
-use crate::model::view::HostView;
-use crate::model::target::NoHost;
 use rand::seq::{IteratorRandom as _, SliceRandom as _};
 use rand::{Rng, SeedableRng as _};
+use serde::Deserialize;
+use std::collections::BTreeSet;
 
 /// A fault that needs targets, and the smallest cluster for it.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -190,7 +179,8 @@ fn choose_pods(target: &FaultTarget, pods: &[PodView], seed: u64) -> Result<Vec<
     let is_match = |pod: &&PodView| if let FaultTarget::Pod(name) = target { pod.pod.name == *name } else { pod.is_match };
     // A migration or a backup often has the labels of the application.
     let (permanent, of_jobs): (Vec<&PodView>, Vec<_>) = pods.iter().filter(is_match).partition(|pod| pod.owner.is_some());
-    let mut matching: Vec<TargetPod> = if permanent.is_empty() { of_jobs } else { permanent }.iter().map(|pod| pod.pod.clone()).collect();
+    let mut matching: Vec<TargetPod> =
+        if permanent.is_empty() { of_jobs } else { permanent }.iter().map(|pod| pod.pod.clone()).collect();
     matching.sort_by(|a, b| a.name.cmp(&b.name));
     match target {
         FaultTarget::Pod(name) if matching.is_empty() => Err(format!("no running pod has the name {name}")),
@@ -232,6 +222,10 @@ pub(crate) fn choose_hosts(
 mod tests {
     use super::*;
     use crate::catalogue::find;
+    use crate::model::view::EtcdProblem;
+    use crate::model::view::MemberView;
+    use crate::model::view::etcd_problem;
+    use ktcw_clients::etcd::Id;
 
     fn view(members: u8) -> ClusterView {
         let member = |i| MemberView {

@@ -1,24 +1,20 @@
 //! The cluster's etcd members: their addresses, whether they agree on a leader, and the keys that drills write.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-use serde::Serialize;
-use ktcw_pki::Keyring;
-use ktcw_model::plan::Plan;
-use ktcw_model::plan::Ca;
-use ktcw_model::plan::Accel;
-use crate::model::time_bounds::Timing;
-use ktcw_model::wait::Readiness;
-use ktcw_model::wait;
-use etcd_client::AlarmAction;
-use etcd_client::AlarmType;
 use crate::model::injector::Environment;
+use crate::model::time_bounds::Timing;
 use crate::model::view::MemberView;
+use etcd_client::{AlarmAction, AlarmType};
 use futures::future::join_all;
 use ktcw_clients::etcd::link::{EtcdError, Link};
 use ktcw_clients::etcd::{Id, Status};
 use ktcw_clients::tls::Tls;
+use ktcw_model::plan::{Accel, Ca, Plan};
 use ktcw_model::spec::NodeName;
+use ktcw_model::wait;
+use ktcw_model::wait::Readiness;
+use ktcw_pki::Keyring;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -111,7 +107,6 @@ pub fn disagreement(etcd_cluster: &EtcdCluster, statuses: &[Result<Status, EtcdE
     (leaders.len() > 1 || (leaders.is_empty() && !etcd_cluster.members.is_empty()))
         .then(|| format!("members follow {} different leaders", leaders.len()))
 }
-
 
 /// Returns `None` if the key store lacks etcd's CA or the host's client certificate.
 pub fn etcd_cluster(plan: &Plan, keyring: &Keyring, host_load: f64, host_cpus: usize) -> Option<EtcdCluster> {

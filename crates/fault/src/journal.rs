@@ -3,7 +3,8 @@
 //! Reads the file for every query, because an earlier process may have left faults open.
 
 use crate::model::injector::{FaultLog, FaultLogError, Pending};
-use ktcw_state::journal::{self, Entry, Journal};
+use ktcw_state::journal;
+use ktcw_state::journal::{Entry, Journal};
 use std::path::PathBuf;
 use std::sync::Arc;
 

@@ -1,36 +1,21 @@
 //! The VMs of a cluster, and the few ways in which faults reach them: scripts over SSH, calls to libvirt, and the API.
 
-use ktcw_model::plan::Plan;
-use std::sync::Arc;
-use ktcw_clients::libvirt::Host;
-use ktcw_clients::ssh::Guest;
-use ktcw_clients::kube::Api;
-use ktcw_model::host::Owner;
-use ktcw_pki::Keyring;
-use jiff::Timestamp;
-use ktcw_model::spec::NodeName;
-use std::collections::BTreeMap;
-use std::sync::Mutex;
-use std::collections::BTreeSet;
-use ktcw_model::plan::NodePlan;
-use std::sync::MutexGuard;
-use std::sync::PoisonError;
-use std::time::Duration;
-use ktcw_clients::ssh::Output;
-use ktcw_clients::ssh::run_ok;
-use ktcw_clients::ssh::Cmd;
-use crate::model::target::TargetPod;
-use ktcw_model::host::HostError;
-use ktcw_model::plan::DomainPlan;
-use ktcw_clients::libvirt::blocking;
-use tokio::sync::OwnedMutexGuard;
-use ktcw_model::host_time;
-use ktcw_clients::libvirt::CALL_TIMEOUT;
-use ktcw_model::host::DomainState;
 use crate::model::injector::Proof;
+use crate::model::target::TargetPod;
 use crate::model::view::HostView;
-use ktcw_model::spec::HostName;
-use ktcw_clients::ssh::quote;
+use jiff::Timestamp;
+use ktcw_clients::kube::Api;
+use ktcw_clients::libvirt::{CALL_TIMEOUT, Host, blocking};
+use ktcw_clients::ssh::{Cmd, Guest, Output, quote, run_ok};
+use ktcw_model::host::{DomainState, HostError, Owner};
+use ktcw_model::host_time;
+use ktcw_model::plan::{DomainPlan, NodePlan, Plan};
+use ktcw_model::spec::{HostName, NodeName};
+use ktcw_pki::Keyring;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::OwnedMutexGuard;
 
 /// Directory for files of faults on a node. Lost at a reboot.
 pub(crate) const STATE_DIR: &str = "/run/ktcw-drill";
@@ -50,7 +35,7 @@ pub const HAS_DATA: &str = "[ -e /var/lib/etcd/data/member ] && [ ! -e /var/lib/
 /// Quadlet prefers a unit definition at this path. Lost at a reboot.
 pub const OVERRIDE: &str = "/run/containers/systemd/etcd.container";
 
-const DEFINITION: &str = "/etc/containers/systemd/etcd.container";
+pub(crate) const DEFINITION: &str = "/etc/containers/systemd/etcd.container";
 
 /// Whether the override makes a member join a cluster, rather than change its quota. Members added by `node add` have this flag
 /// in their normal definition, too.

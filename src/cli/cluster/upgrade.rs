@@ -3,13 +3,13 @@
 use crate::cli::args::{Format, Global, UpgradeArgs};
 use crate::cli::state::snapshot;
 use crate::cli::{exit, render};
-use ktcw_commands::cluster::upgrade::{self, Goal, Prepared, RunOptions, Upgraded};
-use ktcw_commands::cluster::versions;
-use ktcw_drill::verdict::DrillOutcome;
+use ktcw_commands::cluster::upgrade::{Goal, Prepared, RunOptions, Upgraded};
+use ktcw_commands::cluster::{upgrade, versions};
 use ktcw_drill::report::{Report, text};
+use ktcw_drill::runs::RunObserver;
+use ktcw_drill::verdict::DrillOutcome;
 use ktcw_engine::OpError;
 use ktcw_engine::cluster::preconditions::unfinished_upgrade_hint;
-use ktcw_drill::runs::RunObserver;
 use ktcw_model::event::Verdict;
 use ktcw_model::host_time;
 use ktcw_model::version::Product;

@@ -3,8 +3,8 @@
 use crate::evidence::Remove;
 use crate::examples::{example, has_lost_writes, valid_run};
 use crate::rig::{Rig, eventually, step};
-use ktcw_drill::verdict::DrillOutcome;
 use ktcw_drill::run::options::HOLDING;
+use ktcw_drill::verdict::DrillOutcome;
 use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
@@ -53,7 +53,10 @@ fn nats_and_postgresql_lose_writes_only_with_their_default_settings() {
     on_a_new_cluster(|rig, _| {
         for (fast, durable) in [("nats/default", "nats/always"), ("postgresql/asynchronous", "postgresql/synchronous")] {
             assert!(has_lost_writes(&valid_run(rig, &example(fast), &[])));
-            assert_eq!(valid_run(rig, &example(durable), &[]).judgement.result, DrillOutcome::Pass);
+            // A wrong FAIL is often a rare one. Emulated runs take too long for that.
+            for _ in 0..if rig.dilation() == 1 { 5 } else { 1 } {
+                assert_eq!(valid_run(rig, &example(durable), &[]).judgement.result, DrillOutcome::Pass);
+            }
         }
     });
 }
@@ -61,8 +64,9 @@ fn nats_and_postgresql_lose_writes_only_with_their_default_settings() {
 #[test]
 fn every_fault_of_a_sweep_is_proven_and_repaired() {
     on_a_new_cluster(|rig, out| {
-        for cell in sweep(rig, out, &[&example("redis/always")], 12) {
-            assert_eq!(count(&cell, "pass"), 1, "{cell}");
+        for cell in sweep(rig, out, &[&example("redis/always")], 11) {
+            // A single replica has no peer.
+            assert_eq!(count(&cell, "pass"), usize::from(cell["fault"] != "partition-peers"), "{cell}");
         }
     });
 }
@@ -99,7 +103,7 @@ probe = [
   { condition = "Ready pod/web" },
 ]
 then = [
-  { at = "0 s", fault = { type = "partition", from = "peers" }, target = { node = "worker-0" }, hold = "6 s" },
+  { at = "0 s", fault = { type = "slow", delay_ms = 20 }, target = { node = "worker-0" }, hold = "6 s" },
   { at = "1 s", fault = { type = "partition", from = "api" }, target = "all-workers", hold = "6 s" },
   { at = "4 s", command = "kubectl label --overwrite service web promoted=yes" },
 ]
@@ -127,7 +131,7 @@ fn a_web_service_is_set_up_once_and_judged_without_code() {
             (4, 2),
             "the condition does not notice the pause"
         );
-        assert!(std::fs::read_to_string(&junit).expect("a file").contains("<failure message=\"longest gap"));
+        assert!(std::fs::read_to_string(&junit).expect("a file").contains("<failure message=\"gap (longest gap"));
         rig.run(&["drill", "run", &file]).exits(2).mentions("--yes");
         assert_eq!(
             rig.kubectl("-n shop get service web -o jsonpath={.metadata.labels.promoted}"),
@@ -137,7 +141,7 @@ fn a_web_service_is_set_up_once_and_judged_without_code() {
         assert_eq!(snapshots(), first);
 
         step("without a setup, and killed during the faults");
-        rig.killed_at(&["drill", "run", &edited("setup =", "#")], "run kubectl label");
+        rig.killed_at(&["drill", "run", &edited("setup =", "#")], "run the command at 4 s");
         let faults = || {
             rig.on(
                 "worker-0",
@@ -160,7 +164,9 @@ fn a_web_service_is_set_up_once_and_judged_without_code() {
         step("a changed manifest, and a pod that does not come back");
         std::fs::write(dir.join("web.yaml"), WEB.replace("stale lock", "damaged file")).expect("written");
         let report = valid_run(rig, &edited("pause-pod", "kill-pod"), &["--gate", "recover=10 s"]);
-        assert!(report.judgement.result == DrillOutcome::Fail && report.text().contains("damaged file"));
+        assert!(
+            report.judgement.result == DrillOutcome::Fail && ktcw_drill::report::text(&report, false).contains("damaged file")
+        );
         assert!(snapshots() != first && snapshots().len() == first.len());
     });
 }

@@ -1,5 +1,5 @@
 //! Only in `make e2e-full`: long series, every fault and every lab, other sizes, and two clusters at a time.
-//! Each test has a cluster of its own.
+//! Each test has a cluster of its own, except in `verdicts`.
 
 mod applications;
 mod backups;
@@ -16,4 +16,5 @@ mod outages;
 mod sizes;
 mod software;
 mod upgrades;
+mod verdicts;
 mod workloads;

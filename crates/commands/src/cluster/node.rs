@@ -1,16 +1,17 @@
 //! `ktcw-vm node add` and `node remove`.
 
 use ktcw_engine::apply::outcome::Outcome;
-use ktcw_engine::cluster::preconditions::{self, Command};
+use ktcw_engine::cluster::preconditions;
+use ktcw_engine::cluster::preconditions::Command;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::faults::DrillContext;
 use ktcw_engine::preflight::placement;
 use ktcw_engine::preflight::settings::SettingsFiles;
-use ktcw_engine::provision::data_loss::{self, RemoveRequest};
+use ktcw_engine::provision::data_loss::RemoveRequest;
 use ktcw_engine::provision::remove_node::{Removal, is_leaving, spec_without};
-use ktcw_engine::provision::{create_or_update, request};
+use ktcw_engine::provision::{create_or_update, data_loss, request};
 use ktcw_engine::records::unfinished;
 use ktcw_engine::snapshot::lookup::node_change_warning;
 use ktcw_model::event::Events;

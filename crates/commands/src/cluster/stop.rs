@@ -2,12 +2,14 @@
 
 use ktcw_clients::ssh::Guest;
 use ktcw_engine::cluster::locked::{LockedCluster, known, or_interrupted};
-use ktcw_engine::cluster::preconditions::{self, Command};
+use ktcw_engine::cluster::preconditions;
+use ktcw_engine::cluster::preconditions::Command;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::faults::DrillContext;
 use ktcw_engine::observe::quorum::{PowerAction, check_quorum};
-use ktcw_engine::power::{self, Stopped};
+use ktcw_engine::power;
+use ktcw_engine::power::Stopped;
 use ktcw_model::host::DomainState;
 use ktcw_model::spec::NodeName;
 use std::sync::Arc;

@@ -3,17 +3,14 @@
 //! They go through SSH to a controller, and from there to a Service's cluster IP. So they follow the Service like those of any pod, need
 //! no NodePort, and still arrive at a worker that is cut off from its peers. If no controller is left, a worker carries them.
 
-use std::net::Ipv4Addr;
-use std::time::Duration;
-use ktcw_clients::ssh::Guest;
-use std::sync::Arc;
+use crate::history::failure::Failure;
+use ktcw_clients::ssh::{Guest, GuestError, Tunnel};
+use ktcw_model::cluster_time;
 use ktcw_model::spec::NodeName;
 use std::collections::BTreeSet;
-use ktcw_model::cluster_time;
-use ktcw_clients::ssh::GuestError;
-use crate::history::failure::Failure;
-use ktcw_clients::ssh::Tunnel;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
@@ -51,7 +48,8 @@ impl Gateway {
     pub async fn answers(&self) -> bool {
         let node = self.node();
         // With the longer inner timeout, a failed tunnel can only be the node's own answer.
-        let answer = cluster_time::timeout(HEARTBEAT_TIMEOUT, self.guest.tunnel(node, HEARTBEAT.into(), HEARTBEAT_TIMEOUT * 2)).await;
+        let answer =
+            cluster_time::timeout(HEARTBEAT_TIMEOUT, self.guest.tunnel(node, HEARTBEAT.into(), HEARTBEAT_TIMEOUT * 2)).await;
         let is_alive = matches!(answer, Ok(Ok(_) | Err(GuestError::TunnelFailed { .. })));
         if !is_alive {
             // After a reboot, the old connection would never answer.

@@ -5,32 +5,26 @@ pub mod pods;
 mod probes;
 pub mod shell;
 
-use ktcw_fault::vms::Vms;
-use std::time::Duration;
 use crate::access::shell::Shell;
-use std::sync::Arc;
-use ktcw_clients::kube::Api;
-use std::net::Ipv4Addr;
-use std::collections::BTreeMap;
-use ktcw_model::cluster_time;
-use crate::history::pods::Frame;
-use tokio::task::JoinSet;
-use crate::history::failure::Failure;
+use crate::file::application::{Address, Probe};
 use crate::file::drill::Drill;
-use ktcw_clients::kube::retry_read;
-use tokio::net::TcpListener;
-use std::net::SocketAddr;
-use crate::file::application::Address;
-use ktcw_clients::kube::ApiError;
-use crate::workload::world::Application;
-use futures::future::BoxFuture;
-use crate::file::application::Probe;
-use crate::workload::world::ClientPipes;
-use ktcw_fault::model::view::PodView;
-use k8s_openapi::api::core::v1::Pod;
-use ktcw_model::spec::NodeName;
-use std::collections::BTreeSet;
+use crate::history::failure::Failure;
+use crate::history::pods::Frame;
+use crate::workload::world::{Application, ClientPipes};
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use k8s_openapi::api::core::v1::Pod;
+use ktcw_clients::kube::{Api, ApiError, retry_read};
+use ktcw_fault::model::view::PodView;
+use ktcw_fault::vms::Vms;
+use ktcw_model::cluster_time;
+use ktcw_model::spec::NodeName;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
 
 /// How old the list of workloads and nodes in a frame may be. They rarely change, and each request costs an emulated API server.
 const WORKLOADS_MAX_AGE: Duration = Duration::from_secs(2);
@@ -57,7 +51,8 @@ impl Access {
         let gateway = Arc::new(gateway::Gateway::new(vms.guest.clone(), with_proxy.collect()));
         let (mut services, mut forwarding) = (BTreeMap::new(), JoinSet::new());
         for service in retry_read(|| api.services()).await.map_err(Failure::ours)? {
-            let (Some(name), Some(namespace), Some(spec)) = (service.metadata.name, service.metadata.namespace, service.spec) else {
+            let (Some(name), Some(namespace), Some(spec)) = (service.metadata.name, service.metadata.namespace, service.spec)
+            else {
                 continue;
             };
             let Some(ip) = spec.cluster_ip.and_then(|ip| ip.parse().ok()) else { continue };
@@ -72,7 +67,9 @@ impl Access {
                 let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(Failure::ours)?;
                 let local = listener.local_addr().map_err(Failure::ours)?.port().to_string();
                 let mut set = |suffix: &str, value: &str| {
-                    shell.environment.push((format!("{name}_SERVICE_{suffix}").to_uppercase().replace('-', "_").into(), value.into()))
+                    shell
+                        .environment
+                        .push((format!("{name}_SERVICE_{suffix}").to_uppercase().replace('-', "_").into(), value.into()))
                 };
                 if nth == 0 {
                     set("HOST", "127.0.0.1");
@@ -93,7 +90,7 @@ impl Access {
             services,
             workloads: tokio::sync::Mutex::default(),
             destinations: probes::Destinations::default(),
-_forwarding: forwarding,
+            _forwarding: forwarding,
         })
     }
 

@@ -1,27 +1,18 @@
 //! Reads what Kubernetes reports about the application: its pods, their owners, their events, and their last log lines.
 
-use ktcw_clients::kube::ApiError;
-use serde_json::Value;
-use ktcw_clients::kube::Api;
-use crate::history::pods::Frame;
-use futures::future::try_join_all;
-use ktcw_clients::kube::objects::ready_condition;
-use ktcw_clients::kube::objects::node_name;
-use crate::history::pods::Workload;
-use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::api::core::v1::ContainerStatus;
-use crate::history::pods::PodState;
-use ktcw_clients::kube::objects::is_serving;
-use ktcw_clients::kube::objects::has_ended;
-use ktcw_model::sanitize::one_line;
-use ktcw_fault::model::view::PodView;
-use ktcw_model::spec::NodeName;
+use crate::history::pods::{Frame, PodState, Workload};
+use futures::future::{join_all, try_join_all};
+use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod};
+use ktcw_clients::kube::objects::{has_ended, is_serving, node_name, ready_condition};
+use ktcw_clients::kube::{Api, ApiError};
 use ktcw_fault::model::target::TargetPod;
-use k8s_openapi::api::core::v1::Event;
+use ktcw_fault::model::view::PodView;
 use ktcw_model::cluster_time;
-use std::time::Duration;
+use ktcw_model::sanitize::one_line;
+use ktcw_model::spec::NodeName;
+use serde_json::Value;
 use std::collections::BTreeMap;
-use futures::future::join_all;
+use std::time::Duration;
 
 const MAX_LOGS: usize = 6;
 const LOG_LINES: i64 = 8;
@@ -62,7 +53,10 @@ pub fn owner(pod: &Pod) -> Option<String> {
     };
     // A Deployment names each of its ReplicaSets after itself and this label. Argo's Rollouts do the same with a longer one.
     let parent = pod.metadata.labels.iter().flatten().find_map(|(key, hash)| {
-        let kind = [("pod-template-hash", "Deployment"), ("rollouts-pod-template-hash", "Rollout")].into_iter().find(|(label, _)| label == key)?.1;
+        let kind = [("pod-template-hash", "Deployment"), ("rollouts-pod-template-hash", "Rollout")]
+            .into_iter()
+            .find(|(label, _)| label == key)?
+            .1;
         Some(format!("{kind}/{}", owner.name.strip_suffix(hash)?.strip_suffix('-')?))
     });
     match owner.kind.as_str() {
@@ -80,7 +74,8 @@ fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
 pub(super) fn state(pod: &Pod) -> PodState {
     let status = pod.status.clone().unwrap_or_default();
     let states = status.container_statuses.iter().flatten().filter_map(|container| container.state.clone());
-    let mut reasons = states.filter_map(|state| state.waiting.and_then(|it| it.reason).or(state.terminated.and_then(|it| it.reason)));
+    let mut reasons =
+        states.filter_map(|state| state.waiting.and_then(|it| it.reason).or(state.terminated.and_then(|it| it.reason)));
     let terminating = pod.metadata.deletion_timestamp.as_ref().map(|_| "Terminating".to_owned());
     let running = containers(pod).filter(|container| container.state.as_ref().is_some_and(|state| state.running.is_some()));
     let mut last_ends = containers(pod).filter_map(|container| container.last_state.as_ref()?.terminated.as_ref());
@@ -95,7 +90,9 @@ pub(super) fn state(pod: &Pod) -> PodState {
         restarts: containers(pod).map(|container| container.restart_count).sum(),
         // SIGKILL or SIGTERM.
         was_killed: last_ends.any(|end| [137, 143].contains(&end.exit_code) && end.reason.as_deref() != Some("OOMKilled")),
-        containers: running.filter_map(|container| Some(container.container_id.as_ref()?.split_once("://")?.1.to_owned())).collect(),
+        containers: running
+            .filter_map(|container| Some(container.container_id.as_ref()?.split_once("://")?.1.to_owned()))
+            .collect(),
     }
 }
 

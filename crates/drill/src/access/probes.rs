@@ -1,23 +1,19 @@
 //! Asks whether the application works: over HTTP or TCP, with a command, or by a Kubernetes condition.
 
-use crate::history::failure::Failure;
-use std::time::Duration;
-use crate::file::application::Probe;
-use crate::file::application::Address;
+use super::Access;
+use crate::file::application::{Address, Probe};
+use crate::history::failure::{Blame, Failure};
+use http_body_util::{BodyExt as _, Limited};
+use hyper_util::rt::TokioIo;
+use ktcw_clients::ssh::quote;
 use ktcw_fault::model::clock::human;
 use ktcw_model::cluster_time;
-use crate::history::failure::Blame;
-use ktcw_clients::ssh::quote;
 use ktcw_model::sanitize::one_line;
 use serde_json::Value;
 use std::collections::BTreeMap;
-use std::sync::Mutex;
-use tokio::io::AsyncWrite;
-use tokio::io::AsyncRead;
-use std::sync::PoisonError;
-use hyper_util::rt::TokioIo;
-use super::Access;
-use http_body_util::{BodyExt as _, Limited};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
 
 const MAX_REDIRECTS: usize = 5;
 
@@ -38,9 +34,10 @@ impl Access {
                     match probe.tcp {
                         Some(_) => self.gateway.connect(to, timeout).await.map(|_| String::new()),
                         None => {
-let connect = |address: Address| async move { self.gateway.connect(self.find(&address)?, timeout).await };
-self.destinations.fetch(&address, |next| self.find(next).is_ok(), connect).await
-}
+                            let connect =
+                                |address: Address| async move { self.gateway.connect(self.find(&address)?, timeout).await };
+                            self.destinations.fetch(&address, |next| self.find(next).is_ok(), connect).await
+                        }
                     }
                 };
                 let timed_out = |_| Failure::application(format!("no answer within {}", human(timeout)));
@@ -113,7 +110,10 @@ impl Destinations {
     }
 }
 
-async fn get(connection: impl AsyncRead + AsyncWrite + Unpin, address: &Address) -> Result<Page, Box<dyn std::error::Error + Send + Sync>> {
+async fn get(
+    connection: impl AsyncRead + AsyncWrite + Unpin,
+    address: &Address,
+) -> Result<Page, Box<dyn std::error::Error + Send + Sync>> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(connection)).await?;
     let request = async move {
         let host = if address.port == 80 { address.service.clone() } else { format!("{}:{}", address.service, address.port) };
@@ -148,7 +148,8 @@ fn holds(condition: &str, found: &Value) -> Result<(), String> {
         let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
         conditions.find(|condition| is(&condition["type"], wanted)).is_some_and(|condition| {
             let observed = condition["observedGeneration"].as_i64().or(object["status"]["observedGeneration"].as_i64());
-            is(&condition["status"], status) && observed.is_none_or(|observed| Some(observed) >= object["metadata"]["generation"].as_i64())
+            is(&condition["status"], status)
+                && observed.is_none_or(|observed| Some(observed) >= object["metadata"]["generation"].as_i64())
         })
     };
     match objects.iter().find(|object| !has_it(object)) {

@@ -1,21 +1,16 @@
 //! Runs the user's commands on this computer. No error has the text of a command, which may hold a password.
 
-use std::path::PathBuf;
-use std::ffi::OsString;
-use tokio::process::Child;
-use nix::unistd::Pid;
-use nix::sys::signal::killpg;
-use nix::sys::signal::Signal;
 use crate::history::failure::Failure;
-use tokio::process::ChildStderr;
-use tokio::process::ChildStdout;
-use tokio::process::Command;
-use std::process::Stdio;
-use crate::workload::world::ClientPipes;
-use std::time::Duration;
-use crate::workload::world::keep_end;
-use ktcw_model::cluster_time;
+use crate::workload::world::{ClientPipes, keep_end};
 use ktcw_fault::model::clock::human;
+use ktcw_model::cluster_time;
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 
 #[derive(Debug, Clone)]
 pub struct Shell {
@@ -43,7 +38,8 @@ impl Shell {
         // A loop in the command must end even if this process is killed.
         command.args(["--pdeathsig", "KILL", "/bin/sh"]);
         command.args(["-ec", line]).current_dir(&self.directory).envs(self.environment.iter().cloned()).process_group(0);
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().map_err(Failure::ours)?;
+        let mut child =
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().map_err(Failure::ours)?;
         let (output, errors) = child.stdout.take().zip(child.stderr.take()).ok_or_else(|| Failure::ours("it has no pipes"))?;
         Ok((Process { group: child.id().map(|id| Pid::from_raw(id.cast_signed())), child }, output, errors))
     }

@@ -1,34 +1,21 @@
 //! Judges each probe, and the client's writes like one more probe: how long they were down, and whether they have recovered.
 
-use ktcw_fault::model::clock::At;
-use ktcw_fault::model::clock::Gap;
-use schemars::JsonSchema;
-use serde::Deserialize;
-use serde::Serialize;
-use crate::history::attempts::Tally;
-use crate::check::result::Check;
-use crate::history::application::ApplicationHistory;
-use crate::history::record::Record;
-use crate::file::application::SeriesLimits;
-use crate::history::attempts::Attempt;
-use crate::check::limit::Limit;
-use ktcw_fault::model::time_bounds::Bound;
-use ktcw_fault::model::act::Act;
-use crate::history::attempts::within;
-use crate::history::attempts::is_worse;
-use crate::history::attempts::is_unreliable;
-use ktcw_model::event::Verdict;
-use crate::history::failure::Blame;
-use crate::check::result::Weight;
-use crate::history::attempts::recovered_at;
-use crate::history::host::overlap;
-use crate::check::limit::DISCONNECTED;
-use std::time::Duration;
-use ktcw_fault::model::clock::human;
-use crate::check::limit::OVERLOADED;
-use crate::history::application::Wait;
-use crate::check::limit::TOO_SLOW;
 use crate::check::etcd::windows::gaps;
+use crate::check::limit::{DISCONNECTED, Limit, OVERLOADED, TOO_SLOW};
+use crate::check::result::{Check, Weight};
+use crate::file::application::SeriesLimits;
+use crate::history::application::{ApplicationHistory, Wait};
+use crate::history::attempts::{Attempt, Tally, is_unreliable, is_worse, recovered_at, within};
+use crate::history::failure::Blame;
+use crate::history::host::overlap;
+use crate::history::record::Record;
+use ktcw_fault::model::act::Act;
+use ktcw_fault::model::clock::{At, Gap, human};
+use ktcw_fault::model::time_bounds::Bound;
+use ktcw_model::event::Verdict;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 const ALWAYS: Gap = Gap { from: At::ZERO, to: At(u64::MAX) };
 
@@ -36,7 +23,7 @@ const ALWAYS: Gap = Gap { from: At::ZERO, to: At(u64::MAX) };
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Availability {
     pub name: String,
-    /// The longest time between two successes.
+    /// The longest time between two successes, shortened by the time in which our own connection was down.
     pub outage: Gap,
     /// From the end of a fault until it kept working. `None`: it never did.
     pub recovery: Option<Gap>,
@@ -77,11 +64,15 @@ impl Series<'_> {
         format!("{what} of {}", self.limits.name)
     }
 
-    fn limit(&self, bound: &Bound) -> Limit<'_> {
-        // Without power on any node, the application is down as surely as our connection.
+    /// When we could not see the application. Without power on any node, it is down as surely as our connection.
+    fn blind_spots(&self) -> &[Gap] {
         let mut off = self.record.steps.iter().flat_map(|step| &step.script.inject).map(Act::powers_off);
         let was_blackout = off.any(|off| self.record.nodes.iter().all(|node| off.contains(node)));
-        Limit::of(bound, self.record).disconnected_during(if was_blackout { &[] } else { &self.application.disconnected })
+        if was_blackout { &[] } else { &self.application.disconnected }
+    }
+
+    fn limit(&self, bound: &Bound) -> Limit<'_> {
+        Limit::of(bound, self.record).disconnected_during(self.blind_spots())
     }
 
     /// The premise that it worked in the control run, or before the first fault.
@@ -111,7 +102,9 @@ impl Series<'_> {
     fn recovery(&self, observation: Gap) -> Check {
         let (title, limit) = (self.title("recovery"), self.limit(&self.limits.recover));
         let observed = within(&self.attempts, observation);
-        if observed.is_empty() || overlap(observation, &self.application.disconnected) * 2 > observation.length() {
+        let disconnected = &self.application.disconnected;
+        let is_cut_short = disconnected.iter().any(|gap| gap.from < observation.to && gap.to >= observation.to);
+        if observed.is_empty() || is_cut_short || overlap(observation, disconnected) * 2 > observation.length() {
             return Check::new("recovery", &title, Verdict::Unknown, format!("it was not observed: {DISCONNECTED}"));
         }
         let has_not_recovered = |attempts: &[&Attempt]| is_worse(attempts, self.usual) || !attempts.iter().any(|one| one.is_ok());
@@ -145,7 +138,8 @@ impl Series<'_> {
     }
 
     fn outage(&self, observation: Gap) -> Gap {
-        self.gaps(observation).into_iter().max_by_key(|gap| gap.length()).unwrap_or(observation)
+        let seen = |gap: Gap| Gap { to: gap.to.minus(overlap(gap, self.blind_spots())), ..gap };
+        self.gaps(observation).into_iter().map(seen).max_by_key(|gap| gap.length()).unwrap_or(observation)
     }
 
     fn gap(&self, observation: Gap) -> Check {
@@ -162,7 +156,10 @@ impl Series<'_> {
         Availability {
             name: self.limits.name.clone(),
             outage: self.outage(observation),
-            recovery: self.recoveries(observation).filter(|_| is_back).and_then(|all| all.into_iter().max_by_key(|one| one.length())),
+            recovery: self
+                .recoveries(observation)
+                .filter(|_| is_back)
+                .and_then(|all| all.into_iter().max_by_key(|one| one.length())),
             usual: self.usual,
             during: Tally::of(within(&self.attempts, Gap { from: inject, to: repair })),
             after: Tally::of(within(&self.attempts, Gap { from: repair, to: observation.to })),

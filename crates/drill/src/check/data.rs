@@ -1,13 +1,11 @@
 //! Whether the application still has what it has acknowledged to the user's client.
 
-use crate::history::writes::Findings;
-use crate::check::result::Check;
-use crate::history::writes::Writes;
-use crate::history::ops::Outcome;
-use ktcw_model::event::Verdict;
+use crate::check::result::{Check, Weight};
 use crate::history::failure::Blame;
+use crate::history::ops::Outcome;
+use crate::history::writes::{Findings, Writes};
+use ktcw_model::event::Verdict;
 use ktcw_model::plural::counted;
-use crate::check::result::Weight;
 use ktcw_model::sanitize::one_line;
 use std::collections::BTreeSet;
 
@@ -22,7 +20,8 @@ pub fn check(writes: &Writes) -> (Vec<Check>, Option<Findings>) {
 /// An application that refuses every read has failed. A client that crashes or stays silent only leaves the question open.
 fn client(writes: &Writes) -> Check {
     let [ok, failed, unknown] = [Outcome::Ok, Outcome::Failed, Outcome::Unknown].map(|outcome| writes.count(outcome));
-    let counts = format!("{ok} writes acknowledged, {failed} failed, {unknown} unknown ({} of them stored)", writes.unknown_but_stored());
+    let counts =
+        format!("{ok} writes acknowledged, {failed} failed, {unknown} unknown ({} of them stored)", writes.unknown_but_stored());
     let check = |verdict, seen: String| Check::new("client", "the client writes and reads", verdict, seen);
     match &writes.failure {
         Some(failure) if failure.blame == Blame::Application => check(Verdict::Fail, failure.to_string()),
@@ -36,7 +35,9 @@ fn guarantees(writes: &Writes, findings: &Findings) -> Vec<Check> {
     let check = |id, title, is_right: bool, seen: String| {
         Check::new(id, title, if is_right { Verdict::Pass } else { Verdict::Fail }, seen).weighing(Weight::Guarantee)
     };
-    let none_of = |id, title, values: &[u64], of: &str| check(id, title, values.is_empty(), format!("{}{of}{}", values.len(), ranges(values)));
+    let none_of = |id, title, values: &[u64], of: &str| {
+        check(id, title, values.is_empty(), format!("{}{of}{}", values.len(), ranges(values)))
+    };
     let of_all = format!(" of {}", writes.count(Outcome::Ok) + writes.existing.len());
     let mut checks = vec![none_of("lost", "acknowledged writes lost", &findings.lost, &of_all)];
     if !findings.intermittent.is_empty() {

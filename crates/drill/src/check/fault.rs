@@ -1,22 +1,17 @@
 //! Whether the faults of a run took effect, and were removed again.
 
-use crate::check::result::Check;
-use crate::history::record::Record;
-use ktcw_fault::model::clock::At;
+use crate::check::etcd::figures::{observed, silence};
+use crate::check::etcd::targets::{cluster_at_fault, target_changed};
 use crate::check::host::MAX_STALL;
-use crate::check::etcd::figures::silence;
-use crate::check::etcd::targets::cluster_at_fault;
-use crate::check::etcd::targets::target_changed;
-use crate::check::etcd::figures::observed;
-use ktcw_model::plural::examples;
-use ktcw_model::event::Verdict;
-use crate::check::result::Weight;
-use ktcw_fault::model::act::Claim;
-use crate::history::record::StepRecord;
+use crate::check::result::{Check, Weight};
 use crate::history::application::ApplicationHistory;
-use ktcw_model::spec::Role;
-use ktcw_model::spec::NodeName;
 use crate::history::failure::Blame;
+use crate::history::record::{Record, StepRecord};
+use ktcw_fault::model::act::Claim;
+use ktcw_fault::model::clock::At;
+use ktcw_model::event::Verdict;
+use ktcw_model::plural::examples;
+use ktcw_model::spec::{NodeName, Role};
 
 /// V1: every effect of each fault was observed, after the injection and again before the repair, and the first targets still matched
 /// the drill's rule when the fault began.
@@ -35,8 +30,11 @@ pub fn proven(record: &Record) -> Check {
             }
         }
     }
-    let (verdict, seen) =
-        if missing.is_empty() && !held.is_empty() { (Verdict::Pass, held.join("; ")) } else { (Verdict::Unknown, examples(&missing)) };
+    let (verdict, seen) = if missing.is_empty() && !held.is_empty() {
+        (Verdict::Pass, held.join("; "))
+    } else {
+        (Verdict::Unknown, examples(&missing))
+    };
     // If the cluster did not recover from the first part of a fault, the rest was not injected and cannot be proven.
     let weight = if record.unmet.is_some() { Weight::Expectation } else { Weight::Premise };
     Check::new("V1", "the fault took effect", verdict, seen).weighing(weight)

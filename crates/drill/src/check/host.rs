@@ -1,15 +1,12 @@
 //! What the host has done to a run, and which failures that can explain besides those of time limits.
 
-use std::time::Duration;
+use crate::check::limit::{OVERLOADED, STALLED, TOO_SLOW};
 use crate::check::result::Check;
-use crate::history::record::Record;
-use ktcw_fault::model::clock::Gap;
-use ktcw_model::event::Verdict;
 use crate::history::host::overlap;
-use ktcw_fault::model::clock::human;
-use crate::check::limit::STALLED;
-use crate::check::limit::TOO_SLOW;
-use crate::check::limit::OVERLOADED;
+use crate::history::record::Record;
+use ktcw_fault::model::clock::{Gap, human};
+use ktcw_model::event::Verdict;
+use std::time::Duration;
 
 /// If ktcw-vm itself was paused for longer, it may have missed an election.
 pub const MAX_STALL: Duration = Duration::from_millis(500);
@@ -21,7 +18,8 @@ pub fn check(record: &Record) -> Check {
         Some(stall) => Check::new("host", title, Verdict::Unknown, stall),
         None => {
             let (delay, stalled) = (record.host.delay(run), overlap(run, &record.host.stalls));
-            let seen = format!("{} in stalls and {} in overload, of {}", human(stalled), human(delay - stalled), human(run.length()));
+            let seen =
+                format!("{} in stalls and {} in overload, of {}", human(stalled), human(delay - stalled), human(run.length()));
             Check::new("host", title, Verdict::Pass, seen)
         }
     }
@@ -30,7 +28,8 @@ pub fn check(record: &Record) -> Check {
 /// Describes the longest stall, if it was long enough to make members and clients give up on each other.
 pub fn long_stall(record: &Record) -> Option<String> {
     let in_run = record.host.stalls.iter().filter(|stall| stall.to > record.marks.baseline && stall.from < record.marks.end);
-    let stall = in_run.max_by_key(|stall| stall.length()).filter(|stall| stall.length() > MAX_STALL.max(record.baseline.p99 * 2))?;
+    let stall =
+        in_run.max_by_key(|stall| stall.length()).filter(|stall| stall.length() > MAX_STALL.max(record.baseline.p99 * 2))?;
     Some(format!("{STALLED} for {} at {}: this host is too busy or was suspended", human(stall.length()), stall.from))
 }
 

@@ -1,14 +1,12 @@
 //! A time limit of a drill as it applies to one run. The host can excuse an excess, but only by the time that it has really taken.
 
-use crate::history::record::Record;
-use ktcw_fault::model::time_bounds::Bound;
-use std::time::Duration;
-use ktcw_fault::model::clock::Gap;
-use ktcw_fault::model::time_bounds::Timing;
 use crate::check::result::Check;
-use ktcw_model::event::Verdict;
 use crate::history::host::overlap;
-use ktcw_fault::model::clock::human;
+use crate::history::record::Record;
+use ktcw_fault::model::clock::{Gap, human};
+use ktcw_fault::model::time_bounds::{Bound, Timing};
+use ktcw_model::event::Verdict;
+use std::time::Duration;
 
 /// Ends the message of every check that is `unknown` because of a slow host.
 pub const TOO_SLOW: &str = "this host is too slow to judge the cluster";
@@ -49,7 +47,8 @@ impl<'a> Limit<'a> {
         let Some(longest) = periods.iter().max_by_key(|period| period.length()) else {
             return Check { expected: self.expected(), ..Check::new(id, title, Verdict::Fail, "it never happened") };
         };
-        let unexplained = periods.iter().filter(|period| period.length() > self.limit).map(|period| self.unexplained(*period)).max();
+        let unexplained =
+            periods.iter().filter(|period| period.length() > self.limit).map(|period| self.unexplained(*period)).max();
         self.compare(id, title, &[*longest], unexplained.unwrap_or_default())
     }
 
@@ -65,7 +64,8 @@ impl<'a> Limit<'a> {
     fn compare(&self, id: &str, title: &str, periods: &[Gap], unexplained: Duration) -> Check {
         let total = |part: &dyn Fn(Gap) -> Duration| periods.iter().map(|period| part(*period)).sum::<Duration>();
         let (seen, host) = (total(&Gap::length), &self.record.host);
-        let (disconnected, stalled) = (total(&|time| overlap(time, self.disconnected)), total(&|time| overlap(time, &host.stalls)));
+        let (disconnected, stalled) =
+            (total(&|time| overlap(time, self.disconnected)), total(&|time| overlap(time, &host.stalls)));
         let delay = total(&|time| host.delay(time));
         let explanation = if seen <= self.uncapped {
             let (p99, uncapped) = (human(self.record.baseline.p99), human(self.uncapped));

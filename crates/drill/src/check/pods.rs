@@ -1,15 +1,12 @@
 //! Whether each owner of pods has its replicas again, and keeps them. One replica may answer all probes while another is broken.
 
-use crate::check::result::Check;
-use crate::history::application::ApplicationHistory;
-use crate::history::record::Record;
-use ktcw_model::event::Verdict;
-use ktcw_fault::model::clock::At;
-use ktcw_fault::model::clock::Gap;
-use crate::history::application::Wait;
-use crate::check::limit::TOO_SLOW;
-use crate::check::limit::OVERLOADED;
 use crate::check::host::starved;
+use crate::check::limit::{OVERLOADED, TOO_SLOW};
+use crate::check::result::Check;
+use crate::history::application::{ApplicationHistory, Wait};
+use crate::history::record::Record;
+use ktcw_fault::model::clock::{At, Gap};
+use ktcw_model::event::Verdict;
 use ktcw_model::plural::examples;
 
 /// `None`: the run ended before its observation.
@@ -19,7 +16,7 @@ pub fn check(record: &Record, application: &ApplicationHistory) -> Option<Check>
     if application.last_frame_at < observation.to {
         return Some(check(Verdict::Unknown, "the API did not answer at the end of the observation".to_owned()));
     }
-        let pods = record.pod_history(&application.frames);
+    let pods = record.pod_history(&application.frames);
     // The API shows a restart a moment later, so the frames after the observation count too.
     let period = Gap { from: if record.is_control { record.marks.baseline } else { observation.from }, to: At(u64::MAX) };
     let (lacking, restarted) = (pods.lacking(period), pods.restarted(period));
@@ -29,18 +26,24 @@ pub fn check(record: &Record, application: &ApplicationHistory) -> Option<Check>
         let all = pods.replicas(period.to).into_iter().map(|one| format!("{} of {} of {}", one.ready, one.wanted, one.owner));
         let ignored = pods.ignored().into_iter().map(|owner| format!("not counting {owner}, which had none before"));
         let seen: Vec<String> = all.chain(ignored).collect();
-        return Some(check(Verdict::Pass, if seen.is_empty() { "the namespace has no pods".to_owned() } else { seen.join(", ") }));
+        return Some(check(
+            Verdict::Pass,
+            if seen.is_empty() { "the namespace has no pods".to_owned() } else { seen.join(", ") },
+        ));
     }
     let has_crashed = restarted.iter().any(|pod| !pod.was_killed);
     let explanation = match application.pods_wait {
         _ if has_crashed => None,
         Wait::TimedOut => None,
-        Wait::Skipped if !record.is_control => Some("the run did not wait for pods, because a probe had not recovered".to_owned()),
+        Wait::Skipped if !record.is_control => {
+            Some("the run did not wait for pods, because a probe had not recovered".to_owned())
+        }
         Wait::Starved => Some(format!("{OVERLOADED} for most of the wait: {TOO_SLOW}")),
         // Kubernetes' own probes time out on a starved host.
         Wait::Skipped | Wait::Recovered => starved(record, observation).or_else(|| {
             // Kubernetes may notice a silent node only after the repair.
-            let mut not_ready = application.frames.iter().filter(|frame| frame.at >= period.from).flat_map(|frame| &frame.not_ready_nodes);
+            let mut not_ready =
+                application.frames.iter().filter(|frame| frame.at >= period.from).flat_map(|frame| &frame.not_ready_nodes);
             not_ready.next().map(|node| format!("{node} itself became NotReady during the observation"))
         }),
     };

@@ -1,10 +1,9 @@
 //! The result of one check, and how much it weighs in the verdict.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-use serde::Serialize;
-use ktcw_model::event::Verdict;
 use crate::history::failure::Blame;
+use ktcw_model::event::Verdict;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use std::fmt::Display;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -43,7 +42,17 @@ impl Check {
     /// An expectation.
     pub fn new(id: &str, title: &str, verdict: Verdict, seen: impl Display) -> Check {
         let (id, title, seen) = (id.to_owned(), title.to_owned(), seen.to_string());
-        Check { id, title, verdict, weight: Weight::Expectation, blame: None, seen, expected: None, waived: false, too_slow: false }
+        Check {
+            id,
+            title,
+            verdict,
+            weight: Weight::Expectation,
+            blame: None,
+            seen,
+            expected: None,
+            waived: false,
+            too_slow: false,
+        }
     }
 
     pub fn weighing(self, weight: Weight) -> Check {

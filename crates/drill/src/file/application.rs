@@ -1,15 +1,14 @@
 //! The parts of a drill file that describe the user's application. The doc comments are part of the published JSON schema.
 
-use ktcw_fault::model::time_bounds::Bound;
+use crate::file::drill::Drill;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::FaultTarget;
-use ktcw_fault::model::time_bounds::Timing;
-use crate::file::drill::Drill;
-use std::time::Duration;
+use ktcw_fault::model::time_bounds::{Bound, Timing};
 use ktcw_model::sanitize::one_line;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// Runs in this order: images, manifests, command. The result is saved as a snapshot, and every run starts from it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -147,7 +146,8 @@ impl Address {
     pub fn join(&self, location: &str) -> Option<Address> {
         let url = url::Url::parse(&format!("http://{}:{}{}", self.service, self.port, self.path)).ok()?.join(location).ok()?;
         let path = url[url::Position::BeforePath..url::Position::AfterQuery].to_owned();
-        Some(Address { service: url.host_str()?.to_owned(), port: url.port_or_known_default()?, path }).filter(|_| url.scheme() == "http")
+        Some(Address { service: url.host_str()?.to_owned(), port: url.port_or_known_default()?, path })
+            .filter(|_| url.scheme() == "http")
     }
 }
 
@@ -164,7 +164,9 @@ impl Probe {
         for word in shlex::split(self.condition.as_ref()?)? {
             // A selector such as `app in (web, api)` is one argument, even without quotes.
             let is_open = |last: &&mut String| {
-                last.matches('(').count() > last.matches(')').count() || word.starts_with(['(', ',']) || ["in", "notin"].contains(&word.as_str())
+                last.matches('(').count() > last.matches(')').count()
+                    || word.starts_with(['(', ','])
+                    || ["in", "notin"].contains(&word.as_str())
             };
             match words.last_mut().filter(is_open) {
                 Some(last) => *last += &format!(" {word}"),
@@ -206,7 +208,6 @@ impl Probe {
     }
 }
 
-
 impl Drill {
     /// Each probe, and then the client's writes.
     pub fn series(&self) -> Vec<SeriesLimits> {
@@ -234,7 +235,8 @@ impl Drill {
 pub(super) fn problems(drill: &Drill) -> Vec<String> {
     let mut problems = Vec::new();
     let needs_pods = |(fault, target): (&Fault, &FaultTarget)| fault.is_for_pods() || target.needs_pods();
-    let describes_one = drill.setup.is_some() || drill.namespace.is_some() || !drill.recovery.is_default() || !drill.commands().is_empty();
+    let describes_one =
+        drill.setup.is_some() || drill.namespace.is_some() || !drill.recovery.is_default() || !drill.commands().is_empty();
     if !drill.watches_application() && (describes_one || drill.faults().any(needs_pods)) {
         problems.push("a drill for an application needs at least one [[probe]], or a [client]".to_owned());
     }

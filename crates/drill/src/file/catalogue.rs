@@ -1,9 +1,9 @@
 //! Loads drills: the built-in ones from `catalogue.toml`, and users' drill files, which have the same format.
 
-use ktcw_engine::error::OpError;
-use ktcw_fault::model::fault::describe_toml_error;
 use crate::file::drill::Drill;
 use crate::file::validate::problems;
+use ktcw_engine::error::OpError;
+use ktcw_fault::model::fault::describe_toml_error;
 use ktcw_model::suggest::did_you_mean;
 use serde::Deserialize;
 use std::path::Path;

@@ -1,12 +1,11 @@
 //! The definition of a drill, as in `catalogue.toml` and in users' drill files: the fault, its target, the load, how long the
 //! fault lasts, and the expected result. The doc comments are part of the published JSON schema.
 
+use super::application::{Client, Probe, Recovery, Setup, Then};
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::FaultTarget;
-use super::application::{Client, Probe, Recovery, Setup, Then};
 use ktcw_fault::model::time_bounds::Bound;
-use ktcw_model::spec::MAX_ETCD;
-use ktcw_model::spec::MAX_WORKERS;
+use ktcw_model::spec::{MAX_ETCD, MAX_WORKERS};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -201,4 +200,3 @@ pub const MAX_NAME_LEN: usize = 63;
 /// baseline take minutes.
 pub const MIN_INTERVAL_MS: u32 = 5;
 pub const MAX_INTERVAL_MS: u32 = 1000;
-

@@ -1,15 +1,13 @@
 //! What a run does, as data, and what it must watch meanwhile.
 
-use ktcw_fault::model::time_bounds::Bound;
-use ktcw_fault::model::target::FaultTarget;
-use ktcw_fault::model::fault::Fault;
-use crate::file::drill::Drill;
 use crate::file::application::Then;
-use std::time::Duration;
-use ktcw_fault::model::time_bounds::Timing;
+use crate::file::drill::{Drill, Expect};
 use ktcw_fault::choose::Request;
-use crate::file::drill::Expect;
+use ktcw_fault::model::fault::Fault;
+use ktcw_fault::model::target::FaultTarget;
+use ktcw_fault::model::time_bounds::{Bound, Timing};
 use std::path::Path;
+use std::time::Duration;
 
 /// Stands for the text of a command wherever a drill is recorded.
 const HIDDEN: &str = "(hidden)";
@@ -60,7 +58,14 @@ impl Drill {
     /// What is needed to choose the targets of one of its faults.
     pub fn request(&self, fault: &Fault, target: &FaultTarget) -> Request {
         let Drill { min_members, min_control_planes, min_workers, .. } = *self;
-        Request { name: self.name.clone(), fault: fault.clone(), target: target.clone(), min_members, min_control_planes, min_workers }
+        Request {
+            name: self.name.clone(),
+            fault: fault.clone(),
+            target: target.clone(),
+            min_members,
+            min_control_planes,
+            min_workers,
+        }
     }
 
     /// Whether a run watches the user's application, and therefore needs a control run.

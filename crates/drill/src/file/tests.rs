@@ -1,10 +1,7 @@
 //! Tests that the parser and the published JSON schema accept and reject the same drill files.
 
-use crate::file::catalogue::CatalogueError;
-use crate::file::catalogue::built_in;
-use crate::file::catalogue::find;
-use crate::file::catalogue::parse;
-use crate::file::catalogue::schema;
+use crate::file::TEMPLATE;
+use crate::file::catalogue::{CatalogueError, built_in, find, parse, schema};
 use crate::file::drill::Drill;
 use crate::file::validate::problems;
 use serde_json::{Value, json};
@@ -148,7 +145,7 @@ fn mistakes_in_a_drill_file_are_explained() {
         ("\"power-off\"", "\"kill-pod\""),
         ("\"power-off\"", "\"move-leader\""),
         ("http://web/", "https://web/"),
-        ("# max_gap", "tcp = 'web:80' #"),
+        ("recover = \"90 s\"", "tcp = 'web:80' #"),
         ("# [[then]]\n#", "[[then]]\n"),
     ];
     insta::assert_snapshot!(
@@ -172,7 +169,10 @@ fn a_drill_watches_etcd_unless_it_is_only_about_an_application() {
         let drill = parse(&format!("name = 'mine'\nhold = '1 s'\nfault = {{ type = 'power-off' }}\n{rest}")).expect(rest);
         (drill.watches_etcd(), drill.watches_application(), drill.schedule().len())
     };
-    let (probe, second) = ("probe = [{ tcp = 'web:80' }]", "then = [{ at = '1 s', fault = { type = 'freeze' }, target = 'follower', hold = '1 s' }]");
+    let (probe, second) = (
+        "probe = [{ tcp = 'web:80' }]",
+        "then = [{ at = '1 s', fault = { type = 'freeze' }, target = 'follower', hold = '1 s' }]",
+    );
     assert_eq!(watches(&format!("target = 'leader'\n{second}")), (true, false, 2));
     assert_eq!(watches(&format!("target = 'leader'\n{probe}")), (true, true, 1));
     assert_eq!(watches(&format!("target = 'worker'\n{probe}\n{second}")), (true, true, 2));

@@ -1,20 +1,14 @@
 //! Validates drills: finds values and combinations that make no sense, or that would pass without checking anything.
 //! Reports all problems at once, each with the accepted values.
 
+use crate::file::drill::{Drill, Keys, MAX_INTERVAL_MS, MAX_NAME_LEN, MIN_INTERVAL_MS};
 use crate::file::schedule::Action;
-use ktcw_fault::model::time_bounds::Bound;
-use ktcw_model::spec::Role;
-use crate::file::drill::Drill;
-use ktcw_fault::model::fault::Fault;
-use ktcw_fault::model::target::FaultTarget;
-use crate::file::drill::Keys;
-use crate::file::drill::MAX_INTERVAL_MS;
-use crate::file::drill::MAX_NAME_LEN;
-use crate::file::drill::MIN_INTERVAL_MS;
 use ktcw_fault::kinds::script;
 use ktcw_fault::model::act::Claim;
-use ktcw_fault::model::time_bounds::Timing;
-use ktcw_model::spec::{MAX_ETCD, MAX_WORKERS, NodeName};
+use ktcw_fault::model::fault::Fault;
+use ktcw_fault::model::target::FaultTarget;
+use ktcw_fault::model::time_bounds::{Bound, Timing};
+use ktcw_model::spec::{MAX_ETCD, MAX_WORKERS, NodeName, Role};
 use std::time::Duration;
 
 /// Minimum `hold` for faults that are confirmed by status samples. Members are asked ten times a second, and for the first 200 ms
@@ -45,7 +39,8 @@ pub fn problems(drill: &Drill) -> Vec<String> {
         if index > 0 && matches!(fault, Fault::FillQuota { .. } | Fault::Restore {}) {
             own.push("fault: this type can only be the first fault".to_owned());
         }
-        problems.extend(own.into_iter().map(|problem| if index == 0 { problem } else { format!("then at {}: {problem}", step.at) }));
+        problems
+            .extend(own.into_iter().map(|problem| if index == 0 { problem } else { format!("then at {}: {problem}", step.at) }));
     }
     problems.extend(super::application::problems(drill));
     problems.extend(gate_problems(drill));
@@ -165,6 +160,8 @@ const WAIVABLE: [&str; 6] = ["I3", "I5", "I6", "I7", "I10", "I11"];
 mod tests {
     use super::*;
     use crate::file::catalogue::find;
+    use ktcw_fault::kinds::fill_quota::ensure_fill_fits;
+    use ktcw_fault::model::target::NoTarget;
 
     fn changed(name: &str, change: impl FnOnce(&mut Drill)) -> String {
         let mut drill = find(name).expect("there");

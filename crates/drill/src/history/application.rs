@@ -1,17 +1,14 @@
 //! What a run has seen of the user's application.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-use serde::Serialize;
-use crate::history::attempts::Attempt;
-use crate::history::attempts::Tally;
-use crate::history::writes::Writes;
-use crate::history::pods::Frame;
-use ktcw_fault::model::clock::At;
-use ktcw_fault::model::clock::Gap;
-use std::collections::BTreeMap;
-use ktcw_model::spec::NodeName;
+use crate::history::attempts::{Attempt, Tally};
 use crate::history::failure::Blame;
+use crate::history::pods::Frame;
+use crate::history::writes::Writes;
+use ktcw_fault::model::clock::{At, Gap};
+use ktcw_model::spec::NodeName;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ApplicationHistory {

@@ -1,13 +1,11 @@
 //! The attempts of a probe or of the client, and whether they fail more often than chance explains.
 
-use std::time::Duration;
-use schemars::JsonSchema;
-use serde::Deserialize;
-use serde::Serialize;
-use ktcw_fault::model::clock::At;
 use crate::history::failure::Failure;
-use ktcw_fault::model::clock::Gap;
+use ktcw_fault::model::clock::{At, Gap};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use std::fmt;
+use std::time::Duration;
 
 /// Failures in a row that end within this time are one hiccup. A single failure is one too, however long its timeout is.
 const HICCUP: Duration = Duration::from_secs(1);
@@ -46,7 +44,11 @@ pub struct Tally {
 
 impl Tally {
     pub fn of(attempts: &[&Attempt]) -> Tally {
-        Tally { attempts: attempts.len(), failures: episodes(attempts).map(<[_]>::len).sum(), episodes: episodes(attempts).count() }
+        Tally {
+            attempts: attempts.len(),
+            failures: episodes(attempts).map(<[_]>::len).sum(),
+            episodes: episodes(attempts).count(),
+        }
     }
 
     pub fn plus(self, other: Tally) -> Tally {
@@ -164,8 +166,8 @@ pub fn recovered_at(attempts: &[&Attempt], period: Gap, usual: Tally) -> Option<
     let later = &own[first_success..];
     let is_trouble = |at: &usize| !later[*at].is_ok() && is_worse(tail(&later[..=*at], 10), usual);
     // An attempt that was on its way at the start of the period counts too.
-    let was_down = first_success > 0
-        || attempts.iter().rfind(|attempt| attempt.sent < period.from).is_some_and(|before| !before.is_ok());
+    let was_down =
+        first_success > 0 || attempts.iter().rfind(|attempt| attempt.sent < period.from).is_some_and(|before| !before.is_ok());
     match (0..later.len()).rfind(is_trouble) {
         Some(at) => later[at..].iter().find(|attempt| attempt.is_ok()).map(|attempt| attempt.ended),
         None => Some(if was_down { later[0].ended } else { period.from }),
@@ -178,7 +180,11 @@ mod tests {
 
     /// An attempt every 100 ms.
     fn series(count: u64, fails: impl Fn(u64) -> bool) -> Vec<Attempt> {
-        let attempt = |nth| Attempt { sent: At(nth * 100_000), ended: At(nth * 100_000), failure: fails(nth).then(|| Failure::application("")) };
+        let attempt = |nth| Attempt {
+            sent: At(nth * 100_000),
+            ended: At(nth * 100_000),
+            failure: fails(nth).then(|| Failure::application("")),
+        };
         (0..count).map(attempt).collect()
     }
 

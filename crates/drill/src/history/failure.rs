@@ -1,10 +1,9 @@
 //! Errors that say whose they are. The verdict depends on that: only the application's own failures can be a FAIL.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-use serde::Serialize;
-use std::fmt::Display;
 use ktcw_model::sanitize::one_line;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::fmt::Display;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]

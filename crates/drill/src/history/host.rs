@@ -1,9 +1,8 @@
 //! How much time the host has taken from a run. That time can excuse a limit, but only as far as it explains the excess.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-use serde::Serialize;
 use ktcw_fault::model::clock::Gap;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -39,4 +38,20 @@ impl HostHistory {
 /// How much of `gap` is covered by `others`, which must not overlap each other.
 pub fn overlap(gap: Gap, others: &[Gap]) -> Duration {
     others.iter().map(|other| other.to.min(gap.to).since(other.from.max(gap.from))).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ktcw_fault::model::clock::At;
+
+    #[test]
+    fn only_the_parts_of_stalls_and_overload_inside_a_period_delay_it() {
+        let ms = |from: u64, to: u64| Gap { from: At(from * 1000), to: At(to * 1000) };
+        let overload = [(ms(0, 50), 90), (ms(500, 900), 50)].map(|(time, waiting_percent)| Overload { time, waiting_percent });
+        let host = HostHistory { stalls: vec![ms(50, 250), ms(300, 400)], overload: overload.to_vec() };
+        assert_eq!(host.delay(ms(100, 700)), Duration::from_millis(150 + 100 + 100));
+        assert_eq!(host.delay(ms(250, 300)), Duration::ZERO);
+        assert!(host.was_starved(ms(100, 700)) && !host.was_starved(ms(400, 1000)));
+    }
 }

@@ -1,12 +1,9 @@
 //! What a run has seen of the Kubernetes API.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-use serde::Serialize;
-use ktcw_fault::kube::ApiEndpoint;
+use ktcw_fault::kube::{ApiEndpoint, KubeSample, ObservedPod};
 use ktcw_fault::model::clock::At;
-use ktcw_fault::kube::KubeSample;
-use ktcw_fault::kube::ObservedPod;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// One probe of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

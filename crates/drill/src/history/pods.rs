@@ -1,16 +1,13 @@
 //! The application's pods over time, and whether each of their owners has its replicas.
 
-use std::time::Duration;
-use schemars::JsonSchema;
-use serde::Deserialize;
-use serde::Serialize;
-use ktcw_fault::model::clock::At;
-use ktcw_model::spec::NodeName;
-use std::collections::BTreeMap;
-use std::fmt;
-use std::collections::BTreeSet;
-use ktcw_fault::model::clock::Gap;
 use ktcw_fault::model::act::Act;
+use ktcw_fault::model::clock::{At, Gap};
+use ktcw_model::spec::NodeName;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::time::Duration;
 
 /// How long after a command the API may first show what it has deleted.
 const COMMAND_LAG: Duration = Duration::from_secs(3);
@@ -100,9 +97,11 @@ impl<'a> PodHistory<'a> {
         let mut history = PodHistory { frames, before: BTreeMap::new(), dead: BTreeSet::new(), commands };
         for frame in frames.iter().take_while(|frame| frame.at <= first_fault) {
             // A pod that will finish its work is no replica.
-            let stays = |pod: &&PodState| frames.iter().flat_map(|frame| &frame.pods).all(|later| later.uid != pod.uid || later.owner.is_some());
+            let stays = |pod: &&PodState| {
+                frames.iter().flat_map(|frame| &frame.pods).all(|later| later.uid != pod.uid || later.owner.is_some())
+            };
             // A workload that is scaled to zero may be started by a command later.
-for owner in frame.owners().filter(|owner| frame.workloads.get(*owner).is_none_or(|workload| workload.replicas > 0)) {
+            for owner in frame.owners().filter(|owner| frame.workloads.get(*owner).is_none_or(|workload| workload.replicas > 0)) {
                 let most = history.before.entry(owner).or_default();
                 *most = frame.pods_of(owner).filter(|pod| pod.ready).filter(stays).count().max(*most);
             }
@@ -130,7 +129,7 @@ for owner in frame.owners().filter(|owner| frame.workloads.get(*owner).is_none_o
 
     /// Owners that wanted replicas, but had no ready one even before the first fault. Nothing is expected of them.
     pub fn ignored(&self) -> Vec<&'a str> {
-                self.before.iter().filter(|(_, ready)| **ready == 0).map(|(owner, _)| *owner).collect()
+        self.before.iter().filter(|(_, ready)| **ready == 0).map(|(owner, _)| *owner).collect()
     }
 
     fn wanted(&self, owner: &str, frame: &Frame) -> usize {
@@ -153,7 +152,8 @@ for owner in frame.owners().filter(|owner| frame.workloads.get(*owner).is_none_o
         let owners: BTreeSet<&str> = self.before.keys().copied().chain(frame.owners().map(String::as_str)).collect();
         let replicas = |owner: &str| {
             let (ready, others): (Vec<&PodState>, Vec<_>) = frame.pods_of(owner).partition(|pod| pod.ready && !is_dead(pod));
-            let state = |pod: &&PodState| format!("{} is {}", pod.name, if pod.ready { "not restarted yet" } else { &pod.status });
+            let state =
+                |pod: &&PodState| format!("{} is {}", pod.name, if pod.ready { "not restarted yet" } else { &pod.status });
             let not_ready = others.iter().map(state).collect();
             Replicas { owner: owner.to_owned(), ready: ready.len(), wanted: self.wanted(owner, frame), not_ready }
         };

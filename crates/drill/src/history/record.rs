@@ -1,37 +1,28 @@
 //! The record of a run: everything that was measured and done, without any verdict. A saved record can be judged again.
 
-use ktcw_fault::model::fault::Fault;
-use ktcw_fault::model::act::Act;
-use ktcw_fault::etcd::Endpoint;
-use crate::history::application::Note;
-use crate::history::application::ApplicationHistory;
-use crate::history::host::HostHistory;
-use crate::history::failure::Failure;
-use std::sync::LazyLock;
-use crate::history::pods::PodHistory;
-use crate::history::pods::Frame;
-use ktcw_fault::model::clock::At;
-use ktcw_fault::model::clock::Gap;
 use crate::file::drill::Drill;
-use crate::history::ops::Change;
-use crate::history::ops::Member;
-use crate::history::ops::Op;
-use crate::history::ops::Restored;
-use ktcw_fault::model::injector::Environment;
-use ktcw_fault::model::injector::Leftover;
-use ktcw_fault::model::injector::ObservedProcess;
-use ktcw_fault::model::injector::Proof;
+use crate::history::application::{ApplicationHistory, Note};
+use crate::history::failure::Failure;
+use crate::history::host::HostHistory;
 use crate::history::kube::KubeRecord;
+use crate::history::ops::{Change, Member, Op, Restored};
+use crate::history::pods::{Frame, PodHistory};
+use crate::history::upgrade::UpgradeRecord;
+use ktcw_clients::etcd;
+use ktcw_clients::etcd::{Id, Status};
+use ktcw_fault::etcd::Endpoint;
+use ktcw_fault::model::act::{Act, Claim};
+use ktcw_fault::model::clock::{At, Gap};
+use ktcw_fault::model::fault::Fault;
+use ktcw_fault::model::injector::{Environment, Leftover, ObservedProcess, Proof};
 use ktcw_fault::model::script::Script;
-use ktcw_fault::model::act::Claim;
 use ktcw_fault::model::target::Chosen;
 use ktcw_fault::model::view::ClusterView;
-use crate::history::upgrade::UpgradeRecord;
-use ktcw_clients::etcd::{self, Id, Status};
 use ktcw_model::spec::NodeName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 /// A status request to a member, with its response or error.
@@ -281,10 +272,34 @@ impl Record {
     /// The record of a run that has not begun.
     pub fn new(drill: &Drill, environment: Environment) -> Record {
         Record {
-            run: String::new(), ktcw_vm: env!("CARGO_PKG_VERSION").to_owned(), started: String::new(), drill: drill.without_commands(), seed: 0, is_control: false,
-            steps: Vec::new(), nodes: Vec::new(), environment, members: Vec::new(), before: ClusterView::default(), incarnations: Vec::new(), processes: Err("not read".to_owned()),
-            baseline: Baseline::default(), marks: Marks::default(), notes: Vec::new(), application: None, ops: Vec::new(), samples: Vec::new(), watches: Vec::new(), restored: None,
-            kube: None, kube_back: None, upgrade: None, after: FinalState::default(), host: HostHistory::default(), unmet: None, aborted: None,
+            run: String::new(),
+            ktcw_vm: env!("CARGO_PKG_VERSION").to_owned(),
+            started: String::new(),
+            drill: drill.without_commands(),
+            seed: 0,
+            is_control: false,
+            steps: Vec::new(),
+            nodes: Vec::new(),
+            environment,
+            members: Vec::new(),
+            before: ClusterView::default(),
+            incarnations: Vec::new(),
+            processes: Err("not read".to_owned()),
+            baseline: Baseline::default(),
+            marks: Marks::default(),
+            notes: Vec::new(),
+            application: None,
+            ops: Vec::new(),
+            samples: Vec::new(),
+            watches: Vec::new(),
+            restored: None,
+            kube: None,
+            kube_back: None,
+            upgrade: None,
+            after: FinalState::default(),
+            host: HostHistory::default(),
+            unmet: None,
+            aborted: None,
         }
     }
 
@@ -319,14 +334,17 @@ impl Record {
         let begun = || self.steps.iter().filter(|step| step.inject != At::ZERO);
         let ends: BTreeSet<At> = begun().map(StepRecord::ended).collect();
         let is_free = |at: &At| !begun().any(|step| (step.inject..step.ended()).contains(at));
-        let pause = |from| Gap { from, to: begun().filter(|step| step.ended() > from).map(|step| step.inject).min().unwrap_or(end) };
+        let pause =
+            |from| Gap { from, to: begun().filter(|step| step.ended() > from).map(|step| step.inject).min().unwrap_or(end) };
         ends.into_iter().filter(is_free).map(pause).collect()
     }
 
     /// `frames`: those of the application, which the record only gets at the end of the run.
     pub fn pod_history<'a>(&'a self, frames: &'a [Frame]) -> PodHistory<'a> {
-        let acts: Vec<(At, &Act)> = self.steps.iter().flat_map(|step| step.script.inject.iter().map(|act| (step.inject, act))).collect();
-        let commands = self.steps.iter().filter(|step| step.fault.is_none()).map(|step| Gap { from: step.inject, to: step.repaired });
+        let acts: Vec<(At, &Act)> =
+            self.steps.iter().flat_map(|step| step.script.inject.iter().map(|act| (step.inject, act))).collect();
+        let commands =
+            self.steps.iter().filter(|step| step.fault.is_none()).map(|step| Gap { from: step.inject, to: step.repaired });
         PodHistory::new(frames, self.first_fault(), &acts, commands.collect())
     }
 
@@ -370,4 +388,3 @@ fn boot<'a>(
     };
     seen.split_whitespace().next()
 }
-

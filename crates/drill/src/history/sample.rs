@@ -1,38 +1,28 @@
-//! A handmade record of a successful leader-kill, for tests of the judge and the reports.
+//! Handmade records, for tests of the judge and the reports.
 
 #![expect(clippy::expect_used, reason = "only tests use it")]
 
-use crate::file::catalogue::find;
-use ktcw_fault::model::clock::At;
-use ktcw_fault::model::fault::Process;
-use crate::history::ops::Answer;
-use crate::history::ops::Change;
-use crate::history::ops::Kind;
-use crate::history::ops::Member;
-use crate::history::ops::Op;
-use crate::history::ops::Outcome;
-use crate::history::ops::Session;
-use ktcw_fault::model::injector::Environment;
-use ktcw_fault::model::injector::ObservedProcess;
-use ktcw_fault::model::injector::Proof;
-use crate::history::record::Baseline;
-use crate::history::record::ClaimCheck;
+use crate::file::TEMPLATE;
+use crate::file::catalogue::{find, parse};
+use crate::history::application::{ApplicationHistory, Note};
+use crate::history::attempts::Attempt;
+use crate::history::failure::Failure;
+use crate::history::host::HostHistory;
+use crate::history::ops::{Answer, Change, Kind, Member, Op, Outcome, Session};
+use crate::history::pods::{Frame, PodState};
+use crate::history::record::{Baseline, ClaimCheck, FinalState, Hashed, LogSource, Marks, Record, Sample, StepRecord, WatchLog};
+use crate::history::writes::{Add, Read, Writes};
+use ktcw_clients::etcd;
+use ktcw_clients::etcd::{Id, Status};
 use ktcw_fault::etcd::Endpoint;
-use crate::history::record::FinalState;
-use crate::history::record::Hashed;
-use crate::history::record::LogSource;
-use crate::history::record::Marks;
-use crate::history::application::Note;
-use crate::history::record::Record;
-use crate::history::record::Sample;
-use crate::history::record::WatchLog;
 use ktcw_fault::kinds::script;
 use ktcw_fault::model::act::Claim;
+use ktcw_fault::model::clock::At;
+use ktcw_fault::model::fault::Process;
+use ktcw_fault::model::injector::{Environment, ObservedProcess, Proof};
 use ktcw_fault::model::target::Chosen;
-use ktcw_fault::model::view::ClusterView;
-use ktcw_fault::model::view::MemberView;
 use ktcw_fault::model::time_bounds::Timing;
-use ktcw_clients::etcd::{self, Id, Status};
+use ktcw_fault::model::view::{ClusterView, MemberView};
 use ktcw_model::spec::NodeName;
 use std::time::Duration;
 
@@ -82,9 +72,20 @@ pub fn leader_kill() -> Record {
         started: "2026-01-02T03:04:05Z".to_owned(),
         seed: 7,
         is_control: false,
- nodes: nodes.clone(),
- steps: vec![StepRecord { title: "kill etcd on controller-0".to_owned(), fault: Some(drill.fault.clone()), chosen: Chosen { nodes: nodes[..1].to_vec(), pods: Vec::new(), why: "the leader".to_owned() }, script,
- proofs: vec![look(2015, false), look(4990, true)], inject: ms(2000), injected: ms(2010), proven: ms(2020), repair: ms(5000), repaired: ms(5010), interrupted: None }],
+        nodes: nodes.clone(),
+        steps: vec![StepRecord {
+            title: "kill etcd on controller-0".to_owned(),
+            fault: Some(drill.fault.clone()),
+            chosen: Chosen { nodes: nodes[..1].to_vec(), pods: Vec::new(), why: "the leader".to_owned() },
+            script,
+            proofs: vec![look(2015, false), look(4990, true)],
+            inject: ms(2000),
+            injected: ms(2010),
+            proven: ms(2020),
+            repair: ms(5000),
+            repaired: ms(5010),
+            interrupted: None,
+        }],
         environment: Environment {
             cluster: "lab".to_owned(),
             acceleration: "kvm".to_owned(),
@@ -229,4 +230,46 @@ fn samples() -> Vec<Sample> {
         }
     }
     samples
+}
+
+/// A run of 20 seconds. worker-0 is off from second 5 to 8, and the application is down from 6 until 12. It loses the write of second 4.
+pub fn power_cut() -> Record {
+    let drill = parse(&format!("{TEMPLATE}[client]\ncommand = 'client'")).expect("a valid template");
+    let (at, nodes) = (|second: u64| ms(second * 1000), [NodeName::worker(0)]);
+    let failure = |second| (6..12).contains(&second).then(|| Failure::application("refused"));
+    let attempts: Vec<Attempt> =
+        (0..20).map(|second| Attempt { sent: at(second), ended: at(second), failure: failure(second) }).collect();
+    let add = |attempt: &Attempt| Add {
+        answered: Some(attempt.ended),
+        outcome: if attempt.is_ok() { Outcome::Ok } else { Outcome::Unknown },
+    };
+    let values = (1..=20).filter(|value| *value != 5).collect();
+    let frame = |second, restarts| {
+        let [name, node, status] = ["web-0", "worker-0", "Running"].map(str::to_owned);
+        Frame {
+            at: at(second),
+            pods: vec![PodState { name, node, status, restarts, ready: true, ..PodState::default() }],
+            ..Frame::default()
+        }
+    };
+    let application = ApplicationHistory {
+        writes: Writes {
+            adds: attempts.iter().map(add).collect(),
+            reads: vec![Read { answered: at(20), is_settled: true, replicas: [(String::new(), values)].into() }],
+            ..Writes::default()
+        },
+        attempts: vec![attempts.clone(), attempts],
+        frames: vec![frame(0, 0), frame(12, 1)],
+        events: vec![Note { at: at(11), text: "worker-0: Rebooted".to_owned() }],
+        ..ApplicationHistory::default()
+    };
+    let script = script(&drill.fault, &nodes, &[], &Timing::native(), "");
+    let (title, fault) = (script.inject[0].to_string(), Some(drill.fault.clone()));
+    Record {
+        nodes: vec![NodeName::controller(0), NodeName::worker(0), NodeName::worker(1)],
+        steps: vec![StepRecord { title, fault, script, inject: at(5), repaired: at(8), ..StepRecord::default() }],
+        marks: Marks { inject: at(5), repair: at(8), end: at(20), ..Marks::default() },
+        application: Some(application),
+        ..Record::new(&drill, leader_kill().environment)
+    }
 }

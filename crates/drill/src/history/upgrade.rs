@@ -1,13 +1,10 @@
 //! An upgrade as a drill: the same load and checks, with the replacement of each node's programs as the fault.
 
 use crate::file::application::Recovery;
-use ktcw_fault::model::clock::At;
-use ktcw_fault::model::clock::Gap;
-use crate::file::drill::Drill;
-use crate::file::drill::Expect;
+use crate::file::drill::{Drill, Expect, Load};
+use ktcw_fault::model::clock::{At, Gap};
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::FaultTarget;
-use crate::file::drill::Load;
 use ktcw_fault::model::time_bounds::Bound;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -55,8 +52,8 @@ pub fn drill(name: &str, title: String) -> Drill {
         setup: None,
         client: None,
         then: Vec::new(),
-recovery: Recovery::default(),
-seed: None,
+        recovery: Recovery::default(),
+        seed: None,
         namespace: None,
         directory: None,
     }

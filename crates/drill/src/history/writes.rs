@@ -1,14 +1,12 @@
 //! Compares the writes that an application has acknowledged with the values that it has in the end.
 //! This is Jepsen's checker for a set that only grows, extended by duplicates, replicas and repeated reads.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-use serde::Serialize;
-use ktcw_fault::model::clock::At;
-use crate::history::ops::Outcome;
-use std::collections::BTreeMap;
 use crate::history::failure::Failure;
-use std::collections::BTreeSet;
+use crate::history::ops::Outcome;
+use ktcw_fault::model::clock::At;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Add {

@@ -27,9 +27,11 @@ pub fn compare(a: &Report, b: &Report) -> String {
     }
     // Checks of A, then those that only B has.
     let find_check = |report: &Report, wanted: &Check| {
-// All probes have the same IDs.
-let is_same = |check: &&Check| check.id == wanted.id && (check.title == wanted.title || report.record.application.is_none());
-report.judgement.checks.iter().find(is_same).cloned()};
+        // All probes have the same IDs.
+        let is_same =
+            |check: &&Check| check.id == wanted.id && (check.title == wanted.title || report.record.application.is_none());
+        report.judgement.checks.iter().find(is_same).cloned()
+    };
     let only_b = b.judgement.checks.iter().filter(|check| find_check(a, check).is_none());
     let describe = |check: Option<&Check>| check.map_or(" (no such check)".to_owned(), |c| format!(" {}: {}", c.verdict, c.seen));
     for check in a.judgement.checks.iter().chain(only_b) {

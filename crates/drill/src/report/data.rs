@@ -1,11 +1,9 @@
 //! The report as it is saved: the record of a run and its verdict.
 
-use crate::verdict::DrillOutcome;
-use crate::history::attempts::Tally;
 use crate::history::application::ApplicationHistory;
-use crate::verdict::Judgement;
-use crate::verdict::judge;
+use crate::history::attempts::Tally;
 use crate::history::record::Record;
+use crate::verdict::{DrillOutcome, Judgement, judge};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -55,7 +53,9 @@ impl Report {
         }
         let malformed = |reason: String| ReportError::Malformed { what: what.to_owned(), reason };
         match serde_json::from_str(text) {
-            Ok(Header { form }) if form != FORMAT => Err(malformed(format!("its format is {form:?}, but this version of ktcw-vm reads {FORMAT:?}"))),
+            Ok(Header { form }) if form != FORMAT => {
+                Err(malformed(format!("its format is {form:?}, but this version of ktcw-vm reads {FORMAT:?}")))
+            }
             _ => serde_json::from_str(text).map_err(|error| malformed(error.to_string())),
         }
     }

@@ -1,11 +1,10 @@
 //! Explains the verdict of a run that did not pass, and what to do next. `drill run` prints it below the report.
 
-use crate::check::result::Weight;
-use crate::history::failure::Blame;
 use super::data::Report;
-use crate::check::result::Check;
-use crate::verdict::DrillOutcome;
+use crate::check::result::{Check, Weight};
 use crate::file::catalogue::find;
+use crate::history::failure::Blame;
+use crate::verdict::DrillOutcome;
 use ktcw_model::event::Verdict;
 
 /// `saved`: path of the saved report. Returns `None` if the run passed.
@@ -23,8 +22,12 @@ fn failed(report: &Report, saved: &str) -> String {
     let failures: Vec<&Check> = report.judgement.checks.iter().filter(counted).collect();
     if report.record.application.is_some() && !failures.iter().any(|check| check.id.starts_with('I')) {
         return match (report.record.is_control, &report.record.drill.setup) {
-            (true, _) => "the data was wrong without any fault. Check the application, and that the client follows the protocol".to_owned(),
-            (false, Some(_)) => format!("the cluster stays as the run left it: ktcw-vm -c {cluster} kubectl get pods --all-namespaces"),
+            (true, _) => {
+                "the data was wrong without any fault. Check the application, and that the client follows the protocol".to_owned()
+            }
+            (false, Some(_)) => {
+                format!("the cluster stays as the run left it: ktcw-vm -c {cluster} kubectl get pods --all-namespaces")
+            }
             (false, None) => "the drill has no setup, so any damage to the application stays".to_owned(),
         };
     }
@@ -56,7 +59,9 @@ fn failed(report: &Report, saved: &str) -> String {
 fn invalid(report: &Report) -> String {
     let cluster = &report.record.environment.cluster;
     match report.judgement.blame {
-        Some(Blame::User) => return "the cause is in the drill file, its commands or its client. Correct that, and repeat the run".to_owned(),
+        Some(Blame::User) => {
+            return "the cause is in the drill file, its commands or its client. Correct that, and repeat the run".to_owned();
+        }
         Some(Blame::Application) if report.record.application.is_some() => {
             return "the application does not work well without a fault. Check it and the probes, and whether an earlier run has damaged it".to_owned();
         }
@@ -160,7 +165,7 @@ mod tests {
     #[test]
     fn the_hint_for_an_invalid_run_says_how_to_get_a_valid_one() {
         let (result, hint) = hinted(|record| {
-            record.looked.clear();
+            record.steps[0].proofs.clear();
             record.environment.host_load = 4.0;
         });
         assert_eq!(result, DrillOutcome::Invalid);

@@ -1,19 +1,20 @@
 //! The report as a single HTML page that loads nothing from the network. The template is `templates/drill.html`, which escapes
 //! all values except the drawings and the scene.
 
-use ktcw_fault::model::clock::At;
-use crate::history::application::ApplicationHistory;
-use crate::history::record::Record;
-use crate::check::result::Check;
-use crate::history::record::StepRecord;
-use serde_json::json;
-use crate::history::attempts::Attempt;
-use crate::file::application::SeriesLimits;
 use super::data::{Report, ReportError};
 use super::svg;
-use super::text::{api_rows, key_figures, latency, upgrade_tables, availability_rows, back_off_note, describe_baseline, headline, title};
+use super::text::{
+    api_rows, availability_rows, back_off_note, describe_baseline, headline, key_figures, latency, title, upgrade_tables,
+};
+use crate::check::result::Check;
+use crate::file::application::SeriesLimits;
+use crate::history::application::ApplicationHistory;
+use crate::history::attempts::Attempt;
+use crate::history::record::{Record, StepRecord};
 use crate::verdict::DrillOutcome;
 use askama::Template;
+use ktcw_fault::model::clock::At;
+use serde_json::json;
 
 #[derive(Template)]
 #[template(path = "drill.html")]
@@ -62,9 +63,15 @@ pub fn html(report: &Report) -> Result<String, ReportError> {
         ("cluster", format!("{} · {} etcd members", environment.cluster, record.members.len())),
         ("target", if record.is_control { "none".to_owned() } else { format!("{} ({})", chosen.names(), chosen.why) }),
         ("seed", record.seed.to_string()),
-        ("versions", format!("{etcd_version}Kubernetes {} · ktcw-vm {}", or_none(&environment.kubernetes), or_none(&record.ktcw_vm))),
+        (
+            "versions",
+            format!("{etcd_version}Kubernetes {} · ktcw-vm {}", or_none(&environment.kubernetes), or_none(&record.ktcw_vm)),
+        ),
         ("acceleration", environment.describe_acceleration()),
-        ("timers", format!("heartbeat {} ms, election {} ms, lease {} ms", timing.heartbeat_ms, timing.election_ms, timing.lease_ms)),
+        (
+            "timers",
+            format!("heartbeat {} ms, election {} ms, lease {} ms", timing.heartbeat_ms, timing.election_ms, timing.lease_ms),
+        ),
     ];
     facts.extend(judgement.etcd.iter().map(|_| ("baseline", describe_baseline(&record.baseline))));
     facts.push(("host", format!("load {:.1} on {} CPUs", environment.host_load, environment.host_cpus)));
@@ -93,8 +100,8 @@ pub fn html(report: &Report) -> Result<String, ReportError> {
         upgrade: upgrade_tables(report),
         timeline: svg::timeline(report),
         latency: judgement.etcd.as_ref().map(|_| svg::latency(report)),
-availability: availability_rows(report),
-application: record.application.as_ref().map(|application| (application, scene(record, application))),
+        availability: availability_rows(report),
+        application: record.application.as_ref().map(|application| (application, scene(record, application))),
         checks: judgement.checks.iter().map(check).collect(),
         notes: record.notes.iter().map(|note| (format!("{:.3} s", note.at.seconds()), note.text.clone())).collect(),
     };

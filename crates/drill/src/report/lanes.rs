@@ -1,19 +1,15 @@
 //! The rows of a report's timeline: etcd members, steps of the schedule, probes, the client's writes, pods and events.
 
-use ktcw_fault::model::clock::Gap;
-use std::fmt::Display;
-use ktcw_fault::model::clock::At;
-use crate::report::Report;
-use crate::history::record::StepRecord;
-use crate::check::limit::DISCONNECTED;
-use crate::check::limit::STALLED;
-use crate::check::etcd::windows::Lane;
-use crate::check::etcd::windows::Condition;
+use crate::check::etcd::windows::{Condition, Lane};
+use crate::check::limit::{DISCONNECTED, STALLED};
 use crate::history::attempts::Attempt;
 use crate::history::failure::Blame;
-use crate::history::pods::Frame;
-use crate::history::pods::PodState;
+use crate::history::pods::{Frame, PodState};
+use crate::history::record::StepRecord;
+use crate::report::Report;
+use ktcw_fault::model::clock::{At, Gap};
 use std::collections::BTreeMap;
+use std::fmt::Display;
 
 pub struct Row {
     pub name: String,
@@ -50,7 +46,7 @@ fn row(name: impl Display, bars: impl IntoIterator<Item = Bar>) -> Row {
 pub fn rows(report: &Report) -> Vec<Row> {
     let Report { record, judgement, .. } = report;
     let step = |step: &StepRecord| {
-        row(&step.title, [bar(step.inject, step.repaired, if step.fault.is_some() { "ink" } else { "info" }, &step.title)])
+        row(&step.title, [bar(step.inject, step.repaired, if step.fault.is_some() { "ink" } else { "neutral" }, &step.title)])
     };
     let mut rows: Vec<Row> = record.steps.iter().filter(|step| step.inject != At::ZERO).map(step).collect();
     for (index, lanes) in judgement.etcd.iter().flat_map(|etcd| &etcd.lanes).enumerate() {
@@ -67,11 +63,16 @@ pub fn rows(report: &Report) -> Vec<Row> {
             rows.push(row("lost writes", lost.map(|write| bar(write.sent, write.ended, "bad", "lost"))));
         }
         rows.extend(pod_rows(&application.frames, record.marks.end));
-        rows.push(row("Kubernetes events", application.events.iter().map(|event| bar(event.at, event.at, "info", &event.text))));
+        rows.push(row(
+            "Kubernetes events",
+            application.events.iter().map(|event| bar(event.at, event.at, "neutral", &event.text)),
+        ));
     }
     let disconnected = record.application.iter().flat_map(|application| &application.disconnected);
     let ours = record.host.stalls.iter().map(|gap| (gap, STALLED)).chain(disconnected.map(|gap| (gap, DISCONNECTED)));
-    rows.extend(Some(row("ktcw-vm itself", ours.map(|(gap, why)| bar(gap.from, gap.to, "odd", why)))).filter(|row| !row.bars.is_empty()));
+    rows.extend(
+        Some(row("ktcw-vm itself", ours.map(|(gap, why)| bar(gap.from, gap.to, "odd", why)))).filter(|row| !row.bars.is_empty()),
+    );
     rows
 }
 

@@ -1,12 +1,10 @@
 //! Statistics over several runs of one drill.
 
-use crate::history::record::Record;
 use crate::check::etcd::figures::Figures;
 use crate::check::etcd::windows::percentile;
-use crate::verdict::DrillOutcome;
-use crate::verdict::Judgement;
-use ktcw_fault::model::clock::human;
-use ktcw_fault::model::clock::micros;
+use crate::history::record::Record;
+use crate::verdict::{DrillOutcome, Judgement};
+use ktcw_fault::model::clock::{human, micros};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -130,7 +128,9 @@ impl Series {
     pub fn of(name: &str, runs: &[RunSummary]) -> Series {
         let own = || {
             runs.iter().filter_map(|run| match run {
-                RunSummary::Judged { drill, result, outage_us, figures, .. } if drill == name => Some((*result, *outage_us, figures)),
+                RunSummary::Judged { drill, result, outage_us, figures, .. } if drill == name => {
+                    Some((*result, *outage_us, figures))
+                }
                 _ => None,
             })
         };
@@ -156,7 +156,7 @@ impl fmt::Display for Series {
         writeln!(f, "{}: {} passed, {} failed, {} invalid", self.drill, self.passed, self.failed, self.invalid)?;
         let rows = [
             ("longest outage", self.outage),
-("longest write gap", self.write_gap),
+            ("longest write gap", self.write_gap),
             ("time to new leader", self.new_leader),
             ("time to full membership", self.full_membership),
         ];
@@ -197,6 +197,7 @@ mod tests {
     #[test]
     fn the_text_says_how_many_runs_have_no_value() {
         let series = |new_leaders: u64| Series {
+            outage: None,
             drill: "leader-kill".to_owned(),
             passed: 2,
             failed: 1,

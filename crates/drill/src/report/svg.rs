@@ -1,11 +1,10 @@
 //! Draws the timeline and the latency plot of a report as SVG. The colours are in the style sheet of `templates/report.css`.
 
-use crate::report::lanes::Bar;
 use super::data::Report;
-use ktcw_fault::model::clock::At;
-use ktcw_fault::model::clock::human;
 use crate::history::ops::Outcome;
 use crate::history::record::Record;
+use crate::report::lanes::Bar;
+use ktcw_fault::model::clock::{At, human};
 use std::fmt::Write as _;
 use std::time::Duration;
 
@@ -48,8 +47,10 @@ pub fn timeline(report: &Report) -> String {
     let (scale, rows) = (Scale::of(&report.record), super::lanes::rows(report));
     let writes = TOP + rows.len() as f64 * LANE + 12.0;
     let bottom = if report.judgement.etcd.is_some() { writes + 60.0 } else { writes };
-    let mut out =
-        format!("<svg viewBox=\"0 0 {WIDTH} {:.0}\" role=\"img\" aria-label=\"timeline of the run\" id=\"timeline\">\n", bottom + 30.0);
+    let mut out = format!(
+        "<svg viewBox=\"0 0 {WIDTH} {:.0}\" role=\"img\" aria-label=\"timeline of the run\" id=\"timeline\">\n",
+        bottom + 30.0
+    );
     for (i, row) in rows.iter().enumerate() {
         let (y, height) = (TOP + i as f64 * LANE, LANE - 5.0);
         let name = if row.name.chars().count() > 36 { format!("{:.35}…", row.name) } else { row.name.clone() };

@@ -1,9 +1,9 @@
 //! Tests the text, JSON and HTML reports.
 
-use super::text::{latency, verdict};
+use super::text::latency;
 use super::*;
-use crate::verdict::DrillOutcome;
 use crate::history::sample::leader_kill;
+use crate::verdict::DrillOutcome;
 
 fn sample() -> Report {
     Report::new(leader_kill())
@@ -47,7 +47,7 @@ fn a_failure_is_shown_with_its_reason() {
     let report = Report::new(record);
     let text = text(&report, false);
     assert_eq!(report.judgement.result, DrillOutcome::Fail);
-    assert_eq!(report.judgement.figures.lost_acknowledged_writes, Some(1));
+    assert_eq!(report.judgement.etcd.clone().expect("watched").figures.lost_acknowledged_writes, Some(1));
     insta::assert_snapshot!(text);
 }
 
@@ -55,7 +55,7 @@ fn a_failure_is_shown_with_its_reason() {
 fn the_page_is_valid_and_loads_nothing_from_the_network() {
     let page = html(&sample()).expect("renders");
     assert!(page.contains("id=\"timeline\"") && page.contains("id=\"latency\""));
-    assert!(page.contains(&format!(">{}<", verdict(DrillOutcome::Pass))));
+    assert!(page.contains(&format!(">{}<", DrillOutcome::Pass.as_str())));
     assert_eq!(page.matches("class=\"leader\"").count(), 2, "two leaderships are drawn");
     for outside in ["http://", "https://", "src=", "@import", "<script"] {
         assert!(!page.contains(outside), "{outside} is in the page");
@@ -78,10 +78,10 @@ fn a_label_at_the_right_edge_stays_visible() {
 
 #[test]
 fn the_api_table_is_shown_if_the_api_was_probed() {
-    use ktcw_fault::model::clock::At;
-    use ktcw_fault::kube::ApiEndpoint;
     use crate::history::kube::ApiProbe;
     use crate::history::kube::KubeRecord;
+    use ktcw_fault::kube::ApiEndpoint;
+    use ktcw_fault::model::clock::At;
     // The text without the table is the snapshot of `the_text_shows_the_verdict_the_key_figures_and_a_timeline`.
     assert!(!html(&sample()).expect("renders").contains("id=\"api\""));
     let mut record = leader_kill();
@@ -104,7 +104,7 @@ fn the_api_table_is_shown_if_the_api_was_probed() {
     }
     record.kube = Some(kube);
     let report = Report::new(record);
-    assert_eq!(report.judgement.figures.api.len(), 3);
+    assert_eq!(report.judgement.etcd.clone().expect("watched").figures.api.len(), 3);
     let text = text(&report, false);
     let row = |endpoint: &str| {
         let line = text.lines().find(|line| line.trim_start().starts_with(endpoint)).unwrap_or_default();
@@ -139,10 +139,10 @@ fn a_run_that_ended_early_can_be_shown() {
     record.watches.clear();
     record.after = crate::history::record::FinalState::default();
     record.marks = crate::history::record::Marks::default();
-    record.aborted = Some("no member answered".to_owned());
+    record.aborted = Some(crate::history::failure::Failure::ours("no member answered"));
     let report = Report::new(record);
     assert_eq!(report.judgement.result, DrillOutcome::Invalid);
-    assert!(text(&report, true).contains(verdict(DrillOutcome::Invalid)));
+    assert!(text(&report, true).contains(DrillOutcome::Invalid.as_str()));
     assert!(!html(&report).expect("renders").contains("NaN"));
 }
 
@@ -209,9 +209,9 @@ fn comparing_different_kinds_of_runs_gives_a_warning() {
 
 #[test]
 fn a_series_ignores_measurements_of_invalid_runs() {
-    let good = sample().judgement;
+    let Report { judgement: good, record, .. } = sample();
     let mut invalid = good.clone();
     invalid.result = DrillOutcome::Invalid;
-    let series = Series::of("leader-kill", &[good.clone(), invalid, good]);
+    let series = Series::of("leader-kill", &[&good, &invalid, &good].map(|judgement| RunSummary::of(&record, judgement, None)));
     assert_eq!((series.passed, series.invalid, series.write_gap.map(|spread| spread.runs)), (2, 1, Some(2)));
 }

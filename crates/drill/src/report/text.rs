@@ -1,18 +1,16 @@
 //! The report as plain text: verdict, key figures with their limits, a timeline in one line, and the checks that did not pass.
 
-use crate::history::record::Record;
-use crate::history::record::Baseline;
-use crate::check::availability::Availability;
-use std::collections::BTreeMap;
-use crate::check::etcd::EtcdResults;
 use super::data::Report;
-use crate::verdict::DrillOutcome;
+use crate::check::availability::Availability;
+use crate::check::etcd::EtcdResults;
 use crate::check::result::Check;
-use ktcw_fault::model::clock::At;
-use ktcw_fault::model::clock::human;
 use crate::history::ops::Outcome;
+use crate::history::record::{Baseline, Record};
+use crate::verdict::DrillOutcome;
 use ktcw_fault::kube::ApiEndpoint;
+use ktcw_fault::model::clock::{At, human};
 use ktcw_model::event::Verdict;
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
@@ -22,7 +20,7 @@ pub fn text(report: &Report, all: bool) -> String {
     let mut out = String::new();
     let id = if record.drill.id.is_empty() { String::new() } else { format!(" ({})", record.drill.id) };
     let Record { environment, baseline, .. } = record;
-    let _ = writeln!(out, "{}{id}: {}", record.drill.name, title(record));
+    let _ = writeln!(out, "{}", format!("{}{id}: {}", record.drill.name, title(record)).trim_end_matches(": "));
     for (index, step) in record.steps.iter().enumerate() {
         let _ = match index {
             0 => writeln!(out, "  target    {} ({}) · seed {}", step.chosen.names(), step.chosen.why, record.seed),
@@ -34,7 +32,13 @@ pub fn text(report: &Report, all: bool) -> String {
         facts.insert(1, format!("etcd {}", etcd.etcd_version));
         facts.push(format!("election {}", human(environment.timing.election())));
     }
-    let _ = writeln!(out, "  cluster   {} · host load {:.1} on {} CPUs", facts.join(" · "), environment.host_load, environment.host_cpus);
+    let _ = writeln!(
+        out,
+        "  cluster   {} · host load {:.1} on {} CPUs",
+        facts.join(" · "),
+        environment.host_load,
+        environment.host_cpus
+    );
     if judgement.etcd.is_some() {
         let _ = writeln!(out, "  baseline  {}", describe_baseline(baseline));
     }
@@ -81,7 +85,8 @@ pub fn text(report: &Report, all: bool) -> String {
     }
     let passed = judgement.checks.iter().filter(|check| check.verdict == Verdict::Pass).count();
     let _ = writeln!(out, "  {passed} of {} checks passed", judgement.checks.len());
-    let is_down = |check: &Check| check.verdict != Verdict::Pass && ["baseline", "recovery", "pods", "client"].contains(&check.id.as_str());
+    let is_down =
+        |check: &Check| check.verdict != Verdict::Pass && ["baseline", "recovery", "pods", "client"].contains(&check.id.as_str());
     out.extend(record.application.iter().filter(|_| judgement.checks.iter().any(is_down)).map(|seen| quote_logs(&seen.logs)));
     out
 }
@@ -95,9 +100,14 @@ pub fn headline(report: &Report) -> String {
     let Report { judgement, record, .. } = report;
     match (judgement.result, judgement.longest_outage()) {
         (DrillOutcome::Invalid, _) => {
-            format!("INVALID: this run says nothing about the {}", if record.application.is_some() { "application" } else { "cluster" })
+            format!(
+                "INVALID: this run says nothing about the {}",
+                if record.application.is_some() { "application" } else { "cluster" }
+            )
         }
-        (result, Some(series)) => format!("{} · longest outage: {} ({})", result.as_str(), human(series.outage.length()), series.name),
+        (result, Some(series)) => {
+            format!("{} · longest outage: {} ({})", result.as_str(), human(series.outage.length()), series.name)
+        }
         (result, None) => result.as_str().to_owned(),
     }
 }
@@ -110,7 +120,9 @@ pub fn describe_baseline(baseline: &Baseline) -> String {
 
 pub fn back_off_note(record: &Record) -> Option<String> {
     let nodes: Vec<String> = record.application.as_ref()?.back_off_reset.iter().map(ToString::to_string).collect();
-    (!nodes.is_empty()).then(|| format!("the kubelet of {} was restarted first, to reset its back-off from earlier restarts", nodes.join(" and ")))
+    (!nodes.is_empty()).then(|| {
+        format!("the kubelet of {} was restarted first, to reset its back-off from earlier restarts", nodes.join(" and "))
+    })
 }
 
 /// A heading, and a row for each probe and for the client's writes. Empty without those.
@@ -122,7 +134,14 @@ pub fn availability_rows(report: &Report) -> Vec<[String; 6]> {
         [series.name.clone(), human(series.outage.length()), recovery, usual, during, after]
     };
     let heading = ["", "outage", "recovery", "failed without fault", "during the fault", "after it"].map(str::to_owned);
-    report.judgement.availability.first().map(|_| heading).into_iter().chain(report.judgement.availability.iter().map(row)).collect()
+    report
+        .judgement
+        .availability
+        .first()
+        .map(|_| heading)
+        .into_iter()
+        .chain(report.judgement.availability.iter().map(row))
+        .collect()
 }
 
 fn availability_table(report: &Report) -> String {
@@ -148,7 +167,11 @@ pub fn key_figures(report: &Report) -> Vec<(&'static str, String, String)> {
     }
     if let (Some(data), Some(application)) = (&report.judgement.data, &report.record.application) {
         let (lost, writes) = (data.lost.len() + data.intermittent.len(), &application.writes);
-        rows.push(("the client's lost writes", format!("{lost} of {}", writes.count(Outcome::Ok) + writes.existing.len()), "0".to_owned()));
+        rows.push((
+            "the client's lost writes",
+            format!("{lost} of {}", writes.count(Outcome::Ok) + writes.existing.len()),
+            "0".to_owned(),
+        ));
     }
     let Some(EtcdResults { figures, .. }) = &report.judgement.etcd else { return rows };
     let gate = |id: &str| {
@@ -187,7 +210,11 @@ pub fn key_figures(report: &Report) -> Vec<(&'static str, String, String)> {
 
 /// The tables that only the report of an upgrade has: a heading, and rows with a name and a value.
 pub fn upgrade_tables(report: &Report) -> Vec<(&'static str, Vec<(String, String)>)> {
-    let (Some(upgrade), Some(figures)) = (&report.record.upgrade, report.judgement.etcd.as_ref().and_then(|etcd| etcd.figures.upgrade.as_ref())) else { return Vec::new() };
+    let (Some(upgrade), Some(figures)) =
+        (&report.record.upgrade, report.judgement.etcd.as_ref().and_then(|etcd| etcd.figures.upgrade.as_ref()))
+    else {
+        return Vec::new();
+    };
     let steps = upgrade.steps.iter().map(|step| (step.what.clone(), human(step.time.length())));
     let errors = figures.errors.iter().map(|(kind, count)| (kind.clone(), count.to_string()));
     let mut tables = vec![("time for each node", steps.collect::<Vec<_>>()), ("failed requests", errors.collect())];

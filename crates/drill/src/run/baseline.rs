@@ -4,12 +4,11 @@
 
 use crate::check::etcd::SLOWEST_WRITE;
 use crate::check::etcd::windows::percentile;
-use ktcw_fault::model::clock::human;
-use crate::history::record::Baseline;
-use crate::history::record::MIN_BASELINE_WRITES;
-use crate::workload::etcd_load as load;
+use crate::history::record::{Baseline, MIN_BASELINE_WRITES};
 use crate::run::options::Stage;
 use crate::run::phases::Phases;
+use crate::workload::etcd_load as load;
+use ktcw_fault::model::clock::human;
 use ktcw_model::cluster_time::sleep;
 use std::time::Duration;
 

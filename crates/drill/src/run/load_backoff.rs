@@ -3,9 +3,9 @@
 //! Before the repair the load stays constant, because the checks depend on the measured latency. It is never reduced so far that an
 //! outage of a fifth of an election timeout would go unnoticed.
 
-use ktcw_fault::model::clock::human;
-use crate::workload::etcd_load as load;
 use crate::run::phases::Phases;
+use crate::workload::etcd_load as load;
+use ktcw_fault::model::clock::human;
 use ktcw_model::cluster_time;
 use std::pin::pin;
 use std::time::Duration;

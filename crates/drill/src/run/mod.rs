@@ -22,19 +22,15 @@ pub mod upgrade;
 mod workloads;
 
 use crate::file::drill::Drill;
-use ktcw_fault::etcd::EtcdCluster;
-use ktcw_fault::model::injector::Injector;
-use ktcw_fault::model::injector::FaultLog;
-use crate::run::options::Options;
-use crate::run::options::RunError;
-use crate::history::record::Record;
-use crate::run::phases::Phases;
-use crate::run::options::Stage;
-use crate::run::timeline::Timeline;
-use crate::run::timeline::Stop;
-use std::panic::AssertUnwindSafe;
 use crate::history::failure::Failure;
+use crate::history::record::Record;
+use crate::run::options::{Options, RunError, Stage};
+use crate::run::phases::Phases;
+use crate::run::timeline::{Stop, Timeline};
 use futures::FutureExt as _;
+use ktcw_fault::etcd::EtcdCluster;
+use ktcw_fault::model::injector::{FaultLog, Injector};
+use std::panic::AssertUnwindSafe;
 
 /// Runs one drill. Also returns a record if the run ended early; see `RunError` for when there is none.
 pub async fn run(

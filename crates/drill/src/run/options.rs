@@ -1,16 +1,15 @@
 //! The parameters and the errors of a run.
 
-use crate::workload::world::Application;
 use crate::history::attempts::Tally;
-use crate::workload::host::Contention;
 use crate::history::failure::Failure;
-use std::collections::BTreeMap;
-use ktcw_fault::model::injector::FaultLogError;
-use ktcw_fault::model::injector::InjectError;
-use ktcw_fault::kube::Kube;
 use crate::history::record::Record;
+use crate::workload::host::Contention;
+use crate::workload::world::Application;
+use ktcw_fault::kube::Kube;
 use ktcw_fault::model::act::Act;
+use ktcw_fault::model::injector::{FaultLogError, InjectError};
 use ktcw_fault::model::target::NoTarget;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;

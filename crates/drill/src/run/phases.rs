@@ -1,27 +1,21 @@
 //! The state of a run, shared by all its phases.
 
-use crate::workload::etcd_load::Load;
-use crate::workload::telemetry::Telemetry;
-use crate::workload::api::KubeLoad;
 use crate::file::drill::Drill;
-use ktcw_fault::etcd::EtcdCluster;
-use ktcw_fault::model::injector::Injector;
-use ktcw_fault::model::injector::FaultLog;
-use crate::run::options::Options;
-use ktcw_fault::model::clock::Clock;
+use crate::history::application::{ApplicationHistory, Note};
 use crate::history::record::Record;
-use crate::workload::host::HostMeter;
-use crate::workload::application::ApplicationLoad;
-use std::time::Duration;
-use crate::history::application::Note;
-use std::sync::Mutex;
+use crate::run::options::{Options, Stage};
 use crate::run::precheck::Prechecked;
-use crate::history::application::ApplicationHistory;
-use ktcw_fault::etcd::PROBE_KEYS;
-use ktcw_fault::etcd::WARM_KEYS;
-use crate::run::options::Stage;
+use crate::workload::api::KubeLoad;
+use crate::workload::application::ApplicationLoad;
+use crate::workload::etcd_load::Load;
+use crate::workload::host::HostMeter;
+use crate::workload::telemetry::Telemetry;
+use ktcw_fault::etcd::{EtcdCluster, PROBE_KEYS, WARM_KEYS};
 use ktcw_fault::model::act::Act;
-use ktcw_fault::model::injector::Pending;
+use ktcw_fault::model::clock::Clock;
+use ktcw_fault::model::injector::{FaultLog, Injector, Pending};
+use std::sync::Mutex;
+use std::time::Duration;
 
 /// The load on etcd and on the API.
 pub struct Running {

@@ -2,49 +2,34 @@
 //!
 //! Changes nothing that needs a repair, so the caller may cancel it at any time.
 
-use std::time::Duration;
-use ktcw_fault::model::view::ClusterView;
-use crate::history::record::StepRecord;
-use crate::history::failure::Failure;
-use ktcw_model::spec::NodeName;
+use crate::check::etcd::targets::{TargetRole, target_role};
 use crate::file::drill::Drill;
-use ktcw_fault::etcd::EtcdCluster;
-use ktcw_fault::model::injector::Injector;
-use crate::run::options::Options;
-use crate::run::options::RunError;
-use crate::run::options::Stage;
-use ktcw_fault::model::act::Act;
-use futures::future::try_join_all;
 use crate::history::attempts::STEADY;
-use ktcw_model::cluster_time::sleep;
-use ktcw_fault::choose::check_size;
-use ktcw_fault::model::target::FaultTarget;
-use ktcw_fault::choose::choose;
-use ktcw_fault::kinds::fill_quota::ensure_fill_fits;
-use ktcw_fault::model::fault::Fault;
-use ktcw_fault::kinds::restore::ensure_restorable;
-use ktcw_fault::model::target::NoTarget;
-use ktcw_fault::kinds::Scene;
-use ktcw_fault::kinds::restore::SNAPSHOT;
-use ktcw_fault::model::target::Chosen;
+use crate::history::failure::{Blame, Failure};
 use crate::history::pods::Frame;
-use std::collections::BTreeSet;
-use crate::workload::world::Application;
-use ktcw_fault::model::clock::human;
+use crate::history::record::StepRecord;
+use crate::run::options::{Options, RunError, Stage};
 use crate::workload::application::await_working;
-use crate::history::failure::Blame;
-use ktcw_fault::kube::Kube;
-use ktcw_fault::model::view::MemberView;
-use crate::check::etcd::targets::target_role;
-use ktcw_fault::kube::KubeView;
-use crate::check::etcd::targets::TargetRole;
-use ktcw_fault::model::view::etcd_problem;
-use ktcw_model::wait::Readiness;
+use crate::workload::world::Application;
+use futures::future::try_join_all;
+use ktcw_fault::choose::{check_size, choose};
+use ktcw_fault::etcd::{EtcdCluster, disagreement, list_alarms, statuses, views};
+use ktcw_fault::kinds::Scene;
+use ktcw_fault::kinds::fill_quota::ensure_fill_fits;
+use ktcw_fault::kinds::restore::{SNAPSHOT, ensure_restorable};
+use ktcw_fault::kube::{Kube, KubeView};
+use ktcw_fault::model::act::Act;
+use ktcw_fault::model::clock::human;
+use ktcw_fault::model::fault::Fault;
+use ktcw_fault::model::injector::Injector;
+use ktcw_fault::model::target::{Chosen, FaultTarget, NoTarget};
+use ktcw_fault::model::view::{ClusterView, MemberView, etcd_problem};
+use ktcw_model::cluster_time::sleep;
+use ktcw_model::spec::NodeName;
 use ktcw_model::wait;
-use ktcw_fault::etcd::statuses;
-use ktcw_fault::etcd::views;
-use ktcw_fault::etcd::disagreement;
-use ktcw_fault::etcd::list_alarms;
+use ktcw_model::wait::Readiness;
+use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// How long Kubernetes may take to become healthy. A scheduler that lost its lease in the previous drill exits only some seconds later,
 /// and must then start again and win an election.
@@ -70,7 +55,8 @@ pub async fn precheck(
 ) -> Result<Prechecked, RunError> {
     (options.progress)(Stage::Precheck, "checking for leftovers of earlier drills");
     // The search waits up to a boot timeout for VMs that do not respond, so the health is checked and reported meanwhile.
-    let no_leftovers = async { injector.leftovers().await?.first().map_or(Ok(()), |left| Err(RunError::Leftovers(left.to_string()))) };
+    let no_leftovers =
+        async { injector.leftovers().await?.first().map_or(Ok(()), |left| Err(RunError::Leftovers(left.to_string()))) };
     let health = async { Ok(healthy_view(drill, etcd_cluster, options).await) };
     let mut view = ClusterView { hosts: injector.hosts(), ..tokio::try_join!(biased; no_leftovers, health)?.1? };
     let mut back_off_reset = Vec::new();
@@ -134,7 +120,9 @@ pub(super) fn plan(
 pub(super) async fn check_effect(fault: &Fault, chosen: &Chosen, view: &ClusterView, options: &Options) -> Result<(), Failure> {
     fault.kind().applies(chosen, view).map_err(Failure::user)?;
     match (fault, &options.application) {
-        (Fault::Drain {}, Some(application)) => try_join_all(chosen.nodes.iter().map(|node| application.check_drain(node))).await.map(drop),
+        (Fault::Drain {}, Some(application)) => {
+            try_join_all(chosen.nodes.iter().map(|node| application.check_drain(node))).await.map(drop)
+        }
         _ => Ok(()),
     }
 }
@@ -250,16 +238,16 @@ async fn healthy_kubernetes(kube: &dyn Kube, on_problem: impl FnMut(&str)) -> Re
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::file::catalogue::find;
     use crate::fake::Kubernetes;
     use crate::fake::etcd_cluster;
+    use crate::file::catalogue::find;
     use ktcw_model::spec::NodeName;
 
     #[tokio::test(start_paused = true)]
     async fn kubernetes_gets_time_to_recover_from_the_previous_drill() {
         let ready_after = |seconds| Kubernetes { late: Duration::from_secs(seconds), ..Kubernetes::default() };
-        healthy_kubernetes(&ready_after(30)).await.expect("a restart and an election take this long");
-        let error = healthy_kubernetes(&ready_after(60)).await.expect_err("too late");
+        healthy_kubernetes(&ready_after(30), |_| ()).await.expect("a restart and an election take this long");
+        let error = healthy_kubernetes(&ready_after(60), |_| ()).await.expect_err("too late");
         insta::assert_snapshot!(error);
     }
 

@@ -1,20 +1,12 @@
 //! Reasons to refuse a drill before anything is changed, tested on fake etcd members.
 
+use crate::fake::{Reply, Vms, etcd_cluster, member, message, number, options, unused_address};
 use crate::file::catalogue::find;
-use ktcw_fault::model::injector::FaultLog as _;
-use ktcw_fault::model::injector::MemoryLog;
-use ktcw_fault::model::restore_limits::InsufficientSpace;
-use ktcw_fault::model::target::NoTarget;
-use crate::fake::Reply;
-use crate::fake::Vms;
-use crate::fake::etcd_cluster;
-use crate::fake::member;
-use crate::fake::message;
-use crate::fake::number;
-use crate::fake::options;
-use crate::fake::unused_address;
 use crate::run::options::{RunError, Stage};
 use crate::run::run;
+use ktcw_fault::model::injector::{FaultLog as _, MemoryLog};
+use ktcw_fault::model::restore_limits::InsufficientSpace;
+use ktcw_fault::model::target::NoTarget;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -135,7 +127,7 @@ async fn ctrl_c_works_while_vms_do_not_respond() {
     let both = async { tokio::join!(run(&drill, &etcd_cluster, &vms, &log, &options), interrupter).0 };
     let ended = tokio::time::timeout(Duration::from_secs(10), both).await.expect("heard in time");
     assert!(matches!(ended, Err(RunError::NotStarted)), "{:?}", ended.map(|_| ()));
-    assert_eq!(*heard.lock().expect("stages"), [Stage::Precheck]);
+    assert_eq!(*heard.lock().expect("stages"), [Stage::Precheck, Stage::Other], "etcd's problem is reported during the wait");
     assert_eq!(vms.done(), Vec::<String>::new());
     assert!(log.pending().expect("a list").is_empty());
 }

@@ -2,20 +2,15 @@
 //!
 //! The observation follows in any case, and is never repeated. So waiting longer cannot turn a failure into a success.
 
-use std::time::Duration;
+use crate::history::application::{ApplicationHistory, Wait};
+use crate::history::attempts::{STEADY, Tally, is_conclusive, is_steady};
+use crate::history::host::overlap;
 use crate::run::phases::Phases;
 use crate::workload::application::ApplicationLoad;
-use ktcw_fault::model::clock::human;
-use ktcw_fault::model::clock::At;
-use ktcw_fault::model::clock::Gap;
+use ktcw_fault::model::clock::{At, Gap, human};
 use ktcw_model::cluster_time::sleep;
-use crate::history::application::ApplicationHistory;
-use crate::history::attempts::is_conclusive;
-use crate::history::attempts::Tally;
-use crate::history::attempts::STEADY;
-use crate::history::attempts::is_steady;
-use crate::history::application::Wait;
-use crate::history::host::overlap;
+use ktcw_model::plural::examples;
+use std::time::Duration;
 
 const POLL: Duration = Duration::from_millis(500);
 /// A wait is extended by the time that the host or our connection takes, up to this multiple of its limit.
@@ -47,7 +42,8 @@ impl Phases<'_> {
 
     async fn await_recovery(&self, load: &ApplicationLoad) {
         let (timing, ended) = (&self.record.environment.timing, self.record.faults_ended());
-        let usual: Vec<Tally> = (0..self.drill.series().len()).map(|index| load.history().usual(index, self.record.first_fault())).collect();
+        let usual: Vec<Tally> =
+            (0..self.drill.series().len()).map(|index| load.history().usual(index, self.record.first_fault())).collect();
         // Long enough for a few attempts that time out.
         let recently = || Gap { from: ended.max(self.clock.now().minus(STEADY * 5)), to: At(u64::MAX) };
         let probes_are_steady = |history: &ApplicationHistory| {
@@ -68,8 +64,10 @@ impl Phases<'_> {
             return;
         }
         let pods_limit = self.drill.recovery.pods.of(timing);
-        if !pods_are_steady(&load.history()) {
-            self.report_progress(&format!("waiting up to {} for all replicas", human(pods_limit)));
+        let now = Gap { from: self.clock.now(), to: self.clock.now() };
+        let lacking = self.record.pod_history(&load.history().frames).lacking(now);
+        if !lacking.is_empty() {
+            self.report_progress(&format!("waiting up to {}: {}", human(pods_limit), examples(&lacking)));
         }
         let pods_wait = self.wait(load, self.clock.now(), pods_limit + STEADY, pods_are_steady).await;
         load.history().pods_wait = pods_wait;

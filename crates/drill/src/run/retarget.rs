@@ -2,29 +2,18 @@
 //!
 //! On a busy host etcd may elect a new leader at any time; `leader-kill` must still hit the leader.
 
-use crate::run::phases::Phases;
-use crate::run::precheck::recheck;
-use crate::check::etcd::targets::target_changed;
-use ktcw_fault::model::view::MemberView;
 use crate::check::etcd::figures::silence;
-use crate::check::etcd::targets::members_between;
-use crate::run::phases::Running;
-use ktcw_fault::model::target::NoTarget;
-use crate::check::etcd::targets::TargetChange;
-use crate::run::precheck::plan;
-use crate::run::options::Stage;
+use crate::check::etcd::targets::{TargetChange, TargetRole, members_between, target_changed, target_role};
 use crate::history::failure::Failure;
 use crate::history::record::StepRecord;
-use ktcw_fault::model::target::FaultTarget;
-use ktcw_fault::model::fault::Fault;
-use crate::check::etcd::targets::TargetRole;
-use crate::check::etcd::targets::target_role;
-use crate::run::precheck::RECHECK_ELECTIONS;
-use crate::run::precheck::check_effect;
-use std::time::Duration;
+use crate::run::options::Stage;
+use crate::run::phases::{Phases, Running};
+use crate::run::precheck::{RECHECK_ELECTIONS, check_effect, plan, recheck};
+use ktcw_fault::model::fault::{Fault, Side};
+use ktcw_fault::model::target::{FaultTarget, NoTarget};
+use ktcw_fault::model::view::{ClusterView, MemberView};
 use ktcw_model::cluster_time::sleep;
-use ktcw_fault::model::view::ClusterView;
-use ktcw_fault::model::fault::Side;
+use std::time::Duration;
 
 /// How many targets to try before the run ends without a fault.
 const MAX_CHOICES: u32 = 3;
@@ -53,7 +42,8 @@ impl Phases<'_> {
     /// The etcd members according to their latest samples.
     fn members_now(&self) -> Vec<MemberView> {
         let (before, now) = (&self.record.before.members, self.clock.now());
-        let sampled = |running: &Running| members_between(before, &running.telemetry.recorded(), now.minus(silence(&self.record)), now);
+        let sampled =
+            |running: &Running| members_between(before, &running.telemetry.recorded(), now.minus(silence(&self.record)), now);
         self.running.as_ref().map_or_else(|| before.clone(), sampled)
     }
 

@@ -1,30 +1,18 @@
 //! Complete runs on fake etcd members.
 
-use crate::verdict::judge;
-use crate::file::catalogue::find;
-use ktcw_fault::model::clock::At;
-use crate::file::drill::Drill;
-use ktcw_fault::model::fault::Process;
-use ktcw_fault::model::injector::FaultLog;
-use ktcw_fault::model::injector::FaultLogError;
-use ktcw_fault::model::injector::MemoryLog;
-use ktcw_fault::model::injector::Pending;
-use ktcw_fault::model::act::Act;
-use ktcw_fault::model::act::Claim;
 use crate::check::etcd::targets::TargetChange;
-use ktcw_fault::etcd::EtcdCluster;
-use crate::fake::Handler;
-use crate::fake::Reply;
-use crate::fake::Vms;
-use crate::fake::etcd_cluster;
-use crate::fake::first_field;
-use crate::fake::member;
-use crate::fake::message;
-use crate::fake::number;
-use crate::fake::options;
+use crate::fake::{Handler, Reply, Vms, etcd_cluster, first_field, member, message, number, options};
+use crate::file::catalogue::find;
+use crate::file::drill::Drill;
 use crate::run::options::{RunError, Stage};
-use crate::run::timeline::dead_man_timeout;
 use crate::run::run;
+use crate::run::timeline::dead_man_timeout;
+use crate::verdict::judge;
+use ktcw_fault::etcd::EtcdCluster;
+use ktcw_fault::model::act::{Act, Claim};
+use ktcw_fault::model::clock::At;
+use ktcw_fault::model::fault::Process;
+use ktcw_fault::model::injector::{FaultLog, FaultLogError, MemoryLog, Pending};
 use ktcw_model::spec::NodeName;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -128,7 +116,7 @@ async fn the_fault_hits_the_leader_of_that_moment() {
         _ => (),
     });
     let record = run(&leader_kill(), &etcd_cluster, &vms, &*log, &options).await.expect("a record");
-    assert_eq!((record.aborted.as_deref(), &record.chosen.nodes[..]), (None, &[NodeName::controller(1)][..]));
+    assert_eq!((record.aborted.as_ref(), &record.first_step().chosen.nodes[..]), (None, &[NodeName::controller(1)][..]));
     let kill = Act::Down { node: NodeName::controller(1), process: Process::Etcd, graceful: false };
     assert_eq!(vms.done(), ["arm", kill.to_string().as_str(), start(1).to_string().as_str(), "disarm"]);
     assert_eq!(*written.lock().expect("free"), [start(1)], "the repair script is in the journal before the fault");
@@ -154,11 +142,11 @@ async fn no_fault_is_injected_if_the_leader_keeps_changing() {
         }
     });
     let record = run(&leader_kill(), &etcd_cluster, &vms, &log, &options).await.expect("a record");
-    let why = record.aborted.expect("it ended early");
+    let why = record.aborted.expect("it ended early").message;
     assert!(why.contains(&not_leader(2, 0)), "{why}");
     insta::assert_snapshot!(why);
     assert_eq!(record.marks.inject, At::ZERO);
-    assert_eq!(vms.done(), [start(2).to_string().as_str(), "disarm"], "no timer was armed and no process killed");
+    assert_eq!(vms.done(), ["disarm"], "no timer was armed and no process killed");
     assert!(log.pending().expect("a list").is_empty());
 }
 
@@ -180,7 +168,7 @@ async fn a_fault_is_held_as_long_as_the_limits_of_its_checks() {
     assert!(record.marks.repair.since(record.marks.proven) >= hold);
     // The timers are only for a run that has died. They must not fire during a normal run.
     let armed = vms.armed().expect("armed");
-    assert_eq!(armed, dead_man_timeout(&record.drill, &record.script, timing));
+    assert_eq!(armed, dead_man_timeout(&record.drill.hold, &record.first_step().script, timing));
     assert!(armed > record.marks.repair.since(record.marks.inject) && armed >= hold + Duration::from_secs(30), "{armed:?}");
 }
 

@@ -2,15 +2,14 @@
 //!
 //! A timeout is recorded and does not end the run: a cluster that does not recover is a result of the drill.
 
-use ktcw_fault::model::clock::At;
 use crate::file::drill::PodExpectation;
-use ktcw_fault::kube::ObservedPod;
-use ktcw_fault::etcd::await_healthy;
-use ktcw_fault::etcd::recovery_timeout;
-use ktcw_fault::etcd::EtcdCluster;
 use crate::run::phases::Phases;
+use ktcw_fault::etcd::{EtcdCluster, await_healthy, recovery_timeout};
+use ktcw_fault::kube::ObservedPod;
+use ktcw_fault::model::clock::At;
 use ktcw_model::cluster_time::sleep;
-use ktcw_model::wait::{self, Readiness};
+use ktcw_model::wait;
+use ktcw_model::wait::Readiness;
 use std::time::Duration;
 
 /// How long the load continues after the cluster has recovered.

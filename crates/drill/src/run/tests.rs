@@ -2,20 +2,27 @@
 
 use super::*;
 use crate::file::catalogue::find;
-use ktcw_fault::model::injector::Environment;
-use ktcw_fault::model::injector::Leftover;
-use ktcw_fault::model::injector::MemoryLog;
-use ktcw_fault::model::injector::Pending;
-use ktcw_fault::kinds::script;
-use ktcw_fault::model::target::Chosen;
-use ktcw_fault::model::view::ClusterView;
+use crate::history::record::StepRecord;
+use crate::run::phases::Running;
 use crate::run::precheck::Prechecked;
-use ktcw_fault::inject::repair::repair;
+use crate::run::settle::kube_timeout;
+use crate::run::timeline::dead_man_timeout;
+use crate::workload::etcd_load as load;
+use crate::workload::etcd_load::Load;
+use crate::workload::telemetry::Telemetry;
 use futures::future::BoxFuture;
+use ktcw_fault::inject::repair::{RepairError, repair};
+use ktcw_fault::kinds::script;
+use ktcw_fault::model::act::Act;
+use ktcw_fault::model::clock::At;
+use ktcw_fault::model::injector::{Environment, InjectError, Leftover, MemoryLog, Pending, Proof};
+use ktcw_fault::model::script::Script;
+use ktcw_fault::model::target::Chosen;
+use ktcw_fault::model::time_bounds::Timing;
+use ktcw_fault::model::view::ClusterView;
 use ktcw_model::spec::NodeName;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use tokio_util::sync::CancellationToken;
+use std::time::Duration;
 
 /// A node with packet rules, and a timer that would remove them. While `silent`, every act on it fails.
 #[derive(Default)]
@@ -85,27 +92,20 @@ fn etcd_cluster() -> EtcdCluster {
     EtcdCluster { members: vec![], tls: None, environment, quota_mib: 1024 }
 }
 
-fn options() -> Options {
-    Options {
-        run: "r".to_owned(),
-        seed: 1,
-        started: jiff::Timestamp::UNIX_EPOCH,
-        directory: std::path::PathBuf::new(),
-        cancel: CancellationToken::new(),
-        kube: None,
-        progress: Arc::new(|_, _| ()),
-    }
-}
-
 fn cut() -> (Drill, Chosen, Script) {
     let drill = find("isolate-leader").expect("in the catalogue");
     let members: Vec<NodeName> = (0..3).map(NodeName::controller).collect();
     let script = script(&drill.fault, &members[..1], &members, &Timing::native(), "");
-    (drill, Chosen { nodes: vec![node()], why: "leads".to_owned() }, script)
+    (drill, Chosen { nodes: vec![node()], pods: Vec::new(), why: "leads".to_owned() }, script)
 }
 
 fn before(chosen: Chosen, script: Script) -> Prechecked {
-    Prechecked { view: ClusterView::default(), chosen, script }
+    let first = StepRecord { chosen, script, ..StepRecord::default() };
+    Prechecked { view: ClusterView::default(), first, no_effect: None, back_off_reset: Vec::new() }
+}
+
+fn options() -> Options {
+    crate::fake::options(|_| ())
 }
 
 #[tokio::test]
@@ -117,16 +117,18 @@ async fn timers_stay_armed_until_the_fault_is_repaired() {
         Pending { run: options.run.clone(), drill: drill.name.clone(), repair: script.repair.clone(), tidy: script.tidy.clone() };
     log.record(&pending).expect("recorded");
 
-    let mut phases = Phases::new(&drill, &etcd_cluster, &injector, &log, &options, before(chosen, script));
-    phases.prepared = true;
-    phases.record.marks.inject = At(1);
-    let why = phases.repair().await.expect_err("the node is silent");
+    let mut phases = Phases::new(&drill, &etcd_cluster, &injector, &log, &options, before(chosen, script.clone()));
+    let timeline = Timeline::new(&phases);
+    timeline.ensure_repair(&script, Duration::from_secs(60)).await.expect("armed");
+    let (repaired, done) = timeline.repair().await;
+    done.write_to(&mut phases.record);
+    let why = repaired.expect_err("the node is silent");
     assert!(why.contains("30 s"), "{why}");
     assert!(is(&injector.armed), "only the node's own timer can still undo the fault");
     assert_eq!(phases.record.after.leftovers.as_ref().map(Vec::len), Ok(1));
 
     let error = repair(&etcd_cluster, &injector, &log).await.expect_err("still silent");
-    assert!(matches!(error, RunError::NotRepaired { .. }), "{error}");
+    assert!(matches!(error, RepairError::NotRepaired(_)), "{error}");
     assert!(is(&injector.armed));
     assert_eq!(log.pending().expect("a list").len(), 1);
 
@@ -141,9 +143,8 @@ async fn a_successful_repair_disarms_the_timers() {
     let injector = Node { cut: true.into(), armed: true.into(), silent: false.into() };
     let (etcd_cluster, options, log) = (etcd_cluster(), options(), MemoryLog::default());
     let (drill, chosen, script) = cut();
-    let mut phases = Phases::new(&drill, &etcd_cluster, &injector, &log, &options, before(chosen, script));
-    phases.prepared = true;
-    phases.repair().await.expect("repaired");
+    let phases = Phases::new(&drill, &etcd_cluster, &injector, &log, &options, before(chosen, script));
+    Timeline::new(&phases).repair().await.0.expect("repaired");
     assert!(!is(&injector.cut) && !is(&injector.armed));
 }
 
@@ -166,8 +167,8 @@ async fn an_interrupted_run_does_not_read_the_final_state() {
 }
 
 /// Ctrl-C is ignored at this point, and the cluster has already had its time to recover.
-#[test]
-fn a_cluster_that_did_not_recover_gets_no_second_timeout() {
+#[tokio::test]
+async fn a_cluster_that_did_not_recover_gets_no_second_timeout() {
     let (injector, etcd_cluster, options, log) = (Node::default(), etcd_cluster(), options(), MemoryLog::default());
     let timeout = |change: fn(&mut Record)| {
         let (drill, chosen, script) = cut();
@@ -185,7 +186,8 @@ fn a_cluster_that_did_not_recover_gets_no_second_timeout() {
 #[test]
 fn the_dead_man_timer_grows_with_the_election_timeout() {
     let (drill, _, script) = cut();
-    let margin = |timing: &Timing| dead_man_timeout(&drill, &script, timing) - drill.hold.of(timing) - script.allowance(timing);
+    let margin =
+        |timing: &Timing| dead_man_timeout(&drill.hold, &script, timing) - drill.hold.of(timing) - script.allowance(timing);
     let native = Timing::native();
     let slow = Timing { election_ms: 5000, ..native.clone() };
     assert_eq!(margin(&native), Duration::from_secs(40));

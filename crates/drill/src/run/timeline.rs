@@ -1,44 +1,26 @@
 //! Performs the schedule of a drill. Its steps may overlap. Each fault is journalled, injected, proven, held and repaired.
 
-use std::time::Duration;
-use ktcw_fault::model::time_bounds::Timing;
-use ktcw_fault::model::script::Script;
-use ktcw_fault::model::time_bounds::Bound;
+use crate::file::schedule::{Action, Step};
 use crate::history::failure::Failure;
-use crate::history::record::StepRecord;
-use ktcw_fault::model::injector::Leftover;
-use ktcw_fault::model::clock::At;
-use crate::history::record::Record;
-use crate::history::record::Marks;
 use crate::history::ops::Restored;
-use ktcw_fault::model::injector::InjectError;
-use futures::future::LocalBoxFuture;
-use futures::future::Shared;
+use crate::history::record::{ClaimCheck, Marks, Record, StepRecord};
+use crate::run::options::{HOLDING, Stage};
 use crate::run::phases::Phases;
-use std::cell::RefCell;
-use std::cell::Cell;
-use ktcw_fault::model::act::Act;
-use ktcw_model::cluster_time::sleep;
-use futures::future::try_join_all;
-use crate::file::schedule::Step;
-use crate::file::schedule::Action;
-use crate::run::options::Stage;
-use ktcw_fault::inject::perform;
-use ktcw_model::spec::NodeName;
 use crate::workload::etcd_keys::read_prefix;
-use futures::future::join_all;
-use ktcw_fault::model::clock::human;
-use crate::run::options::HOLDING;
-use std::panic::AssertUnwindSafe;
-use ktcw_fault::inject::repair::undo;
-use ktcw_fault::inject::repair::leftovers;
-use ktcw_fault::inject::repair::disarm_if_repaired;
-use crate::history::record::ClaimCheck;
-use ktcw_fault::model::clock::Clock;
-use ktcw_fault::model::act::Claim;
-use ktcw_fault::model::injector::Injector;
-use ktcw_fault::model::injector::Proof;
 use futures::FutureExt as _;
+use futures::future::{LocalBoxFuture, Shared, join_all, try_join_all};
+use ktcw_fault::inject::perform;
+use ktcw_fault::inject::repair::{disarm_if_repaired, leftovers, undo};
+use ktcw_fault::model::act::{Act, Claim};
+use ktcw_fault::model::clock::{At, Clock, human};
+use ktcw_fault::model::injector::{InjectError, Injector, Leftover, Proof};
+use ktcw_fault::model::script::Script;
+use ktcw_fault::model::time_bounds::{Bound, Timing};
+use ktcw_model::cluster_time::sleep;
+use ktcw_model::spec::NodeName;
+use std::cell::{Cell, RefCell};
+use std::panic::AssertUnwindSafe;
+use std::time::Duration;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long to retry a check that a fault took effect.
@@ -226,7 +208,9 @@ impl<'a> Timeline<'a> {
     pub(super) async fn ensure_repair(&self, script: &Script, after: Duration) -> Result<(), Failure> {
         let (_alone, now) = (self.arming.lock().await, self.phases.clock.now());
         if let Some((act, _)) = self.outstanding.borrow().iter().find(|(act, _)| script.repair.contains(act)) {
-            return Err(Failure::user(format!("two faults of the same kind overlap on one target, and would share one repair ({act})")));
+            return Err(Failure::user(format!(
+                "two faults of the same kind overlap on one target, and would share one repair ({act})"
+            )));
         }
         self.outstanding.borrow_mut().extend(script.repair.iter().map(|act| (act.clone(), now.plus(after))));
         self.phases.log.record(&self.phases.pending(&self.outstanding_acts())).map_err(Failure::ours)?;

@@ -1,22 +1,18 @@
 //! Measures an upgrade. The caller performs the steps, and there is nothing to repair afterwards.
 
-use crate::history::failure::Failure;
-use ktcw_fault::model::clock::At;
-use ktcw_fault::model::clock::Clock;
-use ktcw_fault::model::clock::Gap;
 use crate::file::drill::Drill;
-use ktcw_fault::model::injector::Injector;
-use ktcw_fault::model::injector::MemoryLog;
-use ktcw_fault::kube::Kube;
-use crate::workload::api::KubeLoad;
+use crate::history::failure::Failure;
 use crate::history::record::Record;
-use crate::history::upgrade::TimedStep;
-use crate::history::upgrade::UpgradeRecord;
-use ktcw_fault::etcd::EtcdCluster;
+use crate::history::upgrade::{TimedStep, UpgradeRecord};
 use crate::run::options::{Options, RunError};
 use crate::run::phases::Phases;
 use crate::run::precheck::precheck;
+use crate::workload::api::KubeLoad;
+use ktcw_fault::etcd::EtcdCluster;
 use ktcw_fault::inject::repair::leftovers;
+use ktcw_fault::kube::Kube;
+use ktcw_fault::model::clock::{At, Clock, Gap};
+use ktcw_fault::model::injector::{Injector, MemoryLog};
 use ktcw_model::cluster_time::sleep;
 use std::fmt::Display;
 use std::sync::Arc;
@@ -63,8 +59,8 @@ pub async fn measure<S: Display>(
         let (now, marks) = (phases.clock.now(), &mut phases.record.marks);
         (marks.injected, marks.proven, marks.repair, marks.repaired) = (now, now, now, now);
         let step = &mut phases.record.steps[0];
-(step.title, step.inject) = (drill.name.clone(), marks.inject);
-(step.injected, step.proven, step.repair, step.repaired) = (now, now, now, now);
+        (step.title, step.inject) = (drill.name.clone(), marks.inject);
+        (step.injected, step.proven, step.repair, step.repaired) = (now, now, now, now);
         phases.record.aborted = result.clone().err();
         phases.settle(result.is_err()).await;
         phases.record.after.leftovers = leftovers(injector, &[]).await.map_err(|error| error.to_string());

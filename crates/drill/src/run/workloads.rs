@@ -1,30 +1,26 @@
 //! Starts the workloads before the schedule, and ends them after it.
 
-use crate::run::phases::Phases;
 use crate::history::failure::Failure;
-use ktcw_fault::inject::perform;
-use std::time::Duration;
-use ktcw_model::cluster_time::sleep;
-use crate::run::options::Stage;
-use std::sync::Arc;
-use crate::workload::application::ApplicationLoad;
-use ktcw_model::wait::Readiness;
 use crate::history::ops::Outcome;
-use ktcw_model::wait::retry;
-use ktcw_clients::etcd::link::EtcdError;
-use crate::workload::etcd_keys::read_prefix;
-use ktcw_fault::model::fault::Fault;
-use crate::run::phases::Running;
-use crate::workload::telemetry::Telemetry;
-use crate::workload::etcd_load::Load;
+use crate::history::record::{LogSource, Record};
+use crate::run::options::Stage;
+use crate::run::phases::{Phases, Running};
 use crate::run::settle::kube_timeout;
 use crate::workload::api::KubeLoad;
-use crate::history::record::LogSource;
-use crate::history::record::Record;
-use ktcw_fault::inject::repair::perform_each;
-use std::sync::PoisonError;
-use ktcw_fault::etcd::delete_keys;
+use crate::workload::application::ApplicationLoad;
+use crate::workload::etcd_keys::read_prefix;
+use crate::workload::etcd_load::Load;
+use crate::workload::telemetry::Telemetry;
 use crate::workload::{etcd_load as load, final_state, telemetry};
+use ktcw_clients::etcd::link::EtcdError;
+use ktcw_fault::etcd::delete_keys;
+use ktcw_fault::inject::perform;
+use ktcw_fault::inject::repair::perform_each;
+use ktcw_fault::model::fault::Fault;
+use ktcw_model::cluster_time::sleep;
+use ktcw_model::wait::{Readiness, retry};
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 impl Phases<'_> {
     /// Prepares the cluster, starts the workloads and measures the baseline.
@@ -53,7 +49,14 @@ impl Phases<'_> {
         let (progress, timing) = (self.options.progress.clone(), &self.record.environment.timing);
         application.avoid(&self.record.first_step().disturbed_nodes());
         let show = Arc::new(move |text: &str| progress(Stage::Other, text));
-        let load = &*self.application.insert(ApplicationLoad::start(application.clone(), self.drill, timing, self.clock, show, history.clone()));
+        let load = &*self.application.insert(ApplicationLoad::start(
+            application.clone(),
+            self.drill,
+            timing,
+            self.clock,
+            show,
+            history.clone(),
+        ));
         let Some(client) = &self.drill.client else { return Ok(()) };
         let has_written = || async {
             let history = load.history();
@@ -67,7 +70,9 @@ impl Phases<'_> {
             }
         };
         let waited = retry("a first write", client.settle.of(timing) * 2 + client.timeout.of(timing), has_written).await;
-        waited.unwrap_or_else(|late| Err(Failure::application(late))).map_err(|failure| failure.during("the client, before any fault"))
+        waited
+            .unwrap_or_else(|late| Err(Failure::application(late)))
+            .map_err(|failure| failure.during("the client, before any fault"))
     }
 
     async fn start_load(&mut self) -> Result<(), String> {

@@ -5,11 +5,20 @@
 pub mod world;
 
 use crate::fake::{Kubernetes, etcd_cluster, options};
-use crate::verdict::DrillOutcome::{self, Fail, Invalid, Pass};
+use crate::file::catalogue::parse;
+use crate::history::failure::Blame;
+use crate::report::{Report, html, text};
+use crate::run::options::{Options, RunError};
+use crate::verdict::DrillOutcome;
+use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
 use ktcw_fault::kube::KubeView;
+use ktcw_fault::model::clock::Clock;
 use ktcw_fault::model::injector::{FaultLog as _, MemoryLog};
-use world::Trait::{self, *};
-use world::World;
+use ktcw_fault::model::view::WorkerView;
+use ktcw_model::spec::NodeName;
+use std::sync::{Arc, Mutex};
+use world::Trait::*;
+use world::{Trait, World};
 
 const KILL: &str = r#"fault = { type = "kill-pod" }
 target = { pod = "db-1" }"#;
@@ -76,7 +85,7 @@ const HEALTHY: &[Scenario] = &[
 ];
 
 const DEFECTIVE: &[Scenario] = &[
-    Scenario(&[CrashLoop], RESTARTS, SERVICE, Fail, "db-1 has restarted"),
+    Scenario(&[CrashLoop], RESTARTS, SERVICE, Fail, "db-1 is CrashLoopBackOff"),
     Scenario(&[CrashesUnseen], RESTARTS, SERVICE, Fail, "db-1 has restarted"),
     Scenario(&[NeverReplaced], &[DELETE], SERVICE, Fail, "StatefulSet/db has 1 of 2"),
     Scenario(&[NeverReplaced, OperatorScalesDown], &[DELETE], SERVICE, Fail, "StatefulSet/db has 1 of 2"),
@@ -97,7 +106,7 @@ const DEFECTIVE: &[Scenario] = &[
     Scenario(&[LosesWrites, CommandFails], RESTARTS, COMMAND, Fail, "acknowledged writes lost"),
     Scenario(&[LosesWrites, SecondProofFails], &[POWER], CLIENT, Fail, "acknowledged writes lost"),
     Scenario(&[LosesWrites, RepairFails], &[POWER], CLIENT, Fail, "acknowledged writes lost"),
-    Scenario(&[CrashLoop, ControllerCrashes], RESTARTS, SERVICE, Fail, "db-1 has restarted"),
+    Scenario(&[CrashLoop, ControllerCrashes], RESTARTS, SERVICE, Fail, "db-1 is CrashLoopBackOff"),
     Scenario(&[Redirects, HostIsStarved], RESTARTS, REPLICA, Fail, "it has not recovered"),
     Scenario(&[SlowStart, HostStalls], &[KILL], WITHIN_4_S, Fail, "≤ 4.00 s"),
     Scenario(&[ForgetsByItself], ANY, CLIENT, Fail, "without any fault: lost"),
@@ -129,7 +138,15 @@ fn simulate(Scenario(traits, faults, rest, ..): &Scenario, seed: u64) -> Report 
     let etcd_cluster = etcd_cluster(&[([127, 0, 0, 1], 1).into()]);
     let one_run = async |world: &World, is_control, control| {
         let (application, contention) = (Arc::new(world.clone()), world.contention());
-        let options = Options { seed, is_control, control, contention, application: Some(application), kube: Some(kube.clone()), ..options(|_| ()) };
+        let options = Options {
+            seed,
+            is_control,
+            control,
+            contention,
+            application: Some(application),
+            kube: Some(kube.clone()),
+            ..options(|_| ())
+        };
         let log = MemoryLog::default();
         let ended = crate::run::run(&drill, &etcd_cluster, world, &log, &options).await;
         assert_eq!(log.pending().expect("a list").is_empty(), ended.is_ok(), "only a failed repair stays in the journal");

@@ -1,9 +1,27 @@
 //! A database with the replicas db-0 and db-1, its nodes, Kubernetes' view of them, and the way to it. The faults hit db-1.
 
+use crate::file::application::Probe;
+use crate::history::failure::Failure;
+use crate::history::pods::{Frame, PodState, Workload};
+use crate::workload::host::Contention;
+use crate::workload::world::{Application, ClientPipes};
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use ktcw_fault::model::act::{Act, Claim};
+use ktcw_fault::model::clock::{At, Clock, Gap};
+use ktcw_fault::model::injector::{InjectError, Injector, Leftover, Proof};
+use ktcw_fault::model::target::TargetPod;
+use ktcw_fault::model::view::PodView;
+use ktcw_model::cluster_time::sleep;
+use ktcw_model::spec::NodeName;
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, DuplexStream};
+use tokio::task::JoinSet;
 
 const NEVER: At = At(u64::MAX);
 const BOOT: Duration = Duration::from_secs(4);
@@ -185,8 +203,11 @@ impl World {
         let state = &mut *state;
         if state.first_fault == NEVER && !matches!(act, Act::ResetBackOff { .. }) {
             state.first_fault = now;
-            let mut soon = |is_due, least: f64| if is_due { now.plus(Duration::from_secs_f64(state.random.random_range(least..12.0))) } else { NEVER };
-            (state.hiccup, state.controller_crash) = (soon(self.has(Trait::OneHiccup), 4.0), soon(self.has(Trait::ControllerCrashes), 0.0));
+            let mut soon = |is_due, least: f64| {
+                if is_due { now.plus(Duration::from_secs_f64(state.random.random_range(least..12.0))) } else { NEVER }
+            };
+            (state.hiccup, state.controller_crash) =
+                (soon(self.has(Trait::OneHiccup), 4.0), soon(self.has(Trait::ControllerCrashes), 0.0));
         }
         if self.has(Trait::FaultHasNoEffect) || !act.nodes().contains(&&self.node_of_replica()) {
             return Ok(());
@@ -243,7 +264,10 @@ impl World {
         };
         let finished_job = PodState { owner: None, active: false, ..pod("migration", NodeName::worker(0), Vec::new()) };
         let is_gone = state.is_scaled_down || self.suffers(&state, Trait::NeverReplaced);
-        [pod("db-0", NodeName::worker(0), vec!["primary".to_owned()]), finished_job].into_iter().chain((!is_gone).then_some(replica)).collect()
+        [pod("db-0", NodeName::worker(0), vec!["primary".to_owned()]), finished_job]
+            .into_iter()
+            .chain((!is_gone).then_some(replica))
+            .collect()
     }
 
     /// The rest of the client's answer. The error is the application's.
@@ -261,9 +285,13 @@ impl World {
                 true if self.has(Trait::ReplicaLags) => now.since(*written) > Duration::from_secs(2),
                 _ => true,
             };
-            return Ok(format!(r#", "values": {:?}"#, state.values.iter().filter(is_there).map(|(value, _)| value).collect::<Vec<_>>()));
+            return Ok(format!(
+                r#", "values": {:?}"#,
+                state.values.iter().filter(is_there).map(|(value, _)| value).collect::<Vec<_>>()
+            ));
         };
-        let has_written_once = state.values.last().is_some_and(|(_, written)| written.since(state.first_fault) > Duration::from_secs(3));
+        let has_written_once =
+            state.values.last().is_some_and(|(_, written)| written.since(state.first_fault) > Duration::from_secs(3));
         if self.has(Trait::NoFailover) && !self.replica_serves(state) || self.has(Trait::WritesOnce) && has_written_once {
             return Err("read-only");
         } else if self.fails_by_chance(state) {
@@ -317,7 +345,11 @@ impl Injector for World {
     }
     fn leftovers(&self) -> BoxFuture<'_, Result<Vec<Leftover>, InjectError>> {
         let node = self.node_of_replica();
-        let off = self.state().is_off.then(|| Leftover { node: node.clone(), what: "a powered-off VM".to_owned(), undo: Act::PowerOn { node } });
+        let off = self.state().is_off.then(|| Leftover {
+            node: node.clone(),
+            what: "a powered-off VM".to_owned(),
+            undo: Act::PowerOn { node },
+        });
         async { Ok(Vec::from_iter(off)) }.boxed()
     }
     fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, InjectError>> {
@@ -338,11 +370,15 @@ impl Application for World {
             () if is_silent || is_down && (state.is_paused || state.is_off) => (timeout, Some("no answer")),
             () if is_down => (Duration::from_millis(5), Some("connection refused")),
             () if self.suffers(&state, Trait::Redirects) => (Duration::from_millis(5), Some("it leads to /install instead of /")),
-            () if self.fails_by_chance(&mut state) => (if self.has(Trait::TimesOut) { timeout } else { Duration::from_millis(5) }, Some("busy")),
+            () if self.fails_by_chance(&mut state) => {
+                (if self.has(Trait::TimesOut) { timeout } else { Duration::from_millis(5) }, Some("busy"))
+            }
             () => (Duration::from_millis(5), None),
         };
         let output = probe.command.as_deref().unwrap_or_default().as_bytes();
-        sleep(took).map(move |()| problem.map_or(Ok(()), |problem| Err(Failure::application(problem).with_output(output)))).boxed()
+        sleep(took)
+            .map(move |()| problem.map_or(Ok(()), |problem| Err(Failure::application(problem).with_output(output))))
+            .boxed()
     }
     fn start_client(&self, command: &str) -> Result<ClientPipes, Failure> {
         let ((ours, its), mut process) = (tokio::io::duplex(1 << 16), JoinSet::new());
@@ -358,7 +394,8 @@ impl Application for World {
     fn frame(&self) -> BoxFuture<'_, Result<Frame, Failure>> {
         let (pods, state) = (self.pod_states(), self.state());
         let replicas = if state.is_scaled_down || self.suffers(&state, Trait::OperatorScalesDown) { 1 } else { 2 };
-        let workloads = [("StatefulSet/db".to_owned(), Workload { replicas, is_managed: self.has(Trait::OperatorScalesDown) })].into();
+        let workloads =
+            [("StatefulSet/db".to_owned(), Workload { replicas, is_managed: self.has(Trait::OperatorScalesDown) })].into();
         async { Ok(Frame { pods, workloads, ..Frame::default() }) }.boxed()
     }
     fn pods<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<Vec<PodView>, Failure>> {

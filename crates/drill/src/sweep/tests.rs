@@ -1,6 +1,9 @@
 use super::*;
 use crate::file::TEMPLATE;
+use crate::file::catalogue::parse;
 use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
+use ktcw_fault::model::view::{MemberView, WorkerView};
+use serde_json::{Value, json};
 
 fn pod(name: &str, worker: u8, volume: &str, labels: Value) -> Pod {
     let (owner, _) = name.split_once('-').expect("OWNER-NUMBER");
@@ -21,7 +24,11 @@ fn cluster() -> ClusterView {
 
 fn shop() -> Vec<Pod> {
     let web = |nth: u8| json!({ "app": "web", "apps.kubernetes.io/pod-index": nth.to_string() });
-    vec![pod("web-0", 0, "emptyDir", web(0)), pod("web-1", 0, "emptyDir", web(1)), pod("db-0", 1, "hostPath", json!({ "app": "db" }))]
+    vec![
+        pod("web-0", 0, "emptyDir", web(0)),
+        pod("web-1", 0, "emptyDir", web(1)),
+        pod("db-0", 1, "hostPath", json!({ "app": "db" })),
+    ]
 }
 
 fn shop_cells() -> Vec<Cell> {

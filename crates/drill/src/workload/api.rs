@@ -1,15 +1,9 @@
 //! Probes the Kubernetes API during a drill, and samples its leases, nodes and pods.
 
-use ktcw_fault::kube::ApiEndpoint;
-use ktcw_fault::kube::Kube;
-use ktcw_fault::kube::ObservedPod;
-use crate::history::kube::KubeRecord;
-use crate::history::kube::ApiProbe;
-use ktcw_fault::kube::KubeSample;
 use super::lock;
-use ktcw_fault::model::clock::At;
-use ktcw_fault::model::clock::Clock;
-use ktcw_fault::model::clock::micros;
+use crate::history::kube::{ApiProbe, KubeRecord};
+use ktcw_fault::kube::{ApiEndpoint, Kube, KubeSample, ObservedPod};
+use ktcw_fault::model::clock::{At, Clock, micros};
 use ktcw_model::{cluster_time, wait};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};

@@ -1,31 +1,24 @@
 //! Watches the user's application during a run: its probes, its client, its pods, and our own connection to it.
 
-use std::time::Duration;
-use std::sync::Arc;
-use crate::workload::world::Application;
-use crate::file::drill::Drill;
-use ktcw_fault::model::time_bounds::Timing;
-use ktcw_fault::model::clock::Clock;
-use crate::history::application::ApplicationHistory;
-use std::sync::Mutex;
-use tokio_util::sync::CancellationToken;
-use tokio::task::JoinSet;
-use std::sync::MutexGuard;
-use ktcw_model::spec::NodeName;
-use std::collections::BTreeSet;
-use ktcw_fault::model::clock::Gap;
-use ktcw_model::wait::retry;
-use crate::history::attempts::Attempt;
-use ktcw_model::cluster_time::sleep;
-use crate::history::failure::Failure;
-use crate::history::pods::Frame;
-use crate::history::application::Note;
-use ktcw_fault::model::clock::At;
-use crate::file::application::Probe;
-use futures::future::try_join_all;
-use crate::history::pods::PodHistory;
-use crate::history::failure::Blame;
 use super::{client, lock};
+use crate::file::application::Probe;
+use crate::file::drill::Drill;
+use crate::history::application::{ApplicationHistory, Note};
+use crate::history::attempts::Attempt;
+use crate::history::failure::{Blame, Failure};
+use crate::history::pods::{Frame, PodHistory};
+use crate::workload::world::Application;
+use futures::future::try_join_all;
+use ktcw_fault::model::clock::{At, Clock, Gap};
+use ktcw_fault::model::time_bounds::Timing;
+use ktcw_model::cluster_time::sleep;
+use ktcw_model::spec::NodeName;
+use ktcw_model::wait::retry;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
 
 /// The pause between two attempts of a probe.
 const PROBE_PAUSE: Duration = Duration::from_millis(100);
@@ -98,16 +91,16 @@ impl ApplicationLoad {
         // The checker reports what is missing.
         let _ = retry("the pods", LAST_FRAME_TIMEOUT, || self.watch.add_frame()).await;
         let seen = {
-let history = self.history();
-(history.frames.len(), history.last_frame_at)
-};
+            let history = self.history();
+            (history.frames.len(), history.last_frame_at)
+        };
         self.client.join_next().await;
         self.observers.shutdown().await;
         let logs = self.watch.application.logs().await;
         // How long the reads take must not change the length of the observation.
         let mut history = self.history();
         history.frames.truncate(seen.0);
-(history.last_frame_at, history.logs) = (seen.1, logs);
+        (history.last_frame_at, history.logs) = (seen.1, logs);
     }
 }
 

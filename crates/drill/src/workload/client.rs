@@ -1,32 +1,24 @@
 //! Talks to the user's client in JSON lines, and keeps the history of its writes. docs/your-application.md describes the protocol.
 
-use crate::workload::world::keep_end;
-use serde::Deserialize;
-use crate::history::ops::Outcome;
-use crate::history::writes::ReplicaValues;
+use super::application::Watch;
 use crate::file::application::Client;
-use tokio::io::AsyncWrite;
-use std::pin::Pin;
-use tokio::io::AsyncRead;
-use tokio_util::sync::CancellationToken;
-use std::sync::Arc;
-use crate::workload::world::ClientPipes;
-use std::pin::pin;
-use ktcw_model::cluster_time;
-use std::time::Duration;
-use crate::history::failure::Failure;
-use crate::history::writes::Writes;
-use crate::history::writes::Add;
-use ktcw_fault::model::clock::human;
 use crate::history::attempts::Attempt;
-use crate::history::writes::Read;
-use ktcw_fault::model::clock::Gap;
+use crate::history::failure::Failure;
 use crate::history::host::overlap;
+use crate::history::ops::Outcome;
+use crate::history::writes::{Add, Read, ReplicaValues, Writes};
+use crate::workload::world::{ClientPipes, keep_end};
+use futures::FutureExt as _;
+use ktcw_fault::model::clock::{Gap, human};
+use ktcw_model::cluster_time;
 use ktcw_model::cluster_time::sleep;
 use ktcw_model::sanitize::one_line;
-use super::application::Watch;
-use futures::FutureExt as _;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use serde::Deserialize;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
+use tokio_util::sync::CancellationToken;
 
 /// Enough for millions of values.
 const MAX_LINE_BYTES: u64 = 64 << 20;
@@ -151,7 +143,11 @@ impl Conversation<'_> {
             let tried = Gap { from: began, to: clock.now() };
             if tried.length() >= settle {
                 let was_disconnected = !overlap(tried, &self.watch.history().disconnected).is_zero();
-                return Err(if was_disconnected { Failure::ours(format!("{failure}, while our own connection was down")) } else { failure });
+                return Err(if was_disconnected {
+                    Failure::ours(format!("{failure}, while our own connection was down"))
+                } else {
+                    failure
+                });
             }
             sleep(Duration::from_millis(500)).await;
         }
@@ -160,7 +156,8 @@ impl Conversation<'_> {
     /// The error in a reply. Clients often quote their own arguments, so the longer words of the drill's commands are masked.
     fn reason(&self, reply: &Reply) -> String {
         let commands = self.watch.drill.commands();
-        let mut words: Vec<&str> = commands.iter().flat_map(|command| command.split(|c: char| " \t\n'\"=:@/;".contains(c))).collect();
+        let mut words: Vec<&str> =
+            commands.iter().flat_map(|command| command.split(|c: char| " \t\n'\"=:@/;".contains(c))).collect();
         // As in `mysql -pSECRET`.
         words.extend(words.clone().iter().filter_map(|word| word.strip_prefix('-')?.get(1..)));
         words.sort_by_key(|word| std::cmp::Reverse(word.len()));

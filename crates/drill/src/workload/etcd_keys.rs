@@ -1,13 +1,10 @@
 //! Reads what etcd has stored of a drill's keys.
 
-use ktcw_clients::etcd::link::EtcdError;
 use crate::history::ops::Change;
-use std::time::Duration;
-use ktcw_clients::etcd::link::Link;
-use etcd_client::GetOptions;
-use etcd_client::WatchOptions;
+use etcd_client::{EventType, GetOptions, WatchOptions};
+use ktcw_clients::etcd::link::{EtcdError, Link};
 use ktcw_model::cluster_time;
-use etcd_client::EventType;
+use std::time::Duration;
 
 /// Reads all keys below a prefix, linearizably. Returns the revision of the store and the last change of each key.
 pub async fn read_prefix(link: &Link, prefix: &str, deadline: Duration) -> Result<(i64, Vec<Change>), EtcdError> {

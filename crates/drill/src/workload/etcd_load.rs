@@ -2,21 +2,12 @@
 //!
 //! Clients never wait for their previous request and never retry, and every written value is unique.
 
-use ktcw_fault::model::clock::At;
-use ktcw_fault::model::clock::Clock;
-use ktcw_fault::model::clock::micros;
 use crate::file::drill::Keys;
-use crate::history::ops::Answer;
-use crate::history::ops::Code;
-use crate::history::ops::Kind;
-use crate::history::ops::Member;
-use crate::history::ops::Op;
-use crate::history::ops::Outcome;
-use crate::history::ops::Session;
-use crate::history::ops::classify;
-use ktcw_fault::etcd::EtcdCluster;
+use crate::history::ops::{Answer, Code, Kind, Member, Op, Outcome, Session, classify};
 use etcd_client::GetOptions;
 use ktcw_clients::etcd::link::{EtcdError, Link};
+use ktcw_fault::etcd::EtcdCluster;
+use ktcw_fault::model::clock::{At, Clock, micros};
 use ktcw_model::cluster_time;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};

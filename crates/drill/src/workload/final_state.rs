@@ -2,22 +2,16 @@
 
 use crate::file::drill::Keys;
 use crate::history::ops::Change;
-use ktcw_fault::model::injector::Injector;
-use crate::history::record::FinalState;
-use crate::history::record::Hashed;
-use crate::history::record::LogSource;
-use crate::history::record::Record;
-use crate::history::record::WatchLog;
-use ktcw_fault::etcd::list_alarms;
-use ktcw_fault::etcd::EtcdCluster;
-use crate::workload::etcd_keys::Replay;
-use crate::workload::etcd_keys::read_prefix;
-use ktcw_fault::etcd::statuses;
+use crate::history::record::{FinalState, Hashed, LogSource, Record, WatchLog};
+use crate::workload::etcd_keys::{Replay, read_prefix};
 use crate::workload::telemetry::Telemetry;
 use futures::future::join_all;
 use ktcw_clients::etcd::link::{EtcdError, Link};
+use ktcw_fault::etcd::{EtcdCluster, list_alarms, statuses};
+use ktcw_fault::model::injector::Injector;
 use ktcw_model::cluster_time::sleep;
-use ktcw_model::wait::{self, Readiness};
+use ktcw_model::wait;
+use ktcw_model::wait::Readiness;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,15 +1,11 @@
 //! Measures the host during every run: when this process was not scheduled, and when threads had to wait for a processor.
 
-use std::time::Duration;
-use std::sync::Arc;
-use crate::history::host::HostHistory;
-use std::sync::Mutex;
-use tokio::task::JoinSet;
-use ktcw_fault::model::clock::Clock;
+use crate::history::host::{HostHistory, Overload};
+use ktcw_fault::model::clock::{Clock, Gap};
 use ktcw_model::cluster_time::sleep;
-use ktcw_fault::model::clock::Gap;
-use crate::history::host::Overload;
-use std::sync::MutexGuard;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::task::JoinSet;
 
 /// The interval of the measurements, and the delay of one that counts as a stall.
 const BEAT: Duration = Duration::from_millis(50);

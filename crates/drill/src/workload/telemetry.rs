@@ -2,15 +2,14 @@
 //!
 //! Uses its own connections, separate from the load.
 
-use ktcw_fault::model::clock::Clock;
-use crate::history::ops::Member;
-use crate::history::record::Sample;
-use crate::history::record::WatchLog;
-use ktcw_fault::etcd::EtcdCluster;
-use crate::workload::etcd_keys::puts;
 use super::lock;
+use crate::history::ops::Member;
+use crate::history::record::{Sample, WatchLog};
+use crate::workload::etcd_keys::puts;
 use etcd_client::{WatchOptions, WatchResponse, WatchStream};
 use ktcw_clients::etcd::link::{EtcdError, Link};
+use ktcw_fault::etcd::EtcdCluster;
+use ktcw_fault::model::clock::Clock;
 use ktcw_model::cluster_time;
 use ktcw_model::cluster_time::sleep;
 use std::sync::{Arc, Mutex};
@@ -51,7 +50,7 @@ impl Telemetry {
             tasks.spawn(watch_loop(watched, prefix.to_owned(), from, log.clone(), stopped.clone()));
             logs.push(log);
         }
-                Telemetry { samples, logs, stop, tasks }
+        Telemetry { samples, logs, stop, tasks }
     }
 
     /// A copy of the samples so far, ordered by response time.
@@ -70,7 +69,7 @@ impl Telemetry {
         while self.tasks.join_next().await.is_some() {}
         let mut samples = std::mem::take(&mut *lock(&self.samples));
         samples.sort_by_key(|sample| sample.at);
-                (samples, self.logs.iter().map(|log| lock(log).clone()).collect())
+        (samples, self.logs.iter().map(|log| lock(log).clone()).collect())
     }
 }
 

@@ -1,18 +1,15 @@
 //! How a run reaches the user's application. `access` implements it for VMs, and tests simulate it.
 
-use tokio::io::AsyncReadExt as _;
-use tokio::io::AsyncWrite;
-use std::pin::Pin;
-use tokio::io::AsyncRead;
-use crate::history::failure::Failure;
-use futures::future::BoxFuture;
-use std::time::Duration;
 use crate::file::application::Probe;
+use crate::history::failure::Failure;
 use crate::history::pods::Frame;
+use futures::future::BoxFuture;
 use ktcw_fault::model::view::PodView;
 use ktcw_model::spec::NodeName;
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::Pin;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 
 /// The pipes of a running client. Dropping `process` ends it.
 pub struct ClientPipes {

@@ -1,7 +1,7 @@
 //! Replaces the data of all etcd members with a snapshot, then brings nodes and add-ons in line with it.
 
-use crate::apply;
-use crate::cluster::preconditions::{self, ClusterState, Command};
+use crate::cluster::preconditions;
+use crate::cluster::preconditions::{ClusterState, Command};
 use crate::cluster::session::Session;
 use crate::env::Env;
 use crate::error::OpError;
@@ -9,21 +9,23 @@ use crate::error::reason::Reason;
 use crate::faults::DrillContext;
 use crate::images::addons;
 use crate::observe::health::await_healthy;
-use crate::power::{self, Vms};
+use crate::power::Vms;
 use crate::records::adoptions::ensure_not_adopted;
 use crate::records::etcd_snapshot::{EtcdSnapshot, has_valid_checksum, hex};
 use crate::records::lab::LabRecords;
 use crate::records::restore::open_restore;
-use crate::records::snapshot::{self, Name};
+use crate::records::snapshot;
+use crate::records::snapshot::Name;
+use crate::{apply, power};
 use futures::future::try_join_all;
 use jiff::Timestamp;
 use ktcw_clients::kube::ApiError;
 use ktcw_clients::kube::objects::node_name;
 use ktcw_clients::ssh::{Cmd, run_ok};
+use ktcw_fault::model::act::Act;
 use ktcw_fault::model::fault::Process;
 use ktcw_fault::model::injector::Injector as _;
 use ktcw_fault::model::restore_limits::restorable;
-use ktcw_fault::model::act::Act;
 use ktcw_health::{Report, Since};
 use ktcw_model::event::Events;
 use ktcw_model::plan::{NodePlan, Plan};

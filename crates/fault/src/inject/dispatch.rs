@@ -1,25 +1,19 @@
 //! Sends each act and each claim to the file of its fault. No arm is a wildcard, so the compiler finds a forgotten one.
 
-use crate::model::injector::InjectError;
-use crate::model::act::Act;
-use crate::model::injector::Injector;
-use crate::etcd::EtcdCluster;
-use crate::etcd::recovery_timeout;
-use crate::etcd::await_healthy;
-use std::time::Duration;
-use ktcw_model::cluster_time::sleep;
-use crate::vms::Vms;
-use crate::model::packets::networks_of;
-use crate::vms::ETCD_DIR;
-use crate::model::target::TargetPod;
-use ktcw_model::spec::NodeName;
-use crate::model::injector::Proof;
-use crate::model::act::Claim;
-use ktcw_model::host::DomainState;
+use crate::etcd::{EtcdCluster, await_healthy, recovery_timeout};
 use crate::kinds::{
-    cut, delete_pod, drain, expire_cert, fill_disk, fill_quota, flap, freeze, kill, kill_pod, move_leader, partition, pause, pause_pod,
-    power_off, replace_member, restore, skew_clock, slow, stall_disk,
+    cut, delete_pod, drain, expire_cert, fill_disk, fill_quota, flap, freeze, kill, kill_pod, move_leader, partition, pause,
+    pause_pod, power_off, replace_member, restore, skew_clock, slow, stall_disk,
 };
+use crate::model::act::{Act, Claim};
+use crate::model::injector::{InjectError, Injector, Proof};
+use crate::model::packets::networks_of;
+use crate::model::target::TargetPod;
+use crate::vms::{ETCD_DIR, Vms};
+use ktcw_model::cluster_time::sleep;
+use ktcw_model::host::DomainState;
+use ktcw_model::spec::NodeName;
+use std::time::Duration;
 
 /// Performs one act: a request to etcd, or else through the injector.
 pub async fn perform(etcd_cluster: &EtcdCluster, injector: &dyn Injector, act: &Act) -> Result<(), InjectError> {

@@ -2,28 +2,24 @@
 //!
 //! Waits for VMs that are booting, because stopped services may still start by themselves.
 
-use crate::vms::PROCESSES;
-use crate::kinds::stall_disk::FROZEN;
-use crate::kinds::skew_clock::TIME_STOPPED;
-use crate::vms::OVERRIDE;
-use crate::kinds::slow::IS_SLOWED;
-use crate::vms::JOINING;
-use crate::kinds::skew_clock::UNSKEW_SCRIPT;
-use crate::kinds::skew_clock::clock_limit_s;
-use crate::vms::Vms;
 use crate::kinds::fill_disk::FILLER;
+use crate::kinds::skew_clock::{TIME_STOPPED, UNSKEW_SCRIPT, clock_limit_s};
+use crate::kinds::slow::IS_SLOWED;
+use crate::kinds::stall_disk::FROZEN;
+use crate::model::act::Act;
 use crate::model::fault::Process;
 use crate::model::injector::Leftover;
 use crate::model::packets::TABLE;
-use crate::model::act::Act;
+use crate::vms::{JOINING, OVERRIDE, PROCESSES, Vms};
 use futures::future::join_all;
-use ktcw_clients::ssh::Cmd;
-use ktcw_clients::ssh::clock::{self, ClockOffset};
+use ktcw_clients::ssh::clock::ClockOffset;
+use ktcw_clients::ssh::{Cmd, clock};
 use ktcw_model::host::DomainState;
 use ktcw_model::plan::NodePlan;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::{NodeName, Role};
-use ktcw_model::wait::{self, Readiness};
+use ktcw_model::wait;
+use ktcw_model::wait::Readiness;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 

@@ -7,12 +7,11 @@ mod shell;
 
 pub use dispatch::perform;
 
-use crate::vms::Vms;
+use crate::model::act::{Act, Claim};
 use crate::model::fault::Process;
-use crate::model::view::HostView;
 use crate::model::injector::{InjectError, Injector, Leftover, ObservedProcess, Proof};
-use crate::model::act::Act;
-use crate::model::act::Claim;
+use crate::model::view::HostView;
+use crate::vms::Vms;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use ktcw_clients::ssh::Output;

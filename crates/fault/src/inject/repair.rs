@@ -2,17 +2,10 @@
 //!
 //! Idempotent. It does not need the process that injected the fault.
 
-use crate::model::injector::FaultLogError;
-use crate::model::injector::{FaultLog, InjectError, Injector, Leftover, Pending};
-use crate::model::act::Act;
-use crate::etcd::FILL_KEYS;
-use crate::etcd::await_healthy;
+use crate::etcd::{EtcdCluster, FILL_KEYS, PROBE_KEYS, WARM_KEYS, await_healthy, delete_keys, recovery_timeout};
 use crate::inject::perform;
-use crate::etcd::recovery_timeout;
-use crate::etcd::EtcdCluster;
-use crate::etcd::PROBE_KEYS;
-use crate::etcd::WARM_KEYS;
-use crate::etcd::delete_keys;
+use crate::model::act::Act;
+use crate::model::injector::{FaultLog, FaultLogError, InjectError, Injector, Leftover, Pending};
 use ktcw_model::cluster_time::sleep;
 use std::time::Duration;
 

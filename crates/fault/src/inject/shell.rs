@@ -1,12 +1,21 @@
 //! Scripts that all faults share: the timers that undo a fault if the host does not, and what shows restarts and crashes.
 
-use std::time::Duration;
-use ktcw_model::spec::NodeName;
-use crate::model::act::Act;
-use crate::vms::STATE_DIR;
-use ktcw_clients::ssh::quote;
 use super::dispatch::undo_in_guest;
+use crate::kinds::cut::*;
+use crate::kinds::expire_cert::*;
+use crate::kinds::fill_quota::*;
+use crate::kinds::kill::*;
+use crate::kinds::replace_member::*;
+use crate::kinds::restore::*;
+use crate::kinds::skew_clock::*;
+use crate::kinds::slow::*;
+use crate::kinds::stall_disk::*;
+use crate::model::act::Act;
+use crate::vms::{STATE_DIR, *};
+use ktcw_clients::ssh::quote;
+use ktcw_model::spec::NodeName;
 use std::fmt::Write as _;
+use std::time::Duration;
 
 /// Starts a timer for each act that this guest can undo without the host, after removing older timers. `None` if there are none.
 pub fn arm(undo: &[Act], node: &NodeName, after: Duration) -> Option<String> {
@@ -59,10 +68,9 @@ pub fn incarnation_of(unit: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-use crate::kinds::{cut::*, expire_cert::*, fill_quota::*, kill::*, replace_member::*, restore::*, skew_clock::*, slow::*, stall_disk::*};
-use crate::vms::*;
     use crate::catalogue::built_in;
     use crate::kinds::script;
+    use crate::model::fault::Process;
     use crate::model::time_bounds::Timing;
 
     fn assert_valid_bash(script: &str) {

@@ -4,15 +4,13 @@ mod killed;
 mod overtaken;
 mod restored;
 
-use crate::vms::Vms;
+use crate::etcd::EtcdCluster;
+use crate::inject::repair::{RepairError, repair};
+use crate::model::act::{Act, Claim};
 use crate::model::fault::Process;
 use crate::model::injector::{Environment, FaultLog, Injector, Leftover, MemoryLog, Pending};
-use crate::model::act::Act;
-use crate::model::act::Claim;
 use crate::model::time_bounds::Timing;
-use crate::etcd::EtcdCluster;
-use crate::inject::repair::RepairError;
-use crate::inject::repair::repair;
+use crate::vms::Vms;
 use jiff::Timestamp;
 use ktcw_clients::libvirt::fake::FakeHost;
 use ktcw_clients::libvirt::{Domains, Host, Networks, Volumes};
@@ -182,7 +180,7 @@ async fn a_failed_undo_is_an_error_that_names_the_leftover() {
     let stubborn = FakeGuests::new().on("echo end", "rules\nend\n").on("nft", "").on("systemctl", "");
     let (vms, _) = vms(stubborn);
     let error = repair(&etcd_cluster(&vms.plan), &vms, &MemoryLog::default()).await.expect_err("still there");
-    assert!(matches!(&error, RepairError::NotRepaired { why, .. } if why.contains("controller-0")), "{error}");
+    assert!(matches!(&error, RepairError::NotRepaired(why) if why.contains("controller-0")), "{error}");
     insta::assert_snapshot!(error.to_string());
 }
 

@@ -1,29 +1,17 @@
 //! `cut`: packets between etcd members, from etcd's clients, or between hosts are dropped.
 
-use crate::model::fault::Shape;
-use crate::model::fault::Ports;
-use crate::kinds::Kind;
-use crate::model::target::FaultTarget;
-use super::ONE_HOST;
-use super::only;
-use super::NEEDS_MEMBERS;
-use super::only_members;
-use crate::model::script::Script;
-use crate::kinds::Scene;
-use ktcw_model::spec::NodeName;
-use crate::model::act::Rule;
-use crate::model::act::Direction;
-use crate::model::act::Act;
-use crate::model::act::Claim;
-use crate::model::view::HostView;
-use crate::model::packets::TABLE;
-use crate::vms::load_rules;
-use crate::vms::Vms;
-use std::collections::BTreeSet;
-use crate::model::packets::ruleset_for_all_ports;
-use crate::model::packets::ruleset;
+use super::{NEEDS_MEMBERS, ONE_HOST, only, only_members};
+use crate::kinds::{Kind, Scene};
+use crate::model::act::{Act, Claim, Direction, Rule};
+use crate::model::fault::{Ports, Shape};
 use crate::model::injector::Proof;
-use crate::model::packets::dropped;
+use crate::model::packets::{TABLE, dropped, ruleset, ruleset_for_all_ports};
+use crate::model::script::Script;
+use crate::model::target::FaultTarget;
+use crate::model::view::HostView;
+use crate::vms::{Vms, load_rules};
+use ktcw_model::spec::NodeName;
+use std::collections::BTreeSet;
 
 pub(super) struct Cut {
     pub shape: Shape,
@@ -90,7 +78,6 @@ pub(super) fn between_members(shape: Shape, ports: Ports, targets: &[NodeName], 
     }
 }
 
-
 /// Rules on one side are enough, because they drop packets in both directions. This computer still reaches every node.
 fn between_hosts(host: &HostView, peers: &[NodeName]) -> Script {
     let both = |peer: &NodeName| {
@@ -104,7 +91,6 @@ fn between_hosts(host: &HostView, peers: &[NodeName]) -> Script {
         ..Script::default()
     }
 }
-
 
 pub(crate) fn remove_partition() -> String {
     load_rules(&format!("table {TABLE}\ndelete table {TABLE}\n"))

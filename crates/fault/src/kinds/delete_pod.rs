@@ -1,18 +1,14 @@
 //! `delete-pod`: pods are deleted, with their grace period.
 
-use crate::kinds::Kind;
-use crate::model::target::FaultTarget;
 use super::only_pods;
-use crate::model::script::Script;
-use crate::kinds::Scene;
-use crate::model::act::Claim;
-use crate::model::act::Act;
+use crate::kinds::{Kind, Scene};
+use crate::model::act::{Act, Claim, POD_TERMINATION};
 use crate::model::injector::Proof;
-use crate::model::target::TargetPod;
+use crate::model::script::Script;
+use crate::model::target::{FaultTarget, TargetPod};
 use crate::vms::Vms;
-use serde_json::json;
 use ktcw_model::wait::retry;
-use crate::model::act::POD_TERMINATION;
+use serde_json::json;
 
 pub(super) struct DeletePod;
 

@@ -1,21 +1,16 @@
 //! `drain`: a node is cordoned, and its pods are evicted.
 
-use crate::kinds::Kind;
-use crate::model::target::FaultTarget;
 use super::only_nodes;
-use crate::model::script::Script;
-use crate::kinds::Scene;
-use crate::model::act::Act;
-use crate::model::act::Claim;
-use ktcw_clients::kube::ApiError;
-use ktcw_model::spec::NodeName;
-use ktcw_clients::kube::Api;
-use ktcw_clients::kube::objects::full_name;
+use crate::kinds::{Kind, Scene};
+use crate::model::act::{Act, Claim, POD_TERMINATION};
 use crate::model::injector::Proof;
+use crate::model::script::Script;
+use crate::model::target::FaultTarget;
 use crate::vms::Vms;
+use ktcw_clients::kube::objects::full_name;
+use ktcw_clients::kube::{Api, ApiError, Pods};
+use ktcw_model::spec::NodeName;
 use ktcw_model::wait::retry;
-use ktcw_clients::kube::Pods;
-use crate::model::act::POD_TERMINATION;
 
 pub(super) struct Drain;
 
@@ -45,7 +40,10 @@ pub async fn obstacle(api: &Api, node: &NodeName, has_snapshot: bool) -> Result<
     }
     let evicted = api.evictable_pods(node).await?;
     Ok(evicted.iter().find(|pod| !has_snapshot && pod.metadata.owner_references.is_none()).map(|pod| {
-        format!("a drain would delete pod {} for good: it has no controller, and the drill has no setup", full_name(&pod.metadata))
+        format!(
+            "a drain would delete pod {} for good: it has no controller, and the drill has no setup",
+            full_name(&pod.metadata)
+        )
     }))
 }
 

@@ -2,30 +2,22 @@
 //!
 //! Keys are sent through stdin, and their files on the node are private from the start.
 
-use sha2::Digest as _;
-use crate::kinds::Kind;
-use crate::model::fault::MAX_CERT_SECONDS;
-use crate::model::target::FaultTarget;
-use super::NEEDS_MEMBERS;
-use super::only_members;
-use crate::model::script::Script;
-use crate::kinds::Scene;
-use crate::model::act::Claim;
-use crate::model::fault::Process;
-use crate::model::act::Act;
+use super::{NEEDS_MEMBERS, only_members};
+use crate::kinds::{Kind, Scene};
+use crate::model::act::{Act, Claim, RESTART_ELECTIONS};
+use crate::model::fault::{MAX_CERT_SECONDS, Process};
 use crate::model::injector::Proof;
-use ktcw_model::spec::NodeName;
+use crate::model::script::Script;
+use crate::model::target::FaultTarget;
 use crate::vms::Vms;
-use ktcw_clients::ssh::quote;
-use ktcw_model::plan::CertPlan;
-use ktcw_pki::KeyCert;
-use ktcw_clients::ssh::put;
-use ktcw_model::plan::PkiItem;
-use sha2::Sha256;
-use std::time::Duration;
+use ktcw_clients::ssh::{put, quote};
 use ktcw_model::cluster_time;
 use ktcw_model::cluster_time::sleep;
-use crate::model::act::RESTART_ELECTIONS;
+use ktcw_model::plan::{CertPlan, PkiItem};
+use ktcw_model::spec::NodeName;
+use ktcw_pki::KeyCert;
+use sha2::{Digest as _, Sha256};
+use std::time::Duration;
 
 /// The path of the certificate and of its key, without their endings.
 pub(crate) const SERVER_CERT: &str = "/etc/etcd/pki/server";
@@ -81,7 +73,7 @@ pub(crate) fn restore_cert(stem: &str) -> String {
 
 impl Vms {
     /// The planned server certificate of a member, and its path without extension.
-    pub(super) fn server_cert(&self, node: &NodeName) -> Result<(&CertPlan, &str), String> {
+    pub(crate) fn server_cert(&self, node: &NodeName) -> Result<(&CertPlan, &str), String> {
         let stem = SERVER_CERT;
         let found = self.plan.certs.iter().find(|cert| cert.node.as_ref() == Some(node) && cert.at.as_deref() == Some(stem));
         found.map(|cert| (cert, stem)).ok_or_else(|| format!("{node} has no etcd server certificate"))

@@ -1,16 +1,14 @@
 //! `fill-disk`: a node's system disk, which has the volumes of its pods, runs out of space.
 
-use crate::kinds::Kind;
-use crate::model::target::FaultTarget;
 use super::only_nodes;
-use crate::model::script::Script;
-use crate::kinds::Scene;
-use crate::model::act::Act;
-use crate::model::act::Claim;
+use crate::kinds::{Kind, Scene};
+use crate::model::act::{Act, Claim};
 use crate::model::injector::Proof;
-use ktcw_model::spec::NodeName;
+use crate::model::script::Script;
+use crate::model::target::FaultTarget;
 use crate::vms::Vms;
 use ktcw_model::sanitize::one_line;
+use ktcw_model::spec::NodeName;
 
 /// The file that fills a disk. Unlike other faults, it survives a reboot.
 pub(crate) const FILLER: &str = "/var/lib/ktcw-drill-filler";

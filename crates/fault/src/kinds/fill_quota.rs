@@ -1,32 +1,16 @@
 //! `fill-quota`: etcd gets a small quota, and its database is filled until it raises the alarm NOSPACE.
 
-use crate::kinds::Kind;
-use crate::model::fault::MAX_ROOM_MIB;
-use crate::model::target::FaultTarget;
 use super::only;
+use crate::etcd::{EtcdCluster, FILL_KEYS, await_healthy, has_alarm, link, list_alarms, recovery_timeout, statuses, until};
+use crate::kinds::{Kind, Scene};
+use crate::model::act::{Act, Claim};
+use crate::model::fault::{Fault, MAX_ROOM_MIB};
 use crate::model::script::Script;
-use crate::kinds::Scene;
-use crate::model::act::Act;
-use crate::model::act::Claim;
-use crate::model::target::NoTarget;
-use crate::model::fault::Fault;
-use crate::vms::override_unit;
-use crate::vms::OVERRIDE;
-use crate::etcd::EtcdCluster;
-use crate::etcd::link;
-use crate::etcd::FILL_KEYS;
-use crate::etcd::has_alarm;
-use crate::etcd::statuses;
-use ktcw_model::wait::Readiness;
-use crate::etcd::recovery_timeout;
-use crate::etcd::until;
+use crate::model::target::{FaultTarget, NoTarget};
+use crate::vms::{OVERRIDE, override_unit};
+use etcd_client::{AlarmAction, AlarmType, CompactionOptions, DeleteOptions};
 use ktcw_clients::etcd::link::EtcdError;
-use crate::etcd::await_healthy;
-use etcd_client::DeleteOptions;
-use etcd_client::CompactionOptions;
-use crate::etcd::list_alarms;
-use etcd_client::AlarmType;
-use etcd_client::AlarmAction;
+use ktcw_model::wait::Readiness;
 
 /// Size of each of those values. etcd refuses requests above 1.5 MiB.
 const FILL_BYTES: usize = 1 << 20;

@@ -1,23 +1,15 @@
 //! `flap`: the current etcd leader is killed and restarted, again and again.
 
-use crate::kinds::Kind;
-use crate::model::target::FaultTarget;
 use super::only;
-use crate::model::script::Script;
-use crate::kinds::Scene;
+use crate::etcd::{EtcdCluster, await_healthy, recovery_timeout, statuses, until, views};
+use crate::kinds::{Kind, Scene};
+use crate::model::act::{Act, Claim};
 use crate::model::fault::Process;
-use crate::model::act::Act;
-use crate::model::act::Claim;
-use crate::etcd::EtcdCluster;
-use crate::model::injector::Injector;
-use crate::model::injector::InjectError;
-use crate::etcd::statuses;
-use crate::etcd::views;
+use crate::model::injector::{InjectError, Injector};
+use crate::model::script::Script;
+use crate::model::target::FaultTarget;
 use crate::model::view::leader_among;
 use ktcw_model::wait::Readiness;
-use crate::etcd::recovery_timeout;
-use crate::etcd::until;
-use crate::etcd::await_healthy;
 
 pub(super) struct Flap {
     pub times: u8,

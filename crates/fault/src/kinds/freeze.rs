@@ -1,14 +1,12 @@
 //! `freeze`: a VM is suspended, including its clock.
 
-use crate::kinds::Kind;
-use crate::model::target::FaultTarget;
 use super::only_nodes;
+use crate::kinds::{Kind, Scene};
+use crate::model::act::{Act, Claim};
 use crate::model::script::Script;
-use crate::kinds::Scene;
-use crate::model::act::Act;
-use crate::model::act::Claim;
-use ktcw_model::spec::NodeName;
+use crate::model::target::FaultTarget;
 use crate::vms::Vms;
+use ktcw_model::spec::NodeName;
 
 pub(super) struct Freeze;
 

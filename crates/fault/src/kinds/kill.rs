@@ -1,21 +1,14 @@
 //! `kill` and `stop`: a process of the control plane, or a kubelet, ends and stays down until the repair.
 
-use crate::model::fault::Process;
-use crate::kinds::Kind;
-use crate::model::target::FaultTarget;
 use super::only_nodes_of;
-use crate::model::script::Script;
-use crate::kinds::Scene;
-use crate::model::act::Claim;
-use crate::model::act::Act;
-use crate::vms::ETCD_DIR;
-use crate::vms::HAS_DATA;
-use crate::vms::OVERRIDE;
-use crate::vms::JOINING;
+use crate::kinds::{Kind, Scene};
+use crate::model::act::{Act, Claim};
+use crate::model::fault::Process;
 use crate::model::injector::Proof;
+use crate::model::script::Script;
+use crate::model::target::FaultTarget;
+use crate::vms::{ETCD_DIR, HAS_DATA, JOINING, OVERRIDE, PROCESSES, Vms};
 use ktcw_model::spec::NodeName;
-use crate::vms::Vms;
-use crate::vms::PROCESSES;
 
 pub(super) struct Kill {
     pub process: Process,

@@ -1,16 +1,12 @@
 //! `kill-pod`: all processes of pods get SIGKILL. The kubelet restarts their containers.
 
-use crate::kinds::Kind;
-use crate::model::target::FaultTarget;
 use super::only_pods;
-use crate::model::script::Script;
-use crate::kinds::Scene;
-use crate::model::act::Claim;
-use crate::model::act::Act;
-use crate::model::target::TargetPod;
-use crate::vms::for_containers;
+use crate::kinds::{Kind, Scene};
+use crate::model::act::{Act, Claim};
 use crate::model::injector::Proof;
-use crate::vms::Vms;
+use crate::model::script::Script;
+use crate::model::target::{FaultTarget, TargetPod};
+use crate::vms::{Vms, for_containers};
 
 pub(super) struct KillPod;
 

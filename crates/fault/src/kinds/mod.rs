@@ -25,18 +25,13 @@ pub(crate) mod stall_disk;
 mod tests;
 pub(crate) mod upgrade;
 
-use crate::model::target::FaultTarget;
-use crate::model::view::ClusterView;
-use crate::model::target::Chosen;
-use crate::model::script::Script;
-use crate::model::fault::Fault;
-use ktcw_model::spec::NodeName;
-use crate::model::target::TargetPod;
-use crate::model::view::HostView;
-use crate::model::time_bounds::Timing;
 use crate::model::act::Claim;
-use ktcw_model::spec::Role;
-use crate::model::fault::Process;
+use crate::model::fault::{Fault, Process};
+use crate::model::script::Script;
+use crate::model::target::{Chosen, FaultTarget, TargetPod};
+use crate::model::time_bounds::Timing;
+use crate::model::view::{ClusterView, HostView};
+use ktcw_model::spec::{NodeName, Role};
 
 /// What validation, labs, drills and sweeps need to know about a fault. All methods are pure.
 pub trait Kind {

@@ -1,16 +1,12 @@
 //! `move-leader`: the etcd leader hands over to a follower.
 
-use crate::kinds::Kind;
-use crate::model::target::FaultTarget;
 use super::only;
+use crate::etcd::{EtcdCluster, index, link};
+use crate::kinds::{Kind, Scene};
+use crate::model::act::{Act, Claim};
 use crate::model::script::Script;
-use crate::kinds::Scene;
+use crate::model::target::FaultTarget;
 use ktcw_model::spec::NodeName;
-use crate::model::act::Claim;
-use crate::model::act::Act;
-use crate::etcd::EtcdCluster;
-use crate::etcd::index;
-use crate::etcd::link;
 
 pub(super) struct MoveLeader;
 

@@ -1,24 +1,18 @@
 //! `partition`: a worker loses its peers or the API servers. Probes and clients still reach it.
 
-use crate::model::fault::Side;
-use crate::kinds::Kind;
-use crate::model::target::FaultTarget;
 use super::only_nodes;
-use crate::model::view::ClusterView;
-use crate::model::target::Chosen;
-use ktcw_model::spec::NodeName;
-use std::collections::BTreeSet;
-use crate::model::script::Script;
-use crate::kinds::Scene;
-use crate::model::act::Act;
-use crate::model::act::Claim;
-use crate::model::packets::TABLE;
-use crate::vms::load_rules;
-use ktcw_model::plan::Plan;
-use ktcw_model::spec::Role;
+use crate::kinds::{Kind, Scene};
+use crate::model::act::{Act, Claim};
+use crate::model::fault::Side;
 use crate::model::injector::Proof;
-use crate::vms::Vms;
-use crate::model::packets::dropped;
+use crate::model::packets::{TABLE, dropped};
+use crate::model::script::Script;
+use crate::model::target::{Chosen, FaultTarget};
+use crate::model::view::ClusterView;
+use crate::vms::{Vms, load_rules};
+use ktcw_model::plan::Plan;
+use ktcw_model::spec::{NodeName, Role};
+use std::collections::BTreeSet;
 
 pub(super) struct Partition {
     pub from: Side,

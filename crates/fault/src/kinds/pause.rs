@@ -1,18 +1,14 @@
 //! `pause`: a process gets SIGSTOP. Its connections stay open, but it does not respond.
 
-use crate::model::fault::Process;
-use crate::kinds::Kind;
-use crate::model::target::FaultTarget;
 use super::only_nodes_of;
-use crate::model::script::Script;
-use crate::kinds::Scene;
-use crate::model::act::Claim;
-use crate::model::act::Act;
+use crate::kinds::{Kind, Scene};
+use crate::model::act::{Act, Claim};
+use crate::model::fault::Process;
 use crate::model::injector::Proof;
+use crate::model::script::Script;
+use crate::model::target::FaultTarget;
+use crate::vms::{PROCESSES, Vms, one_line_or};
 use ktcw_model::spec::NodeName;
-use crate::vms::Vms;
-use crate::vms::PROCESSES;
-use crate::vms::one_line_or;
 
 pub(super) struct Pause {
     pub process: Process,

@@ -1,37 +1,24 @@
 //! `power-off`: VMs lose their power at one instant. With `--for-real`, the user's own commands switch off a whole host.
 
-use std::time::Duration;
-use crate::kinds::Kind;
-use crate::model::target::FaultTarget;
-use super::only_nodes;
-use super::ONE_HOST;
-use super::only;
-use crate::model::script::Script;
-use crate::kinds::Scene;
-use crate::model::act::Act;
-use crate::model::act::Claim;
-use crate::model::view::HostView;
-use ktcw_model::spec::NodeName;
-use crate::vms::Vms;
-use futures::future::try_join_all;
-use futures::future::join_all;
-use ktcw_model::host::HostError;
-use ktcw_model::host::Done;
-use ktcw_model::host::Owner;
-use ktcw_model::plan::DomainPlan;
-use ktcw_model::plan::Plan;
-use ktcw_clients::libvirt::Host;
-use ktcw_clients::libvirt::ensure_pools_and_network;
-use ktcw_model::spec::HostName;
-use ktcw_model::wait::Readiness;
-use ktcw_model::host::Cause;
-use ktcw_model::wait::until;
+use super::{ONE_HOST, only, only_nodes};
+use crate::kinds::{Kind, Scene};
+use crate::model::act::{Act, Claim};
 use crate::model::injector::Proof;
-use ktcw_clients::libvirt::fleet::Member;
-use std::sync::Arc;
-use ktcw_clients::libvirt::blocking;
-use ktcw_clients::ssh::quote;
+use crate::model::script::Script;
+use crate::model::target::FaultTarget;
+use crate::model::view::HostView;
+use crate::vms::Vms;
+use futures::future::{join_all, try_join_all};
 use ktcw_clients::hosts::Shell;
+use ktcw_clients::libvirt::fleet::Member;
+use ktcw_clients::libvirt::{Host, blocking, ensure_pools_and_network};
+use ktcw_clients::ssh::quote;
+use ktcw_model::host::{Cause, Done, HostError, Owner};
+use ktcw_model::plan::{DomainPlan, Plan};
+use ktcw_model::spec::{HostName, NodeName};
+use ktcw_model::wait::{Readiness, until};
+use std::sync::Arc;
+use std::time::Duration;
 
 /// The user's command may only begin a shutdown.
 const OFF_TIMEOUT: Duration = Duration::from_secs(120);

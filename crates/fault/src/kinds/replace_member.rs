@@ -1,33 +1,20 @@
 //! `replace-member`: an etcd member loses its data, is removed, and joins again as a learner.
 
-use crate::kinds::Kind;
-use crate::model::target::FaultTarget;
 use super::only;
-use crate::model::script::Script;
-use crate::kinds::Scene;
+use crate::etcd::{EtcdCluster, index, link, recovery_timeout, until};
+use crate::kinds::{Kind, Scene};
+use crate::model::act::{Act, Claim};
 use crate::model::fault::Process;
-use ktcw_model::spec::NodeName;
-use crate::model::act::Act;
-use crate::model::act::Claim;
-use crate::vms::DATA_DIR;
-use crate::vms::WIPED_MARKER;
-use crate::vms::override_unit;
-use crate::model::injector::Proof;
-use crate::vms::Vms;
-use ktcw_clients::etcd::link::Link;
-use std::sync::Arc;
-use crate::etcd::EtcdCluster;
-use crate::etcd::link;
-use ktcw_clients::etcd::Id;
-use ktcw_clients::etcd::Member;
-use crate::etcd::index;
-use ktcw_model::wait::Readiness;
-use crate::etcd::recovery_timeout;
-use crate::etcd::until;
-use crate::model::injector::Injector;
-use crate::model::injector::InjectError;
-use ktcw_clients::etcd::link::EtcdError;
+use crate::model::injector::{InjectError, Injector, Proof};
+use crate::model::script::Script;
+use crate::model::target::FaultTarget;
+use crate::vms::{DATA_DIR, Vms, WIPED_MARKER, override_unit};
 use etcd_client::MemberAddOptions;
+use ktcw_clients::etcd::link::{EtcdError, Link};
+use ktcw_clients::etcd::{Id, Member};
+use ktcw_model::spec::NodeName;
+use ktcw_model::wait::Readiness;
+use std::sync::Arc;
 
 pub(super) struct ReplaceMember;
 

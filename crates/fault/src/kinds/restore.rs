@@ -2,40 +2,27 @@
 //!
 //! The snapshot is sent through stdin, and its files are private from the start.
 
-use tokio::io::AsyncWriteExt as _;
-use crate::kinds::Kind;
-use crate::model::target::FaultTarget;
 use super::only;
-use crate::model::script::Script;
-use crate::kinds::Scene;
-use crate::model::fault::Process;
-use crate::model::act::Act;
-use crate::model::act::Claim;
-use crate::model::target::NoTarget;
-use crate::model::restore_limits::restorable;
-use crate::vms::ETCD_DIR;
-use crate::vms::DATA_DIR;
-use crate::vms::Vms;
-use ktcw_model::spec::NodeName;
-use ktcw_model::sanitize::one_line;
-use crate::vms::HAS_DATA;
-use ktcw_model::version::Product;
-use crate::kinds::replace_member::wipe;
+use crate::etcd::{EtcdCluster, link, recovery_timeout, statuses, views};
 use crate::kinds::kill::down;
-use crate::model::restore_limits::restore_timeout;
-use ktcw_clients::ssh::put;
-use crate::vms::WIPED_MARKER;
-use std::path::PathBuf;
-use std::path::Path;
-use crate::etcd::EtcdCluster;
-use crate::etcd::statuses;
-use crate::etcd::views;
+use crate::kinds::replace_member::wipe;
+use crate::kinds::{Kind, Scene};
+use crate::model::act::{Act, Claim};
+use crate::model::fault::Process;
+use crate::model::restore_limits::{restorable, restore_timeout};
+use crate::model::script::Script;
+use crate::model::target::{FaultTarget, NoTarget};
 use crate::model::view::leader_among;
-use crate::etcd::link;
-use crate::etcd::recovery_timeout;
+use crate::vms::{DATA_DIR, ETCD_DIR, HAS_DATA, Vms, WIPED_MARKER};
+use ktcw_clients::ssh::put;
+use ktcw_model::cluster_time;
+use ktcw_model::sanitize::one_line;
+use ktcw_model::spec::NodeName;
+use ktcw_model::version::Product;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::fs::File;
-use ktcw_model::cluster_time;
+use tokio::io::AsyncWriteExt as _;
 
 /// The name of the snapshot's file in the cluster's directory.
 pub const SNAPSHOT: &str = "snapshot.db";

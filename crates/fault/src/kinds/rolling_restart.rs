@@ -1,14 +1,11 @@
 //! `rolling-restart`: etcd members restart one after the other, each after the one before is healthy.
 
-use crate::kinds::Kind;
-use crate::model::target::FaultTarget;
-use super::NEEDS_MEMBERS;
-use super::only_members;
-use crate::model::script::Script;
-use crate::kinds::Scene;
+use super::{NEEDS_MEMBERS, only_members};
+use crate::kinds::{Kind, Scene};
+use crate::model::act::{Act, Claim};
 use crate::model::fault::Process;
-use crate::model::act::Act;
-use crate::model::act::Claim;
+use crate::model::script::Script;
+use crate::model::target::FaultTarget;
 use crate::model::time_bounds::Timing;
 use ktcw_model::spec::NodeName;
 

@@ -1,19 +1,15 @@
 //! `skew-clock`: the wall clock of a node jumps.
 
-use crate::kinds::Kind;
-use crate::model::act::CLOCK_TOLERANCE_SECONDS;
-use crate::model::target::FaultTarget;
 use super::only_nodes;
-use crate::model::script::Script;
-use crate::kinds::Scene;
-use crate::model::act::Act;
-use crate::model::act::Claim;
-use ktcw_model::spec::NodeName;
-use crate::vms::Vms;
+use crate::kinds::{Kind, Scene};
+use crate::model::act::{Act, CLOCK_TOLERANCE_SECONDS, Claim};
 use crate::model::injector::Proof;
-use ktcw_model::cluster_time;
+use crate::model::script::Script;
+use crate::model::target::FaultTarget;
+use crate::vms::{STATE_DIR, Vms};
 use ktcw_clients::ssh::clock;
-use crate::vms::STATE_DIR;
+use ktcw_model::cluster_time;
+use ktcw_model::spec::NodeName;
 
 /// Script that undoes all clock changes since the first one.
 pub(crate) const UNSKEW_SCRIPT: &str = "/run/ktcw-drill/skew";

@@ -1,20 +1,15 @@
 //! `slow`: the packets that a node sends, or those between two hosts, are delayed or lost.
 
-use crate::kinds::Kind;
-use crate::model::fault::MAX_DELAY_MS;
-use crate::model::fault::MAX_LOSS_PERCENT;
-use crate::model::target::FaultTarget;
-use super::only_nodes;
-use super::only;
-use crate::model::script::Script;
-use crate::kinds::Scene;
-use crate::model::act::Claim;
-use crate::model::act::Act;
-use crate::model::view::HostView;
-use ktcw_model::spec::NodeName;
+use super::{only, only_nodes};
+use crate::kinds::{Kind, Scene};
+use crate::model::act::{Act, Claim};
+use crate::model::fault::{MAX_DELAY_MS, MAX_LOSS_PERCENT};
 use crate::model::injector::Proof;
-use crate::vms::Vms;
-use crate::vms::one_line_or;
+use crate::model::script::Script;
+use crate::model::target::FaultTarget;
+use crate::model::view::HostView;
+use crate::vms::{Vms, one_line_or};
+use ktcw_model::spec::NodeName;
 
 /// Whether `slow` or `slow_link` is in effect.
 pub(crate) const IS_SLOWED: &str = "tc qdisc show dev eth0 root | grep -qE 'netem|htb 6b74:'";

@@ -1,16 +1,14 @@
 //! `stall-disk`: writes block. The target says where: on the disk of an etcd member, or on a node's system disk, which has the volumes
 //! of its pods.
 
-use crate::kinds::Kind;
-use crate::model::target::FaultTarget;
 use super::only_nodes;
-use crate::model::script::Script;
-use crate::kinds::Scene;
-use crate::model::act::Act;
-use crate::model::act::Claim;
+use crate::kinds::{Kind, Scene};
+use crate::model::act::{Act, Claim};
 use crate::model::injector::Proof;
-use ktcw_model::spec::NodeName;
+use crate::model::script::Script;
+use crate::model::target::FaultTarget;
 use crate::vms::Vms;
+use ktcw_model::spec::NodeName;
 
 /// Whether writes hang on the disk `$1`, by default etcd's. `touch` works even on a full disk, so only a freeze can block it. It ends with the thaw.
 pub(crate) const FROZEN: &str = r#"frozen() {

@@ -1,9 +1,8 @@
 //! `upgrade`: stands for an upgrade in its report. `ktcw-vm upgrade` performs the steps itself, and there is nothing to undo.
 
-use crate::kinds::Kind;
-use crate::model::target::FaultTarget;
+use crate::kinds::{Kind, Scene};
 use crate::model::script::Script;
-use crate::kinds::Scene;
+use crate::model::target::FaultTarget;
 
 pub(super) struct Upgrade;
 

@@ -3,15 +3,13 @@
 mod load_balancer;
 pub mod probes;
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-use serde::Serialize;
-use ktcw_model::spec::NodeName;
 use crate::model::clock::At;
-use std::collections::BTreeMap;
-use crate::model::view::WorkerView;
+use crate::model::view::{ClusterView, WorkerView};
 use futures::future::BoxFuture;
-use crate::model::view::ClusterView;
+use ktcw_model::spec::NodeName;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// An address of the Kubernetes API.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]

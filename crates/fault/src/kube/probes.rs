@@ -1,13 +1,8 @@
 //! Observes Kubernetes during drills: API servers, leases, nodes, pods and the holder of the VIP.
 
 use super::load_balancer;
+use crate::kube::{ApiEndpoint, Kube, KubeSample, KubeView, Lease, ObservedPod};
 use crate::model::target::LOAD_BALANCER;
-use crate::kube::ApiEndpoint;
-use crate::kube::Kube;
-use crate::kube::KubeSample;
-use crate::kube::KubeView;
-use crate::kube::Lease;
-use crate::kube::ObservedPod;
 use crate::model::view::WorkerView;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
@@ -140,7 +135,7 @@ impl Kube for ApiProbes {
                 workers: self.plan.workers().map(worker).collect(),
                 lease_holders: leases.into_iter().filter_map(holder).collect(),
                 vip_holder: self.vip_holder().await,
-controller_kubelets: self.plan.kubelets().count() > self.plan.workers().count(),
+                controller_kubelets: self.plan.kubelets().count() > self.plan.workers().count(),
                 unready,
             })
         }

@@ -1,10 +1,8 @@
 //! The elements of a script: acts that change something, packet rules, and claims that must be confirmed.
 //! The journal stores acts, so their serialized form must stay readable.
 
-use crate::model::fault::Side;
+use crate::model::fault::{Ports, Process, Side};
 use crate::model::target::TargetPod;
-use crate::model::fault::Ports;
-use crate::model::fault::Process;
 use crate::model::time_bounds::Timing;
 use ktcw_model::spec::{HostName, NodeName};
 use schemars::JsonSchema;
@@ -136,8 +134,8 @@ pub enum Act {
     },
     /// Makes a kubelet forget earlier restarts of its containers, after which it would wait longer and longer.
     ResetBackOff {
- node: NodeName,
-},
+        node: NodeName,
+    },
     PausePod {
         pod: TargetPod,
     },
@@ -328,7 +326,7 @@ impl fmt::Display for Act {
             Act::SlowLink { node, peers, delay_ms, loss_percent, .. } => {
                 write!(f, "delay packets from {node} to {} nodes by {delay_ms} ms and drop {loss_percent} %", peers.len())
             }
-            
+
             Act::PowerOffHost { host, .. } => write!(f, "cut the power of {host}"),
             Act::PowerOnHost { host, .. } => write!(f, "restore the power of {host}"),
             Act::Unslow { node } => write!(f, "remove the packet delay on {node}"),

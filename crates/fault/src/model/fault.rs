@@ -1,8 +1,7 @@
 //! Faults and their options, as in drill files and labs. The doc comments are part of the published JSON schemas.
 
 use schemars::JsonSchema;
-use serde::Deserialize;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::fmt;
 
 // Variants without options need braces. Otherwise serde ignores unknown fields in them.
@@ -105,7 +104,6 @@ impl Fault {
         }
     }
 }
-
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]

@@ -1,10 +1,9 @@
 //! The trait for injecting faults, implemented for virtual machines and, in tests, for processes in network namespaces.
 //! Implementations must observe whether a fault is active. They must not rely on remembering what they did.
 
-use crate::model::view::HostView;
-use crate::model::act::Act;
-use crate::model::act::Claim;
+use crate::model::act::{Act, Claim};
 use crate::model::time_bounds::Timing;
+use crate::model::view::HostView;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use ktcw_model::dilation::Dilation;

@@ -1,8 +1,7 @@
 //! Creates the nftables rules for network faults and reads their packet counters.
 
+use crate::model::act::{Direction, Rule};
 use crate::model::fault::Ports;
-use crate::model::act::Direction;
-use crate::model::act::Rule;
 use ktcw_model::plan::NodePlan;
 use ktcw_model::spec::NodeName;
 use std::fmt::Write as _;

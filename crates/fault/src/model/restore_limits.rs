@@ -44,8 +44,8 @@ pub fn restore_timeout(base: Duration, bytes: u64) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::target::NoTarget;
     use crate::kinds::restore::ensure_restorable;
+    use crate::model::target::NoTarget;
 
     #[test]
     fn a_restore_needs_twice_the_database_size_and_space_for_the_log() {

@@ -1,15 +1,13 @@
 //! A fault on its targets, as data: the acts that prepare, inject and undo it, and the effects that must be observed.
 //! The journal stores the acts that undo it, so that another process can repair the cluster if ktcw-vm dies.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-use serde::Serialize;
-use crate::model::act::Act;
-use crate::model::act::Claim;
+use crate::model::act::{Act, Claim};
+use crate::model::time_bounds::Timing;
 use ktcw_model::spec::NodeName;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
-use crate::model::time_bounds::Timing;
 
 /// All acts of a drill, and how to confirm its fault.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

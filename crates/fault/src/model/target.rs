@@ -1,12 +1,10 @@
 //! What a fault hits: the rule in a drill file or a lab, and the nodes and pods that it means at one moment.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-use serde::Serialize;
-use ktcw_model::spec::NodeName;
 use crate::model::fault::Process;
 use crate::model::restore_limits::InsufficientSpace;
-use ktcw_model::spec::HostName;
+use ktcw_model::spec::{HostName, NodeName};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// The load balancer's address has one holder at a time, so it is recorded and judged as a lease with this name.
 pub const LOAD_BALANCER: &str = "load-balancer";
@@ -64,7 +62,18 @@ impl FaultTarget {
     /// The rules that choose among the etcd members.
     pub const MEMBERS: [FaultTarget; 10] = {
         use FaultTarget::*;
-        [Leader, Follower, LeaderAndFollower, TwoFollowers, Minority, Majority, AllMembers, ControllerManagerHolder, SchedulerHolder, VipHolder]
+        [
+            Leader,
+            Follower,
+            LeaderAndFollower,
+            TwoFollowers,
+            Minority,
+            Majority,
+            AllMembers,
+            ControllerManagerHolder,
+            SchedulerHolder,
+            VipHolder,
+        ]
     };
 
     pub fn is_members(&self) -> bool {
@@ -111,7 +120,7 @@ impl FaultTarget {
             FaultTarget::Pods(_) => "pods",
             FaultTarget::OnePod(_) => "one-pod",
             FaultTarget::Pod(_) => "pod",
- FaultTarget::NodeOf(_) => "node-of",
+            FaultTarget::NodeOf(_) => "node-of",
             FaultTarget::Node(_) => "node",
             FaultTarget::AllWorkers => "all-workers",
         }

@@ -1,15 +1,11 @@
 //! The observed cluster, from which the targets of a fault are chosen.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-use serde::Serialize;
-use ktcw_model::spec::NodeName;
-use std::collections::BTreeMap;
-use ktcw_clients::etcd::Id;
-use ktcw_clients::etcd::current_leader;
 use crate::model::target::TargetPod;
-use ktcw_model::spec::HostName;
-use ktcw_model::spec::Role;
+use ktcw_clients::etcd::{Id, current_leader};
+use ktcw_model::spec::{HostName, NodeName, Role};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// State of a cluster before the fault.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

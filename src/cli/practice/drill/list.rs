@@ -4,8 +4,8 @@
 use crate::cli::args::{DrillList, Format, Global};
 use crate::cli::columns::{width, wrap};
 use crate::cli::{exit, render};
-use ktcw_commands::practice::drill::setup::check_files;
 use ktcw_commands::practice::drill::choose::drills;
+use ktcw_commands::practice::drill::setup::check_files;
 use ktcw_drill::file::catalogue::schema;
 use ktcw_drill::file::drill::Drill;
 use ktcw_engine::OpError;
@@ -53,7 +53,11 @@ fn text(drill: &Drill, width: usize) -> String {
     [
         paragraph("", title.split(' '), width),
         paragraph("    ", drill.story.split_whitespace(), width),
-        if drill.watches_application() || faults.len() > 1 { paragraph("    fault     ", faults.join(", ").split(' '), width) } else { String::new() },
+        if drill.watches_application() || faults.len() > 1 {
+            paragraph("    fault     ", faults.join(", ").split(' '), width)
+        } else {
+            String::new()
+        },
         paragraph("    target    ", target.split(' '), width),
         paragraph("    expected  ", gates.lines(), width),
     ]

@@ -1,20 +1,20 @@
 //! `ktcw-vm drill run`: prints each run, then a summary of all runs.
 
-use ktcw_fault::model::clock::micros;
 use crate::cli::args::{DrillRun, Format, Global};
-use crate::cli::junit::{self, Case, Problem};
-use crate::cli::{exit, render};
+use crate::cli::junit::{Case, Problem};
+use crate::cli::{exit, junit, render};
 use ktcw_commands::practice::drill;
 use ktcw_commands::practice::drill::choose::{drills, each_adjusted};
-use ktcw_commands::practice::drill::run::{self, RunRequest};
-use ktcw_drill::verdict::DrillOutcome;
-use ktcw_fault::model::clock::human;
+use ktcw_commands::practice::drill::run;
+use ktcw_commands::practice::drill::run::RunRequest;
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::report::{Report, RunSummary, Runs, SERIES_FORMAT, Series, text};
+use ktcw_drill::runs::RunObserver;
+use ktcw_drill::verdict::DrillOutcome;
 use ktcw_engine::OpError;
 use ktcw_engine::env::Env;
+use ktcw_fault::model::clock::{human, micros};
 use std::path::PathBuf;
-use ktcw_drill::runs::RunObserver;
 
 pub async fn run(global: &Global, args: &DrillRun) -> Result<u8, OpError> {
     junit::record(args.junit.as_deref(), "drill", async |cases| Box::pin(run_all(global, args, cases)).await).await
@@ -68,7 +68,11 @@ impl RunObserver for Printer {
     fn judged(&mut self, report: &Report) {
         let Report { judgement, record, .. } = report;
         let name = format!("{}{}", record.drill.name, if record.is_control { " without a fault" } else { "" });
-        self.cases.push(Case::of_run(&name, judgement.result, format!("{}\n{}", judgement.reasons.join("; "), text(report, false))));
+        self.cases.push(Case::of_run(
+            &name,
+            judgement.result,
+            format!("{}\n{}", judgement.reasons.join("; "), text(report, false)),
+        ));
         self.is_passing_control = report.is_passing_control();
         if self.format == Format::Text {
             render::print(&format!("\n{}", text(report, self.checks)));
@@ -81,13 +85,13 @@ impl RunObserver for Printer {
     }
     fn saved(&mut self, run: &str, page: Option<PathBuf>, hint: Option<String>) {
         if self.format == Format::Text {
-page.iter().for_each(|page| render::print_line(&format!("  timeline  file://{}", page.display())));
+            page.iter().for_each(|page| render::print_line(&format!("  timeline  file://{}", page.display())));
             render::print_line(&format!("  report    ktcw-vm drill report {run} -c {}", self.cluster));
             render::print_line(&hint.map_or_else(String::new, |hint| format!("hint: {hint}\n")));
         }
     }
     fn save_failed(&mut self, why: &OpError) {
-self.has_unsaved = true;
+        self.has_unsaved = true;
         render::error(why);
     }
 }
@@ -138,14 +142,16 @@ fn table(all: &[RunSummary]) -> String {
     for ran in all {
         match ran {
             RunSummary::Judged { drill, result, reasons, figures, .. } => {
-let figures = figures.as_deref();
+                let figures = figures.as_deref();
                 out.push_str(&format!(
                     "  {drill:24} {:9} {:>10} {:>11} {:>11} {:>5}\n",
                     word(*result),
                     us(figures.map(|figures| micros(figures.longest_write_gap.length()))),
                     us(figures.and_then(|figures| figures.time_to_new_leader_us)),
                     us(figures.and_then(|figures| figures.time_to_full_membership_us)),
-                    figures.and_then(|figures| figures.lost_acknowledged_writes).map_or_else(|| "?".to_owned(), |lost| lost.to_string()),
+                    figures
+                        .and_then(|figures| figures.lost_acknowledged_writes)
+                        .map_or_else(|| "?".to_owned(), |lost| lost.to_string()),
                 ));
                 reasons.iter().for_each(|reason| out.push_str(&format!("      {reason}\n")));
             }
@@ -176,21 +182,13 @@ fn report_error(error: OpError, printed_json: bool, cases: &mut Vec<Case>) -> Re
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_drill::verdict::judge;
     use ktcw_drill::history::sample::leader_kill;
     use ktcw_drill::report::series_schema;
+    use ktcw_drill::verdict::judge;
 
     fn ran(result: DrillOutcome) -> RunSummary {
-        let judgement = judge(&leader_kill());
-        RunSummary::Judged {
-            drill: "leader-kill".to_owned(),
-            run: "leader-kill-1".to_owned(),
-            seed: 7,
-            result,
-            reasons: vec![],
-            figures: Box::new(judgement.figures),
-            report: Some("/reports/leader-kill-1.json".to_owned()),
-        }
+        let judgement = ktcw_drill::verdict::Judgement { result, ..judge(&leader_kill()) };
+        RunSummary::of(&leader_kill(), &judgement, Some("/reports/leader-kill-1.json".to_owned()))
     }
 
     fn skipped() -> RunSummary {
@@ -210,11 +208,10 @@ mod tests {
 
     #[test]
     fn the_json_of_several_runs_matches_its_schema() {
-        let figures = judge(&leader_kill()).figures;
         let runs = Runs {
             form: SERIES_FORMAT.to_owned(),
             runs: vec![ran(DrillOutcome::Pass), skipped()],
-            series: vec![Series::of_figures("leader-kill", &[(DrillOutcome::Pass, &figures)])],
+            series: vec![Series::of("leader-kill", &[ran(DrillOutcome::Pass)])],
             ended: Some("interrupted between two drills".to_owned()),
         };
         let value = serde_json::to_value(&runs).expect("prints");

@@ -2,8 +2,8 @@
 
 use super::run::{Printer, exit_code_of};
 use crate::cli::args::{DrillSweep, Format, Global};
-use crate::cli::junit::{self, Case, Problem};
-use crate::cli::render;
+use crate::cli::junit::{Case, Problem};
+use crate::cli::{junit, render};
 use ktcw_commands::practice::drill::sweep::{Sweep, failure_file};
 use ktcw_drill::file::catalogue::find;
 use ktcw_drill::sweep::Cell;
@@ -20,7 +20,11 @@ fn case_of(drill: &str, cell: &Cell) -> Case {
     let (name, tally) = (format!("{drill}, {}", cell.drill.title), cell.tally());
     match cell.worst_run() {
         Some(run) => Case::of_run(&name, run.result, format!("{tally}\n{}\n{}", run.run, run.reasons.join("\n"))),
-        None => Case { name, problem: Some(Problem::Skipped), details: cell.not_applicable.as_ref().map_or(tally.clone(), |why| format!("{tally}: {why}")) },
+        None => Case {
+            name,
+            problem: Some(Problem::Skipped),
+            details: cell.not_applicable.as_ref().map_or(tally.clone(), |why| format!("{tally}: {why}")),
+        },
     }
 }
 
@@ -55,7 +59,11 @@ async fn run_sweep(global: &Global, args: &DrillSweep, cases: &mut Vec<Case>) ->
     cases.extend(cells().map(|(name, cell)| case_of(name, cell)));
     ended?;
     let left: usize = cells().map(|(_, cell)| cell.runs_left(selection.runs)).sum();
-    let untested: Vec<&String> = selection.drills.iter().filter(|drill| cells().all(|(name, cell)| name != *drill || cell.not_applicable.is_some())).collect();
+    let untested: Vec<&String> = selection
+        .drills
+        .iter()
+        .filter(|drill| cells().all(|(name, cell)| name != *drill || cell.not_applicable.is_some()))
+        .collect();
     if global.format == Format::Json {
         let cells = cells().map(|(name, cell)| {
             let file = cell.has_failed().then(|| failure_file(&args.out, cell).display().to_string());
@@ -64,8 +72,11 @@ async fn run_sweep(global: &Global, args: &DrillSweep, cases: &mut Vec<Case>) ->
         render::print_line(&json!({ "cells": cells.collect::<Vec<_>>(), "runs_left": left, "untested": untested }).to_string());
     }
     for drill in &untested {
-        let why =
-            if failed_controls.contains_key(*drill) { "its control run did not pass" } else { "no fault applies to a pod with labels" };
+        let why = if failed_controls.contains_key(*drill) {
+            "its control run did not pass"
+        } else {
+            "no fault applies to a pod with labels"
+        };
         render::status(&format!("{drill} was not tested: {why}"));
         cases.push(Case::of_run(drill, failed_controls.get(*drill).copied().unwrap_or(DrillOutcome::Invalid), why.to_owned()));
     }

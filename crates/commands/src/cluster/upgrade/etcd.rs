@@ -1,15 +1,13 @@
 //! What etcd needs before and after a member changes its version.
 
-use ktcw_clients::etcd::etcdctl;
-use ktcw_clients::etcd::version::{self, MemberVersions};
+use ktcw_clients::etcd::version::MemberVersions;
+use ktcw_clients::etcd::{etcdctl, version};
 use ktcw_clients::ssh::{Cmd, run_ok};
+use ktcw_engine::faults::DrillContext;
+use ktcw_fault::etcd::{EtcdCluster, statuses, views};
+use ktcw_fault::inject::perform;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::view::leader_among;
-use ktcw_fault::inject::perform;
-use ktcw_fault::etcd::EtcdCluster;
-use ktcw_fault::etcd::statuses;
-use ktcw_fault::etcd::views;
-use ktcw_engine::faults::DrillContext;
 use ktcw_model::spec::NodeName;
 use ktcw_model::version::Minor;
 

@@ -4,20 +4,20 @@ use crate::cluster::upgrade::node::NodeUpgrader;
 use crate::cluster::upgrade::prepare::{Prepared, drill_context};
 use crate::cluster::upgrade::steps::Step;
 use futures::future::try_join_all;
-use ktcw_fault::kube::probes::ApiProbes;
-use ktcw_drill::verdict::DrillOutcome;
 use ktcw_drill::report::Report;
 use ktcw_drill::run::options::RunError;
+use ktcw_drill::runs::{RunObserver, cancel_on_interrupt, judged, options};
+use ktcw_drill::verdict::DrillOutcome;
 use ktcw_engine::apply::update_seeds;
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
 use ktcw_engine::cluster::preconditions::{Command, unfinished_upgrade_hint};
 use ktcw_engine::error::{Kind, OpError};
-use ktcw_drill::runs::{RunObserver, cancel_on_interrupt, judged, options};
 use ktcw_engine::observe::health::await_healthy;
 use ktcw_engine::records::upgrade::Upgrade;
 use ktcw_engine::snapshot;
 use ktcw_engine::snapshot::lookup::{context, named};
 use ktcw_engine::snapshot::save::{SaveRequest, save_opened};
+use ktcw_fault::kube::probes::ApiProbes;
 use ktcw_health::Since;
 use ktcw_model::event::{Events, Verdict};
 use ktcw_model::spec::versions::VersionSpec;
@@ -151,7 +151,9 @@ async fn measure(
 
 /// Ignores whether the load ran on time, and the stalls of the host: a busy host spoils the measured gaps, but not the upgrade.
 fn outcome(report: &Report) -> DrillOutcome {
-    let any = |verdict| report.judgement.checks.iter().any(|check| !["V2", "host"].contains(&check.id.as_str()) && check.verdict == verdict);
+    let any = |verdict| {
+        report.judgement.checks.iter().any(|check| !["V2", "host"].contains(&check.id.as_str()) && check.verdict == verdict)
+    };
     match (any(Verdict::Fail), any(Verdict::Unknown)) {
         (true, _) => DrillOutcome::Fail,
         (false, true) => DrillOutcome::Invalid,

@@ -6,8 +6,7 @@ use ktcw_clients::etcd::{Id, Status};
 use ktcw_clients::kube::ApiError;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
-use ktcw_engine::observe::observer::Observer;
-use ktcw_engine::observe::observer::TIMEOUT;
+use ktcw_engine::observe::observer::{Observer, TIMEOUT};
 use ktcw_engine::power::state::word;
 use ktcw_engine::records::lab::LabRecords;
 use ktcw_model::cluster_time;
@@ -194,7 +193,14 @@ impl Poller {
 
     /// Reads active faults and the open lab. An unreadable file is tried again in the next round.
     fn open(&self) {
-        let faults = self.observer.session.dir.history().ok().and_then(|history| ktcw_fault::journal::open(&history).ok()).unwrap_or_default();
+        let faults = self
+            .observer
+            .session
+            .dir
+            .history()
+            .ok()
+            .and_then(|history| ktcw_fault::journal::open(&history).ok())
+            .unwrap_or_default();
         let mut open: Vec<String> = faults.iter().map(|fault| format!("drill {}", fault.drill)).collect();
         let lab_records: Option<LabRecords> = self.observer.session.dir.load_labs().ok().flatten();
         open.extend(lab_records.and_then(|lab_records| lab_records.open).map(|open| format!("lab {}", open.lab.name)));

@@ -1,13 +1,11 @@
 //! Selects drills by name, number or file, and applies `--gate` and `--target`.
 
-use ktcw_fault::model::time_bounds::Bound;
-use ktcw_drill::file::catalogue::built_in;
-use ktcw_drill::file::catalogue::find;
-use ktcw_drill::file::drill::Drill;
-use ktcw_drill::file::drill::Expect;
-use ktcw_fault::model::target::FaultTarget;
+use ktcw_drill::file::catalogue::{built_in, find};
+use ktcw_drill::file::drill::{Drill, Expect};
 use ktcw_drill::file::validate::problems;
 use ktcw_engine::error::OpError;
+use ktcw_fault::model::target::FaultTarget;
+use ktcw_fault::model::time_bounds::Bound;
 use serde_json::Value;
 
 pub fn drills(name: &str) -> Result<Vec<Drill>, OpError> {
@@ -88,7 +86,7 @@ fn key_of(word: &str) -> String {
 
 fn apply_gate(drill: &mut Drill, gate: &str) -> Result<(), OpError> {
     let hint = format!("ktcw-vm drill list {}", drill.name);
-let wrong = |why: String| OpError::usage(format!("--gate {gate}: {why}")).hint(&hint);
+    let wrong = |why: String| OpError::usage(format!("--gate {gate}: {why}")).hint(&hint);
     let (key, text) = gate.split_once('=').ok_or_else(|| wrong("accepted: KEY=VALUE".to_owned()))?;
     if drill.watches_application() && (APPLICATION_GATES.contains(&key_of(key).as_str()) || !drill.watches_etcd()) {
         return apply_to_application(drill, &key_of(key), text.trim()).map_err(wrong);

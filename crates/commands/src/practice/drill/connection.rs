@@ -1,24 +1,23 @@
 //! Connects the user's commands and probes to the cluster, and installs the application.
 
-use ktcw_engine::faults::DrillContext;
-use ktcw_drill::file::drill::Drill;
-use ktcw_drill::access::shell::Shell;
-use tempfile::NamedTempFile;
-use ktcw_engine::error::OpError;
-use ktcw_engine::cluster::session::Session;
-use ktcw_model::plan::PkiItem;
-use std::time::Duration;
+use ktcw_clients::ssh::quote;
 use ktcw_drill::access::Access;
+use ktcw_drill::access::pods::{await_pods, last_logs};
+use ktcw_drill::access::shell::Shell;
+use ktcw_drill::file::application::Setup;
+use ktcw_drill::file::drill::Drill;
+use ktcw_drill::history::failure::Failure;
+use ktcw_drill::report::quote_logs;
 use ktcw_drill::run::options::RunError;
 use ktcw_drill::runs::explain;
-use ktcw_drill::file::application::Setup;
-use ktcw_clients::ssh::quote;
-use ktcw_drill::access::pods::await_pods;
-use ktcw_drill::history::failure::Failure;
 use ktcw_drill::workload::application::await_working;
-use ktcw_drill::access::pods::last_logs;
-use ktcw_drill::report::quote_logs;
+use ktcw_engine::cluster::session::Session;
 use ktcw_engine::cluster::tools;
+use ktcw_engine::error::OpError;
+use ktcw_engine::faults::DrillContext;
+use ktcw_model::plan::PkiItem;
+use std::time::Duration;
+use tempfile::NamedTempFile;
 
 /// Valid until the next restore.
 pub(super) struct Connection<'a> {
@@ -31,8 +30,10 @@ pub(super) struct Connection<'a> {
 
 impl<'a> Connection<'a> {
     pub async fn open(session: &Session, context: &'a DrillContext, drill: &'a Drill) -> Result<Connection<'a>, OpError> {
-        let kubeconfig = NamedTempFile::with_prefix_in(ktcw_state::files::TEMPORARY, session.dir.path()).map_err(OpError::failed)?;
-        std::fs::copy(tools::pki_path(session, &PkiItem::Kubeconfig { id: "admin".to_owned() })?, &kubeconfig).map_err(OpError::failed)?;
+        let kubeconfig =
+            NamedTempFile::with_prefix_in(ktcw_state::files::TEMPORARY, session.dir.path()).map_err(OpError::failed)?;
+        std::fs::copy(tools::pki_path(session, &PkiItem::Kubeconfig { id: "admin".to_owned() })?, &kubeconfig)
+            .map_err(OpError::failed)?;
         let mut shell = Shell { directory: drill.directory().to_owned(), environment: tools::environment(session)? };
         shell.environment.push(("KUBECONFIG".into(), kubeconfig.path().into()));
         let line = format!("kubectl config set-context --current --namespace={}", drill.namespace());

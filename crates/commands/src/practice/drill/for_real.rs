@@ -2,10 +2,10 @@
 
 use ktcw_clients::libvirt::Fleet;
 use ktcw_drill::file::drill::Drill;
-use ktcw_fault::model::fault::Fault;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
 use ktcw_engine::faults::DrillContext;
+use ktcw_fault::model::fault::Fault;
 
 pub fn confirm(context: &DrillContext, drills: &[Drill]) -> Result<(), OpError> {
     if !drills.iter().flat_map(Drill::faults).any(|(fault, target)| target.is_host() && *fault == Fault::PowerOff {}) {

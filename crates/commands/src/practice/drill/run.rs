@@ -1,17 +1,17 @@
 //! Runs drills one after the other. Each result is shown and saved before the next drill begins.
 //! The series goes on after a failed drill, but ends if the cluster does not become healthy again.
 
+use super::runner::{Purpose, Runner, random_seed};
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::report::RunSummary;
-use ktcw_engine::error::OpError;
-use ktcw_drill::runs::RunObserver;
-use ktcw_engine::env::Env;
+use ktcw_drill::runs::{RunObserver, explain};
+use ktcw_engine::cluster::preconditions;
+use ktcw_engine::cluster::preconditions::Command;
 use ktcw_engine::cluster::session::Session;
-use ktcw_engine::records::adoptions::ensure_not_adopted;
+use ktcw_engine::env::Env;
+use ktcw_engine::error::OpError;
 use ktcw_engine::faults::DrillContext;
-use ktcw_drill::runs::explain;
-use super::runner::{Purpose, Runner, random_seed};
-use ktcw_engine::cluster::preconditions::{self, Command};
+use ktcw_engine::records::adoptions::ensure_not_adopted;
 
 /// Which drills to run.
 pub struct RunRequest {

@@ -1,34 +1,26 @@
 //! Runs drills on a locked cluster, one at a time. Series and sweeps share it.
 
-use ktcw_engine::env::Env;
-use ktcw_engine::cluster::locked::LockedCluster;
-use tokio_util::sync::CancellationToken;
-use ktcw_drill::runs::RunObserver;
-use ktcw_drill::report::RunSummary;
-use ktcw_engine::records::snapshot::Name;
-use ktcw_drill::history::attempts::Tally;
-use ktcw_engine::error::OpError;
-use ktcw_drill::runs::cancel_on_interrupt;
-use ktcw_engine::faults::DrillContext;
-use ktcw_engine::cluster::session::Session;
-use ktcw_engine::cluster::locked::or_interrupted;
-use ktcw_drill::file::drill::Drill;
-use ktcw_fault::model::target::NoTarget;
-use ktcw_drill::report::Report;
-use futures::future::OptionFuture;
-use ktcw_drill::runs::options;
-use std::sync::Arc;
-use ktcw_drill::run::options::RunError;
-use ktcw_drill::runs::explain;
-use ktcw_drill::history::record::Record;
-use ktcw_drill::run::options::Options;
-use ktcw_fault::model::target::FaultTarget;
-use std::sync::Mutex;
-use jiff::Timestamp;
 use super::connection::Connection;
-use ktcw_drill::runs::judged;
 use super::watchdog::WatchdogLog;
-use ktcw_engine::cluster::preconditions::{self, Command};
+use futures::future::OptionFuture;
+use jiff::Timestamp;
+use ktcw_drill::file::drill::Drill;
+use ktcw_drill::history::attempts::Tally;
+use ktcw_drill::history::record::Record;
+use ktcw_drill::report::{Report, RunSummary};
+use ktcw_drill::run::options::{Options, RunError};
+use ktcw_drill::runs::{RunObserver, cancel_on_interrupt, explain, judged, options};
+use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
+use ktcw_engine::cluster::preconditions;
+use ktcw_engine::cluster::preconditions::Command;
+use ktcw_engine::cluster::session::Session;
+use ktcw_engine::env::Env;
+use ktcw_engine::error::OpError;
+use ktcw_engine::faults::DrillContext;
+use ktcw_engine::records::snapshot::Name;
+use ktcw_fault::model::target::{FaultTarget, NoTarget};
+use std::sync::{Arc, Mutex};
+use tokio_util::sync::CancellationToken;
 
 /// Holds the cluster's lock for a whole series.
 pub(super) struct Runner<'a> {
@@ -69,7 +61,8 @@ impl<'a> Runner<'a> {
     /// `verb`: the command, shown to other users who find the cluster locked.
     pub async fn open(env: &'a Env, verb: &str, observer: &'a mut dyn RunObserver) -> Result<Runner<'a>, OpError> {
         // Not beside a lab: repairing the drill would also remove the lab's faults. The fault to repair may be a host without power.
-        let cluster = LockedCluster::on_reachable_hosts(env, verb, |session| preconditions::check(Command::RunDrill, &session.dir))?;
+        let cluster =
+            LockedCluster::on_reachable_hosts(env, verb, |session| preconditions::check(Command::RunDrill, &session.dir))?;
         let (cancel, snapshots) = (cancel_on_interrupt(cluster.stop.clone()), Snapshots::default());
         let runner = Runner { env, cluster, cancel, observer, for_real: false, runs: Vec::new(), must_settle: false, snapshots };
         let context = runner.context()?;
@@ -80,7 +73,8 @@ impl<'a> Runner<'a> {
 
     /// With new connections, because a restore breaks the old ones.
     pub fn context(&self) -> Result<DrillContext, OpError> {
-        let mut context = DrillContext::new(Session::open(self.env)?, &self.cluster.lock, self.cluster.host.clone(), "drill run")?;
+        let mut context =
+            DrillContext::new(Session::open(self.env)?, &self.cluster.lock, self.cluster.host.clone(), "drill run")?;
         context.vms.for_real = self.for_real;
         Ok(context)
     }
@@ -146,7 +140,8 @@ impl<'a> Runner<'a> {
         let log = WatchdogLog { env: self.env, log: &context.log, dir: &context.dir, child: Mutex::default() };
         let work = async {
             if needs_service {
-                let created = self.cancel.run_until_cancelled(context.kube.with_load_balancer()).await.ok_or(RunError::NotStarted)?;
+                let created =
+                    self.cancel.run_until_cancelled(context.kube.with_load_balancer()).await.ok_or(RunError::NotStarted)?;
                 options.kube = Some(Arc::new(created.map_err(RunError::Unhealthy)?));
             }
             ktcw_drill::run::run(drill, &context.current_etcd_cluster(), &context.vms, &log, &options).await

@@ -5,30 +5,32 @@
 //!                                      └─ another or a changed setup ─► drill-9a07…
 //! ```
 
-use ktcw_fault::model::injector::Injector as _;
-use ktcw_drill::file::TEMPLATE;
-use ktcw_drill::run::options::RunError;
 use super::connection::Connection;
 use super::runner::Runner;
-use std::io::Write as _;
-use std::os::unix::fs::PermissionsExt as _;
 use futures::future::try_join_all;
 use ktcw_clients::ssh::{Cmd, run_ok};
+use ktcw_drill::file::TEMPLATE;
 use ktcw_drill::file::application::Setup;
 use ktcw_drill::file::drill::Drill;
-use ktcw_fault::choose::check_size;
+use ktcw_drill::run::options::RunError;
+use ktcw_drill::runs::explain;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
 use ktcw_engine::faults::DrillContext;
-use ktcw_drill::runs::explain;
-use ktcw_engine::images::containers::{self, LoadedArchive};
+use ktcw_engine::images::containers;
+use ktcw_engine::images::containers::LoadedArchive;
 use ktcw_engine::images::sources::read_source;
 use ktcw_engine::preflight::resolve::file_digest;
 use ktcw_engine::records::snapshot::{Name, Record};
+use ktcw_engine::snapshot;
+use ktcw_engine::snapshot::lookup;
 use ktcw_engine::snapshot::restore::{may_restore, restore_record};
 use ktcw_engine::snapshot::save::{SaveRequest, save_opened};
-use ktcw_engine::snapshot::{self, lookup};
+use ktcw_fault::choose::check_size;
+use ktcw_fault::model::injector::Injector as _;
 use serde::Serialize;
+use std::io::Write as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use walkdir::WalkDir;
@@ -118,10 +120,11 @@ impl Runner<'_> {
         // The same command installs something else in another directory.
         let command = setup.command.as_ref().map(|command| (command, drill.directory()));
         let scripts = named_files(setup.command.as_slice(), drill.directory())?;
-        let name = snapshot_name(&format!("drill-{}", digest(&(base_taken, files, archives, command, scripts, drill.namespace()))?))?;
+        let name =
+            snapshot_name(&format!("drill-{}", digest(&(base_taken, files, archives, command, scripts, drill.namespace()))?))?;
         if !self.has_snapshot(&name)? {
             self.restore(&base).await?;
-self.snapshots.current = None;
+            self.snapshots.current = None;
             self.interruptible(self.install(drill, setup, &images)).await?;
             let note = format!("drill {} starts here", drill.name);
             self.delete_outdated(&note).await?;
@@ -201,7 +204,7 @@ self.snapshots.current = None;
         Box::pin(save_opened(&self.cluster, &SaveRequest { name: name.clone(), note: Some(note.to_owned()), force: false }))
             .await?;
         self.snapshots.saved.push(name.clone());
-self.snapshots.current = Some(name.clone());
+        self.snapshots.current = Some(name.clone());
         Ok(())
     }
 

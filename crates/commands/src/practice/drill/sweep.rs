@@ -2,42 +2,29 @@
 //!
 //! Drills without a setup test what is installed now. So each call saves that as a new snapshot, and never restores an older one.
 
-use ktcw_fault::kube::Kube as _;
-use ktcw_drill::file::drill::Drill;
-use std::path::PathBuf;
-use ktcw_drill::sweep::Selection;
-use ktcw_drill::sweep::Matrix;
-use ktcw_drill::verdict::DrillOutcome;
-use std::collections::BTreeMap;
-use ktcw_engine::error::OpError;
-use std::path::Path;
-use std::fmt::Display;
-use ktcw_drill::runs::RunObserver;
-use std::time::Duration;
-use ktcw_engine::env::Env;
-use jiff::Timestamp;
-use ktcw_engine::records::snapshot::Name;
-use ktcw_drill::sweep::RunResult;
-use ktcw_engine::error::Kind;
-use serde_json::json;
-use ktcw_clients::kube::retry_read;
-use ktcw_drill::sweep::Column;
-use ktcw_fault::model::time_bounds::Timing;
-use ktcw_drill::sweep::Cell;
-use ktcw_engine::faults::DrillContext;
-use ktcw_fault::model::view::MemberView;
-use ktcw_fault::model::view::ClusterView;
-use ktcw_drill::sweep::cells;
-use ktcw_clients::kube::ApiError;
-use serde_json::Value;
-use ktcw_clients::kube::Api;
-use std::collections::BTreeSet;
-use ktcw_drill::access::pods::WORKLOADS;
-use ktcw_drill::access::pods::owner;
 use super::runner::{Purpose, Runner, random_seed};
 use super::setup::{digest, named_files, snapshot_name};
+use jiff::Timestamp;
+use ktcw_clients::kube::{Api, ApiError, retry_read};
+use ktcw_drill::access::pods::{WORKLOADS, owner};
+use ktcw_drill::file::drill::Drill;
+use ktcw_drill::runs::RunObserver;
+use ktcw_drill::sweep::{Cell, Column, Matrix, RunResult, Selection, cells};
+use ktcw_drill::verdict::DrillOutcome;
+use ktcw_engine::env::Env;
+use ktcw_engine::error::{Kind, OpError};
+use ktcw_engine::faults::DrillContext;
+use ktcw_engine::records::snapshot::Name;
+use ktcw_fault::kube::Kube as _;
+use ktcw_fault::model::time_bounds::Timing;
+use ktcw_fault::model::view::{ClusterView, MemberView};
 use ktcw_model::{host_time, input_file};
 use ktcw_state::files;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 const PROGRESS_FILE: &str = "sweep.json";
 
@@ -56,9 +43,8 @@ impl Sweep {
     pub fn open(drills: Vec<Drill>, faults: Vec<String>, runs: usize, directory: &Path) -> Result<Sweep, OpError> {
         for (nth, drill) in drills.iter().enumerate() {
             if !drill.watches_application() {
-                return Err(
-                    OpError::usage(format!("a sweep needs a probe or a client, but drill {} has none", drill.name)).hint("ktcw-vm drill new")
-                );
+                return Err(OpError::usage(format!("a sweep needs a probe or a client, but drill {} has none", drill.name))
+                    .hint("ktcw-vm drill new"));
             }
             if drills[..nth].iter().any(|other| other.name == drill.name) {
                 return Err(OpError::usage(format!("two of the drills have the name {}", drill.name)));
@@ -87,7 +73,10 @@ impl Sweep {
         // Nothing can show that an installation has not changed at all, so old results never stand in for a whole new sweep.
         if self.matrix.next(&self.selection).is_none() {
             for drill in self.drills.iter().filter(|drill| drill.setup.is_none()) {
-                self.matrix.columns.remove(&drill.name).inspect(|_| env.status(&format!("the last sweep of {} is complete, so it starts again", drill.name)));
+                self.matrix
+                    .columns
+                    .remove(&drill.name)
+                    .inspect(|_| env.status(&format!("the last sweep of {} is complete, so it starts again", drill.name)));
             }
         }
         let installed = snapshot_name(&Timestamp::now().strftime("before-sweep-%y%m%d-%H%M%S").to_string())?;
@@ -104,14 +93,23 @@ impl Sweep {
     }
 
     /// `installed`: the snapshot for drills without a setup.
-    async fn run_cells(&mut self, runner: &mut Runner<'_>, installed: Option<&Name>, is_over: impl Fn() -> bool) -> Result<(), OpError> {
+    async fn run_cells(
+        &mut self,
+        runner: &mut Runner<'_>,
+        installed: Option<&Name>,
+        is_over: impl Fn() -> bool,
+    ) -> Result<(), OpError> {
         for drill in self.drills.clone() {
             Box::pin(self.prepare(runner, &drill, installed)).await?;
             self.save()?;
         }
-        if self.matrix.next(&self.selection).is_none() && self.matrix.selected(&self.selection).any(|(.., cell)| !cell.runs.is_empty()) {
+        if self.matrix.next(&self.selection).is_none()
+            && self.matrix.selected(&self.selection).any(|(.., cell)| !cell.runs.is_empty())
+        {
             let directory = self.directory.display();
-            runner.env.status(&format!("nothing has changed, so these are the earlier results; to repeat all runs, delete {directory}"));
+            runner.env.status(&format!(
+                "nothing has changed, so these are the earlier results; to repeat all runs, delete {directory}"
+            ));
         }
         while let Some((column, index)) = self.matrix.next(&self.selection) {
             let (cell, start) = (&mut column.cells[index], snapshot_name(&column.snapshot)?);
@@ -206,7 +204,9 @@ async fn fingerprint(api: &Api, namespace: &str) -> Result<Value, ApiError> {
         let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
         parts.extend(containers.map(|it| json!([owner(pod), it.image, it.command, it.args, it.env]).to_string()));
         // A tag may have been loaded again.
-        parts.extend(pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten()).map(|it| it.image_id.clone()));
+        parts.extend(
+            pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten()).map(|it| it.image_id.clone()),
+        );
     }
     Ok(json!(parts))
 }

@@ -1,17 +1,15 @@
 //! The watchdog of a drill: a small process on the host that removes the fault if the run dies.
 //! Needed for faults that no timer in a guest can undo. It detects the run's death when its standard input closes without a message.
 
-use ktcw_fault::journal::{JournalLog, open};
-use ktcw_fault::model::injector::FaultLog;
-use ktcw_fault::model::injector::FaultLogError;
-use ktcw_fault::model::injector::Pending;
-use ktcw_fault::model::act::Act;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::faults::DrillContext;
-use ktcw_model::cluster_time;
-use ktcw_model::wait::{self, Readiness};
+use ktcw_fault::journal::{JournalLog, open};
+use ktcw_fault::model::act::Act;
+use ktcw_fault::model::injector::{FaultLog, FaultLogError, Pending};
+use ktcw_model::wait::Readiness;
+use ktcw_model::{cluster_time, wait};
 use ktcw_state::{ClusterDir, Lock, StoreError, WATCH};
 use std::io::{Read, Write};
 use std::os::unix::fs::OpenOptionsExt;

@@ -5,19 +5,10 @@ use crate::practice::lab::check_and_hint::{refused, snapshot_of};
 use crate::practice::lab::scripts::{ScriptOutput, ScriptRunner};
 use jiff::Timestamp;
 use ktcw_clients::ssh::{Guest, put};
-use ktcw_fault::model::fault::Fault;
-use ktcw_fault::kube::Kube as _;
-use ktcw_fault::kinds::script;
-use ktcw_fault::model::view::ClusterView;
-use ktcw_fault::model::target::NoTarget;
-use ktcw_fault::choose::choose;
-use ktcw_fault::kinds::fill_quota::ensure_fill_fits;
-use ktcw_fault::etcd::statuses;
-use ktcw_fault::etcd::views;
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
-use ktcw_engine::cluster::preconditions::{self, Command};
+use ktcw_engine::cluster::preconditions::Command;
 use ktcw_engine::cluster::session::Session;
-use ktcw_engine::cluster::tools;
+use ktcw_engine::cluster::{preconditions, tools};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::faults::DrillContext;
@@ -32,11 +23,20 @@ use ktcw_engine::snapshot::lookup::context;
 use ktcw_engine::snapshot::remove_incomplete;
 use ktcw_engine::snapshot::restore::{may_restore, restore_record};
 use ktcw_engine::snapshot::save::{SaveRequest, Saved, save_opened};
+use ktcw_fault::choose::choose;
+use ktcw_fault::etcd::{statuses, views};
+use ktcw_fault::kinds::fill_quota::ensure_fill_fits;
+use ktcw_fault::kinds::script;
+use ktcw_fault::kube::Kube as _;
+use ktcw_fault::model::fault::Fault;
+use ktcw_fault::model::target::NoTarget;
+use ktcw_fault::model::view::ClusterView;
 use ktcw_model::host::DomainState;
 use ktcw_model::plan::{Ca, CertPlan};
 use ktcw_model::spec::NodeName;
 use ktcw_model::step::ClusterStep;
-use ktcw_pki::kubeconfig::{self, Credentials};
+use ktcw_pki::kubeconfig;
+use ktcw_pki::kubeconfig::Credentials;
 use ktcw_state::{ClusterDir, Lock};
 use serde_json::json;
 use std::time::Duration;
@@ -322,10 +322,10 @@ async fn expire(context: &DrillContext, node: &NodeName, cert: &CertPlan) -> Res
 mod tests {
     use super::*;
     use ktcw_clients::etcd::Id;
-    use ktcw_fault::model::target::FaultTarget;
-    use ktcw_fault::model::view::MemberView;
     use ktcw_engine::lab_format::catalogue::labs;
     use ktcw_engine::samples::with_open_lab;
+    use ktcw_fault::model::target::FaultTarget;
+    use ktcw_fault::model::view::MemberView;
 
     fn of(name: &str) -> Lab {
         labs(None).expect("built in").into_iter().find(|lab| lab.name == name).expect("there")

@@ -1,4 +1,5 @@
 use super::*;
+use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// Fetches `http://web/shop` from a server with these pages: path → status and location.
@@ -9,7 +10,8 @@ async fn fetch(destinations: &Destinations, pages: &'static [(&str, u16, &str)])
             let mut request = Vec::new();
             theirs.read_buf(&mut request).await.expect("a request");
             let request = String::from_utf8_lossy(&request);
-            let (_, status, location) = pages.iter().find(|(path, ..)| request.starts_with(&format!("GET {path}"))).expect("a page");
+            let (_, status, location) =
+                pages.iter().find(|(path, ..)| request.starts_with(&format!("GET {path}"))).expect("a page");
             let location = if location.is_empty() { String::new() } else { format!("location: {location}\r\n") };
             theirs.write_all(format!("HTTP/1.1 {status} X\r\n{location}content-length: 2\r\n\r\nhi").as_bytes()).await
         });
@@ -46,7 +48,8 @@ fn a_condition_ignores_the_pods_of_jobs_but_needs_some_object() {
         let status = json!({ "phase": "Running", "conditions": [{ "type": "Ready", "status": ready }] });
         json!({ "kind": "Pod", "metadata": { "name": name, "ownerReferences": [{ "kind": owner }] }, "status": status })
     };
-    let (web, job, down) = (pod("web-0", "StatefulSet", "True"), pod("migration", "Job", "False"), pod("web-1", "StatefulSet", "False"));
+    let (web, job, down) =
+        (pod("web-0", "StatefulSet", "True"), pod("migration", "Job", "False"), pod("web-1", "StatefulSet", "False"));
     assert_eq!(holds("ready", &json!({ "items": [web, job] })), Ok(()));
     assert_eq!(holds("Ready", &json!({ "items": [web, down] })), Err("web-1 is not Ready".to_owned()));
     assert_eq!(holds("Ready=false", &down), Ok(()));

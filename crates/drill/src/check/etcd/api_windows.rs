@@ -1,29 +1,21 @@
 //! Availability of the Kubernetes API during a run, and the checks of a drill that concern the API, nodes and pods.
 //! A check without data is `unknown`, never `pass`.
 
-use crate::history::ops::Member;
-use crate::check::result::Check;
-use crate::check::etcd::invariants::changed_pods;
-use ktcw_model::plural::examples;
-use crate::check::etcd::invariants::unchecked_pods_suffix;
-use crate::check::limit::Limit;
+use crate::check::etcd::invariants::{changed_pods, unchecked_pods_suffix};
 use crate::check::etcd::quorum::without_quorum;
-use crate::check::etcd::windows::longest_gap;
-use crate::check::etcd::windows::percentile;
-use ktcw_fault::model::clock::At;
-use ktcw_fault::model::clock::Gap;
-use ktcw_fault::model::clock::human;
-use ktcw_fault::model::clock::micros;
-use ktcw_fault::model::target::FaultTarget;
+use crate::check::etcd::windows::{longest_gap, percentile};
+use crate::check::limit::Limit;
+use crate::check::result::Check;
 use crate::file::drill::PodExpectation;
-use ktcw_fault::kube::ApiEndpoint;
 use crate::history::kube::ApiProbe;
-use ktcw_fault::kube::KubeSample;
-use crate::history::record::Marks;
-use crate::history::record::Record;
+use crate::history::ops::Member;
+use crate::history::record::{Marks, Record};
+use ktcw_fault::kube::{ApiEndpoint, KubeSample};
+use ktcw_fault::model::clock::{At, Gap, human, micros};
+use ktcw_fault::model::target::FaultTarget;
 use ktcw_model::event::Verdict;
 use ktcw_model::plan::lease_holder;
-use ktcw_model::plural::counted;
+use ktcw_model::plural::{counted, examples};
 use ktcw_model::spec::NodeName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -112,7 +104,8 @@ fn api_gap(record: &Record, limit: &Limit) -> Check {
         }
         Some(window) => {
             let check = limit.check("api-gap", title, &[window.gap]);
-            if check.verdict != Verdict::Unknown && ended_by_repair_only(window.gap, record.marks) && api_server_remained(record) {
+            if check.verdict != Verdict::Unknown && ended_by_repair_only(window.gap, record.marks) && api_server_remained(record)
+            {
                 let seen = format!("it did not recover before the repair; it was down for {}", check.seen);
                 return Check::new("api-gap", title, Verdict::Fail, seen);
             }
@@ -132,7 +125,11 @@ fn api_server_remained(record: &Record) -> bool {
     let members: Vec<NodeName> = record.members.iter().map(|member| member.node.clone()).collect();
     let alone: BTreeSet<Member> = record.steps.iter().flat_map(|step| without_quorum(&step.script, &members)).collect();
     let has_quorum = |node: &NodeName| members.iter().position(|member| member == node).is_some_and(|at| !alone.contains(&at));
-    record.before.control_planes.iter().any(|node| !record.steps.iter().any(|step| step.chosen.nodes.contains(node)) && has_quorum(node))
+    record
+        .before
+        .control_planes
+        .iter()
+        .any(|node| !record.steps.iter().any(|step| step.chosen.nodes.contains(node)) && has_quorum(node))
 }
 
 /// Time from the fault to the first sample in which another node holds the lease. If the same node holds it again after a

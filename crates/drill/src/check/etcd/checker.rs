@@ -2,14 +2,8 @@
 //! revision, so the check takes O(n log n). It is stricter than linearizability of a register, because it requires the order of
 //! the revisions.
 
+use crate::history::ops::{Answer, Change, Kind, Member, Op, Outcome, Restored};
 use ktcw_fault::model::clock::At;
-use crate::history::ops::Answer;
-use crate::history::ops::Change;
-use crate::history::ops::Kind;
-use crate::history::ops::Member;
-use crate::history::ops::Op;
-use crate::history::ops::Outcome;
-use crate::history::ops::Restored;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};

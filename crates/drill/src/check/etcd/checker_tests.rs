@@ -1,17 +1,9 @@
 //! Tests the revision checker and the linearizability search with generated histories, first valid and then with known errors.
 
-use crate::check::etcd::checker::Checked;
-use crate::check::etcd::checker::Restarts;
-use crate::check::etcd::checker::Violation;
+use crate::check::etcd::checker::{Checked, Restarts, Violation};
 use crate::check::etcd::linearizability::linearizable;
+use crate::history::ops::{Answer, Change, Kind, Op, Outcome, Restored, Session};
 use ktcw_fault::model::clock::At;
-use crate::history::ops::Answer;
-use crate::history::ops::Change;
-use crate::history::ops::Kind;
-use crate::history::ops::Op;
-use crate::history::ops::Outcome;
-use crate::history::ops::Restored;
-use crate::history::ops::Session;
 use proptest::prelude::*;
 
 fn check(ops: &[Op], log: &[Change], restored: Option<Restored>) -> Checked {

@@ -1,21 +1,15 @@
 //! What the judge computes from a record before any check: the key figures, the old leader, acknowledgements, and which effects
 //! of the fault are proven.
 
-use crate::check::etcd::windows::gaps_longer_than;
-use crate::history::record::StepRecord;
-use crate::history::record::Marks;
 use crate::check::etcd::api_windows::ApiWindow;
 use crate::check::etcd::upgrade::UpgradeFigures;
-use crate::check::etcd::windows::Leader;
-use crate::check::etcd::windows::Leadership;
-use crate::check::etcd::windows::leaderships;
-use ktcw_fault::model::clock::At;
-use ktcw_fault::model::clock::Gap;
+use crate::check::etcd::windows::{Leader, Leadership, gaps_longer_than, leaderships};
 use crate::history::ops::Session;
-use crate::history::record::Record;
+use crate::history::record::{Marks, Record, StepRecord};
+use ktcw_clients::etcd::Id;
 use ktcw_fault::etcd::has_alarm;
 use ktcw_fault::model::act::Claim;
-use ktcw_clients::etcd::Id;
+use ktcw_fault::model::clock::{At, Gap};
 use ktcw_model::event::Verdict;
 use ktcw_model::spec::NodeName;
 use schemars::JsonSchema;
@@ -151,7 +145,8 @@ pub fn observed(record: &Record, step: &StepRecord, claim: &Claim) -> (bool, Str
             (same.is_empty() && !nodes.is_empty(), shown)
         }
         Claim::Elections { times } => {
-            let terms: BTreeSet<(Id, u64)> = leaders_during_fault(record, step).iter().map(|led| (led.cluster, led.term)).collect();
+            let terms: BTreeSet<(Id, u64)> =
+                leaders_during_fault(record, step).iter().map(|led| (led.cluster, led.term)).collect();
             (terms.len() >= usize::from(*times), format!("{} elections observed", terms.len()))
         }
         _ => (false, "only the fault injector can confirm this".to_owned()),

@@ -1,31 +1,19 @@
 //! The checks that a drill defines itself: time limits, what happens to the leader, serializable reads, an alarm.
 //! If the host may be the reason for a missed limit, the verdict is `unknown`.
 
-use crate::check::etcd::windows::gaps;
-use crate::check::etcd::figures::long_gaps;
 use crate::check::etcd::api_windows;
-use crate::check::etcd::figures::Figures;
-use crate::check::etcd::figures::acks;
-use crate::check::etcd::figures::client_failures;
-use crate::check::etcd::figures::end;
-use crate::check::etcd::figures::observed;
-use crate::check::etcd::figures::old_leader;
-use crate::check::etcd::figures::silence;
+use crate::check::etcd::figures::{Figures, acks, client_failures, end, long_gaps, observed, old_leader, silence};
+use crate::check::etcd::windows::{gaps, leaderships};
+use crate::check::limit::{Limit, TOO_SLOW};
 use crate::check::result::Check;
-use ktcw_model::plural::examples;
-use crate::check::limit::Limit;
-use crate::check::limit::TOO_SLOW;
-use crate::check::etcd::windows::leaderships;
-use ktcw_fault::model::clock::At;
-use ktcw_fault::model::clock::Gap;
-use crate::file::drill::LeaderExpectation;
-use crate::file::drill::MemberScope;
-use crate::history::ops::Member;
-use crate::history::ops::Session;
+use crate::file::drill::{LeaderExpectation, MemberScope};
+use crate::history::ops::{Member, Session};
 use crate::history::record::Record;
 use ktcw_fault::model::act::Claim;
+use ktcw_fault::model::clock::{At, Gap};
 use ktcw_fault::model::time_bounds::Bound;
 use ktcw_model::event::Verdict;
+use ktcw_model::plural::examples;
 use std::time::Duration;
 
 /// Runs the checks in the `expect` table of the drill.
@@ -47,7 +35,8 @@ pub fn gates(record: &Record, figures: &Figures, silence: Duration) -> Vec<Check
     let first = record.acked_writes().iter().find(|op| op.ret > marks.repair && op.inv > marks.injected).map(|op| op.ret);
     within("first-write", title, &expect.first_write, &since(marks.repair, first));
     let title = "total time without successful writes";
-    checks.extend(expect.gap_total.iter().map(|bound| Limit::of(bound, record).check_sum("gap-total", title, &long_gaps(record))));
+    checks
+        .extend(expect.gap_total.iter().map(|bound| Limit::of(bound, record).check_sum("gap-total", title, &long_gaps(record))));
     checks.extend(api_windows::gates(record));
     checks.extend(expect.failed_writes.map(|most| failed_writes(record, figures, most as usize)));
     if let Some(fate) = expect.leader {
@@ -176,9 +165,9 @@ fn serial_reads(record: &Record, scope: MemberScope) -> Check {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::sample::leader_kill;
     use crate::verdict::DrillOutcome;
     use crate::verdict::judge;
-    use crate::history::sample::leader_kill;
 
     /// Judges the sample, which has a write gap of 1.25 s, with this limit and this write latency before the fault.
     fn gated(bound: &str, p99_ms: u64) -> (DrillOutcome, Vec<String>) {

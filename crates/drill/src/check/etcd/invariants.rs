@@ -1,30 +1,20 @@
 //! The invariants that must hold in every drill (I1–I11). They do not depend on time limits.
 
-use crate::check::result::Check;
-use ktcw_model::plural::examples;
-use crate::history::record::StepRecord;
-use crate::check::etcd::checker::Checked;
-use crate::check::etcd::checker::Reported;
-use crate::check::etcd::checker::Violation;
-use crate::check::etcd::checker::monotonic;
+use crate::check::etcd::checker::{Checked, Reported, Violation, monotonic};
 use crate::check::etcd::quorum::without_quorum;
 use crate::check::etcd::windows::leaderships;
-use crate::history::host::overlap;
-use ktcw_fault::model::clock::At;
-use ktcw_fault::model::clock::Gap;
-use ktcw_fault::model::fault::Fault;
+use crate::check::result::Check;
 use crate::file::drill::NoAcks;
-use crate::history::ops::Change;
-use crate::history::ops::Kind;
-use crate::history::ops::Member;
-use crate::history::ops::Op;
-use ktcw_fault::kube::ObservedPod;
-use crate::history::record::LogSource;
-use crate::history::record::Record;
-use ktcw_fault::model::act::Act;
+use crate::history::host::overlap;
+use crate::history::ops::{Change, Kind, Member, Op};
+use crate::history::record::{LogSource, Record, StepRecord};
 use ktcw_clients::etcd::Id;
+use ktcw_fault::kube::ObservedPod;
+use ktcw_fault::model::act::Act;
+use ktcw_fault::model::clock::{At, Gap};
+use ktcw_fault::model::fault::Fault;
 use ktcw_model::event::Verdict;
-use ktcw_model::plural::counted;
+use ktcw_model::plural::{counted, examples};
 use ktcw_model::spec::NodeName;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -297,7 +287,8 @@ pub fn i10_watches(record: &Record) -> Check {
     let log: BTreeMap<i64, &Change> =
         record.after.log.iter().filter(|change| change.revision <= read).map(|change| (change.revision, change)).collect();
     let last = log.keys().next_back().copied().unwrap_or(0);
-    let compacts = record.first_step().script.repair.contains(&Act::FreeSpace);
+    let script = &record.first_step().script;
+    let compacts = [&script.repair, &script.tidy].iter().any(|acts| acts.contains(&Act::FreeSpace));
     let mut wrong = Vec::new();
     // A member without a watch proves nothing.
     let mut behind: Vec<String> = (0..record.members.len())

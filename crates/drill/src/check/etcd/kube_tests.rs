@@ -1,19 +1,13 @@
 //! Tests the checks that concern Kubernetes: the API, nodes, pods, and processes outside the fault.
 
+use crate::check::etcd::tests::{assert_outcome, judged, not_passed};
+use crate::file::drill::PodExpectation;
+use crate::history::kube::{ApiProbe, KubeRecord};
+use crate::history::record::Record;
 use crate::verdict::DrillOutcome;
-use crate::check::etcd::tests::assert_outcome;
-use crate::check::etcd::tests::judged;
-use crate::check::etcd::tests::not_passed;
+use ktcw_fault::kube::{ApiEndpoint, KubeSample, Lease, ObservedPod};
 use ktcw_fault::model::clock::At;
 use ktcw_fault::model::target::FaultTarget;
-use crate::file::drill::PodExpectation;
-use ktcw_fault::kube::ApiEndpoint;
-use crate::history::kube::ApiProbe;
-use crate::history::kube::KubeRecord;
-use ktcw_fault::kube::KubeSample;
-use ktcw_fault::kube::Lease;
-use ktcw_fault::kube::ObservedPod;
-use crate::history::record::Record;
 use ktcw_fault::model::view::WorkerView;
 use ktcw_model::event::Verdict;
 use ktcw_model::spec::NodeName;
@@ -199,9 +193,9 @@ fn expectations_for_the_api_are_checked() {
     assert_eq!((not_passed(&fine), fine.result), (vec![], DrillOutcome::Pass), "{:?}", fine.reasons);
     let seen = |id: &str| fine.checks.iter().find(|check| check.id == id).map(|check| check.seen.clone()).unwrap_or_default();
     assert_eq!([seen("api-gap"), seen("takeover"), seen("not-ready")], ["2.05 s", "1.50 s", "1.50 s"]);
-    let [kept_or_not, ..] = &fine.figures.api[..] else { panic!("windows: {:?}", fine.figures.api) };
+    let kept_or_not = &fine.etcd.as_ref().expect("watched").figures.api[0];
     assert_eq!((kept_or_not.gap.length(), kept_or_not.median_us), (Duration::from_millis(2050), 4000));
-    assert_eq!(fine.figures.api.len(), 3);
+    assert_eq!(fine.etcd.clone().expect("watched").figures.api.len(), 3);
 
     assert_outcome(Fail, "api-gap", Verdict::Fail, |r| {
         with_api(r);

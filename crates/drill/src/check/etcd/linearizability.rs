@@ -1,8 +1,7 @@
 //! Searches for a linearization of one register (algorithm by Wing, Gong and Lowe), to test the checker independently. It uses
 //! only values and times, not revisions, so it cannot have the same bugs as the checker. Exponential: only for small histories.
 
-use crate::history::ops::Op;
-use crate::history::ops::Outcome;
+use crate::history::ops::{Op, Outcome};
 use std::collections::HashSet;
 
 /// Whether some order of the writes and linearizable reads of one key explains all responses.

@@ -1,15 +1,14 @@
 //! Tests how the judge proves faults from status samples, on changed copies of the sample record.
 
-use crate::verdict::DrillOutcome;
-use crate::verdict::judge;
-use ktcw_fault::model::clock::At;
-use ktcw_fault::model::target::FaultTarget;
-use ktcw_fault::model::injector::ObservedProcess;
+use crate::check::etcd::targets::TargetChange;
 use crate::history::record::Record;
 use crate::history::sample::leader_kill;
-use ktcw_fault::model::act::Claim;
-use crate::check::etcd::targets::TargetChange;
+use crate::verdict::{DrillOutcome, judge};
 use ktcw_clients::etcd::Id;
+use ktcw_fault::model::act::Claim;
+use ktcw_fault::model::clock::At;
+use ktcw_fault::model::injector::ObservedProcess;
+use ktcw_fault::model::target::FaultTarget;
 use ktcw_model::event::Verdict;
 use ktcw_model::spec::NodeName;
 

@@ -1,13 +1,10 @@
 //! Determines from a fault's script which members have no quorum, for invariant I9.
 //! It assumes that the script took effect, which V1 checks. If in doubt, a member counts as connected.
 
-use ktcw_fault::model::fault::Ports;
-use ktcw_fault::model::fault::Process;
 use crate::history::ops::Member;
+use ktcw_fault::model::act::{Act, Claim, Direction};
+use ktcw_fault::model::fault::{Ports, Process};
 use ktcw_fault::model::script::Script;
-use ktcw_fault::model::act::Act;
-use ktcw_fault::model::act::Claim;
-use ktcw_fault::model::act::Direction;
 use ktcw_model::spec::{NodeName, quorum};
 use std::collections::BTreeSet;
 
@@ -64,20 +61,24 @@ mod tests {
     use super::*;
     use crate::check::etcd::invariants::i9_no_acks;
     use crate::file::catalogue::built_in;
-    use ktcw_fault::model::clock::At;
-    use ktcw_fault::model::clock::Gap;
-    use ktcw_fault::model::fault::Fault;
-    use ktcw_fault::model::target::FaultTarget;
+    use crate::file::catalogue::find;
+    use crate::file::drill::Drill;
     use crate::file::drill::NoAcks;
-    use ktcw_fault::model::fault::Shape;
     use crate::history::ops::Kind;
     use crate::history::ops::Op;
     use crate::history::ops::Outcome;
     use crate::history::ops::Session;
     use crate::history::record::Record;
     use crate::history::sample::leader_kill;
+    use ktcw_fault::kinds::Scene;
     use ktcw_fault::kinds::script;
+    use ktcw_fault::model::clock::At;
+    use ktcw_fault::model::clock::Gap;
+    use ktcw_fault::model::fault::Fault;
+    use ktcw_fault::model::fault::Shape;
+    use ktcw_fault::model::target::FaultTarget;
     use ktcw_fault::model::time_bounds::Timing;
+    use ktcw_fault::model::view::HostView;
     use ktcw_model::event::Verdict;
     use ktcw_model::spec::failure_tolerance;
     use std::time::Duration;
@@ -188,7 +189,7 @@ mod tests {
         record.steps[0].script = compiled(fault, failed, 3);
         record.steps[0].chosen.nodes = failed.iter().map(|member| record.members[*member].node.clone()).collect();
         change(&mut record);
-        i9_no_acks(&record).map(|check| (check.verdict, check.title))
+        i9_no_acks(&record, record.first_step()).map(|check| (check.verdict, check.title))
     }
 
     fn verdict(judged: &Option<(Verdict, String)>) -> Option<Verdict> {
@@ -258,12 +259,30 @@ mod tests {
                 let in_flight = r.ops.iter_mut().rfind(|op| op.acked() && op.inv < injected).expect("there is one");
                 in_flight.ret = injected.plus(Duration::from_millis(600));
                 let from = injected.plus(Duration::from_millis(50));
-                r.stalls.push(Gap { from, to: from.plus(Duration::from_millis(stalled_ms)) });
+                r.host.stalls.push(Gap { from, to: from.plus(Duration::from_millis(stalled_ms)) });
             });
             verdict(&judged)
         };
         assert_eq!(late(0), Some(Verdict::Fail));
         assert_eq!(late(300), Some(Verdict::Fail), "the stall explains only half of the delay");
         assert_eq!(late(450), Some(Verdict::Pass));
+    }
+
+    #[test]
+    fn an_isolated_host_has_no_quorum_but_both_ends_of_a_cut_link_do() {
+        let members: Vec<NodeName> = (0..3).map(NodeName::controller).collect();
+        let host = |(name, node): (&str, &NodeName)| HostView {
+            name: ktcw_model::spec::HostName::parse(name).expect("a name"),
+            nodes: vec![node.clone()],
+            real_power: false,
+        };
+        let hosts: Vec<HostView> = ["a", "b", "c"].into_iter().zip(&members).map(host).collect();
+        let without = |name, nodes| {
+            let Drill { fault, target, .. } = &find(name).expect("built in");
+            let scene =
+                Scene { target, nodes, pods: &[], members: &members, hosts: &hosts, timing: &Timing::native(), snapshot: "" };
+            without_quorum(&fault.kind().script(&scene), &members)
+        };
+        assert_eq!((without("host-isolated", &members[1..2]), without("host-partition", &members[1..])), ([1].into(), [].into()));
     }
 }

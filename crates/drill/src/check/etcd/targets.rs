@@ -1,14 +1,11 @@
 //! Checks whether the targets still match the drill's target rule when the fault begins: for example, the leader may have changed
 //! since the targets were chosen. Rules such as `majority` or `worker` cannot change and are not checked.
 
+use crate::history::record::{Record, Sample};
+use ktcw_clients::etcd::Status;
 use ktcw_fault::model::clock::At;
 use ktcw_fault::model::target::FaultTarget;
-use crate::history::record::Record;
-use crate::history::record::Sample;
-use ktcw_fault::model::view::ClusterView;
-use ktcw_fault::model::view::EtcdProblem;
-use ktcw_fault::model::view::MemberView;
-use ktcw_clients::etcd::Status;
+use ktcw_fault::model::view::{ClusterView, EtcdProblem, MemberView};
 use ktcw_model::plan::lease_holder;
 use ktcw_model::spec::NodeName;
 use std::time::Duration;
@@ -42,7 +39,8 @@ pub fn target_role(target: &FaultTarget) -> TargetRole {
         | FaultTarget::BusiestWorker
         | FaultTarget::Everything
         | FaultTarget::Pods(_)
-        | FaultTarget::OnePod(_) | FaultTarget::Pod(_)
+        | FaultTarget::OnePod(_)
+        | FaultTarget::Pod(_)
         | FaultTarget::NodeOf(_)
         | FaultTarget::Node(_)
         | FaultTarget::AllWorkers

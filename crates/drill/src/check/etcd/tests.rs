@@ -1,20 +1,15 @@
 //! Tests the judge with a good record, and with copies of it that have one error each.
 
 use crate::check::etcd::kube_tests::expect_all_of_the_api;
-use crate::verdict::DrillOutcome;
-use crate::verdict::Judgement;
-use crate::verdict::judge;
-use ktcw_fault::model::clock::At;
-use ktcw_fault::model::clock::Gap;
-use crate::file::drill::LeaderExpectation;
-use crate::file::drill::MemberScope;
-use crate::history::ops::Change;
-use crate::history::ops::Outcome;
-use crate::history::ops::Session;
-use crate::history::record::LogSource;
-use crate::history::record::Record;
+use crate::check::limit::OVERLOADED;
+use crate::file::drill::{Expect, LeaderExpectation, MemberScope};
+use crate::history::host::Overload;
+use crate::history::ops::{Change, Outcome, Session};
+use crate::history::record::{LogSource, Record};
 use crate::history::sample::leader_kill;
+use crate::verdict::{DrillOutcome, Judgement, judge};
 use ktcw_clients::etcd::Id;
+use ktcw_fault::model::clock::{At, Gap};
 use ktcw_model::event::Verdict;
 use std::time::Duration;
 
@@ -43,7 +38,7 @@ pub(super) fn assert_outcome(result: DrillOutcome, check: &str, verdict: Verdict
 fn a_good_run_passes_with_the_expected_figures() {
     let judgement = judged(|_| ());
     assert_eq!((not_passed(&judgement), judgement.result), (vec![], DrillOutcome::Pass), "{:?}", judgement.reasons);
-    let figures = &judgement.figures;
+    let figures = &judgement.etcd.clone().expect("watched").figures;
     // From the last acknowledgement at 1.955 s to the first at 3.205 s.
     assert_eq!(figures.longest_write_gap.length(), Duration::from_millis(1250) - Duration::from_micros(30));
     // The gap counts although it started before the fault.
@@ -51,7 +46,7 @@ fn a_good_run_passes_with_the_expected_figures() {
     assert_eq!(figures.time_to_new_leader_us, Some(1_200_500));
     assert_eq!(figures.time_to_full_membership_us, Some(305_010));
     assert_eq!((figures.lost_acknowledged_writes, figures.new_leader_is.as_deref()), (Some(0), Some("controller-1")));
-    assert_eq!(judgement.etcd_version, "3.6.16");
+    assert_eq!(judgement.etcd.clone().expect("watched").etcd_version, "3.6.16");
 }
 
 #[test]
@@ -110,8 +105,11 @@ fn a_run_without_proof_is_invalid() {
         r.environment.timing.election_ms = 5000;
     });
     assert!(!not_passed(&slow).iter().any(|(id, _)| id == "V2"), "{:?}", not_passed(&slow));
-    assert_outcome(Invalid, "V2", Unknown, |r| r.stalls.push(Gap { from: At(2_500_000), to: At(4_000_000) }));
-    assert_eq!(judged(|r| r.aborted = Some("the SSH connection was lost".to_owned())).result, Invalid);
+    assert_outcome(Invalid, "host", Unknown, |r| r.host.stalls.push(Gap { from: At(2_500_000), to: At(4_000_000) }));
+    assert_eq!(
+        judged(|r| r.aborted = Some(crate::history::failure::Failure::ours("the SSH connection was lost"))).result,
+        Invalid
+    );
 }
 
 #[test]
@@ -195,13 +193,15 @@ fn violated_guarantees_fail_the_run() {
     });
     assert_outcome(Fail, "I6", Verdict::Fail, |r| {
         // Only the replaced member may have a new ID.
-        r.drill.fault = ktcw_fault::kinds::replace_member::ReplaceMember {};
+        r.drill.fault = ktcw_fault::model::fault::Fault::ReplaceMember {};
+        r.steps[0].fault = Some(r.drill.fault.clone());
         new_id(r);
     });
-    for fault in [ktcw_fault::kinds::replace_member::ReplaceMember {}, ktcw_fault::kinds::restore::Restore {}] {
+    for fault in [ktcw_fault::model::fault::Fault::ReplaceMember {}, ktcw_fault::model::fault::Fault::Restore {}] {
         let target = judged(|r| {
             r.steps[0].chosen.nodes = vec![r.members[2].node.clone()];
             r.drill.fault = fault.clone();
+            r.steps[0].fault = Some(r.drill.fault.clone());
             new_id(r);
         });
         assert!(!not_passed(&target).iter().any(|(id, _)| id == "I6"), "{fault:?}: {:?}", not_passed(&target));
@@ -240,7 +240,7 @@ fn violated_guarantees_fail_the_run() {
         r.after.log_revision = late.revision;
         r.watches[1].changes.push(late);
     });
-    assert_outcome(Fail, "repaired", Verdict::Fail, |r| {
+    assert_outcome(DrillOutcome::Invalid, "repaired", Verdict::Unknown, |r| {
         let node = r.members[0].node.clone();
         let undo = ktcw_fault::model::act::Act::Uncut { node: node.clone() };
         r.after.leftovers = Ok(vec![ktcw_fault::model::injector::Leftover { node, what: "packet rules".to_owned(), undo }]);
@@ -345,7 +345,7 @@ fn terms_are_separate_for_each_cluster() {
         }
     });
     // Member 0 responds from 5.3 s on.
-    assert_eq!(again.figures.time_to_new_leader_us, Some(3_300_500));
+    assert_eq!(again.etcd.clone().expect("watched").figures.time_to_new_leader_us, Some(3_300_500));
 }
 
 #[test]
@@ -355,7 +355,7 @@ fn a_write_gap_caused_by_a_stall_of_the_host_is_not_a_failure() {
     let gated = |stalls: &[(u64, u64)]| {
         judged(|r| {
             r.drill.expect.write_gap = "1 election".parse().ok();
-            r.stalls = stalls.iter().map(|(from, to)| Gap { from: At(from * 1000), to: At(to * 1000) }).collect();
+            r.host.stalls = stalls.iter().map(|(from, to)| Gap { from: At(from * 1000), to: At(to * 1000) }).collect();
         })
     };
     let still = gated(&[(2500, 2900)]);
@@ -367,8 +367,35 @@ fn a_write_gap_caused_by_a_stall_of_the_host_is_not_a_failure() {
         let cluster = gated(stalls);
         assert_eq!((verdict_of(&cluster, "write-gap"), cluster.result), (Some(Fail), DrillOutcome::Fail), "{stalls:?}");
     }
-    let within = judged(|r| r.stalls.push(Gap { from: At(2_500_000), to: At(2_900_000) }));
+    let within = judged(|r| r.host.stalls.push(Gap { from: At(2_500_000), to: At(2_900_000) }));
     assert_eq!((not_passed(&within), within.result), (vec![], DrillOutcome::Pass), "{:?}", within.reasons);
+}
+
+/// The sample has a write gap of 1.25 s from 2.0 s on, a new leader, and all members back 0.35 s after the repair at 5.0 s.
+#[test]
+fn the_host_excuses_only_what_it_can_explain() {
+    let period = |from: u64, to: u64| Gap { from: At(from * 1000), to: At(to * 1000) };
+    let overloaded = |from, to, waiting_percent, change: fn(&mut Expect)| {
+        judged(|r| {
+            r.host.overload = vec![Overload { time: period(from, to), waiting_percent }];
+            change(&mut r.drill.expect);
+        })
+    };
+    let short_gap: fn(&mut Expect) = |expect| expect.write_gap = "1 election".parse().ok();
+    let quick_return: fn(&mut Expect) = |expect| expect.full_membership = "200 ms".parse().ok();
+    let no_election: fn(&mut Expect) = |expect| expect.leader = Some(LeaderExpectation::Stays);
+    for excused in [overloaded(0, 7000, 66, short_gap), overloaded(0, 7000, 66, quick_return)] {
+        assert!(excused.result == DrillOutcome::Invalid && excused.reasons[0].contains(OVERLOADED), "{:?}", excused.reasons);
+    }
+    assert_eq!(overloaded(0, 7000, 10, short_gap).result, DrillOutcome::Fail, "too little");
+    assert_eq!(overloaded(4000, 7000, 90, short_gap).result, DrillOutcome::Fail, "at another time");
+    assert_eq!(overloaded(0, 7000, 66, no_election).result, DrillOutcome::Fail, "a real election");
+    assert_eq!(overloaded(0, 7000, 66, |_| ()).result, DrillOutcome::Pass, "nothing to excuse");
+    let stalled_later = judged(|r| {
+        short_gap(&mut r.drill.expect);
+        r.host.stalls.push(period(6000, 6900));
+    });
+    assert_eq!(stalled_later.result, DrillOutcome::Fail, "{:?}", stalled_later.reasons);
 }
 
 /// A write in flight when the fault begins may be acknowledged a moment later, but not a second later.
@@ -454,7 +481,7 @@ fn contradicting_responses_fail_the_run_even_without_a_log() {
         r.ops.iter_mut().rfind(|op| op.acked()).expect("there is one").answer = early;
     };
     assert_outcome(Fail, "I4", Verdict::Fail, backwards);
-    assert_eq!(judged(backwards).figures.checker, Verdict::Fail);
+    assert_eq!(judged(backwards).etcd.clone().expect("watched").figures.checker, Verdict::Fail);
     assert_outcome(Fail, "I10", Verdict::Fail, |r| {
         without_log(r);
         r.watches[1].changes.swap(40, 41);

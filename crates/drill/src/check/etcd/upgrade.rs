@@ -1,13 +1,13 @@
 //! What clients experienced during an upgrade, in addition to the figures of every drill.
 
-use crate::check::result::Check;
 use crate::check::etcd::invariants::changed_pods;
 use crate::check::etcd::windows::longest_gap;
-use ktcw_fault::model::clock::Gap;
+use crate::check::result::Check;
 use crate::history::ops::Session;
-use ktcw_fault::kube::ApiEndpoint;
 use crate::history::record::Record;
 use crate::history::upgrade::UpgradeRecord;
+use ktcw_fault::kube::ApiEndpoint;
+use ktcw_fault::model::clock::Gap;
 use ktcw_model::event::Verdict;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -66,9 +66,9 @@ pub fn v1_versions_changed(upgrade: &UpgradeRecord) -> Check {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::sample::leader_kill;
     use crate::verdict::DrillOutcome;
     use crate::verdict::judge;
-    use crate::history::sample::leader_kill;
 
     #[test]
     fn errors_are_grouped_without_their_details() {
@@ -86,7 +86,7 @@ mod tests {
     fn missing_measurements_do_not_look_like_good_ones() {
         let record = Record { upgrade: Some(UpgradeRecord::default()), ..leader_kill() };
         let judgement = judge(&record);
-        let figures = judgement.figures.upgrade.unwrap();
+        let figures = judgement.etcd.clone().expect("watched").figures.upgrade.unwrap();
         assert_eq!(figures.watch_gap, Gap { from: record.marks.inject, to: record.marks.end });
         assert_eq!((judgement.result, figures.restarted_pods), (DrillOutcome::Invalid, None));
     }

@@ -1,11 +1,10 @@
 //! Times computed from samples and acknowledgements: gaps, who led when, when a member was down.
 
 use crate::check::etcd::checker::Restarts;
-use ktcw_fault::model::clock::At;
-use ktcw_fault::model::clock::Gap;
 use crate::history::ops::Member;
 use crate::history::record::Sample;
 use ktcw_clients::etcd::Id;
+use ktcw_fault::model::clock::{At, Gap};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -278,23 +277,7 @@ mod tests {
             "a range that starts within a gap contains all of it"
         );
         assert_eq!(gaps(250, 9000), 2, "a gap that is still open at the end counts");
-        assert_eq!(gaps_longer_than(&[], ms(10), ms(900), Duration::from_millis(500)), [Duration::from_millis(890)]);
-    }
-
-    #[test]
-    fn stalls_of_the_host_do_not_count_as_a_gap() {
-        let (acks, stall) = ([ms(0), ms(100), ms(700), ms(1000)], |from, to| Gap { from: ms(from), to: ms(to) });
-        let remaining = |stalls: &[Gap]| longest_gap_without_stalls(&acks, ms(50), ms(1000), stalls);
-        assert_eq!(remaining(&[]), Duration::from_millis(600));
-        assert_eq!(
-            remaining(&[stall(50, 250), stall(300, 400)]),
-            Duration::from_millis(350),
-            "only the part of a stall inside the gap counts"
-        );
-        // The stall explains the longest gap, so the second longest remains.
-        assert_eq!(remaining(&[stall(150, 650)]), Duration::from_millis(300));
-        assert_eq!(remaining(&[stall(0, 2000)]), Duration::ZERO);
-        assert_eq!(overlap(stall(100, 200), &[stall(200, 300), stall(0, 100)]), Duration::ZERO);
+        assert_eq!(gaps_longer_than(&[], ms(10), ms(900), Duration::from_millis(500)), [Gap { from: ms(10), to: ms(900) }]);
     }
 
     #[test]

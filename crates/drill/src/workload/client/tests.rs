@@ -1,11 +1,19 @@
 //! The protocol, against scripted clients on virtual time.
 
 use super::*;
+use crate::file::catalogue::parse;
+use crate::history::application::ApplicationHistory;
+use crate::history::failure::Blame;
+use crate::history::writes::Findings;
 use crate::simulation::world::World;
+use ktcw_fault::model::clock::Clock;
+use ktcw_fault::model::time_bounds::Timing;
+use std::sync::Mutex;
 
 /// Answers the first read, and then prints one entry of `answers` for each further request. It gets one `add`, then the final read.
 async fn talk_to(answers: &'static [&str]) -> Result<Writes, Failure> {
-    let text = "name = 'db'\nfault = { type = 'kill-pod' }\ntarget = { pod = 'db-0' }\nhold = '1 s'\nclient = { command = 'client' }";
+    let text =
+        "name = 'db'\nfault = { type = 'kill-pod' }\ntarget = { pod = 'db-0' }\nhold = '1 s'\nclient = { command = 'client' }";
     let (drill, history) = (parse(text).expect("valid"), ApplicationHistory { attempts: vec![Vec::new()], ..Default::default() });
     let (application, show) = (Arc::new(World::new(&[], 0)), Arc::new(|_: &str| ()));
     let watch = Watch { application, drill, timing: Timing::native(), clock: Clock::start(), show, history: Mutex::new(history) };
@@ -22,7 +30,9 @@ async fn talk_to(answers: &'static [&str]) -> Result<Writes, Failure> {
     });
     let ((output, input), client) = (tokio::io::split(ours), watch.drill.client.as_ref().expect("a client"));
     let output = BufReader::new(Box::pin(output) as Pin<Box<dyn AsyncRead + Send>>);
-    Conversation { watch: &watch, client, input: Box::pin(input), output, line: Vec::new(), requests: Vec::new() }.run(&stop).await?;
+    Conversation { watch: &watch, client, input: Box::pin(input), output, line: Vec::new(), requests: Vec::new() }
+        .run(&stop)
+        .await?;
     Ok(watch.history().writes.clone())
 }
 

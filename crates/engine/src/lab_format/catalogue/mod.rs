@@ -1,8 +1,7 @@
 //! Lab definitions: faults, graded checks, hints and a solution. Reads and validates the built-in files of `labs/` and users' files.
 
 use ktcw_fault::choose::Request;
-use ktcw_fault::model::fault::describe_toml_error;
-use ktcw_fault::model::fault::Fault;
+use ktcw_fault::model::fault::{Fault, describe_toml_error};
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_model::plan::certs::certs_stored_on;
 use ktcw_model::step::{NamedStep, StepId};
@@ -310,7 +309,10 @@ pub fn problems(lab: &Lab) -> Vec<String> {
 
 /// Checks that the smallest allowed cluster has the nodes that get the faults.
 fn hit_problems(lab: &Lab) -> Vec<String> {
-    if lab.hit == FaultTarget::LoadBalancerHolder || lab.hit.needs_pods() || matches!(lab.hit, FaultTarget::Node(_) | FaultTarget::AllWorkers) {
+    if lab.hit == FaultTarget::LoadBalancerHolder
+        || lab.hit.needs_pods()
+        || matches!(lab.hit, FaultTarget::Node(_) | FaultTarget::AllWorkers)
+    {
         return vec![format!("hit: only drills can target {}; use worker", lab.hit.as_str())];
     }
     if lab.hit.is_host() {
@@ -342,7 +344,8 @@ fn min_cluster_size(hit: &FaultTarget) -> (u8, u8) {
         | FaultTarget::HostOfLeader
         | FaultTarget::HostOfVip
         | FaultTarget::Pods(_)
-        | FaultTarget::OnePod(_) | FaultTarget::Pod(_)
+        | FaultTarget::OnePod(_)
+        | FaultTarget::Pod(_)
         | FaultTarget::NodeOf(_)
         | FaultTarget::Node(_)
         | FaultTarget::AllWorkers
@@ -381,7 +384,8 @@ fn controllers_hit(hit: &FaultTarget, members: u8) -> u8 {
         | FaultTarget::HostOfLeader
         | FaultTarget::HostOfVip
         | FaultTarget::Pods(_)
-        | FaultTarget::OnePod(_) | FaultTarget::Pod(_)
+        | FaultTarget::OnePod(_)
+        | FaultTarget::Pod(_)
         | FaultTarget::NodeOf(_)
         | FaultTarget::Node(_)
         | FaultTarget::AllWorkers
@@ -404,7 +408,7 @@ fn step_problems(lab: &Lab, step: &Step) -> Vec<String> {
         Some(fault) if fault.is_for_pods() => {
             vec!["labs do not support the faults and targets for applications".to_owned()]
         }
-                Some(Fault::StallDisk {}) if !lab.hit.is_members() => vec!["target: in a lab, this fault needs etcd members".to_owned()],
+        Some(Fault::StallDisk {}) if !lab.hit.is_members() => vec!["target: in a lab, this fault needs etcd members".to_owned()],
         Some(fault) => fault.problems(&lab.hit),
         None => empty_selection_problem(lab, step.on).into_iter().collect(),
     }

@@ -197,10 +197,10 @@ fn a_drill_fault_needs_a_valid_target() {
 #[test]
 fn the_smallest_accepted_cluster_has_the_labs_targets() {
     use ktcw_clients::etcd::Id;
+    use ktcw_fault::choose::choose;
     use ktcw_fault::model::view::ClusterView;
     use ktcw_fault::model::view::MemberView;
     use ktcw_fault::model::view::WorkerView;
-    use ktcw_fault::choose::choose;
     let view = |members: u8, workers: u8| ClusterView {
         members: (0..members)
             .map(|i| {

@@ -4,13 +4,12 @@
 //! `tests/drills_native` does the same with acts on etcd itself (replaced members, full quotas, restored data), on real etcd.
 
 use super::*;
-use crate::journal::JournalLog;
 use crate::catalogue::built_in;
+use crate::inject::repair::{perform_each, undo};
+use crate::journal::JournalLog;
+use crate::kinds::script;
 use crate::model::injector::{InjectError, Leftover, Proof};
 use crate::model::script::Script;
-use crate::kinds::script;
-use crate::inject::repair::perform_each;
-use crate::inject::repair::undo;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use ktcw_state::failpoint;
@@ -74,10 +73,10 @@ impl FakeProcess {
             Act::Suspend { .. } => set("suspended".to_owned(), Act::Resume { node: own }),
             Act::SkewClock { .. } => set("clock".to_owned(), Act::SetClock { node: own }),
             Act::ExpireCert { .. } => set("certificate".to_owned(), Act::RenewCert { node: own }),
-            Act::CutPower { .. } => {
+            Act::CutPower { nodes } => {
                 // What was only in memory is lost.
-                faults.retain(|(of, what), _| *of != own || ["clock", "certificate"].contains(&what.as_str()));
-                faults.insert((own.clone(), "off".to_owned()), Act::PowerOn { node: own });
+                faults.retain(|(of, what), _| !nodes.contains(of) || ["clock", "certificate"].contains(&what.as_str()));
+                faults.extend(nodes.into_iter().map(|node| ((node.clone(), "off".to_owned()), Act::PowerOn { node })));
             }
             undone => faults.retain(|_, undo| *undo != undone),
         }

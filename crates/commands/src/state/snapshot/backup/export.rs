@@ -1,12 +1,13 @@
 //! `snapshot export`: writes etcd's data, the volumes, the loaded images, the keys and the settings of a running cluster to one file.
 
-use super::archive::{self, Manifest};
-use super::volumes;
+use super::archive::Manifest;
+use super::{archive, volumes};
 use crate::state::snapshot::etcd_only;
 use futures::future::try_join_all;
 use ktcw_clients::ssh::client::SshGuests;
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
-use ktcw_engine::cluster::preconditions::{self, Command};
+use ktcw_engine::cluster::preconditions;
+use ktcw_engine::cluster::preconditions::Command;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;

@@ -1,8 +1,8 @@
 //! `snapshot save --etcd-only`: snapshots of etcd's data alone, made with etcd's own API.
 
 use jiff::Timestamp;
-use ktcw_fault::etcd::statuses;
-use ktcw_engine::cluster::preconditions::{self, Command};
+use ktcw_engine::cluster::preconditions;
+use ktcw_engine::cluster::preconditions::Command;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::reason::Reason;
@@ -14,6 +14,7 @@ use ktcw_engine::records::golden_record;
 use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::records::snapshot::{Name, Record};
 use ktcw_engine::snapshot::restore_etcd::remove_incomplete;
+use ktcw_fault::etcd::statuses;
 use ktcw_model::sanitize::chain;
 use ktcw_state::{ClusterDir, Lock};
 use std::path::Path;

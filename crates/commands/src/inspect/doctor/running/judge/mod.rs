@@ -1,14 +1,16 @@
 //! Judges the facts about a running cluster, and asks nothing itself.
 
 use crate::inspect::doctor::running::facts::{Facts, Line, NodeFacts};
-use ktcw_engine::cluster::preconditions::{self, ClusterState, Command, Condition};
+use ktcw_engine::cluster::preconditions;
+use ktcw_engine::cluster::preconditions::{ClusterState, Command, Condition};
 use ktcw_engine::error::OpError;
 use ktcw_engine::observe::node_memory;
 use ktcw_engine::records::lab::Refused;
 use ktcw_engine::records::restore::open_restore;
 use ktcw_engine::records::snapshot::State;
 use ktcw_engine::records::upgrade::Upgrade;
-use ktcw_health::thresholds::{self, ETCD_QUOTA_PERCENT, HOST_MEMORY_PERCENT, NODE_DISK_PERCENT, Severity, percent};
+use ktcw_health::thresholds;
+use ktcw_health::thresholds::{ETCD_QUOTA_PERCENT, HOST_MEMORY_PERCENT, NODE_DISK_PERCENT, Severity, percent};
 use ktcw_model::plan::Plan;
 use ktcw_model::plural::counted;
 use ktcw_model::spec::{NodeName, failure_tolerance};

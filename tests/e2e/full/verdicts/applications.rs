@@ -1,0 +1,168 @@
+//! On one controller and two workers.
+
+use super::{Application, Running, reasons};
+use crate::rig::Rig;
+use ktcw_drill::verdict::DrillOutcome::{Fail, Invalid, Pass};
+use serde_json::json;
+
+fn cluster() -> Running {
+    Running::new("apps", "1")
+}
+
+const KILL_REPLICA: &str = "fault = { type = 'kill-pod' }\ntarget = { pod = 'db-1' }\nhold = '1 s'";
+const PROBE_PRIMARY: &str = "probe = [{ http = 'http://db-0/' }]";
+const CLIENT: &str = "load = { interval_ms = 100 }\n[client]\ncommand = 'python3 client.py'\nsettle = '4 s'";
+
+#[test]
+fn a_replica_in_a_crash_loop_fails() {
+    let (Running(rig), drill) = (&cluster(), format!("{KILL_REPLICA}\n{PROBE_PRIMARY}\nrecovery = {{}}"));
+    let broken = Application::new(rig, "crash-loop", 2, "again || serve; httpd -p 8080 -h /tmp/www; sleep 5; exit 1");
+    assert_eq!(reasons(&broken.gets(Fail, &drill)), ["pods"]);
+    Application::new(rig, "no-crash-loop", 2, "serve").gets(Pass, &drill);
+}
+
+#[test]
+fn a_replica_that_is_never_replaced_fails() {
+    let Running(rig) = &cluster();
+    let drill =
+        format!("{}\n{PROBE_PRIMARY}\nrecovery = {{ observe = '4 s', pods = '15 s' }}", KILL_REPLICA.replace("kill", "delete"));
+    let application = Application::new(rig, "quota", 2, "serve");
+    application.gets(Pass, &drill);
+    application.kubectl("create quota full --hard=pods=1");
+    assert_eq!(reasons(&application.gets(Fail, &drill)), ["pods"]);
+}
+
+#[test]
+fn a_replica_that_returns_empty_fails() {
+    let (Running(rig), drill) = (&cluster(), format!("{KILL_REPLICA}\n{CLIENT}"));
+    let script = |replicates: &str| {
+        let copy = "wget -qO /data/new $DB_0_SERVICE_HOST/values && busybox mv /data/new /data/values";
+        format!(
+            "busybox ln -s /data/values; [ $HOSTNAME = db-0 ] && serve; echo >/data/values; while {replicates}; do {copy}; sleep 1; done & serve"
+        )
+    };
+    let report = Application::new(rig, "empty", 2, &script("! again")).gets(Fail, &drill);
+    assert!(report.judgement.data.is_some_and(|data| data.lost.is_empty() && !data.intermittent.is_empty()));
+    Application::new(rig, "catches-up", 2, &script("true")).gets(Pass, &drill);
+}
+
+#[test]
+fn a_new_redirect_a_broken_destination_and_a_slow_start_each_fail() {
+    const DRILL: &str = "fault = { type = 'kill-pod' }\ntarget = { pod = 'db-0' }\nhold = '14 s'\nprobe = [
+        { name = 'install', http = 'http://db/shop', recover = '16 s' },
+        { name = 'login', http = 'http://db/app', recover = '16 s' },
+        { name = 'slow', http = 'http://db/', recover = '4 s' }]";
+    let (Running(rig), healthy) = (&cluster(), "mkdir app; echo goods >shop; echo login >app/index.html; serve");
+    let broken = format!("if again; then sleep 8; mkdir app shop; echo install >shop/index.html; serve; fi; {healthy}");
+    let report = Application::new(rig, "redirects", 1, &broken).gets(Fail, DRILL);
+    let seen = &report.judgement.reasons;
+    assert!(seen.len() == 3 && seen[0].contains("leads to db:80/shop/") && seen[1].contains("404") && seen[2].contains("≤ 4"));
+    Application::new(rig, "no-redirects", 1, healthy).gets(Pass, &DRILL.replace("14 s", "1 s"));
+}
+
+#[test]
+fn a_partition_must_come_between_the_replicas() {
+    const DRILL: &str = "fault = { type = 'partition', from = 'peers' }\ntarget = { node-of = 'app=db' }\nhold = '2 s'\nprobe = [{ http = 'http://db/' }]";
+    let Running(rig) = &cluster();
+    let terms = json!([{ "matchExpressions": [{ "key": "kubernetes.io/hostname", "operator": "In", "values": ["worker-0"] }] }]);
+    let affinity =
+        json!({ "nodeAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": terms } } });
+    let together = Application::placed(rig, "together", 2, "serve", affinity);
+    assert!(together.gets(Invalid, DRILL).judgement.reasons[0].contains("replicas of StatefulSet/db are on worker-0"));
+    Application::new(rig, "apart", 2, "serve").gets(Pass, DRILL);
+}
+
+/// As NATS 2.10.22 does when it loses its stream.
+#[test]
+fn an_application_that_can_neither_be_written_nor_read_fails() {
+    let Running(rig) = &cluster();
+    let drill = format!("{}\n{CLIENT}\nrecover = '8 s'", KILL_REPLICA.replace("db-1", "db-0"));
+    let report = Application::new(rig, "no-stream", 1, "again && rm cgi-bin/values; serve").gets(Fail, &drill);
+    assert_eq!(reasons(&report), ["client", "recovery"]);
+    Application::new(rig, "stream", 1, "serve").gets(Pass, &drill);
+}
+
+/// As with a database whose operator is slow to promote a standby.
+#[test]
+fn an_outage_of_writes_can_be_limited() {
+    let Running(rig) = &cluster();
+    let application = Application::new(rig, "outage", 2, "serve");
+    // The replicas share nothing, so all reads must go to the first.
+    application.kubectl("set selector service db statefulset.kubernetes.io/pod-name=db-0");
+    let drill = |pod: &str| {
+        format!("fault = {{ type = 'pause-pod' }}\ntarget = {{ pod = '{pod}' }}\nhold = '12 s'\n{CLIENT}\nmax_gap = '5 s'")
+    };
+    application.gets(Pass, &drill("db-1"));
+    let report = application.gets(Fail, &drill("db-0"));
+    assert_eq!(reasons(&report), ["gap"]);
+    assert!(
+        report
+            .judgement
+            .longest_outage()
+            .is_some_and(|writes| writes.outage.length().as_secs() >= 12 && writes.during.share() > 0.5)
+    );
+}
+
+#[test]
+fn repeated_kills_do_not_meet_the_back_off() {
+    let Running(rig) = &cluster();
+    let application = Application::new(rig, "repeat", 1, "serve");
+    let drill = "fault = { type = 'kill-pod' }\ntarget = { pods = 'app=db' }\nhold = '1 s'\nprobe = [{ http = 'http://db/', max_gap = '7 s' }]";
+    let runs = rig.run_json(&["drill", "run", &application.file(drill), "--repeat", "3"]).exits(0).json();
+    assert_eq!(runs["series"][0]["passed"], 3, "{runs}");
+    let last = rig.run_json(&["drill", "report"]).exits(0).json();
+    assert!(last["record"]["application"]["back_off_reset"][0].is_string());
+}
+
+#[test]
+fn the_port_of_the_api_a_finished_job_and_a_set_in_a_selector_do_no_harm() {
+    let Running(rig) = &cluster();
+    let application = Application::new(rig, "harmless", 1, "httpd -p 6443 -h /tmp/www; serve");
+    let pod = json!({ "restartPolicy": "Never", "containers": [{ "name": "job", "image": "localhost/ktcw/pause:1.0", "command": ["sh", "-c", ":"] }] });
+    let (metadata, template) = (
+        json!({ "name": "job", "namespace": application.namespace }),
+        json!({ "metadata": { "labels": { "app": "db" } }, "spec": pod }),
+    );
+    rig.apply(
+        &json!({ "apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": { "template": template } }).to_string(),
+    );
+    application.kubectl(&format!("wait --for=condition=Complete job/job {}", crate::rig::timeout_flag(60)));
+    let drill = r#"fault = { type = 'partition', from = 'api' }
+        target = { node-of = 'app in (db, web)' }
+        hold = '7 s'
+        probe = [{ http = 'http://db-0:6443/', max_gap = '4 s' }, { condition = "Ready pods -l 'app in (db, web)'", timeout = '4 s' }]"#;
+    application.gets(Pass, drill);
+}
+
+#[test]
+fn a_sweep_without_a_setup_tests_what_is_installed_now() {
+    let Running(rig) = &cluster();
+    let application = Application::new(rig, "sweep", 1, "again && [ -e /data/broken ] && rm index.html; serve");
+    let file = application.file(&format!(
+        "{KILL_REPLICA}\nprobe = [{{ command = 'curl -fs $DB_SERVICE_HOST:$DB_SERVICE_PORT # sesame', recover = '6 s' }}]"
+    ));
+    let [out, junit, bundle] =
+        ["out", "junit.xml", "bundle.tar.gz"].map(|name| application.directory.path().join(name).display().to_string());
+    let sweep =
+        || rig.run_json(&["drill", "sweep", &file, "--faults", "kill-pod,partition-peers", "--out", &out, "--junit", &junit]);
+    let cells = &sweep().exits(0).json()["cells"];
+    assert!(cells[0]["runs"][0]["result"] == "pass" && cells[1]["not_applicable"].is_string(), "{cells}");
+
+    // No object of the API shows this change.
+    rig.run(&["kubectl", "-n", &application.namespace, "exec", "db-0", "--", "sh", "-c", "echo later work >/data/broken"])
+        .exits(0);
+    let cells = &sweep().exits(3).json()["cells"];
+    assert_eq!(application.kubectl("exec db-0 -- cat /data/broken").trim(), "later work");
+    let repetition = std::fs::read_to_string(cells[0]["file"].as_str().expect("a file")).expect("readable");
+    assert!(repetition.contains(&format!("seed = {}", cells[0]["runs"][0]["seed"])) && repetition.contains("pod = \"db-0\""));
+
+    rig.run(&["support", "bundle", &bundle]).exits(0);
+    let bundled = crate::rig::command("tar", &["--extract", "--to-stdout", "--file", &bundle]).exits(0).out;
+    let cases = std::fs::read_to_string(&junit).expect("a file");
+    assert!(bundled.contains("verdict-kill-pod") && cases.contains("<failure") && !(bundled + &cases).contains("sesame"));
+}
+
+#[test]
+fn when_all_are_done_the_cluster_is_removed() {
+    Rig::native("apps").run(&["down", "--yes"]).exits(0);
+}
