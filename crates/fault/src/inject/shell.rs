@@ -1,17 +1,8 @@
 //! Scripts that all faults share: the timers that undo a fault if the host does not, and what shows restarts and crashes.
 
 use super::dispatch::undo_in_guest;
-use crate::kinds::cut::*;
-use crate::kinds::expire_cert::*;
-use crate::kinds::fill_quota::*;
-use crate::kinds::kill::*;
-use crate::kinds::replace_member::*;
-use crate::kinds::restore::*;
-use crate::kinds::skew_clock::*;
-use crate::kinds::slow::*;
-use crate::kinds::stall_disk::*;
 use crate::model::act::Act;
-use crate::vms::{STATE_DIR, *};
+use crate::vms::STATE_DIR;
 use ktcw_clients::ssh::quote;
 use ktcw_model::spec::NodeName;
 use std::fmt::Write as _;
@@ -67,6 +58,26 @@ pub fn incarnation_of(unit: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use crate::kinds::kill::down;
+    use crate::kinds::kill::start;
+    use crate::kinds::replace_member::start_joining;
+    use crate::kinds::fill_quota::quota;
+    use crate::kinds::replace_member::wipe;
+    use crate::kinds::restore::restore_space;
+    use crate::vms::load_rules;
+    use crate::kinds::cut::remove_partition;
+    use crate::kinds::slow::slow;
+    use crate::kinds::slow::remove_netem;
+    use crate::vms::ETCD_DIR;
+    use crate::kinds::stall_disk::stall_disk;
+    use crate::kinds::stall_disk::unstall_disk;
+    use crate::kinds::expire_cert::restore_cert;
+    use crate::kinds::skew_clock::before_skew;
+    use crate::kinds::skew_clock::after_skew;
+    use crate::kinds::skew_clock::unskew;
+    use crate::vms::PROCESSES;
+    use crate::vms::HAS_DATA;
+    use crate::vms::DEFINITION;
     use super::*;
     use crate::catalogue::built_in;
     use crate::kinds::script;
