@@ -138,7 +138,8 @@ fn role_labels(pod: &Pod) -> BTreeMap<&String, &String> {
     let is_shared = |(key, value): &(&String, &String)| {
         !INSTANCE_LABELS.contains(&key.as_str()) && Some(*value) != pod.metadata.name.as_ref()
     };
-    pod.metadata.labels.iter().flatten().filter(is_shared).collect()
+    let all = || pod.metadata.labels.iter().flatten();
+    if all().any(|label| is_shared(&label)) { all().filter(is_shared).collect() } else { all().collect() }
 }
 
 /// Running pods with the same labels have the same role, except those of Jobs. Each role is named by a selector that matches only its own
@@ -152,8 +153,9 @@ fn roles(pods: &[Pod]) -> BTreeMap<String, Vec<&Pod>> {
         let excluded: BTreeSet<&String> =
             with_more.filter_map(|other| other.into_keys().find(|key| !own.contains_key(key))).collect();
         let terms = own.iter().map(|(key, value)| format!("{key}={value}")).chain(excluded.iter().map(|key| format!("!{key}")));
-        if !own.is_empty() {
-            roles.entry(terms.collect::<Vec<_>>().join(",")).or_default().push(pod);
+        let selector = terms.collect::<Vec<_>>().join(",");
+        if !selector.is_empty() {
+            roles.entry(selector).or_default().push(pod);
         }
     }
     roles

@@ -83,7 +83,7 @@ pub fn judge(record: &Record) -> Judgement {
     }
     if let Some(application) = &record.application {
         if record.drill.client.is_some() {
-            let (own, findings) = check::data::check(&application.writes);
+            let (own, findings) = check::data::check(&application.writes, fault::repaired(record).verdict == Verdict::Pass);
             checks.extend(own);
             data = findings;
         }

@@ -44,6 +44,8 @@ pub(super) async fn workloads_and_nodes(api: &Api, namespace: &str) -> Result<Fr
 /// Who must replace the pod, such as `StatefulSet/db`. `None`: it belongs to a Job, or has finished its work.
 pub fn owner(pod: &Pod) -> Option<String> {
     let may_finish = pod.spec.as_ref().is_some_and(|spec| matches!(spec.restart_policy.as_deref(), Some("Never" | "OnFailure")));
+    // A server may exit with 0 when it is deleted.
+    let may_finish = may_finish && pod.metadata.deletion_timestamp.is_none();
     if may_finish && pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Succeeded")) {
         return None;
     }
@@ -152,4 +154,23 @@ pub async fn await_pods(api: &Api, namespace: &str, deadline: Duration) -> Resul
         Ok(())
     };
     ktcw_model::wait::retry("its pods", deadline, all_ready).await.map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_pod_that_ends_well_has_finished_its_work_unless_it_was_deleted() {
+        let owner_if_deleted = |at: Option<&str>| {
+            let (metadata, spec) = (json!({ "name": "db", "deletionTimestamp": at }), json!({ "restartPolicy": "Never" }));
+            owner(
+                &serde_json::from_value(json!({ "metadata": metadata, "spec": spec, "status": { "phase": "Succeeded" } }))
+                    .expect("a pod"),
+            )
+        };
+        assert_eq!(owner_if_deleted(None), None);
+        assert_eq!(owner_if_deleted(Some("2026-01-01T00:00:00Z")).as_deref(), Some("Pod/db"));
+    }
 }

@@ -89,24 +89,35 @@ impl Destinations {
         let mut address = start.clone();
         for _ in 0..=MAX_REDIRECTS {
             let page = get(connect(address.clone()).await?, &address).await;
-            let (destination, body) = match page.map_err(|why| Failure::application(one_line(&why.to_string())))? {
-                Page::Body(body) => (address.without_query(), body),
-                Page::Redirect(location) => match address.join(&location).filter(&is_in_cluster) {
-                    Some(next) => {
-                        address = next;
-                        continue;
-                    }
-                    // It leaves the cluster, as to a login service, so only its destination can be compared.
-                    None => (one_line(location.split(['?', '#']).next().unwrap_or_default()), String::new()),
-                },
-            };
+            let page = page.map_err(|why| Failure::application(one_line(&why.to_string())))?;
             let mut usual = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            return match usual.entry(start.clone()).or_insert_with(|| destination.clone()) {
-                usual if *usual == destination => Ok(body),
-                usual => Err(Failure::application(format!("it leads to {destination} instead of {usual}"))),
-            };
+            match page {
+                Page::Body(body) => {
+                    return match usual.entry(start.clone()).or_insert_with(|| address.without_query()) {
+                        usual if *usual == address.without_query() => Ok(body),
+                        usual => Err(Failure::application(format!("it leads to {} instead of {usual}", address.without_query()))),
+                    };
+                }
+                Page::Redirect(location) => {
+                    address = address
+                        .join(&location)
+                        .filter(&is_in_cluster)
+                        .ok_or_else(|| out_of_reach(&location, usual.get(start)))?;
+                }
+            }
         }
         Err(Failure::application(format!("more than {MAX_REDIRECTS} redirects")))
+    }
+}
+
+/// A redirect that we cannot follow proves nothing about the page behind it. `usual`: where the probe has ended before, if anywhere.
+fn out_of_reach(location: &str, usual: Option<&String>) -> Failure {
+    let location = one_line(location.split(['?', '#']).next().unwrap_or_default());
+    match usual {
+        Some(usual) => Failure::application(format!("it leads to {location} instead of {usual}")),
+        None => Failure::user(format!(
+            "it redirects to {location}, which is no plain HTTP Service; probe another path, or use a command"
+        )),
     }
 }
 

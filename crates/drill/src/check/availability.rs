@@ -39,7 +39,8 @@ pub fn check(record: &Record, application: &ApplicationHistory) -> (Vec<Check>, 
     let (mut checks, mut figures) = (Vec::new(), Vec::new());
     for (index, limits) in record.drill.series().into_iter().enumerate() {
         let (attempts, usual) = (application.usable(index, ALWAYS), application.usual(index, record.first_fault()));
-        let series = Series { record, application, index, limits, attempts, usual };
+        let blind_spots = if had_blackout(record) { Vec::new() } else { application.blind_spots(index) };
+        let series = Series { record, application, index, limits, attempts, usual, blind_spots };
         checks.push(series.without_a_fault());
         if let Some(observation) = application.observation {
             checks.extend((!record.is_control).then(|| series.recovery(observation)));
@@ -50,6 +51,12 @@ pub fn check(record: &Record, application: &ApplicationHistory) -> (Vec<Check>, 
     (checks, figures)
 }
 
+/// Without power on any node, the application is down as surely as our connection.
+fn had_blackout(record: &Record) -> bool {
+    let mut off = record.steps.iter().flat_map(|step| &step.script.inject).map(Act::powers_off);
+    off.any(|off| record.nodes.iter().all(|node| off.contains(node)))
+}
+
 struct Series<'a> {
     record: &'a Record,
     application: &'a ApplicationHistory,
@@ -57,6 +64,7 @@ struct Series<'a> {
     limits: SeriesLimits,
     attempts: Vec<&'a Attempt>,
     usual: Tally,
+    blind_spots: Vec<Gap>,
 }
 
 impl Series<'_> {
@@ -64,39 +72,42 @@ impl Series<'_> {
         format!("{what} of {}", self.limits.name)
     }
 
-    /// When we could not see the application. Without power on any node, it is down as surely as our connection.
-    fn blind_spots(&self) -> &[Gap] {
-        let mut off = self.record.steps.iter().flat_map(|step| &step.script.inject).map(Act::powers_off);
-        let was_blackout = off.any(|off| self.record.nodes.iter().all(|node| off.contains(node)));
-        if was_blackout { &[] } else { &self.application.disconnected }
-    }
-
     fn limit(&self, bound: &Bound) -> Limit<'_> {
-        Limit::of(bound, self.record).disconnected_during(self.blind_spots())
+        Limit::of(bound, self.record).disconnected_during(&self.blind_spots)
     }
 
     /// The premise that it worked in the control run, or before the first fault.
     fn without_a_fault(&self) -> Check {
         let period = Gap { from: At::ZERO, to: self.record.first_fault() };
-        let attempts = within(&self.attempts, period);
+        let attempts = &self.application.baseline(self.index, period.to);
         let is_broken = match self.application.control.get(self.index) {
             Some(control) => is_worse(attempts, *control) || !attempts.iter().any(|attempt| attempt.is_ok()),
             None => is_unreliable(attempts),
         };
         let verdict = if is_broken { Verdict::Unknown } else { Verdict::Pass };
         let check = Check::new("baseline", &self.title("failures without a fault"), verdict, describe(attempts));
-        let is_ours = attempts.is_empty() && !self.application.disconnected.is_empty()
+        let is_ours = attempts.is_empty() && !self.blind_spots.is_empty()
             || self.record.host.was_starved(Gap { to: period.to.min(self.record.marks.end), ..period });
         check.weighing(Weight::Premise).blaming(if is_ours { Blame::KtcwVm } else { Blame::Application })
     }
 
-    /// For each pause of the schedule in which it recovered, the time that this took. The last pause ends with the run.
+    /// For each pause of the schedule, how long it needed to recover, at most until the next fault. `None`: it was still down at the
+    /// end of the run.
     fn recoveries(&self, observation: Gap) -> Option<Vec<Gap>> {
-        let recovery = |pause: Gap| Some(Gap { from: pause.from, to: recovered_at(&self.attempts, pause, self.usual)? });
-        let mut pauses = self.record.pauses(observation.to);
-        let last = recovery(pauses.pop()?)?;
-        // An earlier outage that outlasts its pause may be waiting for the next step, such as a promotion.
-        Some(pauses.into_iter().filter_map(recovery).chain([last]).collect())
+        let recovered = |pause: Gap| recovered_at(&self.attempts, pause, self.usual);
+        let has_fault =
+            |from: At, to: At| self.record.steps.iter().any(|step| step.fault.is_some() && (from..=to).contains(&step.inject));
+        let (mut recoveries, mut pauses) = (Vec::new(), self.record.pauses(observation.to).into_iter().peekable());
+        while let Some(mut pause) = pauses.next() {
+            // A command does not restart the clock of an outage that is already going on.
+            while recovered(pause).is_none()
+                && let Some(next) = pauses.next_if(|next| !has_fault(pause.to, next.from))
+            {
+                pause.to = next.to;
+            }
+            recoveries.push(Gap { to: recovered(pause).or(pauses.peek().map(|_| pause.to))?, ..pause });
+        }
+        Some(recoveries)
     }
 
     fn recovery(&self, observation: Gap) -> Check {
@@ -138,7 +149,7 @@ impl Series<'_> {
     }
 
     fn outage(&self, observation: Gap) -> Gap {
-        let seen = |gap: Gap| Gap { to: gap.to.minus(overlap(gap, self.blind_spots())), ..gap };
+        let seen = |gap: Gap| Gap { to: gap.to.minus(overlap(gap, &self.blind_spots)), ..gap };
         self.gaps(observation).into_iter().map(seen).max_by_key(|gap| gap.length()).unwrap_or(observation)
     }
 

@@ -9,11 +9,11 @@ use ktcw_model::plural::counted;
 use ktcw_model::sanitize::one_line;
 use std::collections::BTreeSet;
 
-/// The findings are `None` without a final read.
-pub fn check(writes: &Writes) -> (Vec<Check>, Option<Findings>) {
+/// The findings are `None` without a final read. `is_repaired`: no fault was active during the final reads.
+pub fn check(writes: &Writes, is_repaired: bool) -> (Vec<Check>, Option<Findings>) {
     let findings = writes.findings();
     let mut checks = vec![client(writes)];
-    checks.extend(findings.iter().flat_map(|findings| guarantees(writes, findings)));
+    checks.extend(findings.iter().flat_map(|findings| guarantees(writes, findings, is_repaired)));
     (checks, findings)
 }
 
@@ -31,9 +31,12 @@ fn client(writes: &Writes) -> Check {
     }
 }
 
-fn guarantees(writes: &Writes, findings: &Findings) -> Vec<Check> {
+fn guarantees(writes: &Writes, findings: &Findings, is_repaired: bool) -> Vec<Check> {
     let check = |id, title, is_right: bool, seen: String| {
-        Check::new(id, title, if is_right { Verdict::Pass } else { Verdict::Fail }, seen).weighing(Weight::Guarantee)
+        // A replica that a fault still cuts off cannot catch up.
+        let is_only_behind = id == "replicas" || id == "lost" && findings.lost.is_empty();
+        let weight = if is_only_behind && !is_repaired { Weight::Expectation } else { Weight::Guarantee };
+        Check::new(id, title, if is_right { Verdict::Pass } else { Verdict::Fail }, seen).weighing(weight)
     };
     let none_of = |id, title, values: &[u64], of: &str| {
         check(id, title, values.is_empty(), format!("{}{of}{}", values.len(), ranges(values)))

@@ -60,7 +60,8 @@ pub fn confirmed(step: &StepRecord, claim: &Claim) -> (bool, String) {
 /// depend on other pods there. `None`: they did reach it.
 pub fn missed_the_application(record: &Record, application: &ApplicationHistory) -> Option<Check> {
     let pods = || application.frames.iter().filter(|frame| frame.at <= record.marks.repair).flat_map(|frame| &frame.pods);
-    let matters = |node: &NodeName| node.role() == Role::Controller || pods().any(|pod| pod.node == node.to_string());
+    let matters =
+        |node: &NodeName| node.role() == Role::Controller || pods().any(|pod| pod.active && pod.node == node.to_string());
     let names: Vec<String> = record.touched().iter().map(NodeName::to_string).collect();
     let seen = format!("no pod in namespace {} runs on {}", record.drill.namespace(), names.join(" or "));
     let check = Check::new("effect", "the fault reaches the application", Verdict::Unknown, seen).blaming(Blame::User);

@@ -1,7 +1,6 @@
 //! What a run has seen of the user's application.
 
 use crate::history::attempts::{Attempt, Tally};
-use crate::history::failure::Blame;
 use crate::history::pods::Frame;
 use crate::history::writes::Writes;
 use ktcw_fault::model::clock::{At, Gap};
@@ -60,8 +59,7 @@ impl ApplicationHistory {
     pub fn usable(&self, series: usize, period: Gap) -> Vec<&Attempt> {
         let all = self.attempts.get(series).map_or(&[][..], Vec::as_slice);
         let is_ours = |attempt: &Attempt| {
-            attempt.failure.as_ref().is_some_and(|failure| failure.blame == Blame::KtcwVm)
-                || self.disconnected.iter().any(|gap| gap.from <= attempt.ended && attempt.sent <= gap.to)
+            attempt.is_our_failure() || self.disconnected.iter().any(|gap| gap.from <= attempt.ended && attempt.sent <= gap.to)
         };
         let later = all[all.partition_point(|attempt| attempt.sent < period.from)..].iter();
         later.take_while(|attempt| attempt.sent < period.to).filter(|attempt| !is_ours(attempt)).collect()
@@ -69,8 +67,30 @@ impl ApplicationHistory {
 
     /// How often a series fails without a fault: in the control run, and in this run until `first_fault`.
     pub fn usual(&self, series: usize, first_fault: At) -> Tally {
-        let baseline = Tally::of(&self.usable(series, Gap { from: At::ZERO, to: first_fault }));
-        baseline.plus(self.control.get(series).copied().unwrap_or_default())
+        Tally::of(&self.baseline(series, first_fault)).plus(self.control.get(series).copied().unwrap_or_default())
+    }
+
+    /// The usable attempts that were over before the first fault.
+    pub fn baseline(&self, series: usize, first_fault: At) -> Vec<&Attempt> {
+        let begun = self.usable(series, Gap { from: At::ZERO, to: first_fault });
+        begun.into_iter().filter(|attempt| attempt.ended <= first_fault).collect()
+    }
+
+    /// When a series could not see the application through a fault of ours. In order, and without overlaps.
+    pub fn blind_spots(&self, series: usize) -> Vec<Gap> {
+        let all = self.attempts.get(series).map_or(&[][..], Vec::as_slice);
+        let ours =
+            all.windows(2).filter(|pair| pair[1].is_our_failure()).map(|pair| Gap { from: pair[0].ended, to: pair[1].ended });
+        let mut spots: Vec<Gap> = ours.chain(self.disconnected.iter().copied()).collect();
+        spots.sort_by_key(|spot| spot.from);
+        spots.dedup_by(|next, spot| {
+            let is_part = next.from <= spot.to;
+            if is_part {
+                spot.to = spot.to.max(next.to);
+            }
+            is_part
+        });
+        spots
     }
 
     /// All series of a control run, to which the runs with faults are compared.

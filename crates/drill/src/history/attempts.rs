@@ -1,6 +1,6 @@
 //! The attempts of a probe or of the client, and whether they fail more often than chance explains.
 
-use crate::history::failure::Failure;
+use crate::history::failure::{Blame, Failure};
 use ktcw_fault::model::clock::{At, Gap};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -27,6 +27,10 @@ pub struct Attempt {
 impl Attempt {
     pub fn is_ok(&self) -> bool {
         self.failure.is_none()
+    }
+
+    pub fn is_our_failure(&self) -> bool {
+        self.failure.as_ref().is_some_and(|failure| failure.blame == Blame::KtcwVm)
     }
 
     pub fn time(&self) -> Gap {
@@ -91,16 +95,18 @@ fn is_hiccup(episode: &[&Attempt]) -> bool {
     }
 }
 
-/// Whether an episode is too long to be a hiccup, and has too many failures to be bad luck among `attempts` attempts.
-fn is_outage(episode: &[&Attempt], attempts: usize, usual: Tally) -> bool {
+/// Whether the episodes that are too long to be hiccups have too many failures to be bad luck among `attempts` attempts.
+/// They count together, because an application that hangs again and again fails only a few slow attempts each time.
+fn are_outages<'a>(episodes: impl IntoIterator<Item = &'a [&'a Attempt]>, attempts: usize, usual: Tally) -> bool {
     // Laplace's rule of succession: a rate that was never seen is small, but not zero.
     let rate = (usual.failures + 1) as f64 / (usual.attempts + 2) as f64;
-    !is_hiccup(episode) && attempts as f64 * rate.powf(episode.len() as f64) < 1e-4
+    let chance = |episode: &[&Attempt]| (attempts as f64 * rate.powf(episode.len() as f64)).min(1.0);
+    episodes.into_iter().filter(|episode| !is_hiccup(episode)).map(chance).product::<f64>() < 1e-4
 }
 
 /// Whether these attempts fail more often than `usual`, beyond chance. One hiccup is always forgiven.
 pub fn is_worse(attempts: &[&Attempt], usual: Tally) -> bool {
-    if episodes(attempts).any(|episode| is_outage(episode, attempts.len(), usual)) {
+    if are_outages(episodes(attempts), attempts.len(), usual) {
         return true;
     }
     let forgiven = episodes(attempts).filter(|episode| is_hiccup(episode)).max_by_key(|episode| episode.len());
@@ -116,7 +122,7 @@ pub fn is_unreliable(attempts: &[&Attempt]) -> bool {
     let forgiven = episodes(attempts).filter(|episode| is_hiccup(episode)).max_by_key(|episode| episode.len());
     all.failures == all.attempts
         || forgiven.into_iter().fold(all, Tally::without).share() > 0.15
-        || episodes(attempts).any(|episode| is_outage(episode, all.attempts, all.without(episode)))
+        || episodes(attempts).any(|episode| are_outages([episode], all.attempts, all.without(episode)))
 }
 
 /// Fisher's exact test, one-sided: the probability that at least this many of all failures are in the first sample, if both samples
@@ -152,7 +158,10 @@ pub fn is_conclusive(attempts: &[&Attempt], min_attempts: usize) -> bool {
     let Tally { attempts: count, failures, .. } = Tally::of(attempts);
     let failing = &attempts[attempts.iter().rposition(|attempt| attempt.is_ok()).map_or(0, |last| last + 1)..];
     match failing.len() {
-        0 => count >= min_attempts && (failures <= 1 || count >= CONCLUSIVE_ATTEMPTS || failures >= CONCLUSIVE_FAILURES),
+        0 if count < min_attempts => false,
+        0 => {
+            failures <= 1 || failures >= CONCLUSIVE_FAILURES || count >= CONCLUSIVE_ATTEMPTS && episodes(attempts).all(is_hiccup)
+        }
         // It must end, or become an outage.
         in_a_row => in_a_row >= 8 && !is_hiccup(failing),
     }

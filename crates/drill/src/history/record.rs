@@ -96,7 +96,12 @@ impl StepRecord {
 
     /// From when on the application can recover. A fault without a repair, such as a kill, is over at once, however long its hold is.
     pub fn ended(&self) -> At {
-        if self.script.repair.is_empty() { self.injected } else { self.repaired }
+        match self.fault {
+            // Its injection lasts until the pod is gone, but clients lose the pod at once.
+            Some(Fault::DeletePod {}) => self.inject,
+            _ if self.script.repair.is_empty() => self.injected,
+            _ => self.repaired,
+        }
     }
 
     pub fn needs_second_proof(&self, claim: &Claim) -> bool {

@@ -43,7 +43,7 @@ impl Phases<'_> {
         Ok(())
     }
 
-    /// Returns when the client has written its first value.
+    /// Returns when each probe has passed, and the client has written its first value.
     async fn start_application(&mut self) -> Result<(), Failure> {
         let (Some(application), Some(history)) = (&self.options.application, &self.record.application) else { return Ok(()) };
         let (progress, timing) = (self.options.progress.clone(), &self.record.environment.timing);
@@ -57,6 +57,12 @@ impl Phases<'_> {
             show,
             history.clone(),
         ));
+        for (index, probe) in self.drill.probes.iter().enumerate() {
+            let has_passed =
+                || async { load.history().attempts[index].iter().find(|attempt| attempt.is_ok()).map(drop).ok_or("it fails") };
+            // The check of the baseline reports a probe that never passes.
+            let _ = retry("a probe to pass", probe.timeout.of(timing) * 5, has_passed).await;
+        }
         let Some(client) = &self.drill.client else { return Ok(()) };
         let has_written = || async {
             let history = load.history();

@@ -47,6 +47,11 @@ probe = [{ http = "http://db-1/", recover = "4 s" }]"#;
 const WITHIN_4_S_AND_A_COMMAND: &str = r#"hold = "1 s"
 probe = [{ http = "http://db-1/", recover = "4 s" }]
 then = [{ at = "15 s", command = "true" }]"#;
+const WITHIN_6_S_AND_AN_EARLY_COMMAND: &str = r#"hold = "1 s"
+probe = [{ http = "http://db-1/", recover = "6 s" }]
+then = [{ at = "5 s", command = "sleep" }]"#;
+const LONG_TIMEOUT: &str = r#"hold = "2 s"
+probe = [{ http = "http://db-1/", timeout = "10 s" }]"#;
 const GAP_OF_7_S: &str = r#"hold = "1 s"
 probe = [{ http = "http://db-1/", max_gap = "7 s" }]"#;
 const WRITE_GAP: &str = r#"hold = "25 s"
@@ -71,6 +76,9 @@ const HEALTHY: &[Scenario] = &[
     Scenario(&[], &[POWER], WRITE_GAP, Pass, ""),
     Scenario(&[SlowStart], RESTARTS, REPLICA, Pass, ""),
     Scenario(&[SlowStart], RESTARTS, SERVICE, Pass, ""),
+    Scenario(&[SlowProbe], ANY, LONG_TIMEOUT, Pass, ""),
+    Scenario(&[EndsSlowly], &[DELETE], WITHIN_4_S, Pass, ""),
+    Scenario(&[], &[KILL], WITHIN_6_S_AND_AN_EARLY_COMMAND, Pass, ""),
     Scenario(&[Noisy], ANY, REPLICA, Pass, ""),
     Scenario(&[Noisy], ANY, CLIENT, Pass, ""),
     Scenario(&[Noisy, TimesOut], ANY, REPLICA, Pass, ""),
@@ -95,6 +103,9 @@ const DEFECTIVE: &[Scenario] = &[
     Scenario(&[Redirects], RESTARTS, REPLICA, Fail, "it has not recovered"),
     Scenario(&[SlowStart], &[KILL, DELETE], WITHIN_4_S, Fail, "≤ 4.00 s"),
     Scenario(&[SlowStart], &[KILL], WITHIN_4_S_AND_A_COMMAND, Fail, "≤ 4.00 s"),
+    Scenario(&[SlowStart], &[KILL], WITHIN_6_S_AND_AN_EARLY_COMMAND, Fail, "≤ 6.00 s"),
+    Scenario(&[SlowStart, EndsSlowly], &[DELETE], WITHIN_4_S, Fail, "≤ 4.00 s"),
+    Scenario(&[KeepsHanging], ANY, SERVICE, Fail, "it has not recovered"),
     Scenario(&[LosesItsStream], RESTARTS, CLIENT, Fail, "the final read kept failing"),
     Scenario(&[NoFailover], &[POWER], WRITE_GAP, Fail, "longest gap of the client's writes"),
     Scenario(&[WritesOnce], ANY, CLIENT, Fail, "recovery of the client's writes"),
@@ -118,6 +129,8 @@ const WITHOUT_EVIDENCE: &[Scenario] = &[
     Scenario(&[FaultHasNoEffect], ANY, SERVICE, Invalid, "no proof"),
     Scenario(&[SecondProofFails], &[POWER, PARTITION], SERVICE, Invalid, "no proof"),
     Scenario(&[RepairFails], &[POWER], SERVICE, Invalid, "still there"),
+    Scenario(&[ReturnsEmpty, RepairFails], &[PARTITION], CLIENT, Invalid, "libvirt does not answer"),
+    Scenario(&[KubectlFails], &[KILL], GAP_OF_7_S, Invalid, "own connection"),
     Scenario(&[CommandFails], ANY, COMMAND, Invalid, "the command at 1 s failed"),
     Scenario(&[ClientCrashes], ANY, CLIENT, Invalid, "it exited"),
     Scenario(&[ControllerCrashes, NoOtherController], ANY, REPLICA, Invalid, "own connection"),
@@ -163,19 +176,21 @@ fn simulate(Scenario(traits, faults, rest, ..): &Scenario, seed: u64) -> Report 
     })
 }
 
-const SEEDS: u64 = 40;
+const SEEDS: u64 = 35;
 const _: () = assert!((HEALTHY.len() + DEFECTIVE.len() + WITHOUT_EVIDENCE.len()) as u64 * SEEDS >= 2000);
 
 /// `KTCW_SIMULATION_SEEDS` tries more seeds.
 fn assert_right_verdicts(scenarios: &[Scenario]) {
     let seeds = std::env::var("KTCW_SIMULATION_SEEDS").map_or(SEEDS, |seeds| seeds.parse().expect("a number"));
-    for scenario @ Scenario(traits, _, _, verdict, reason) in scenarios {
-        for seed in 0..seeds {
-            let report = simulate(scenario, seed);
-            let is_right = report.judgement.result == *verdict && report.judgement.reasons.concat().contains(reason);
-            assert!(is_right, "{traits:?}, seed {seed}: expected {verdict:?} and {reason:?}\n{}", text(&report, true));
-        }
-    }
+    let first_wrong_run = |scenario: &Scenario| {
+        let Scenario(traits, _, _, verdict, reason) = scenario;
+        let is_right =
+            |report: &Report| report.judgement.result == *verdict && report.judgement.reasons.concat().contains(reason);
+        let (seed, report) = (0..seeds).map(|seed| (seed, simulate(scenario, seed))).find(|(_, report)| !is_right(report))?;
+        Some(format!("{traits:?}, seed {seed}: expected {verdict:?} and {reason:?}\n{}", text(&report, true)))
+    };
+    let wrong: Vec<String> = scenarios.iter().filter_map(first_wrong_run).collect();
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 #[test]

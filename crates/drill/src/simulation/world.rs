@@ -42,6 +42,12 @@ pub enum Trait {
     /// Reads from db-1 lack the writes of the last two seconds.
     ReplicaLags,
     UserScalesDown,
+    /// Each attempt of a probe takes 4 s.
+    SlowProbe,
+    /// A deleted pod stops serving at once, but needs 15 s to disappear.
+    EndsSlowly,
+    /// For 4 s in every 10 s.
+    KeepsHanging,
     CrashLoop,
     /// Like `CrashLoop`, but it restarts too quickly for the API to show it as not ready.
     CrashesUnseen,
@@ -72,6 +78,8 @@ pub enum Trait {
     /// The node that carries our connections crashes within 12 s of the fault.
     ControllerCrashes,
     NoOtherController,
+    /// Our own tool for a probe fails for 9 s.
+    KubectlFails,
     /// Threads wait for 60 % of the time.
     HostIsStarved,
     /// The host stands still for a second during the fault.
@@ -226,7 +234,9 @@ impl World {
                 self.stop_replica(state);
                 (state.is_off, state.unreported.to) = (true, NEVER);
             }
-            Act::PowerOn { .. } if self.has(Trait::RepairFails) => return Err("libvirt does not answer".to_owned()),
+            Act::PowerOn { .. } | Act::Reconnect { .. } if self.has(Trait::RepairFails) => {
+                return Err("libvirt does not answer".to_owned());
+            }
             Act::PowerOn { .. } if state.is_off => {
                 (state.is_off, state.unreported.to) = (false, now.plus(BOOT));
                 self.start_replica(state, BOOT);
@@ -262,7 +272,7 @@ impl World {
             restarts: i32::try_from(begun - state.deletions.1).expect("few").max(1) - 1,
             ..pod("db-1", self.node_of_replica(), Vec::from_iter(ready.then(|| format!("life-{begun}"))))
         };
-        let finished_job = PodState { owner: None, active: false, ..pod("migration", NodeName::worker(0), Vec::new()) };
+        let finished_job = PodState { owner: None, active: false, ..pod("migration", NodeName::worker(2), Vec::new()) };
         let is_gone = state.is_scaled_down || self.suffers(&state, Trait::NeverReplaced);
         [pod("db-0", NodeName::worker(0), vec!["primary".to_owned()]), finished_job]
             .into_iter()
@@ -320,11 +330,8 @@ impl World {
 impl Injector for World {
     fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), InjectError>> {
         let done = self.apply(act).map_err(|reason| InjectError::Act { act: act.to_string(), reason });
-        async {
-            sleep(Duration::from_millis(10)).await;
-            done
-        }
-        .boxed()
+        let is_slow = self.has(Trait::EndsSlowly) && matches!(act, Act::DeletePod { .. });
+        sleep(Duration::from_millis(if is_slow { 15_000 } else { 10 })).map(|()| done).boxed()
     }
     fn prove<'a>(&'a self, _: &'a Claim) -> BoxFuture<'a, Result<Proof, InjectError>> {
         self.state().proofs += 1;
@@ -366,6 +373,11 @@ impl Application for World {
         let is_silent = self.is_disconnected();
         let mut state = self.state();
         let is_down = probe.http.as_deref() == Some("http://db-1/") && !self.replica_serves(&state);
+        let since_fault = self.clock.now().since(state.first_fault).as_secs();
+        if self.suffers(&state, Trait::KubectlFails) && since_fault < 9 {
+            return sleep(timeout).map(|()| Err(Failure::ours("kubectl timed out"))).boxed();
+        }
+        let is_silent = is_silent || self.suffers(&state, Trait::KeepsHanging) && since_fault % 10 >= 6;
         let (took, problem) = match () {
             () if is_silent || is_down && (state.is_paused || state.is_off) => (timeout, Some("no answer")),
             () if is_down => (Duration::from_millis(5), Some("connection refused")),
@@ -373,7 +385,7 @@ impl Application for World {
             () if self.fails_by_chance(&mut state) => {
                 (if self.has(Trait::TimesOut) { timeout } else { Duration::from_millis(5) }, Some("busy"))
             }
-            () => (Duration::from_millis(5), None),
+            () => (Duration::from_millis(if self.has(Trait::SlowProbe) { 4000 } else { 5 }), None),
         };
         let output = probe.command.as_deref().unwrap_or_default().as_bytes();
         sleep(took)

@@ -99,3 +99,9 @@ fn the_file_of_a_failure_has_its_seed_and_its_target() {
     assert_eq!(cell(&[Fail, Fail, Pass, Invalid, Fail]).tally(), "FAILED in 3 of 4 runs, 1 invalid");
     assert_eq!([cell(&[Invalid]).tally(), cell(&[]).tally()], ["1 invalid", "not run yet"]);
 }
+
+#[test]
+fn a_pod_with_only_its_own_name_as_a_label_or_with_none_has_a_role() {
+    let pods = [pod("db-0", 0, "emptyDir", json!({ "run": "db-0" })), pod("web-0", 0, "emptyDir", json!({}))];
+    assert_eq!(roles(&pods).into_keys().collect::<Vec<_>>(), ["!run", "run=db-0"]);
+}

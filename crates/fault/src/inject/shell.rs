@@ -58,31 +58,31 @@ pub fn incarnation_of(unit: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+    use crate::catalogue::built_in;
+    use crate::kinds::cut::remove_partition;
+    use crate::kinds::expire_cert::restore_cert;
+    use crate::kinds::fill_quota::quota;
     use crate::kinds::kill::down;
     use crate::kinds::kill::start;
     use crate::kinds::replace_member::start_joining;
-    use crate::kinds::fill_quota::quota;
     use crate::kinds::replace_member::wipe;
     use crate::kinds::restore::restore_space;
-    use crate::vms::load_rules;
-    use crate::kinds::cut::remove_partition;
-    use crate::kinds::slow::slow;
+    use crate::kinds::script;
+    use crate::kinds::skew_clock::after_skew;
+    use crate::kinds::skew_clock::before_skew;
+    use crate::kinds::skew_clock::unskew;
     use crate::kinds::slow::remove_netem;
-    use crate::vms::ETCD_DIR;
+    use crate::kinds::slow::slow;
     use crate::kinds::stall_disk::stall_disk;
     use crate::kinds::stall_disk::unstall_disk;
-    use crate::kinds::expire_cert::restore_cert;
-    use crate::kinds::skew_clock::before_skew;
-    use crate::kinds::skew_clock::after_skew;
-    use crate::kinds::skew_clock::unskew;
-    use crate::vms::PROCESSES;
-    use crate::vms::HAS_DATA;
-    use crate::vms::DEFINITION;
-    use super::*;
-    use crate::catalogue::built_in;
-    use crate::kinds::script;
     use crate::model::fault::Process;
     use crate::model::time_bounds::Timing;
+    use crate::vms::DEFINITION;
+    use crate::vms::ETCD_DIR;
+    use crate::vms::HAS_DATA;
+    use crate::vms::PROCESSES;
+    use crate::vms::load_rules;
 
     fn assert_valid_bash(script: &str) {
         let output = std::process::Command::new("bash").args(["-n", "-c", script]).output().expect("bash");

@@ -8,11 +8,11 @@ use crate::model::injector::Proof;
 use crate::model::packets::{TABLE, dropped};
 use crate::model::script::Script;
 use crate::model::target::{Chosen, FaultTarget};
-use crate::model::view::ClusterView;
+use crate::model::view::{ClusterView, PodView};
 use crate::vms::{Vms, load_rules};
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::{NodeName, Role};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 pub(super) struct Partition {
     pub from: Side,
@@ -25,26 +25,9 @@ impl Kind for Partition {
 
     /// The rules drop packets in any case, so their proof cannot show that the partition came between the application's pods.
     fn applies(&self, chosen: &Chosen, view: &ClusterView) -> Result<(), String> {
-        if self.from == Side::Api {
-            return Ok(());
-        }
-        let pods = || view.pods.iter().filter(|pod| pod.owner.is_some());
-        let separates_nothing = |why: String| Err(format!("the partition separates nothing: {why}"));
-        for owner in pods().filter(|pod| chosen.pods.contains(&pod.pod)).map(|pod| &pod.owner) {
-            let nodes: Vec<&NodeName> = pods().filter(|pod| pod.owner == *owner).map(|pod| &pod.pod.node).collect();
-            if let (Some(owner), [node, _, ..]) = (owner, &nodes[..])
-                && nodes.iter().all(|other| other == node)
-            {
-                return separates_nothing(format!("all {} replicas of {owner} are on {node}", nodes.len()));
-            }
-        }
-        let occupied: BTreeSet<&NodeName> = pods().map(|pod| &pod.pod.node).collect();
-        match occupied.first() {
-            _ if !chosen.nodes.iter().any(|node| occupied.contains(node)) => {
-                separates_nothing(format!("the application has no pod on {}", chosen.names()))
-            }
-            Some(node) if occupied.len() == 1 => separates_nothing(format!("all pods of the application are on {node}")),
-            _ => Ok(()),
+        match self.from {
+            Side::Api => Ok(()),
+            Side::Peers => separates(chosen, &view.pods).map_err(|why| format!("the partition separates nothing: {why}")),
         }
     }
 
@@ -59,6 +42,34 @@ impl Kind for Partition {
             scene.each_node(|node| Claim::Partitioned { node, from }),
             scene.each_node(|node| Act::Reconnect { node, from }),
         )
+    }
+}
+
+/// Fails unless cutting off the chosen nodes comes between the replicas that the target means, or else between any pods.
+fn separates(chosen: &Chosen, pods: &[PodView]) -> Result<(), String> {
+    // An agent on every node would make every partition count.
+    let is_agent = |pod: &PodView| !pod.is_match && pod.owner.as_ref().is_some_and(|owner| owner.starts_with("DaemonSet/"));
+    let has_others = pods.iter().any(|pod| pod.owner.is_some() && !is_agent(pod));
+    let pods: Vec<&PodView> = pods.iter().filter(|pod| pod.owner.is_some() && !(has_others && is_agent(pod))).collect();
+    let is_cut_off = |pod: &&PodView| chosen.nodes.contains(&pod.pod.node);
+    if !pods.iter().any(is_cut_off) {
+        return Err(format!("the application has no pod on {}", chosen.names()));
+    }
+    // Replicas have the same owner, or match the same selector.
+    let mut groups: BTreeMap<&str, Vec<&PodView>> = BTreeMap::new();
+    for pod in &pods {
+        for group in pod.owner.as_deref().into_iter().chain(pod.is_match.then_some("the target")) {
+            groups.entry(group).or_default().push(pod);
+        }
+    }
+    let is_meant = |pod: &&PodView| if chosen.pods.is_empty() { is_cut_off(pod) } else { chosen.pods.contains(&pod.pod) };
+    groups.retain(|_, replicas| replicas.len() > 1 && replicas.iter().any(is_meant));
+    let is_spread = |pods: &Vec<&PodView>| pods.iter().any(|pod| pod.pod.node != pods[0].pod.node);
+    match groups.first_key_value() {
+        Some(_) if groups.values().any(is_spread) => Ok(()),
+        Some((group, replicas)) => Err(format!("all {} replicas of {group} are on {}", replicas.len(), replicas[0].pod.node)),
+        None if is_spread(&pods) => Ok(()),
+        None => Err(format!("all pods of the application are on {}", pods[0].pod.node)),
     }
 }
 
@@ -106,4 +117,35 @@ pub(crate) async fn prove(vms: &Vms, node: &NodeName, from: Side) -> Result<Proo
     let script = format!("timeout 0.2 bash -c ': </dev/tcp/{address}'; nft list chain {TABLE} {}_postrouting\n", from.as_str());
     let packets = dropped(&vms.output(node, script).await?);
     Ok(Proof { held: packets > 0, evidence: format!("{packets} packets dropped") })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::target::TargetPod;
+
+    /// Whether cutting off worker-0 counts. Each pod is its owner and its worker. The target's selector matches the first `matching`.
+    fn counts(pods: &[(&str, u8)], matching: usize) -> bool {
+        let view = |(nth, (owner, worker)): (usize, &(&str, u8))| {
+            let (name, node) = (nth.to_string(), NodeName::worker(*worker));
+            let pod = TargetPod { namespace: String::new(), uid: name.clone(), name, node, containers: Vec::new() };
+            PodView { pod, owner: Some((*owner).to_owned()), is_match: nth < matching }
+        };
+        let pods: Vec<PodView> = pods.iter().enumerate().map(view).collect();
+        let named = Vec::from_iter((matching > 0).then(|| pods[0].pod.clone()));
+        separates(&Chosen { nodes: vec![NodeName::worker(0)], pods: named, ..Chosen::default() }, &pods).is_ok()
+    }
+
+    #[test]
+    fn a_partition_counts_only_between_the_pods_that_its_target_means() {
+        for matching in [0, 1, 2] {
+            assert!(counts(&[("db", 0), ("db", 1)], matching) && counts(&[("db", 0), ("web", 1)], matching));
+            assert!(counts(&[("DaemonSet/db", 0), ("DaemonSet/db", 1)], matching));
+            assert!(!counts(&[("db", 0), ("db", 0), ("web", 1)], matching));
+            assert!(!counts(&[("primary", 0), ("standby", 0), ("DaemonSet/logs", 0), ("DaemonSet/logs", 1)], matching));
+        }
+        assert!(!counts(&[("primary", 0), ("standby", 0), ("web", 1)], 2));
+        assert!(!counts(&[("db", 0), ("db", 0), ("web", 0), ("web", 1)], 2));
+        assert!(!counts(&[("db", 1), ("web", 2)], 0));
+    }
 }

@@ -38,6 +38,7 @@ async fn run_all(global: &Global, args: &DrillRun, cases: &mut Vec<Case>) -> Res
         summary(global, &request.drills, &runs, ended.as_ref().err())?;
     }
     match ended {
+        Err(error) if is_outranked(&error, exit_code(&runs), cases) => Ok(exit::CHECK_FAILED),
         Err(error) => report_error(error, global.format == Format::Json && !runs.is_empty(), cases),
         Ok(()) => Ok(exit_code(&runs)),
     }
@@ -169,6 +170,16 @@ fn word(result: DrillOutcome) -> &'static str {
     }
 }
 
+/// A failed run decides the exit code even if an error follows it, such as a failed repair. If so, this reports the error.
+pub(super) fn is_outranked(error: &OpError, code_of_runs: u8, cases: &mut Vec<Case>) -> bool {
+    let is_outranked = code_of_runs == exit::CHECK_FAILED && exit::of(error.kind) == exit::FAILED;
+    if is_outranked {
+        cases.push(Case::from(error));
+        render::error(error);
+    }
+    is_outranked
+}
+
 /// Results are one JSON document. Once that is printed, an error must not add a second one.
 fn report_error(error: OpError, printed_json: bool, cases: &mut Vec<Case>) -> Result<u8, OpError> {
     if !printed_json {
@@ -204,6 +215,13 @@ mod tests {
         assert_eq!(of(&[]), exit::INVALID);
         assert_eq!(exit_code(&[skipped()]), exit::INVALID);
         assert_eq!(exit_code(&[skipped(), ran(DrillOutcome::Pass)]), exit::OK);
+    }
+
+    #[test]
+    fn a_failed_repair_does_not_hide_a_failed_run() {
+        let (error, mut cases) = (OpError::failed("the fault is still active"), Vec::new());
+        assert!(!is_outranked(&error, exit::INVALID, &mut cases) && is_outranked(&error, exit::CHECK_FAILED, &mut cases));
+        assert_eq!(cases.len(), 1);
     }
 
     #[test]

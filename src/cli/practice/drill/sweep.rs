@@ -1,9 +1,9 @@
 //! `ktcw-vm drill sweep`: prints each run, then the matrix.
 
-use super::run::{Printer, exit_code_of};
+use super::run::{Printer, exit_code_of, is_outranked};
 use crate::cli::args::{DrillSweep, Format, Global};
 use crate::cli::junit::{Case, Problem};
-use crate::cli::{junit, render};
+use crate::cli::{exit, junit, render};
 use ktcw_commands::practice::drill::sweep::{Sweep, failure_file};
 use ktcw_drill::file::catalogue::find;
 use ktcw_drill::sweep::Cell;
@@ -57,7 +57,10 @@ async fn run_sweep(global: &Global, args: &DrillSweep, cases: &mut Vec<Case>) ->
         }
     }
     cases.extend(cells().map(|(name, cell)| case_of(name, cell)));
-    ended?;
+    let mut results: Vec<DrillOutcome> = cells().flat_map(|(_, cell)| &cell.runs).map(|run| run.result).collect();
+    if let Err(error) = ended {
+        return if is_outranked(&error, exit_code_of(&results, false), cases) { Ok(exit::CHECK_FAILED) } else { Err(error) };
+    }
     let left: usize = cells().map(|(_, cell)| cell.runs_left(selection.runs)).sum();
     let untested: Vec<&String> = selection
         .drills
@@ -83,7 +86,6 @@ async fn run_sweep(global: &Global, args: &DrillSweep, cases: &mut Vec<Case>) ->
     if left > 0 {
         render::status(&format!("the budget is spent, with {} left; the same command continues", counted(left, "run")));
     }
-    let mut results: Vec<DrillOutcome> = cells().flat_map(|(_, cell)| &cell.runs).map(|run| run.result).collect();
     // An incomplete sweep is no success.
     results.extend((left > 0 || !untested.is_empty()).then_some(DrillOutcome::Invalid));
     results.extend(failed_controls.values());

@@ -88,7 +88,9 @@ impl Sweep {
         let undo = format!("ktcw-vm snapshot restore {installed} -c {}", env.cluster);
         ended.inspect_err(|_| env.status(&format!("to get your installation back as it was before the sweep: {undo}")))?;
         runner.restore(&installed).await?;
-        self.matrix.spare_snapshot = Some(installed.to_string());
+        // Repeating a failure may destroy data, and then the user needs this snapshot.
+        let has_failed = self.matrix.selected(&self.selection).any(|(.., cell)| cell.has_failed());
+        self.matrix.spare_snapshot = (!has_failed).then(|| installed.to_string());
         self.save()
     }
 
