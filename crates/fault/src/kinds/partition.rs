@@ -48,7 +48,9 @@ impl Kind for Partition {
 /// Fails unless cutting off the chosen nodes comes between the replicas that the target means, or else between any pods.
 fn separates(chosen: &Chosen, pods: &[PodView]) -> Result<(), String> {
     // An agent on every node would make every partition count.
-    let is_agent = |pod: &PodView| !pod.is_match && pod.owner.as_ref().is_some_and(|owner| owner.starts_with("DaemonSet/"));
+    let is_selected = |owner: &Option<String>| pods.iter().any(|pod| pod.is_match && pod.owner == *owner);
+    let is_agent =
+        |pod: &PodView| !is_selected(&pod.owner) && pod.owner.as_ref().is_some_and(|owner| owner.starts_with("DaemonSet/"));
     let has_others = pods.iter().any(|pod| pod.owner.is_some() && !is_agent(pod));
     let pods: Vec<&PodView> = pods.iter().filter(|pod| pod.owner.is_some() && !(has_others && is_agent(pod))).collect();
     let is_cut_off = |pod: &&PodView| chosen.nodes.contains(&pod.pod.node);
@@ -123,6 +125,7 @@ pub(crate) async fn prove(vms: &Vms, node: &NodeName, from: Side) -> Result<Proo
 mod tests {
     use super::*;
     use crate::model::target::TargetPod;
+    use ktcw_model::plan::samples;
 
     /// Whether cutting off worker-0 counts. Each pod is its owner and its worker. The target's selector matches the first `matching`.
     fn counts(pods: &[(&str, u8)], matching: usize) -> bool {
@@ -134,6 +137,14 @@ mod tests {
         let pods: Vec<PodView> = pods.iter().enumerate().map(view).collect();
         let named = Vec::from_iter((matching > 0).then(|| pods[0].pod.clone()));
         separates(&Chosen { nodes: vec![NodeName::worker(0)], pods: named, ..Chosen::default() }, &pods).is_ok()
+    }
+
+    #[test]
+    fn a_partition_from_the_api_spares_other_servers_on_its_port() {
+        let plan = samples::plan("lab", 1, 1, samples::kvm());
+        let script = disconnect(&plan, &NodeName::worker(0), Side::Api);
+        let drops: Vec<&str> = script.lines().filter(|rule| rule.contains("drop")).collect();
+        assert!(drops.len() == 2 && drops.iter().all(|rule| rule.contains(&plan.network.vip.to_string())), "{script}");
     }
 
     #[test]

@@ -93,6 +93,11 @@ pub(super) fn named_files(commands: &[String], directory: &Path) -> Result<Vec<S
     words.map(|word| directory.join(word)).filter(is_source).map(|path| file_digest(&path)).collect()
 }
 
+/// The same command installs something else in another directory, or after a change to its script.
+fn command_digest(setup: &Setup, directory: &Path) -> Result<String, OpError> {
+    digest(&(setup.command.as_ref().map(|command| (command, directory)), named_files(setup.command.as_slice(), directory)?))
+}
+
 impl Runner<'_> {
     /// The snapshot from which the drill's runs start. Runs the setup if there is none yet. `None`: the drill has no setup.
     pub(super) async fn set_up(&mut self, drill: &Drill) -> Result<Option<Name>, OpError> {
@@ -117,11 +122,8 @@ impl Runner<'_> {
         }
         let base_taken = may_restore(&self.cluster, &base).await?.taken;
         let archives: Vec<&String> = images.iter().chain(loaded).map(|archive| &archive.file).collect();
-        // The same command installs something else in another directory.
-        let command = setup.command.as_ref().map(|command| (command, drill.directory()));
-        let scripts = named_files(setup.command.as_slice(), drill.directory())?;
-        let name =
-            snapshot_name(&format!("drill-{}", digest(&(base_taken, files, archives, command, scripts, drill.namespace()))?))?;
+        let command = command_digest(setup, drill.directory())?;
+        let name = snapshot_name(&format!("drill-{}", digest(&(base_taken, files, archives, command, drill.namespace()))?))?;
         if !self.has_snapshot(&name)? {
             self.restore(&base).await?;
             self.snapshots.current = None;
@@ -244,6 +246,17 @@ impl Runner<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_command_is_another_setup_in_another_directory_or_with_another_script() {
+        let setup: Setup = toml::from_str("command = 'sh install.sh'").expect("valid");
+        let [here, there] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+        let digest_in = |directory: &tempfile::TempDir| command_digest(&setup, directory.path()).expect("readable");
+        let first = digest_in(&here);
+        assert!(digest_in(&here) == first && digest_in(&there) != first);
+        std::fs::write(here.path().join("install.sh"), "changed").expect("written");
+        assert_ne!(digest_in(&here), first);
+    }
 
     #[test]
     fn only_changes_to_manifests_and_inputs_rebuild_a_setup() {
