@@ -89,7 +89,7 @@ pub fn judge(record: &Record) -> Judgement {
         }
         let (own, figures) = check::availability::check(record, application);
         checks.extend(own.into_iter().chain(check::pods::check(record, application)));
-        checks.extend(fault::missed_the_application(record, application).filter(|_| !record.is_control));
+        checks.extend(fault::missed_the_application(record, application).filter(|_| record.marks.inject != At::ZERO));
         availability = figures;
     }
     checks.extend((!record.is_control).then(|| fault::repaired(record)));

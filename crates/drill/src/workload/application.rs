@@ -199,7 +199,7 @@ pub async fn await_working(
         let probe = async |(index, probe): (usize, &Probe)| {
             application.probe(probe, probe.timeout.of(timing)).await.map_err(|failure| failure.during(probe.label(index)))
         };
-        try_join_all(drill.probes.iter().enumerate().map(|each| probe(each))).await?;
+        try_join_all(drill.probes.iter().enumerate().map(probe)).await?;
         let frames = [application.frame().await?];
         let lacking = PodHistory::new(&frames, At::ZERO, &[], Vec::new()).lacking(Gap { from: At::ZERO, to: At::ZERO });
         let [frame] = frames;

@@ -61,7 +61,7 @@ pub(crate) async fn cut_power(vms: &Vms, nodes: &[NodeName]) -> Result<(), Strin
         vms.guest.forget(node).await;
         Ok(())
     };
-    join_all(nodes.iter().map(|node| switch_off(node))).await.into_iter().collect()
+    join_all(nodes.iter().map(switch_off)).await.into_iter().collect()
 }
 
 pub(crate) async fn power_on(vms: &Vms, node: &NodeName) -> Result<(), String> {
