@@ -132,13 +132,16 @@ impl Series<'_> {
         let on_a_quiet_host: Vec<&Attempt> =
             observed.iter().copied().filter(|attempt| self.record.host.delay(attempt.time()) * 2 < timeout).collect();
         let explanation = match self.application.probes_wait {
-            Wait::Starved => Some(format!("{OVERLOADED} or {DISCONNECTED} for most of that time")),
+            Wait::Starved if overlap(waited, disconnected) > self.record.host.delay(waited) => {
+                Some(format!("{DISCONNECTED} for most of that time"))
+            }
+            Wait::Starved => Some(format!("{OVERLOADED} for most of that time: {TOO_SLOW}")),
             _ if on_a_quiet_host.is_empty() || !has_not_recovered(&on_a_quiet_host) => {
                 Some(format!("{OVERLOADED} during these attempts: {TOO_SLOW}"))
             }
             _ => None,
         };
-        Check::new("recovery", &title, Verdict::Fail, seen).unless_explained(explanation)
+        Check { expected: limit.expected(), ..Check::new("recovery", &title, Verdict::Fail, seen) }.unless_explained(explanation)
     }
 
     fn gaps(&self, observation: Gap) -> Vec<Gap> {

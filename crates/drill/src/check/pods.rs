@@ -47,5 +47,7 @@ pub fn check(record: &Record, application: &ApplicationHistory) -> Option<Check>
             not_ready.next().map(|node| format!("{node} itself became NotReady during the observation"))
         }),
     };
-    Some(check(Verdict::Fail, examples(&problems)).unless_explained(explanation))
+    let expected = (application.pods_wait == Wait::TimedOut)
+        .then(|| format!("all within {}, from recovery.pods", record.drill.recovery.pods));
+    Some(Check { expected, ..check(Verdict::Fail, examples(&problems)) }.unless_explained(explanation))
 }

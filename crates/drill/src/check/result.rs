@@ -67,7 +67,9 @@ impl Check {
     /// Turns a failure into `unknown`, if the host or our connection can explain it.
     pub fn unless_explained(self, explanation: Option<impl Display>) -> Check {
         match explanation.filter(|_| self.verdict == Verdict::Fail) {
-            Some(why) => Check { verdict: Verdict::Unknown, too_slow: false, seen: format!("{}, but {why}", self.seen), ..self },
+            Some(why) => {
+                Check { verdict: Verdict::Unknown, too_slow: false, seen: format!("{}, but {why}", self.finding()), ..self }
+            }
             None => self,
         }
     }

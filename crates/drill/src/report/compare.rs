@@ -4,6 +4,7 @@
 use super::data::Report;
 use super::text::key_figures;
 use crate::check::result::Check;
+use serde_json::json;
 use std::fmt::Write as _;
 
 pub fn compare(a: &Report, b: &Report) -> String {
@@ -28,8 +29,8 @@ pub fn compare(a: &Report, b: &Report) -> String {
     // Checks of A, then those that only B has.
     let find_check = |report: &Report, wanted: &Check| {
         // All probes have the same IDs.
-        let is_same =
-            |check: &&Check| check.id == wanted.id && (check.title == wanted.title || report.record.application.is_none());
+        let is_of_a_probe = ["baseline", "recovery", "gap"].contains(&wanted.id.as_str());
+        let is_same = |check: &&Check| check.id == wanted.id && (check.title == wanted.title || !is_of_a_probe);
         report.judgement.checks.iter().find(is_same).cloned()
     };
     let only_b = b.judgement.checks.iter().filter(|check| find_check(a, check).is_none());
@@ -49,6 +50,7 @@ fn differences(a: &Report, b: &Report) -> Vec<String> {
     let version = |report: &Report| report.judgement.etcd.as_ref().map_or("none".to_owned(), |etcd| etcd.etcd_version.clone());
     let pairs = [
         ("drills", left.drill.name.clone(), right.drill.name.clone()),
+        ("faults", json!(left.drill.fault).to_string(), json!(right.drill.fault).to_string()),
         ("etcd versions", version(a), version(b)),
         ("acceleration", left.environment.acceleration.clone(), right.environment.acceleration.clone()),
         (

@@ -4,6 +4,7 @@ use super::data::Report;
 use crate::check::availability::Availability;
 use crate::check::etcd::EtcdResults;
 use crate::check::result::Check;
+use crate::history::failure::Blame;
 use crate::history::ops::Outcome;
 use crate::history::record::{Baseline, Record};
 use crate::verdict::DrillOutcome;
@@ -21,6 +22,10 @@ pub fn text(report: &Report, all: bool) -> String {
     let id = if record.drill.id.is_empty() { String::new() } else { format!(" ({})", record.drill.id) };
     let Record { environment, baseline, .. } = record;
     let _ = writeln!(out, "{}", format!("{}{id}: {}", record.drill.name, title(record)).trim_end_matches(": "));
+    // A built-in drill has a title that names its fault.
+    if record.drill.id.is_empty() && record.upgrade.is_none() && !record.steps.is_empty() {
+        let _ = writeln!(out, "  fault     {} · hold {}", record.first_step().title, record.drill.hold);
+    }
     for (index, step) in record.steps.iter().enumerate() {
         let _ = match index {
             0 => writeln!(out, "  target    {} ({}) · seed {}", step.chosen.names(), step.chosen.why, record.seed),
@@ -49,6 +54,9 @@ pub fn text(report: &Report, all: bool) -> String {
     let _ = writeln!(out, "  {}", headline(report));
     for reason in &judgement.reasons {
         let _ = writeln!(out, "    {reason}");
+    }
+    if let (DrillOutcome::Invalid, Some(blame)) = (judgement.result, judgement.blame) {
+        let _ = writeln!(out, "    the cause is in {}", culprit(blame, record));
     }
     if judgement.checks.is_empty() {
         return out;
@@ -89,6 +97,15 @@ pub fn text(report: &Report, all: bool) -> String {
         |check: &Check| check.verdict != Verdict::Pass && ["baseline", "recovery", "pods", "client"].contains(&check.id.as_str());
     out.extend(record.application.iter().filter(|_| judgement.checks.iter().any(is_down)).map(|seen| quote_logs(&seen.logs)));
     out
+}
+
+fn culprit(blame: Blame, record: &Record) -> &'static str {
+    match blame {
+        Blame::Application if record.application.is_some() => "the application",
+        Blame::Application => "the cluster",
+        Blame::KtcwVm => "this host or in ktcw-vm",
+        Blame::User => "the drill: its file, its target, its commands or its client",
+    }
 }
 
 pub fn title(record: &Record) -> &str {
@@ -154,7 +171,8 @@ fn availability_table(report: &Report) -> String {
 }
 
 pub fn quote_logs(logs: &BTreeMap<String, Vec<String>>) -> String {
-    logs.iter().map(|(container, lines)| format!("  last log lines of {container}:\n    {}\n", lines.join("\n    "))).collect()
+    let printed = logs.iter().filter(|(_, lines)| !lines.is_empty());
+    printed.map(|(container, lines)| format!("  last log lines of {container}:\n    {}\n", lines.join("\n    "))).collect()
 }
 
 /// The key figures: name, measured value, limit.
@@ -168,7 +186,7 @@ pub fn key_figures(report: &Report) -> Vec<(&'static str, String, String)> {
     if let (Some(data), Some(application)) = (&report.judgement.data, &report.record.application) {
         let (lost, writes) = (data.lost.len() + data.intermittent.len(), &application.writes);
         rows.push((
-            "the client's lost writes",
+            if data.intermittent.is_empty() { "the client's lost writes" } else { "writes missing from reads" },
             format!("{lost} of {}", writes.count(Outcome::Ok) + writes.existing.len()),
             "0".to_owned(),
         ));

@@ -6,9 +6,12 @@ use crate::cli::columns::{width, wrap};
 use crate::cli::{exit, render};
 use ktcw_commands::practice::drill::choose::drills;
 use ktcw_commands::practice::drill::setup::check_files;
+use ktcw_drill::file::application::Recovery;
 use ktcw_drill::file::catalogue::schema;
 use ktcw_drill::file::drill::Drill;
+use ktcw_drill::file::schedule::{Action, Step};
 use ktcw_engine::OpError;
+use ktcw_fault::model::fault::Fault;
 use serde_json::Value;
 
 const UNITS: &str = "Time limits are multiples of the cluster's timers: election, heartbeat, lease, retry, vip, grace and boot. latency is the \
@@ -47,18 +50,26 @@ fn text(drill: &Drill, width: usize) -> String {
     let needs = if needs.is_empty() { String::new() } else { format!("; needs {}", needs.join(" and ")) };
     let title = format!("{}{id}: {}", drill.name, drill.title);
     let target = format!("{}, for {}{needs}", word(&drill.target), drill.hold);
-    let faults: Vec<String> = drill.faults().map(|(fault, _)| word(&serde_json::json!(fault)["type"])).collect();
+    let later = |Step { at, action }| {
+        let what = match action {
+            Action::Fault { fault, target, hold } => format!("{} on {}, for {hold}", fault_words(&fault), word(&target)),
+            Action::Command(_) => "a command".to_owned(),
+        };
+        paragraph("    then      ", format!("at {at}: {what}").split(' '), width)
+    };
     // Lines wrap between expectations, not within one.
     let gates = expectations(drill).join(" ·\n");
     [
         paragraph("", title.split(' '), width),
         paragraph("    ", drill.story.split_whitespace(), width),
-        if drill.watches_application() || faults.len() > 1 {
-            paragraph("    fault     ", faults.join(", ").split(' '), width)
+        // The story of a built-in drill describes its fault.
+        if drill.id.is_empty() {
+            paragraph("    fault     ", fault_words(&drill.fault).split(' '), width)
         } else {
             String::new()
         },
         paragraph("    target    ", target.split(' '), width),
+        drill.schedule().into_iter().skip(1).map(later).collect(),
         paragraph("    expected  ", gates.lines(), width),
     ]
     .concat()
@@ -68,6 +79,13 @@ fn text(drill: &Drill, width: usize) -> String {
 fn paragraph<'a>(label: &str, words: impl IntoIterator<Item = &'a str>, width: usize) -> String {
     let indent = label.chars().count();
     format!("{label}{}\n", wrap(words, width - indent).join(&format!("\n{}", " ".repeat(indent))))
+}
+
+/// Its type, and then its options.
+fn fault_words(fault: &Fault) -> String {
+    let table = serde_json::json!(fault);
+    let options = table.as_object().into_iter().flatten().filter(|(key, _)| *key != "type");
+    options.fold(word(&table["type"]), |words, (key, value)| format!("{words}, {key} {value}"))
 }
 
 fn word(value: &impl serde::Serialize) -> String {
@@ -96,7 +114,9 @@ fn expectations(drill: &Drill) -> Vec<String> {
         let gap = probe.max_gap.as_ref().map(|gap| format!(", max_gap ≤ {gap}")).unwrap_or_default();
         format!("{}: recover ≤ {}{gap}", probe.name, probe.recover)
     });
-    expect.as_object().into_iter().flatten().filter_map(shown).chain(of_probes).collect()
+    let Recovery { pods, observe } = &drill.recovery;
+    let of_pods = drill.watches_application().then(|| format!("all replicas ready ≤ {pods}, and steady for {observe}"));
+    expect.as_object().into_iter().flatten().filter_map(shown).chain(of_probes).chain(of_pods).collect()
 }
 
 #[cfg(test)]
