@@ -1,5 +1,5 @@
 //! The README's first example, in `make e2e`: the same power cut must fail one setting of Redis, and pass the other.
-//! The cluster is as small as possible, because emulated clocks run faster with fewer VMs.
+//! Most of its time is waiting in cluster time. So each of its two VMs has a core to itself, and the time dilation is small.
 
 use crate::evidence::Remove;
 use crate::examples::{example, has_lost_writes, valid_run};
@@ -11,7 +11,7 @@ use ktcw_drill::verdict::DrillOutcome;
 fn redis_loses_data_only_if_it_flushes_once_a_second() {
     let rig = Rig::emulated("redis");
     let _guard = Remove(&rig);
-    rig.up(&["--etcd", "1", "--workers", "1"]).exits(0);
+    rig.up(&["--etcd", "1", "--workers", "1", "--time-dilation", "4"]).exits(0);
     assert_eq!(valid_run(&rig, &example("redis/always"), &[]).judgement.result, DrillOutcome::Pass);
     // A cut right after a flush loses nothing.
     let mut runs = (0..3).map(|_| valid_run(&rig, &example("redis/everysec"), &[]));
