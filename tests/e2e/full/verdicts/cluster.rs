@@ -49,7 +49,11 @@ fn a_starved_host_excuses_a_slow_recovery_but_no_election() {
     let (is_over, limit) = (AtomicBool::new(false), "write_gap=0.8 election");
     let starved = std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(2, usize::from) * 6 {
-            scope.spawn(|| while !is_over.load(Ordering::Relaxed) {});
+            scope.spawn(|| {
+                while !is_over.load(Ordering::Relaxed) {
+                    std::hint::spin_loop()
+                }
+            });
         }
         let starved = run(&["leader-kill", "--gate", limit]);
         is_over.store(true, Ordering::Relaxed);
