@@ -45,6 +45,7 @@ test  cmd:shellcheck                        shellcheck
 test  cmd:openssl                           openssl
 test  cmd:ssh-keygen                        openssh-client
 test  cmd:jq                                jq
+e2e   python:pytest                         python3-pytest
 e2e   cmd:psql                              postgresql-client
 e2e   cmd:docker-registry                   docker-registry
 e2e   cmd:skopeo                            skopeo

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Usage: setup/test-images.sh conformance|prometheus|shop|redis|nats|postgresql
+# Usage: setup/test-images.sh conformance|prometheus|shop|redis|nats|postgresql|cloudnative-pg
 # Builds container images for tests from Debian packages and pinned Go modules, and prints the cache directory that has them:
 #
 #   conformance   images.tar with the images of the conformance suite, and the programs e2e.test, ginkgo and runner
 #   prometheus    images.tar with Debian's Prometheus, under the name that docs/prometheus.md uses
 #   shop          images.tar with the application in tests/shop
-#   the others    images.tar with that application in examples/, where it is also linked as image.tar
+#   the others    images.tar with that application in examples/, where it is also linked as image.tar; for cloudnative-pg also operator.yaml
 #
 # Needs the VM image (`make images`). MIRROR selects the Debian mirror if apt has none.
 set -euo pipefail
@@ -120,6 +120,22 @@ postgresql() {
   image example/postgresql:1 '{"User": "postgres"}' debian
 }
 
+# The operator, its release manifest, and PostgreSQL with a tag from which the operator can read the version.
+cloudnative-pg() {
+  local module=github.com/cloudnative-pg/cloudnative-pg version
+  use_image_go_settings
+  version=$(go -C "$sources" list -m -f '{{.Version}}' "$module")
+  version=${version#v}
+  go -C "$sources" build -trimpath -buildvcs=false -ldflags "-s -w -X $module/pkg/versions.buildVersion=$version" \
+    -o "$PWD/operator/operator/manager_amd64" "$module/cmd/manager"
+  ln -s operator/manager_amd64 operator/manager
+  layer operator
+  install -m 644 "$(go -C "$sources" list -m -f '{{.Dir}}' "$module")/releases/cnpg-$version.yaml" "$fresh/operator.yaml"
+  image "$(sed -n 's/^ *image: \(.*cloudnative-pg:.*\)/\1/p' "$fresh/operator.yaml")" '{"Entrypoint": ["/manager"], "User": "65532:65532"}' operator
+  postgresql_layer
+  image example/postgresql:17 '{"User": "postgres"}' debian
+}
+
 # Only the server and its libraries, because emulated workers unpack images slowly.
 redis() {
   local files="{ echo /usr/bin/redis-server; chroot \"\$1\" ldd /usr/bin/redis-server; } | grep -o '/[^ ]*' | cut -c 2-"
@@ -138,8 +154,8 @@ nats() {
 what=${1:-}
 case $what in
   conformance | prometheus | shop) sources=$root/tests/$what ;;
-  redis | nats | postgresql) sources=$root/examples/$what ;;
-  *) die 2 "usage: setup/test-images.sh conformance|prometheus|shop|redis|nats|postgresql" ;;
+  redis | nats | postgresql | cloudnative-pg) sources=$root/examples/$what ;;
+  *) die 2 "usage: setup/test-images.sh conformance|prometheus|shop|redis|nats|postgresql|cloudnative-pg" ;;
 esac
 shopt -s nullglob
 key=$(cat "$root/setup/test-images.sh" "$sources"/{go.*,*.go,*.sh} | sha256sum | cut -c 1-16)
@@ -160,4 +176,5 @@ if [ ! -d "$result" ]; then
   mv "$fresh" "$result"
 fi
 if [ "$sources" = "$root/examples/$what" ]; then ln -sf "$result/images.tar" "$sources/image.tar"; fi
+if [ -e "$result/operator.yaml" ]; then ln -sf "$result/operator.yaml" "$sources"; fi
 echo "$result"

@@ -151,7 +151,7 @@ fn root_only_builder(place: &Place, error_text: &str) -> PathBuf {
     place.program(
         "builder",
         &format!(
-            "#!/bin/sh\necho \"$* for ${{KTCW_BUILD_FOR:-nobody}}\" >>\"$HOME/asked\"\n\
+            "#!/bin/sh\necho \"$* for ${{KTCW_CALLER:-nobody}}\" >>\"$HOME/asked\"\n\
              [ -n \"$SUDO_UID\" ] && {{ echo built; exit 7; }}\necho first >&2; cat '{error_text}' >&2; exit 69\n"
         ),
     )
@@ -208,7 +208,7 @@ fn the_user_owns_the_files_root_built_even_after_a_failure() {
     let owned =
         || ["images", "images/one", "images/one/disk", "link"].map(|name| owner(place.at("a home/.cache/ktcw-vm").join(name)));
     let (code, _, message) =
-        run(place.script("setup/for-user.sh", true).arg(&program).env("KTCW_BUILD_FOR", format!("{TEST_UID}:1")));
+        run(place.script("setup/for-user.sh", true).arg(&program).env("KTCW_CALLER", format!("{TEST_UID}:1")));
     assert_eq!((code, owned()), (Some(3), [TEST_UID; 4]), "{message}");
     assert_eq!((owner(place.at("a home/go/GOCACHE/one")), owner("/etc".into())), (0, 0));
     // When root builds for itself, it keeps the files.

@@ -13,7 +13,8 @@ provisioner: rancher.io/local-path
 volumeBindingMode: WaitForFirstConsumer
 reclaimPolicy: Delete
 ---
-# Rejects claims that can never fit. The provisioner accepts any size, so they would otherwise fail much later, with a full disk.
+# Rejects claims that can never work. The provisioner accepts any size, so they would otherwise fail much later, with a full disk, or stay
+# Pending.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -27,6 +28,10 @@ spec:
   validations:
     - expression: "!quantity(dyn(object.spec.resources).requests.storage).isGreaterThan(quantity('{{ root_disk_gib }}Gi'))"
       message: "the claim is larger than a worker's disk ({{ root_disk_gib }} GiB); request less, or run: ktcw-vm up --root-disk GIB"
+    - expression: "object.spec.?volumeName.orValue('') != '' || object.spec.?accessModes.orValue([]).all(mode, !mode.endsWith('Many'))"
+      message: >-
+        the class standard has no ReadWriteMany or ReadOnlyMany, because a volume is a directory on one worker. Use ReadWriteOnce: all pods
+        that share the claim then run on that worker. Or install a class for NFS; the workers have its client
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

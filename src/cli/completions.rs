@@ -12,13 +12,15 @@ pub fn script(shell: Shell) -> String {
     String::from_utf8_lossy(&script).replace("ktcw__subcmd__vm__", "ktcw__vm__")
 }
 
-/// The command line without hidden commands, which clap_complete would offer. clap cannot remove a subcommand, so this rebuilds `drill`,
-/// the only command that has a hidden one.
+/// The command line without hidden commands, which clap_complete would offer. clap cannot remove a subcommand, so this rebuilds the
+/// commands that have a hidden one.
 pub fn visible_commands() -> Command {
-    Cli::command().mut_subcommand("drill", |drill| {
-        let verbs = drill.get_subcommands().filter(|verb| !verb.is_hide_set()).cloned();
-        let about = drill.get_about().cloned().unwrap_or_default();
-        Command::new("drill").about(about).args(drill.get_arguments().cloned()).subcommands(verbs)
+    ["drill", "fault"].into_iter().fold(Cli::command(), |all, name| {
+        all.mut_subcommand(name, |command| {
+            let verbs = command.get_subcommands().filter(|verb| !verb.is_hide_set()).cloned();
+            let about = command.get_about().cloned().unwrap_or_default();
+            Command::new(name).about(about).args(command.get_arguments().cloned()).subcommands(verbs)
+        })
     })
 }
 
@@ -54,7 +56,7 @@ mod tests {
             let below = command.get_subcommands().flat_map(hidden);
             below.chain(command.is_hide_set().then(|| command.get_name())).collect()
         }
-        assert_eq!(hidden(&Cli::command()), ["watch"], "the only hidden command");
+        assert_eq!(hidden(&Cli::command()), ["watch", "expire"], "the only hidden commands");
         assert!(hidden(&visible_commands()).is_empty());
     }
 }

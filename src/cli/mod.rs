@@ -19,7 +19,7 @@ mod spec;
 pub mod state;
 mod terminal;
 
-use args::{CertsCommand, Cli, DrillCommand, ImageCommand, LabCommand, SnapshotCommand, Verb};
+use args::{CertsCommand, Cli, DrillCommand, FaultCommand, ImageCommand, LabCommand, SnapshotCommand, Verb};
 use clap::Parser;
 use hosts::host;
 use hosts::libvirt::enter_if_needed;
@@ -73,6 +73,7 @@ fn may_change_state(verb: &Verb) -> bool {
         Verb::Tour(_) => true,
         Verb::Snapshot(args) => !matches!(args.command, SnapshotCommand::List(_)),
         Verb::Drill(args) => matches!(args.command, DrillCommand::Run(_) | DrillCommand::Sweep(_) | DrillCommand::Repair),
+        Verb::Fault(command) => !matches!(command, FaultCommand::List),
         Verb::Lab(args) => matches!(args.command, LabCommand::Start(_) | LabCommand::Check | LabCommand::Reset(_)),
         Verb::Certs(args) => matches!(args.command, Some(CertsCommand::Renew { .. })),
         Verb::Down(down) => down.keep_golden,
@@ -158,6 +159,7 @@ async fn dispatch(cli: &Cli) -> Result<u8, OpError> {
         Verb::Fork(args) => state::fork::fork(global, args).await,
         Verb::Run(args) => state::fork::run(global, args).await,
         Verb::Drill(args) => practice::drill::run(global, &args.command).await,
+        Verb::Fault(command) => practice::fault::run(global, command).await,
         Verb::Top(args) => inspect::top::run(global, args).await,
         Verb::Tour(args) => practice::tour::run(global, args).await,
         Verb::Lab(args) => practice::lab::run(global, args).await,

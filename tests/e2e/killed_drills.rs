@@ -18,7 +18,7 @@ pub enum Next {
     /// A repair that is also killed after this many seconds, followed by a second repair.
     KilledRepair(u64),
     Up,
-    /// The next drill repairs first.
+    /// The next fault repairs first.
     Drill(&'static str),
 }
 

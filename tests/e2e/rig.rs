@@ -171,10 +171,10 @@ impl Rig {
         self.run_json(&["snapshot", "list"]).exits(0).json().as_array().expect("rows").clone()
     }
 
-    /// Runs `drill repair`, and returns what it has repaired.
+    /// Runs `fault repair`, and returns what it has repaired.
     #[track_caller]
     pub fn repair(&self) -> Vec<String> {
-        serde_json::from_value(self.run_json(&["drill", "repair"]).exits(0).json()["repaired"].clone()).expect("a list")
+        serde_json::from_value(self.run_json(&["fault", "repair"]).exits(0).json()["repaired"].clone()).expect("a list")
     }
 
     /// The journal, which records every side effect before it starts.

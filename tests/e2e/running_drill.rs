@@ -66,7 +66,7 @@ impl RunningDrill {
         panic!("{name} did not print {step:?} {nth} times and ended with {code:?}:\n{}", all.join("\n"));
     }
 
-    /// Starts `drill repair`, which prints no steps.
+    /// Starts `fault repair`, which prints no steps.
     pub fn repairing(rig: &Rig) -> RunningDrill {
         let mut command = Command::new(env!("CARGO_BIN_EXE_ktcw-vm"));
         command.args(["drill", "repair", "-c", rig.cluster]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());

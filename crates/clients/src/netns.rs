@@ -31,8 +31,8 @@ const INNER_INTERFACE: &str = "eth0";
 pub enum NetnsError {
     #[error("network namespace {name}: {reason}")]
     Failed { name: String, reason: String },
-    #[error("network namespace {name}: ip {command}: {message}")]
-    Ip { name: String, command: String, message: String },
+    #[error("network namespace {name}: {command}: {message}")]
+    Command { name: String, command: String, message: String },
     #[error("network namespace {name} does not belong to this cluster: {why}")]
     NotOurs { name: String, outer: String, why: &'static str },
 }
@@ -44,7 +44,7 @@ impl NetnsError {
             NetnsError::NotOurs { name, outer, .. } => {
                 Some(format!("if it is not needed any more, delete it: ip netns delete {name}; ip link delete {outer}"))
             }
-            NetnsError::Failed { .. } | NetnsError::Ip { .. } => None,
+            NetnsError::Failed { .. } | NetnsError::Command { .. } => None,
         }
     }
 }
@@ -85,6 +85,8 @@ impl NamespaceNames {
         if !self.is_ours()? {
             return Ok(());
         }
+        // Nothing may keep a cluster from being deleted, and a rule for a missing bridge does no harm.
+        let _ = self.nft(&format!("delete table ip {}", self.table()));
         // Delete the outer interface last, because it proves ownership. The kernel may have deleted it with the namespace.
         if self.exists() {
             self.ip(&["netns", "delete", &self.name])?;
@@ -117,22 +119,42 @@ impl NamespaceNames {
         Path::new("/run/netns").join(&self.name)
     }
 
-    /// Runs `ip` in the original namespace, where the bridge is, and returns its output.
+    /// The fork's nftables table in the original namespace.
+    fn table(&self) -> String {
+        format!("ktcw_fork_{}", self.outer)
+    }
+
     fn ip(&self, arguments: &[&str]) -> Result<String, NetnsError> {
-        let run = || Command::new("ip").args(arguments).stdin(Stdio::null()).output();
+        self.run("ip", arguments)
+    }
+
+    fn nft(&self, commands: &str) -> Result<(), NetnsError> {
+        self.run("nft", &[commands]).map(drop)
+    }
+
+    /// Runs a program in the original namespace, where the bridge is, and returns its output.
+    fn run(&self, program: &str, arguments: &[&str]) -> Result<String, NetnsError> {
+        let run = || Command::new(program).args(arguments).stdin(Stdio::null()).output();
         let output = in_original_namespace(run)
             .and_then(|output| output)
-            .map_err(|error| self.error(format!("could not run ip: {error}")))?;
+            .map_err(|error| self.error(format!("could not run {program}: {error}")))?;
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
         let message = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-        Err(NetnsError::Ip { name: self.name.clone(), command: arguments.join(" "), message })
+        Err(NetnsError::Command { name: self.name.clone(), command: format!("{program} {}", arguments.join(" ")), message })
     }
 
     fn error(&self, reason: String) -> NetnsError {
         NetnsError::Failed { name: self.name.clone(), reason }
     }
+}
+
+/// With `br_netfilter`, which Docker switches on, packets that only cross a bridge pass the host's NAT rules too. libvirt's rule for the
+/// original cluster then matches the fork's equal addresses, and rewrites packets from its nodes to its pods. NAT skips untracked packets.
+fn untracked(table: &str, bridge: &str) -> String {
+    let chain = format!("type filter hook prerouting priority raw; iifname \"{bridge}\" notrack;");
+    format!("table ip {table}; delete table ip {table}; table ip {table} {{ chain untracked {{ {chain} }}; }}")
 }
 
 /// Whether the outer interface has the cluster's MAC address; `false` if neither it nor the namespace exists. `link`: output of
@@ -215,6 +237,7 @@ impl Namespace {
         if names.ip(&["link", "show", "dev", &self.bridge]).is_err() || !names.is_ours()? {
             return Ok(());
         }
+        names.nft(&untracked(&names.table(), &self.bridge))?;
         names.ip(&["link", "set", &names.outer, "master", &self.bridge, "up"]).map(drop)
     }
 
@@ -311,9 +334,10 @@ pub fn missing_requirements() -> Vec<String> {
     if !nix::unistd::geteuid().is_root() {
         missing.push("root privileges, to create and enter a network namespace".to_owned());
     }
-    let runs = Command::new("ip").arg("-Version").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
-    if !runs.is_ok_and(|status| status.success()) {
-        missing.push("the program ip (package iproute2)".to_owned());
+    for (program, flag, package) in [("ip", "-Version", "iproute2"), ("nft", "--version", "nftables")] {
+        if !Command::new(program).arg(flag).stdin(Stdio::null()).output().is_ok_and(|output| output.status.success()) {
+            missing.push(format!("the program {program} (package {package})"));
+        }
     }
     missing
 }

@@ -35,6 +35,11 @@
   <cpu mode='custom' match='exact' check='none'>
     <model fallback='forbid'>{{ model }}</model>
   </cpu>
+{%- when Cpu::NamedWithout(model, feature) %}
+  <cpu mode='custom' match='exact' check='none'>
+    <model fallback='forbid'>{{ model }}</model>
+    <feature policy='disable' name='{{ feature }}'/>
+  </cpu>
 {%- endmatch %}
   <clock offset='utc'>
     <timer name='hpet' present='no'/>

@@ -125,10 +125,10 @@ pub fn explain(plan: &Plan, error: RunError) -> OpError {
         RunError::NotStarted | RunError::Interrupted => output,
         RunError::Unhealthy(_) | RunError::Injector(_) => output.hint(format!("ktcw-vm verify -c {name}; ktcw-vm up -c {name}")),
         RunError::NotRepaired { why, .. } => not_repaired(plan, &RepairError::NotRepaired(why.clone())),
-        RunError::Active { .. } | RunError::Leftovers(_) => output.hint(format!("ktcw-vm drill repair -c {name}")),
+        RunError::Active { .. } | RunError::Leftovers(_) => output.hint(format!("ktcw-vm fault repair -c {name}")),
         // The most likely reason for an unwritable journal is a full disk.
         RunError::NotCleared { .. } | RunError::Log(_) => {
-            output.hint(format!("free disk space (df -h), then: ktcw-vm drill repair -c {name}"))
+            output.hint(format!("free disk space (df -h), then: ktcw-vm fault repair -c {name}"))
         }
     }
 }
@@ -197,6 +197,6 @@ mod tests {
     fn a_fault_of_an_earlier_drill_comes_with_the_command_that_repairs_it() {
         let plan = ktcw_model::plan::samples::plan_with_all_addons();
         let error = explain(&plan, RunError::Active { drill: "bridge".to_owned(), run: "earlier".to_owned() });
-        assert!(error.text().contains(&format!("ktcw-vm drill repair -c {}", plan.cluster)), "{}", error.text());
+        assert!(error.text().contains(&format!("ktcw-vm fault repair -c {}", plan.cluster)), "{}", error.text());
     }
 }

@@ -7,7 +7,7 @@ use crate::report::{Report, RunSummary};
 use crate::verdict::DrillOutcome;
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_fault::choose::choose;
-use ktcw_fault::model::fault::{Fault, Side};
+use ktcw_fault::model::fault::{Fault, Sides};
 use ktcw_fault::model::target::{Chosen, FaultTarget};
 use ktcw_fault::model::time_bounds::{Bound, Timing};
 use ktcw_fault::model::view::ClusterView;
@@ -17,14 +17,15 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The faults of a sweep by name, the most telling ones first.
-pub const FAULTS: [(&str, Fault); 12] = [
+pub const FAULTS: [(&str, Fault); 13] = [
     ("kill-pod", Fault::KillPod {}),
     ("power-off", Fault::PowerOff {}),
-    ("partition-peers", Fault::Partition { from: Side::Peers }),
+    ("partition-peers", Fault::Partition { from: Sides::Peers }),
+    ("isolate", Fault::Partition { from: Sides::PeersAndApi }),
     ("delete-pod", Fault::DeletePod {}),
     ("pause-pod", Fault::PausePod {}),
     ("drain", Fault::Drain {}),
-    ("partition-api", Fault::Partition { from: Side::Api }),
+    ("partition-api", Fault::Partition { from: Sides::Api }),
     ("delay", Fault::Slow { delay_ms: 200, jitter_ms: 50, loss_percent: 0 }),
     ("loss", Fault::Slow { delay_ms: 0, jitter_ms: 0, loss_percent: 20 }),
     ("stall-disk", Fault::StallDisk {}),
@@ -161,7 +162,7 @@ fn roles(pods: &[Pod]) -> BTreeMap<String, Vec<&Pod>> {
     roles
 }
 
-/// All cells of a drill. `pods`: those of its namespace.
+/// All cells of a drill. `pods`: those of its namespaces.
 pub fn cells(drill: &Drill, pods: &[Pod], cluster: &ClusterView) -> Vec<Cell> {
     let roles = roles(pods);
     let nodes: BTreeSet<NodeName> = pods.iter().filter_map(|pod| view(pod, false)).map(|pod| pod.pod.node).collect();
@@ -209,7 +210,9 @@ fn hold(fault: &Fault, own: &Bound) -> Bound {
     let least = match fault {
         Fault::KillPod {} | Fault::DeletePod {} | Fault::PowerOff {} | Fault::Drain {} => 0.0,
         // By default, Kubernetes waits 50 seconds for a silent node.
-        Fault::Partition { from: Side::Api } => 60.0,
+        Fault::Partition { from: Sides::Api } => 60.0,
+        // Only then does an operator begin its failover.
+        Fault::Partition { from: Sides::PeersAndApi } => 90.0,
         _ => 10.0,
     };
     std::cmp::max_by_key(own.clone(), Bound::seconds(least), |bound| bound.of(&Timing::native()))

@@ -67,6 +67,7 @@ impl Judgement {
 
 /// The same record always gives the same judgement.
 pub fn judge(record: &Record) -> Judgement {
+    let repaired = fault::repaired(record);
     let (mut checks, mut availability, mut data, mut etcd) = (Vec::new(), Vec::new(), None, None);
     if !record.is_control {
         checks.push(
@@ -83,7 +84,7 @@ pub fn judge(record: &Record) -> Judgement {
     }
     if let Some(application) = &record.application {
         if record.drill.client.is_some() {
-            let (own, findings) = check::data::check(&application.writes, fault::repaired(record).verdict == Verdict::Pass);
+            let (own, findings) = check::data::check(&application.writes, repaired.verdict == Verdict::Pass);
             checks.extend(own);
             data = findings;
         }
@@ -92,7 +93,7 @@ pub fn judge(record: &Record) -> Judgement {
         checks.extend(fault::missed_the_application(record, application).filter(|_| record.marks.inject != At::ZERO));
         availability = figures;
     }
-    checks.extend((!record.is_control).then(|| fault::repaired(record)));
+    checks.extend((!record.is_control).then_some(repaired));
     checks.push(check::host::check(record));
     // A run that never started has nothing to show but the reason.
     if record.aborted.is_some() && record.marks.end == At::ZERO {

@@ -104,6 +104,13 @@ impl Env {
         Env { cluster: cluster.clone(), ..self.clone() }
     }
 
+    /// The arguments with which another ktcw-vm process works on the same cluster.
+    pub fn arguments(&self) -> Vec<std::ffi::OsString> {
+        let mut all = vec!["--cluster".into(), self.cluster.as_str().into(), "--state-dir".into(), self.state_dir.clone().into()];
+        all.extend(self.libvirt.iter().flat_map(|uri| ["--connect".into(), uri.into()]));
+        all
+    }
+
     pub fn connect(&self) -> Result<Arc<dyn Host>, OpError> {
         Ok(self.systems.libvirt(self.libvirt.as_deref())?)
     }

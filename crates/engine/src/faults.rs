@@ -38,7 +38,7 @@ pub struct DrillContext {
 impl DrillContext {
     pub fn new(session: Session, lock: &Lock, host: Arc<dyn Host>, verb: &str) -> Result<DrillContext, OpError> {
         // After an interrupted restore VMs must not run, not even to repair them.
-        preconditions::check(Command::Start, &session.dir)?;
+        preconditions::check_despite_faults(Command::Start, &session.dir)?;
         DrillContext::with(session, lock, host, verb)
     }
 
@@ -129,11 +129,17 @@ impl DrillContext {
         Ok(())
     }
 
-    /// Repairs the fault of an interrupted run. Does nothing if the journal has none.
+    /// Repairs the fault of an interrupted run. Does nothing if the journal has none. Fails if it has faults of `fault inject`.
     pub async fn repair_active_fault(&self) -> Result<(), OpError> {
         let open = self.log.pending().map_err(OpError::failed)?;
+        if open.iter().any(|fault| fault.is_wanted(Timestamp::now())) {
+            return preconditions::check(Command::RunDrill, &self.dir);
+        }
         for fault in &open {
-            self.env.status(&format!("drill {} (run {}) was interrupted; removing its fault first", fault.drill, fault.run));
+            self.env.status(&match fault.until {
+                Some(_) => format!("the time of fault {fault} is over; removing it first"),
+                None => format!("{fault} was interrupted; removing its fault first"),
+            });
         }
         if !open.is_empty() {
             self.repair().await?.iter().for_each(|what| self.env.status(&format!("repaired: {what}")));
@@ -141,7 +147,7 @@ impl DrillContext {
         Ok(())
     }
 
-    /// Refuses a cluster that the user paused or stopped, wholly or in part: `drill repair` must not undo that. Allows everything while a
+    /// Refuses a cluster that the user paused or stopped, wholly or in part: `fault repair` must not undo that. Allows everything while a
     /// fault is active, because that may be the cause.
     pub async fn ensure_not_stopped(&self) -> Result<(), OpError> {
         if !self.log.pending().map_err(OpError::failed)?.is_empty() {
@@ -153,9 +159,9 @@ impl DrillContext {
             return Err(outage.into());
         }
         let (power, cluster) = (Power::of(&self.plan, &seen), self.plan.cluster.as_str());
-        preconditions::check_vms(Command::RepairDrill, &power, cluster)?;
+        preconditions::check_vms(Command::RepairFault, &power, cluster)?;
         let stopped = ClusterState::stopped_nodes(&power, &self.dir.history()?, &self.plan);
-        preconditions::allowed(Command::RepairDrill, &stopped, cluster)
+        preconditions::allowed(Command::RepairFault, &stopped, cluster)
     }
 
     /// Waits until etcd members, API servers and nodes are healthy.
@@ -207,7 +213,7 @@ fn host_load_and_cpus() -> (f64, usize) {
 
 /// Converts a failed repair to an error with hints for this cluster.
 pub fn not_repaired(plan: &Plan, error: &RepairError) -> OpError {
-    let again = format!("ktcw-vm drill repair -c {}", plan.cluster);
+    let again = format!("ktcw-vm fault repair -c {}", plan.cluster);
     match error {
         RepairError::NotRepaired(_) => OpError::failed(error).left("The fault may still be active.").hint(again),
         // The most likely reason for an unwritable journal is a full disk.

@@ -3,6 +3,7 @@
 #![cfg_attr(test, expect(clippy::disallowed_methods, reason = "tests start processes, sleep and read the clock"))]
 
 pub mod apply;
+pub mod caller;
 pub mod certs;
 pub mod cluster;
 pub mod converge;

@@ -176,7 +176,10 @@ pub fn choose(drill: &Request, view: &ClusterView, seed: u64) -> Result<Chosen, 
 
 /// The error says why there is none.
 fn choose_pods(target: &FaultTarget, pods: &[PodView], seed: u64) -> Result<Vec<TargetPod>, String> {
-    let is_match = |pod: &&PodView| if let FaultTarget::Pod(name) = target { pod.pod.name == *name } else { pod.is_match };
+    let is_match = |PodView { pod, is_match, .. }: &&PodView| match target {
+        FaultTarget::Pod(name) => pod.name == *name || format!("{}.{}", pod.name, pod.namespace) == *name,
+        _ => *is_match,
+    };
     // A migration or a backup often has the labels of the application.
     let (permanent, of_jobs): (Vec<&PodView>, Vec<_>) = pods.iter().filter(is_match).partition(|pod| pod.owner.is_some());
     let mut matching: Vec<TargetPod> =
@@ -185,6 +188,9 @@ fn choose_pods(target: &FaultTarget, pods: &[PodView], seed: u64) -> Result<Vec<
     match target {
         FaultTarget::Pod(name) if matching.is_empty() => Err(format!("no running pod has the name {name}")),
         _ if matching.is_empty() => Err(format!("no running pod matches {:?}", target.selector().unwrap_or_default())),
+        FaultTarget::Pod(name) if matching.len() > 1 => {
+            Err(format!("several namespaces have a pod {name}; use {name}.NAMESPACE"))
+        }
         FaultTarget::Pods(_) => Ok(matching),
         _ => Ok(Vec::from_iter(in_turn(matching, seed))),
     }

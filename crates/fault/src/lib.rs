@@ -13,6 +13,7 @@ mod catalogue;
 pub mod choose;
 pub mod etcd;
 pub mod inject;
+pub mod injected;
 pub mod journal;
 pub mod kinds;
 pub mod kube;

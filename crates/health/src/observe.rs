@@ -174,7 +174,7 @@ impl Run<'_> {
         let asked = targets.pods.iter().zip(through.cycle()).map(|((worker, pod), via)| {
             let exec = requests::exec(self.plan, &pod.name, &targets.urls_for(worker));
             async move {
-                let log = self.web.ask(via, requests::log(self.plan, &pod.name));
+                let log = self.web.ask(via, requests::log_and_page(self.plan, &pod.name));
                 let (log, exec) = futures::join!(log, self.web.exec(via, exec));
                 (worker.clone(), ObservedPod { via: via.clone(), pod: pod.name.clone(), log, exec })
             }

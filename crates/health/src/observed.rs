@@ -51,6 +51,7 @@ pub struct ObservedPod {
     /// The control plane node whose API server was used.
     pub via: NodeName,
     pub pod: String,
+    /// Its log, and its page.
     pub log: BatchReply,
     pub exec: Result<ExecResult, String>,
 }

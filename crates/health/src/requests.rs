@@ -25,6 +25,8 @@ pub const ETCD_WRITE: &str = "etcd-write";
 pub const HASH: &str = "hash";
 pub const API: &str = "api";
 pub const LOG: &str = "log";
+/// A request in the batch `LOG`.
+pub const PAGE: &str = "page";
 
 fn endpoint(plan: &Plan, ca: Ca, ip: Ipv4Addr) -> Endpoint {
     let Deadlines { connect, answer, .. } = Deadlines::of(plan);
@@ -106,14 +108,17 @@ pub fn request_name(workload: &Workload) -> String {
     format!("workload/{}", workload.name)
 }
 
-/// Reads the first 4 KiB of a smoke-test pod's log.
-pub fn log(plan: &Plan, pod: &str) -> RequestBatch {
-    let path = format!("/api/v1/namespaces/{NAMESPACE}/pods/{pod}/log?container={WITNESS}&limitBytes=4096");
-    RequestBatch {
-        about: LOG,
-        endpoint: endpoint(plan, Ca::Kubernetes, Ipv4Addr::LOCALHOST),
-        requests: vec![Request::get(LOG, path)],
-    }
+/// Whether API servers have a route to pods. A pod network of the user's own needs a kubelet on their nodes for that.
+pub fn apiservers_reach_pods(plan: &Plan) -> bool {
+    plan.spec.network.cni.is_built_in() || plan.spec.settings.controller_kubelet
+}
+
+/// Reads the first 4 KiB of a smoke-test pod's log. Then the API server fetches the pod's page, on the path that its calls to webhooks take.
+pub fn log_and_page(plan: &Plan, pod: &str) -> RequestBatch {
+    let pod = format!("/api/v1/namespaces/{NAMESPACE}/pods/{pod}");
+    let mut requests = vec![Request::get(LOG, format!("{pod}/log?container={WITNESS}&limitBytes=4096"))];
+    requests.extend(apiservers_reach_pods(plan).then(|| Request::get(PAGE, format!("{pod}:8080/proxy/"))));
+    RequestBatch { about: LOG, endpoint: endpoint(plan, Ca::Kubernetes, Ipv4Addr::LOCALHOST), requests }
 }
 
 /// A command in a smoke-test pod that requests all targets (name, URL) concurrently and prints `@ <name> <exit status> <output>` for each.

@@ -301,7 +301,7 @@ pub(super) fn clock(plan: &Plan, node: &NodePlan, seen: &Result<ClockOffset, Str
         let offset = seen.as_ref().map_or_else(Clone::clone, |seen| format!("{:+.3} s relative to the host", seen.ahead_s));
         return Finding::fail(format!("time synchronization is stopped ({TIME_DAEMON})"))
             .evidence([offset])
-            .hint(hint(plan, "drill repair"));
+            .hint(hint(plan, "fault repair"));
     }
     let finding = match seen {
         Err(why) => Finding::unknown(why.clone()),

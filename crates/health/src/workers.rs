@@ -1,10 +1,10 @@
-//! Checks the workers with a smoke-test pod (`witness`) on each: node and pod are Ready, logs and exec work, and pods reach each
-//! other, a Service and its DNS name.
+//! Checks the workers with a smoke-test pod (`witness`) on each: node and pod are Ready, logs and exec work, API servers reach
+//! pods, and pods reach each other, a Service and its DNS name.
 
 use super::hint;
 use super::https::{BatchReply, Replies, body, read};
 use super::report::{Check, Finding, Group, count, list};
-use super::requests::{API, LOG, NAMESPACE, WITNESS, WITNESS_NAME, request_name};
+use super::requests::{API, LOG, NAMESPACE, PAGE, WITNESS, WITNESS_NAME, apiservers_reach_pods, request_name};
 use crate::https::exec::ExecResult;
 use crate::observed::Observed;
 use ktcw_clients::kube::objects::{Condition, find_ready, is_workload_ready};
@@ -320,6 +320,7 @@ fn pod_checks(plan: &Plan, worker: &NodePlan, workers: &[&NodePlan], seen: &Obse
     let via = pod.map_or_else(String::new, |pod| format!("via the API server on {}", pod.via));
     let look = |verb: &str| hint(plan, &format!("kubectl -n {NAMESPACE} {verb}"));
     let log = pod.ok_or_else(no_pod).and_then(|pod| pod.log.as_ref().map_err(Clone::clone));
+    let page = log.clone().map_or_else(Finding::unknown, |replies| check_page(worker, replies));
     let log = log.map_or_else(Finding::unknown, |replies| check_log(worker, replies));
     let ran = pod.ok_or_else(no_pod).and_then(|pod| pod.exec.as_ref().map_err(Clone::clone));
     let exec = ran.clone().map_or_else(Finding::unknown, |ran| check_exec(worker, ran));
@@ -339,6 +340,9 @@ fn pod_checks(plan: &Plan, worker: &NodePlan, workers: &[&NodePlan], seen: &Obse
     };
     file(log, look(&format!("logs {pod_name}")), "pods.logs");
     file(exec, look(&format!("exec {pod_name} -- hostname")), "pods.exec");
+    if apiservers_reach_pods(plan) {
+        file(page, look(&format!("get --raw /api/v1/namespaces/{NAMESPACE}/pods/{pod_name}:8080/proxy/")), "pods.from-apiserver");
+    }
     let others: Vec<_> = workers.iter().filter(|other| other.name != worker.name).map(|other| other.name.to_string()).collect();
     if !others.is_empty() {
         let wanted = others.into_iter().map(|other| (other.clone(), Some(other))).collect();
@@ -357,6 +361,14 @@ fn check_log(worker: &NodePlan, replies: &Replies) -> Finding {
         Ok(body) if body.lines().any(|line| line == wanted) => Finding::pass(format!("the pod log contains {wanted:?}")),
         Ok(body) => Finding::fail(format!("the pod log does not contain {wanted:?}"))
             .evidence([format!("the log starts with {:?}", one_line(body))]),
+    }
+}
+
+fn check_page(worker: &NodePlan, replies: &Replies) -> Finding {
+    match body(replies, PAGE) {
+        Ok(page) if page.trim() == worker.name.to_string() => Finding::pass("the API server reaches the pod"),
+        Ok(page) => Finding::fail(format!("the API server got a wrong answer from the pod: {:?}", one_line(page))),
+        Err(why) => Finding::fail(format!("the API server does not reach the pod, so webhooks cannot work: {why}")),
     }
 }
 

@@ -112,6 +112,18 @@ pub fn full_name(reference: &str) -> String {
     }
 }
 
+/// The usual references that mean the same as this full name: with and without `docker.io/`, `library/` and `:latest`.
+pub fn spellings(full: &str) -> Vec<String> {
+    let mut names = vec![full.to_owned()];
+    if let Some(path) = full.strip_prefix("docker.io/") {
+        let paths = [Some(path), path.strip_prefix("library/")].into_iter().flatten();
+        names =
+            paths.flat_map(|path| ["", "docker.io/", "index.docker.io/"].map(|registry| format!("{registry}{path}"))).collect();
+    }
+    let untagged: Vec<String> = names.iter().filter_map(|name| name.strip_suffix(":latest")).map(str::to_owned).collect();
+    names.into_iter().chain(untagged).filter(|name| full_name(name) == full_name(full)).collect()
+}
+
 #[derive(Debug, PartialEq)]
 enum Problem {
     Foreign(String),
@@ -329,6 +341,16 @@ mod tests {
         top["annotations"] = json!({ "org.opencontainers.image.ref.name": "localhost/hello:1" });
         files.push(("index.json".to_owned(), json!({ "manifests": [top] }).to_string().into_bytes()));
         files
+    }
+
+    #[test]
+    fn an_image_has_several_spellings() {
+        let has = |full: &str, reference: &str| spellings(full).iter().any(|spelling| spelling == reference);
+        for reference in ["redis", "redis:latest", "library/redis", "docker.io/redis", "docker.io/library/redis:latest"] {
+            assert!(has("docker.io/library/redis:latest", reference), "{reference}");
+        }
+        assert!(has("docker.io/example/db:1", "example/db:1") && !has("docker.io/library/redis:8", "redis"));
+        assert_eq!(spellings("quay.io/a/b:latest"), ["quay.io/a/b:latest", "quay.io/a/b"]);
     }
 
     #[test]

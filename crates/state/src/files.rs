@@ -233,7 +233,7 @@ fn file_kind(metadata: &fs::Metadata) -> FileKind {
     }
 }
 
-/// Removes temporary files that a crash left in `dir` (not in its subdirectories) and returns their number. The caller must hold
+/// Removes the temporary files and directories that a crash left directly in `dir`, and returns their number. The caller must hold
 /// the lock, or it could remove files that are still being written.
 pub fn sweep(dir: &Path) -> Result<usize, FileError> {
     let mut swept = 0;
@@ -241,7 +241,9 @@ pub fn sweep(dir: &Path) -> Result<usize, FileError> {
     for entry in entries {
         let entry = entry.map_err(io_error("list", dir))?;
         if entry.file_name().to_string_lossy().starts_with(TEMPORARY) {
-            fs::remove_file(entry.path()).map_err(io_error("remove", &entry.path()))?;
+            let is_directory = entry.file_type().is_ok_and(|kind| kind.is_dir());
+            let removed = if is_directory { fs::remove_dir_all(entry.path()) } else { fs::remove_file(entry.path()) };
+            removed.map_err(io_error("remove", &entry.path()))?;
             swept += 1;
         }
     }
@@ -261,6 +263,14 @@ mod tests {
     }
     fn mode(path: &Path) -> u32 {
         fs::metadata(path).expect("there").mode() & 0o7777
+    }
+
+    #[test]
+    fn a_temporary_directory_is_swept_with_its_files() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let left = dir.path().join(format!("{TEMPORARY}credentials"));
+        fs::create_dir(&left).and_then(|()| fs::write(left.join("kubeconfig"), "")).expect("written");
+        assert!(sweep(dir.path()).is_ok_and(|count| count == 1) && !left.exists());
     }
 
     #[test]

@@ -101,10 +101,7 @@ impl StoreError {
             StoreError::Busy { holder, .. } => Some(match holder {
                 // Killing this process would leave the injected faults in place.
                 Some(holder) if holder.command == WATCH => {
-                    format!(
-                        "process {} is repairing the faults of an interrupted drill and exits by itself; try again in a minute",
-                        holder.pid
-                    )
+                    format!("process {} is repairing a fault and exits by itself; try again in a minute", holder.pid)
                 }
                 Some(holder) => {
                     format!("wait for process {} to finish, or stop it with: kill -INT {}", holder.pid, holder.pid)

@@ -197,7 +197,7 @@ mod tests {
     fn the_hint_does_not_suggest_to_kill_a_process_that_repairs_faults() {
         let dir = tempfile::tempdir().expect("dir");
         let _repairing = take(dir.path(), WATCH, now()).expect("free");
-        let hint = take(dir.path(), "drill repair", now()).expect_err("busy").hint().expect("a hint");
+        let hint = take(dir.path(), "fault repair", now()).expect_err("busy").hint().expect("a hint");
         assert!(!hint.contains("kill -"), "{hint}");
         insta::assert_snapshot!(hint.replace(&std::process::id().to_string(), "[PID]"));
     }

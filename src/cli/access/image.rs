@@ -44,15 +44,23 @@ pub async fn run(global: &Global, command: &ImageCommand) -> Result<u8, OpError>
             render::print_line(&if json { serde_json::to_string(&image).unwrap_or_default() } else { summary(&image) });
         }
         ImageCommand::List { sbom } => list(global, &cache, *sbom)?,
-        ImageCommand::Load { image, name } => {
-            let archive = load::load(&global.env()?, image, name.as_deref()).await?;
-            render::print_line(&match global.format {
-                Format::Json => serde_json::to_string(&archive).unwrap_or_default(),
-                Format::Text => {
-                    let names: Vec<&str> = archive.images.iter().map(|image| image.name.as_str()).collect();
-                    format!("loaded {} ({} MiB) onto all nodes that run pods", names.join(", "), archive.bytes >> 20)
-                }
-            });
+        ImageCommand::Load { images, name } => {
+            let loaded = load::load(&global.env()?, images, name.as_deref()).await?;
+            for archive in &loaded.archives {
+                render::print_line(&match global.format {
+                    Format::Json => serde_json::to_string(archive).unwrap_or_default(),
+                    Format::Text => {
+                        let names: Vec<&str> = archive.images.iter().map(|image| image.name.as_str()).collect();
+                        format!("loaded {} ({} MiB) onto all nodes that run pods", names.join(", "), archive.bytes >> 20)
+                    }
+                });
+            }
+            if loaded.overrides_pull_policy {
+                render::status(
+                    "new pods use a loaded image even with imagePullPolicy: Always, and then get an annotation; \
+                     the setting keep-pull-policy turns that off",
+                );
+            }
         }
         ImageCommand::Loaded => loaded(global)?,
         ImageCommand::Unload { image } => {

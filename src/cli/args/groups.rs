@@ -11,7 +11,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Inspect a cluster", &["status", "top", "verify", "doctor", "logs", "list", "support"]),
     ("Work with a cluster", &["kubectl", "etcdctl", "kubeconfig", "ssh", "console", "open", "proxy", "image"]),
     ("Save, restore and copy a cluster", &["snapshot", "fork", "run"]),
-    ("Practise failures", &["drill", "lab", "tour"]),
+    ("Practise failures", &["drill", "fault", "lab", "tour"]),
     ("Manage the computers that run VMs", &["host", "adopt", "libvirt"]),
     ("Other commands", &["completions"]),
 ];

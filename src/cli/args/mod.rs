@@ -1,6 +1,7 @@
 //! The command line as clap types: commands, flags and help texts. `values.rs` parses single values.
 
 mod cluster;
+mod fault;
 mod fork;
 mod groups;
 mod hosts;
@@ -11,6 +12,7 @@ mod upgrade;
 mod values;
 
 pub use cluster::*;
+pub use fault::*;
 pub use fork::*;
 pub use hosts::*;
 pub use output::*;
@@ -162,6 +164,9 @@ pub enum Verb {
     Open(Open),
     /// Run failure drills and report the results
     Drill(DrillArgs),
+    /// Inject and repair single faults, for your own tests
+    #[command(subcommand)]
+    Fault(FaultCommand),
     /// Take a guided tour of the running cluster
     Tour(Tour),
     /// Practise troubleshooting on a broken cluster

@@ -3,7 +3,7 @@
 use super::cluster::HostArgs;
 use super::fork::ForkArgs;
 use super::output::Output;
-use super::values::{count, number, tour_step};
+use super::values::{count, duration, number, tour_step};
 use clap::{Args, Subcommand};
 use ktcw_drill::sweep::FAULTS;
 use ktcw_engine::records::snapshot::Name;
@@ -102,7 +102,7 @@ pub enum DrillCommand {
     },
     /// Try every fault on every role of your application, and print a matrix
     Sweep(DrillSweep),
-    /// Remove faults left behind by interrupted drills
+    /// The same as `fault repair`
     Repair,
     /// Show the report of a run, or compare two runs
     Report(DrillReport),
@@ -150,7 +150,7 @@ pub struct DrillRun {
     /// Change an expected result; `drill list` shows the keys
     #[arg(long = "gate", value_name = "KEY=VALUE")]
     pub gates: Vec<String>,
-    /// Change the target: leader, follower, minority, majority, all-members, vip-holder, worker, host, host-of-vip, …
+    /// Change the target: leader, follower, minority, majority, all-members, vip-holder, worker, host, node-of=app=db, …
     #[arg(long, value_name = "RULE")]
     pub target: Option<String>,
     /// Cut a host's power with the commands of `host add`, not only that of its VMs
@@ -170,7 +170,7 @@ pub struct DrillSweep {
     #[arg(value_name = "FILE", required = true)]
     pub files: Vec<String>,
     /// After this much real time, finish one run and stop; the same command continues the sweep
-    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = budget)]
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration)]
     pub budget: Duration,
     /// Number of runs of each fault on each role
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = |text: &str| count::<u16>(text, 1..=1000))]
@@ -184,13 +184,6 @@ pub struct DrillSweep {
     /// Also write the matrix as JUnit XML
     #[arg(long, value_name = "FILE")]
     pub junit: Option<PathBuf>,
-}
-
-fn budget(text: &str) -> Result<Duration, &'static str> {
-    text.parse::<jiff::SignedDuration>()
-        .ok()
-        .and_then(|time| time.try_into().ok())
-        .ok_or("accepted: a time such as 90s, 30m or 2h")
 }
 
 #[derive(Debug, Clone, Args)]

@@ -205,13 +205,14 @@ pub enum ImageCommand {
     },
     /// Delete unused VM images, and all memory images
     Prune,
-    /// Load a container image onto all workers
+    /// Load container images onto all workers
     #[command(
         after_help = "Examples:\n  ktcw-vm image load hello:1       # from docker, podman or containerd on this computer\n  ktcw-vm image load hello.tar     # from an archive"
     )]
     Load {
-        /// Name of the image, an archive of it (plain, gzip or zstd), or - for standard input
-        image: String,
+        /// Names of images, archives of them (plain, gzip or zstd), or - for standard input
+        #[arg(value_name = "IMAGE", required = true)]
+        images: Vec<String>,
         /// Additional name for the only image in the archive, with a tag or a digest
         #[arg(long)]
         name: Option<String>,

@@ -4,6 +4,7 @@ use ktcw_commands::practice::tour;
 use ktcw_model::spec::accepted;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 pub fn number(text: &str) -> Result<u64, String> {
     text.parse().map_err(|_| "use a whole number".to_owned())
@@ -23,6 +24,13 @@ pub fn count<T: TryFrom<u64>>(text: &str, range: RangeInclusive<u64>) -> Result<
 /// The number of a tour step.
 pub fn tour_step(text: &str) -> Result<u16, String> {
     count(text, 1..=tour::steps().map_or(u64::from(u16::MAX), |steps| steps.len() as u64))
+}
+
+pub fn duration(text: &str) -> Result<Duration, &'static str> {
+    text.parse::<jiff::SignedDuration>()
+        .ok()
+        .and_then(|time| time.try_into().ok())
+        .ok_or("accepted: a time such as 90s, 30m or 2h")
 }
 
 pub fn address(text: &str) -> Result<SocketAddr, String> {

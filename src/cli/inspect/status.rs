@@ -60,6 +60,9 @@ fn text(status: &Status) -> String {
     for node in &status.interrupted_stops {
         out.push_str(&format!("{node}: {INTERRUPTED_STOP}; ktcw-vm start -c {} --node {node}\n", status.cluster));
     }
+    for fault in &status.faults {
+        out.push_str(&format!("active fault {fault}\n"));
+    }
     for warning in &status.warnings {
         out.push_str(&format!("warning: {warning}\n"));
     }
@@ -132,6 +135,7 @@ mod tests {
             versions: ktcw_image::release::defaults(),
             time_dilation: 8.try_into().expect("a factor"),
             upgrading_to: None,
+            faults: Vec::new(),
             interrupted_stops: vec![NodeName::worker(0)],
             unreachable_hosts: Default::default(),
             warnings: Vec::new(),

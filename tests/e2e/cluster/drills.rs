@@ -17,7 +17,7 @@ fn refused_drills_inject_nothing() {
     cluster.run(&["drill", "run", "./nowhere.toml"]).exits(2).mentions("nowhere.toml");
     cluster.run(&["drill", "run", "leader-kill", "--target", "worker"]).exits(2).mentions("--target worker");
     cluster.on("controller-1", "systemctl stop etcd");
-    cluster.refuses(&["drill", "run", "leader-kill"], Reason::ActiveFault).exits(1).mentions("drill repair");
+    cluster.refuses(&["drill", "run", "leader-kill"], Reason::ActiveFault).exits(1).mentions("fault repair");
     let repaired = cluster.repair();
     assert!(repaired.iter().any(|what| what.contains("etcd") && what.contains("controller-1")), "{repaired:?}");
     cluster.put_back();

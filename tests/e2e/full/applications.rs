@@ -66,7 +66,11 @@ fn every_fault_of_a_sweep_is_proven_and_repaired() {
     on_a_new_cluster(|rig, out| {
         for cell in sweep(rig, out, &[&example("redis/always")], 11) {
             // A single replica has no peer.
-            assert_eq!(count(&cell, "pass"), usize::from(cell["fault"] != "partition-peers"), "{cell}");
+            assert_eq!(
+                count(&cell, "pass"),
+                usize::from(cell["fault"] != "partition-peers" && cell["fault"] != "isolate"),
+                "{cell}"
+            );
         }
     });
 }

@@ -112,7 +112,7 @@ fn the_watchdog_repairs_a_killed_drill() {
         step(&format!("{name}: repaired by the watchdog after {:.0} s", took.as_secs_f64()));
         healthy(&rig);
         // Once the VMs run again, the watchdog cleans up clocks and keys, and it holds the cluster's lock until it is done. The
-        // first `drill repair` that gets the lock must find nothing: anything it repairs is something the watchdog missed.
+        // first `fault repair` that gets the lock must find nothing: anything it repairs is something the watchdog missed.
         let mut repair = rig.run_json(&["drill", "repair"]);
         eventually("the watchdog has exited", timeout, || {
             if repair.code == 75 {

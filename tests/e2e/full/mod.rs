@@ -1,5 +1,5 @@
 //! Only in `make e2e-full`: long series, every fault and every lab, other sizes, and two clusters at a time.
-//! Each test has a cluster of its own, except in `verdicts`.
+//! Each test has a cluster of its own, except in `shipped` and `verdicts`.
 
 mod applications;
 mod backups;
@@ -13,6 +13,7 @@ mod labs;
 mod memory_images;
 mod nodes;
 mod outages;
+mod shipped;
 mod sizes;
 mod software;
 mod upgrades;

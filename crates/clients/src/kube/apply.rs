@@ -35,7 +35,7 @@ impl Api {
     }
 
     /// The live version of an object, if it exists.
-    pub(super) async fn find(&self, object: &Value) -> Result<Option<Value>, ApiError> {
+    pub async fn find(&self, object: &Value) -> Result<Option<Value>, ApiError> {
         let (collection, name) = self.locate(object);
         Ok(if_exists(self.send(collection.get(name)).await)?.map(|live| json!(live)))
     }

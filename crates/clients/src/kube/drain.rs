@@ -1,13 +1,18 @@
-//! Cordons, drains and deletes a Kubernetes node. Respects PodDisruptionBudgets. Does not wait: callers repeat `evict`.
+//! Cordons, drains and deletes a Kubernetes node. Respects PodDisruptionBudgets and grace periods.
 
-use super::objects::{full_name, has_ended};
+use super::objects::{full_name, grace_period, has_ended};
 use super::{Api, ApiError, if_exists};
 use k8s_openapi::api::core::v1::{Node, Pod};
+use ktcw_model::cluster_time::{self, Instant};
 use ktcw_model::spec::NodeName;
+use ktcw_model::wait::TimedOut;
 use kube::ResourceExt as _;
-use kube::api::{DeleteParams, EvictParams, Patch, PatchParams};
+use kube::api::{DeleteParams, EvictParams, Patch, PatchParams, Preconditions};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
+use std::time::Duration;
 
 /// The controller manager adds this taint to a cordoned node.
 const CORDON_TAINT: &str = "node.kubernetes.io/unschedulable";
@@ -19,6 +24,75 @@ pub enum Pods {
     All,
     /// Only those that a controller recreates on another node.
     Managed,
+}
+
+/// One drain of a node. Like `kubectl drain`, it evicts only the pods that it has found at first: a successor that tolerates the cordon
+/// may return to the node.
+pub struct Drain {
+    pub node: NodeName,
+    pods: Pods,
+    uids: OnceLock<BTreeSet<Option<String>>>,
+}
+
+/// A pod that a drain still waits for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Remaining {
+    /// Names the pod, and says why.
+    pub status: String,
+    /// Its grace period, once it is terminating.
+    pub grace_period: Option<Duration>,
+}
+
+impl Drain {
+    pub fn new(node: &NodeName, pods: Pods) -> Drain {
+        Drain { node: node.clone(), pods, uids: OnceLock::new() }
+    }
+
+    /// Repeats `evict`, which is usually [`Api::evict`], until no pod remains. Calls `on_status` whenever the status changes.
+    ///
+    /// # Errors
+    /// No pod has ended for `patience`, and none is within its grace period plus `patience`.
+    pub async fn finish<F: Future<Output = Result<Vec<Remaining>, ApiError>>>(
+        &self,
+        patience: Duration,
+        mut on_status: impl FnMut(&str),
+        evict: impl Fn() -> F,
+    ) -> Result<(), TimedOut> {
+        let start = Instant::now();
+        let (mut last, mut progress, mut fewest) = (String::new(), start, usize::MAX);
+        // The status of each terminating pod → when its grace period ends.
+        let mut ends: BTreeMap<String, Instant> = BTreeMap::new();
+        loop {
+            let status = match evict().await {
+                Ok(left) if left.is_empty() => return Ok(()),
+                Ok(left) => {
+                    if left.len() < fewest {
+                        (progress, fewest) = (Instant::now(), left.len());
+                    }
+                    let end =
+                        |pod: &Remaining| Some(ends.get(&pod.status).copied().unwrap_or(Instant::now() + pod.grace_period?));
+                    ends = left.iter().filter_map(|pod| Some((pod.status.clone(), end(pod)?))).collect();
+                    left.into_iter().map(|pod| pod.status).collect::<Vec<_>>().join("; ")
+                }
+                Err(error) => error.to_string(),
+            };
+            if status != last {
+                on_status(&status);
+                last = status;
+            }
+            if Instant::now() >= ends.values().copied().fold(progress, Instant::max) + patience {
+                return Err(TimedOut { what: format!("{} to be drained", self.node), after: start.elapsed(), last });
+            }
+            cluster_time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    /// Those of the node's present pods that belong to this drain. The first call decides.
+    fn own(&self, mut pods: Vec<Pod>) -> Vec<Pod> {
+        let uids = self.uids.get_or_init(|| pods.iter().map(Pod::uid).collect());
+        pods.retain(|pod| uids.contains(&pod.uid()));
+        pods
+    }
 }
 
 impl Api {
@@ -45,24 +119,47 @@ impl Api {
         Ok(self.pods_on(node).await?.into_iter().filter(must_leave).collect())
     }
 
-    /// Evicts these pods, as far as their PodDisruptionBudgets allow. Returns the remaining pods, each with the reason; empty if the
-    /// node is drained.
+    /// The pods that a finished drain must not have left: those that a drain evicts, unless they are newer than the cordon.
+    pub async fn pods_older_than_cordon(&self, node: &NodeName) -> Result<Vec<Pod>, ApiError> {
+        let taints = self.node(node).await?.spec.and_then(|spec| spec.taints).unwrap_or_default();
+        let cordoned = taints.into_iter().find(|taint| taint.key == CORDON_TAINT).and_then(|taint| taint.time_added);
+        let mut pods = self.evictable_pods(node).await?;
+        pods.retain(|pod| cordoned.is_none() || pod.metadata.creation_timestamp < cordoned);
+        Ok(pods)
+    }
+
+    /// Evicts the pods of a drain, as far as their PodDisruptionBudgets allow. Returns those that remain; empty if the node is drained.
     ///
     /// Evicts nothing until the controller manager has reacted to the cordon. After a restart it waits for its old lease to expire, and
     /// until then evicted pods would stay in their Services and not be replaced.
-    pub async fn evict(&self, node: &NodeName, pods: Pods) -> Result<Vec<String>, ApiError> {
-        let mut found = self.evictable_pods(node).await?;
-        found.retain(|pod| pods == Pods::All || !pod.owner_references().is_empty());
-        if !found.is_empty() && if_exists(self.node(node).await)?.is_some_and(awaits_taint) {
-            return Ok(vec![format!("waiting for the controller manager to add the taint {CORDON_TAINT}")]);
+    pub async fn evict(&self, drain: &Drain) -> Result<Vec<Remaining>, ApiError> {
+        let mut found = self.evictable_pods(&drain.node).await?;
+        found.retain(|pod| drain.pods == Pods::All || !pod.owner_references().is_empty());
+        if !found.is_empty() && if_exists(self.node(&drain.node).await)?.is_some_and(awaits_taint) {
+            return Err(ApiError::NotYet { what: format!("waiting for the controller manager to add the taint {CORDON_TAINT}") });
         }
         let mut left = Vec::new();
-        for pod in found {
+        for pod in drain.own(found) {
             let (pods, name) = (self.namespaced::<Pod>(&pod.namespace().unwrap_or_default()), full_name(&pod.metadata));
-            match self.send(pods.evict(&pod.name_any(), &EvictParams::default())).await {
-                // 429: not allowed by a PodDisruptionBudget now.
-                Err(ApiError::Status { status: 429, body, .. }) => left.push(format!("{name} cannot be evicted yet: {body}")),
-                other => left.extend(if_exists(other)?.map(|_| format!("{name} is terminating"))),
+            // The successor of a StatefulSet's pod has the same name.
+            let only_this = DeleteParams::default().preconditions(Preconditions { uid: pod.uid(), resource_version: None });
+            let evicted = match pod.metadata.deletion_timestamp {
+                Some(_) => Ok(()),
+                None => {
+                    let options = EvictParams { delete_options: Some(only_this), ..EvictParams::default() };
+                    self.send(pods.evict(&pod.name_any(), &options)).await.map(drop)
+                }
+            };
+            match evicted {
+                Ok(()) => {
+                    left.push(Remaining { status: format!("{name} is terminating"), grace_period: Some(grace_period(&pod)) })
+                }
+                // Not allowed by a PodDisruptionBudget now.
+                Err(ApiError::Status { status: 429, body, .. }) => {
+                    left.push(Remaining { status: format!("{name} cannot be evicted yet: {body}"), grace_period: None });
+                }
+                Err(ApiError::Status { status: 404, .. }) => {}
+                Err(error) => return Err(error),
             }
         }
         Ok(left)
@@ -100,6 +197,34 @@ mod tests {
     fn pod(name: &str, owner: Option<&str>, phase: &str) -> Value {
         let owners: Vec<Value> = owner.iter().map(|kind| json!({ "kind": kind, "name": "x" })).collect();
         json!({ "metadata": { "namespace": "default", "name": name, "ownerReferences": owners }, "status": { "phase": phase } })
+    }
+
+    #[test]
+    fn a_successor_on_the_same_node_is_not_evicted() {
+        let pods = |uids: &[&str]| {
+            uids.iter().map(|uid| Pod::deserialize(json!({ "metadata": { "uid": uid } })).expect("a pod")).collect()
+        };
+        let drain = Drain::new(&NodeName::worker(0), Pods::All);
+        assert_eq!(drain.own(pods(&["a", "b"])), pods(&["a", "b"]));
+        assert_eq!(drain.own(pods(&["b", "successor of a"])), pods(&["b"]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_drain_allows_each_pod_its_grace_period_but_does_not_wait_long_for_a_budget() {
+        // Each pod is the second at which it ends, and its grace period. Returns whether the drain succeeds, and after how many seconds.
+        let drain = async |pods: &[(u64, Option<u64>)]| {
+            let (start, drain) = (Instant::now(), Drain::new(&NodeName::worker(0), Pods::All));
+            let remaining = |(end, grace): &(u64, Option<u64>)| Remaining {
+                status: end.to_string(),
+                grace_period: grace.map(Duration::from_secs),
+            };
+            let evict = || async { Ok(pods.iter().filter(|(end, _)| start.elapsed().as_secs() < *end).map(remaining).collect()) };
+            (drain.finish(Duration::from_secs(100), |_| (), evict).await.is_ok(), start.elapsed().as_secs())
+        };
+        assert_eq!(drain(&[(180, Some(1800))]).await, (true, 180));
+        assert_eq!(drain(&[(9999, Some(30))]).await, (false, 130));
+        assert_eq!(drain(&[(9999, None)]).await, (false, 100));
+        assert_eq!(drain(&[(180, Some(1800)), (9999, None)]).await, (false, 280));
     }
 
     #[test]

@@ -6,13 +6,15 @@ mod drain;
 mod labels;
 mod node_data;
 pub mod objects;
+mod pull_policy;
 mod requests;
 mod servers;
 mod user_edits;
 mod workloads;
 
-pub use drain::Pods;
+pub use drain::{Drain, Pods, Remaining};
 pub use node_data::NodeData;
+pub use pull_policy::ImageSet;
 pub use requests::{WaitingRequest, Written};
 pub use servers::ApiServers;
 
@@ -125,6 +127,12 @@ impl Api {
     /// Reads any path, which starts with `/`. For custom resources, and for code that treats several kinds alike.
     pub async fn get_json(&self, path: &str) -> Result<Value, ApiError> {
         self.send(self.client().request(get(path)?)).await
+    }
+
+    /// The items of the list at any path.
+    pub async fn list(&self, path: &str) -> Result<Vec<Value>, ApiError> {
+        let mut list = self.get_json(path).await?;
+        Ok(list.get_mut("items").and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default())
     }
 
     /// Succeeds if `/readyz` of the server at `address` reports that it is ready.

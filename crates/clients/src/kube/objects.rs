@@ -51,6 +51,14 @@ pub fn full_name(object: &ObjectMeta) -> String {
     one_line(&[&object.namespace, &object.name].map(|part| part.as_deref().unwrap_or_default()).join("/"))
 }
 
+/// How long the pod's containers may take to end after its deletion. Kubernetes' default is 30 s.
+pub fn grace_period(pod: &Pod) -> std::time::Duration {
+    let own = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
+    std::time::Duration::from_secs(
+        pod.metadata.deletion_grace_period_seconds.or(own).map_or(30, |seconds| seconds.clamp(0, u32::MAX.into()).unsigned_abs()),
+    )
+}
+
 pub fn has_ended(pod: &Pod) -> bool {
     pod.status.as_ref().is_some_and(|status| matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")))
 }

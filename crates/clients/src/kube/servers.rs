@@ -2,7 +2,7 @@
 
 use super::ApiError;
 use crate::kube::Api;
-use crate::kube::drain::Pods;
+use crate::kube::drain::{Drain, Remaining};
 use async_trait::async_trait;
 use jiff::Timestamp;
 use ktcw_model::plan::{AddonPlan, NodePlan, Plan};
@@ -23,7 +23,7 @@ pub trait ApiServers: Send + Sync {
     async fn label_node(&self, plan: &Plan, node: &NodePlan) -> Result<(), ApiError>;
     async fn registered(&self, node: &NodeName) -> Result<bool, ApiError>;
     async fn cordon(&self, node: &NodeName, cordoned: bool) -> Result<(), ApiError>;
-    async fn evict(&self, node: &NodeName, pods: Pods) -> Result<Vec<String>, ApiError>;
+    async fn evict(&self, drain: &Drain) -> Result<Vec<Remaining>, ApiError>;
     async fn unregister(&self, node: &NodeName) -> Result<(), ApiError>;
 }
 
@@ -62,8 +62,8 @@ impl ApiServers for Api {
     async fn cordon(&self, node: &NodeName, cordoned: bool) -> Result<(), ApiError> {
         Api::cordon(self, node, cordoned).await
     }
-    async fn evict(&self, node: &NodeName, pods: Pods) -> Result<Vec<String>, ApiError> {
-        Api::evict(self, node, pods).await
+    async fn evict(&self, drain: &Drain) -> Result<Vec<Remaining>, ApiError> {
+        Api::evict(self, drain).await
     }
     async fn unregister(&self, node: &NodeName) -> Result<(), ApiError> {
         Api::unregister(self, node).await

@@ -17,8 +17,10 @@ use uuid::Uuid;
 /// Namespace of our element in libvirt's `<metadata>`.
 pub const NAMESPACE: &str = "https://ktcw-vm.invalid/ns/1";
 
-/// CPU model under TCG: the first with AES instructions, which make TLS ten times as fast. With `max`, guests boot no faster.
-const TCG_CPU: &str = "Westmere";
+/// CPU model under TCG, and a feature to remove from it. It is the first with x86-64-v3, which MongoDB and images based on RHEL 10 need.
+/// QEMU also calls it Haswell-v4, but older versions of libvirt do not. With `erms`, glibc would copy memory with instructions that QEMU
+/// emulates byte by byte.
+pub const TCG_CPU: (&str, &str) = ("Haswell-noTSX-IBRS", "erms");
 
 /// Storage paths on libvirt's host.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,6 +50,7 @@ enum Cpu {
     Host,
     HostWithout(&'static str),
     Named(&'static str),
+    NamedWithout(&'static str, &'static str),
 }
 
 struct Disk<'a> {
@@ -152,7 +155,7 @@ pub fn domain_xml(
 ) -> Result<String, HostError> {
     with_digest(&plan.name, |digest| {
         let (domain_type, cpu) = match &plan.accel {
-            Accel::Tcg => ("qemu", Cpu::Named(TCG_CPU)),
+            Accel::Tcg => ("qemu", Cpu::NamedWithout(TCG_CPU.0, TCG_CPU.1)),
             Accel::Kvm { cpu: CpuModel::HostPassthrough } => ("kvm", Cpu::Host),
             Accel::Kvm { cpu: CpuModel::HostPassthroughNoArchCapabilities } => ("kvm", Cpu::HostWithout("arch-capabilities")),
             Accel::Kvm { cpu: CpuModel::Nehalem } => ("kvm", Cpu::Named("Nehalem")),

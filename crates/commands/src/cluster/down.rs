@@ -14,7 +14,12 @@ use ktcw_engine::records::{etcd_snapshot, golden_record};
 use ktcw_engine::snapshot::{self, golden};
 use ktcw_model::host::Owner;
 use ktcw_model::spec::ClusterName;
-use ktcw_state::{ClusterDir, Lock};
+use ktcw_model::wait::until;
+use ktcw_state::{ClusterDir, Lock, StoreError, WATCH};
+use std::time::Duration;
+
+/// `down` does not read the time dilation, so this is real time. An emulated node needs minutes to boot.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// What `down` has deleted.
 pub enum DownOutcome {
@@ -27,6 +32,18 @@ pub enum DownOutcome {
     },
 }
 
+/// A test's clean-up cannot know when a fault expires, so this waits for the background process that repairs one.
+async fn lock_after_repairs(env: &Env) -> Result<(ClusterDir, Lock), OpError> {
+    let attempt = || async {
+        match ClusterDir::open_locked(&env.state_dir, &env.cluster, "down") {
+            Err(StoreError::Busy { holder: Some(holder), .. }) if holder.command == WATCH => Err(format!("waiting for {holder}")),
+            result => Ok(result),
+        }
+    };
+    let locking = until("the repair of a fault", REPAIR_TIMEOUT, Duration::from_millis(250), |text| env.status(text), attempt);
+    Ok(locking.await.map_err(|late| OpError::busy(late.to_string()))??)
+}
+
 /// Deletes the cluster after asking the user.
 pub async fn down(env: &Env) -> Result<DownOutcome, OpError> {
     let (name, parent) = (&env.cluster, &env.state_dir);
@@ -35,7 +52,7 @@ pub async fn down(env: &Env) -> Result<DownOutcome, OpError> {
     if !ClusterDir::exists(parent, name) {
         return orphans(env).await;
     }
-    let (dir, lock) = ClusterDir::open_locked(parent, name, "down")?;
+    let (dir, lock) = lock_after_repairs(env).await?;
     if !env.frontend.approves(&format!("delete cluster {name} (VMs, disks{} and keys)?", etcd_snapshot::count_suffix(&dir)))? {
         return Err(OpError::failed("the cluster was not deleted")
             .hint(format!("to delete it without a question: ktcw-vm down -c {name} --yes")));
@@ -54,9 +71,9 @@ pub async fn down_by_prefix(env: &Env, prefix: &str) -> Result<Vec<(ClusterName,
     }
     let mut results = Vec::new();
     for name in names {
-        let result = match ClusterDir::open_locked(&env.state_dir, &name, "down") {
+        let result = match lock_after_repairs(&env.of(&name)).await {
             Ok((dir, lock)) => remove_confirmed(&env.of(&name), dir, lock).await,
-            Err(error) => Err(error.into()),
+            Err(error) => Err(error),
         };
         results.push((name, result));
     }

@@ -1,7 +1,7 @@
 //! Opens connections from inside the cluster.
 //!
-//! They go through SSH to a controller, and from there to a Service's cluster IP. So they follow the Service like those of any pod, need
-//! no NodePort, and still arrive at a worker that is cut off from its peers. If no controller is left, a worker carries them.
+//! They go through SSH to a controller, and from there to a Service's cluster IP or to a pod. So they follow the Service like those of any
+//! pod, need no NodePort, and still arrive at a worker that is cut off from its peers. If no controller is left, a worker carries them.
 
 use crate::history::failure::Failure;
 use ktcw_clients::ssh::{Guest, GuestError, Tunnel};
@@ -11,8 +11,7 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpListener;
-use tokio::task::JoinSet;
+use tokio::net::TcpStream;
 
 /// kube-proxy's port for health checks. Any answer shows that the node is alive, but an open port keeps sshd from logging errors.
 const HEARTBEAT: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 10256);
@@ -65,19 +64,14 @@ impl Gateway {
         })
     }
 
-    pub async fn forward(self: Arc<Self>, listener: TcpListener, to: SocketAddr) {
-        let mut connections = JoinSet::new();
-        while let Ok((mut client, _)) = listener.accept().await {
-            let (gateway, mut current) = (self.clone(), self.current.subscribe());
-            while connections.try_join_next().is_some() {}
-            connections.spawn(async move {
-                let copy = async {
-                    client.set_nodelay(true).ok()?;
-                    let mut server = gateway.connect(to, Duration::from_secs(5)).await.ok()?;
-                    tokio::io::copy_bidirectional(&mut client, &mut server).await.ok()
-                };
-                tokio::select! { _ = copy => (), _ = current.changed() => () }
-            });
-        }
+    /// Copies between a local connection and `to`, until either side closes it or another node takes over.
+    pub async fn forward(&self, mut client: TcpStream, to: SocketAddr) {
+        let mut current = self.current.subscribe();
+        let copy = async {
+            client.set_nodelay(true).ok()?;
+            let mut server = self.connect(to, Duration::from_secs(5)).await.ok()?;
+            tokio::io::copy_bidirectional(&mut client, &mut server).await.ok()
+        };
+        tokio::select! { _ = copy => (), _ = current.changed() => () }
     }
 }

@@ -1,45 +1,23 @@
 //! Reads what Kubernetes reports about the application: its pods, their owners, their events, and their last log lines.
 
-use crate::history::pods::{Frame, PodState, Workload};
-use futures::future::{join_all, try_join_all};
-use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod};
-use ktcw_clients::kube::objects::{has_ended, is_serving, node_name, ready_condition};
-use ktcw_clients::kube::{Api, ApiError};
+use crate::history::pods::PodState;
+use futures::future::join_all;
+use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Event, Pod};
+use ktcw_clients::kube::Api;
+use ktcw_clients::kube::objects::{has_ended, is_serving};
 use ktcw_fault::model::target::TargetPod;
 use ktcw_fault::model::view::PodView;
 use ktcw_model::cluster_time;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
-use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 const MAX_LOGS: usize = 6;
 const LOG_LINES: i64 = 8;
 /// The kinds of owners that say how many replicas they want, and where.
-pub const WORKLOADS: [(&str, &str); 3] =
+pub(super) const WORKLOADS: [(&str, &str); 3] =
     [("Deployment", "/spec/replicas"), ("StatefulSet", "/spec/replicas"), ("DaemonSet", "/status/desiredNumberScheduled")];
-
-/// All objects of one of the `WORKLOADS`.
-pub async fn workloads(api: &Api, namespace: &str, kind: &str) -> Result<Vec<Value>, ApiError> {
-    let list = api.get_json(&format!("/apis/apps/v1/namespaces/{namespace}/{}s", kind.to_lowercase())).await?;
-    Ok(list["items"].as_array().cloned().unwrap_or_default())
-}
-
-/// A frame without its pods.
-pub(super) async fn workloads_and_nodes(api: &Api, namespace: &str) -> Result<Frame, ApiError> {
-    let (lists, nodes) = tokio::try_join!(try_join_all(WORKLOADS.map(|(kind, _)| workloads(api, namespace, kind))), api.nodes())?;
-    let not_ready = nodes.iter().filter(|node| ready_condition(node).is_none_or(|ready| ready.status != "True"));
-    let mut frame = Frame { not_ready_nodes: not_ready.filter_map(node_name).collect(), ..Frame::default() };
-    for ((kind, path), list) in WORKLOADS.into_iter().zip(lists) {
-        for object in list {
-            let replicas = object.pointer(path).and_then(Value::as_u64).and_then(|count| count.try_into().ok()).unwrap_or(0);
-            let name = format!("{kind}/{}", object["metadata"]["name"].as_str().unwrap_or_default());
-            frame.workloads.insert(name, Workload { replicas, is_managed: object["metadata"]["ownerReferences"].is_array() });
-        }
-    }
-    Ok(frame)
-}
 
 /// Who must replace the pod, such as `StatefulSet/db`. `None`: it belongs to a Job, or has finished its work.
 pub fn owner(pod: &Pod) -> Option<String> {
@@ -98,6 +76,35 @@ pub(super) fn state(pod: &Pod) -> PodState {
     }
 }
 
+/// Whether the pod has started, and none of its containers has stopped since.
+pub(super) fn runs_completely(pod: &Pod) -> bool {
+    let statuses = pod.status.as_ref().and_then(|status| status.container_statuses.as_deref()).unwrap_or_default();
+    let runs = |container: &ContainerStatus| container.state.as_ref().is_some_and(|state| state.running.is_some());
+    pod.metadata.deletion_timestamp.is_none() && !has_ended(pod) && !statuses.is_empty() && statuses.iter().all(runs)
+}
+
+/// What Kubernetes says about a pod that cannot start. A container that has never run has no log, so nothing else explains it.
+pub(super) fn obstacle(pod: &Pod) -> Option<String> {
+    let status = pod.status.as_ref()?;
+    let unscheduled = status.conditions.iter().flatten().find(|it| it.type_ == "PodScheduled" && it.status == "False");
+    let describe = |reason: &Option<String>, message: &Option<String>| {
+        Some(one_line(&[reason.as_deref(), Some(message.as_deref()?)].into_iter().flatten().collect::<Vec<_>>().join(": ")))
+    };
+    let of_container = |container: &ContainerStatus| {
+        let state = container.state.as_ref().filter(|state| state.running.is_none())?;
+        let end = state.terminated.as_ref().or(container.last_state.as_ref().and_then(|last| last.terminated.as_ref()));
+        let why = match end.filter(|end| end.exit_code != 0) {
+            Some(ContainerStateTerminated { reason, message, exit_code, .. }) => {
+                describe(reason, &message.clone().or(Some(format!("exit code {exit_code}"))))
+            }
+            None => state.waiting.as_ref().and_then(|waiting| describe(&waiting.reason, &waiting.message)),
+        };
+        Some(format!("container {}: {}", container.name, why?))
+    };
+    let of_pod = unscheduled.and_then(|it| describe(&it.reason, &it.message)).or(describe(&status.reason, &status.message));
+    of_pod.or_else(|| containers(pod).find_map(of_container))
+}
+
 /// `None` unless the pod has a running container, and is not being deleted.
 pub fn view(pod: &Pod, is_match: bool) -> Option<PodView> {
     let PodState { name, uid, owner, node, active, containers, .. } = state(pod);
@@ -106,9 +113,9 @@ pub fn view(pod: &Pod, is_match: bool) -> Option<PodView> {
 }
 
 /// Never returns.
-pub(super) async fn watch_events(api: &Api, namespace: &str, on_event: &(dyn Fn(String) + Sync)) {
+pub(super) async fn watch_events(api: &Api, namespaces: &[String], on_event: &(dyn Fn(String) + Sync)) {
     let describe = |Event { involved_object: object, reason, message, .. }: Event| {
-        if object.namespace.is_none_or(|own| own == namespace) {
+        if object.namespace.is_none_or(|own| namespaces.contains(&own)) {
             let [name, reason, message] = [object.name, reason, message].map(Option::unwrap_or_default);
             on_event(one_line(&format!("{name}: {reason}: {message}")));
         }
@@ -121,15 +128,14 @@ pub(super) async fn watch_events(api: &Api, namespace: &str, on_event: &(dyn Fn(
 }
 
 /// `POD/CONTAINER (STATUS)` → its last lines, for the pods that look worst.
-pub async fn last_logs(api: &Api, namespace: &str) -> BTreeMap<String, Vec<String>> {
+pub async fn last_logs(api: &Api, mut pods: Vec<Pod>) -> BTreeMap<String, Vec<String>> {
     let api = &api.within(Duration::from_secs(5));
-    let mut pods = api.pods_in(namespace, "").await.unwrap_or_default();
     pods.sort_by_key(|pod| (has_ended(pod), is_serving(pod), -state(pod).restarts));
     let containers = pods.iter().flat_map(|pod| {
         let all = pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
-        all.map(|container| (state(pod), &container.name))
+        all.map(|container| (state(pod), pod.metadata.namespace.as_deref().unwrap_or_default(), &container.name))
     });
-    let logs = containers.take(MAX_LOGS).map(async |(pod, container)| {
+    let logs = containers.take(MAX_LOGS).map(async |(pod, namespace, container)| {
         let tail = |previous| api.log_tail(namespace, &pod.name, container, LOG_LINES, previous);
         let text = match tail(false).await {
             Ok(text) if !text.is_empty() => text,
@@ -140,26 +146,23 @@ pub async fn last_logs(api: &Api, namespace: &str) -> BTreeMap<String, Vec<Strin
     join_all(logs).await.into_iter().collect()
 }
 
-/// Waits until every pod of the namespace is ready or has ended. One replica is enough for a probe, but a drill must start with all.
-pub async fn await_pods(api: &Api, namespace: &str, deadline: Duration) -> Result<(), String> {
-    let all_ready = || async {
-        // Twice, because a controller may be about to create the next pod.
-        for _ in 0..2 {
-            cluster_time::sleep(Duration::from_millis(500)).await;
-            let pods = api.pods_in(namespace, "").await.map_err(|error| error.to_string())?;
-            if let Some(pod) = pods.iter().find(|pod| !is_serving(pod) && !has_ended(pod)).map(state) {
-                return Err(format!("{} is not ready ({})", pod.name, pod.status));
-            }
-        }
-        Ok(())
-    };
-    ktcw_model::wait::retry("its pods", deadline, all_ready).await.map_err(|error| error.to_string())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn a_pod_that_cannot_start_has_the_reason_that_kubernetes_gives() {
+        let why = |status| obstacle(&serde_json::from_value(json!({ "status": status })).expect("a pod"));
+        let of = |state, last| why(json!({ "containerStatuses": [{ "name": "db", "state": state, "lastState": last }] }));
+        let waiting = |reason: &str| json!({ "waiting": { "reason": reason, "message": "wait" } });
+        let failed = json!({ "terminated": { "exitCode": 128, "reason": "StartError", "message": "no such file" } });
+        assert_eq!(of(waiting("CrashLoopBackOff"), failed.clone()).as_deref(), Some("container db: StartError: no such file"));
+        assert_eq!(of(waiting("ErrImagePull"), json!({})).as_deref(), Some("container db: ErrImagePull: wait"));
+        assert_eq!(of(json!({ "running": {} }), failed), None);
+        let unscheduled = json!({ "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "no memory" });
+        assert_eq!(why(json!({ "conditions": [unscheduled] })).as_deref(), Some("Unschedulable: no memory"));
+    }
 
     #[test]
     fn a_pod_that_ends_well_has_finished_its_work_unless_it_was_deleted() {

@@ -1,4 +1,4 @@
-//! Asks whether the application works: over HTTP or TCP, with a command, or by a Kubernetes condition.
+//! Asks whether the application works: over HTTP, HTTPS or TCP, with a command, or by a Kubernetes condition.
 
 use super::Access;
 use crate::file::application::{Address, Probe};
@@ -6,6 +6,7 @@ use crate::history::failure::{Blame, Failure};
 use http_body_util::{BodyExt as _, Limited};
 use hyper_util::rt::TokioIo;
 use ktcw_clients::ssh::quote;
+use ktcw_clients::tls::connect_unverified;
 use ktcw_fault::model::clock::human;
 use ktcw_model::cluster_time;
 use ktcw_model::sanitize::one_line;
@@ -30,14 +31,10 @@ impl Access {
         let output = match (probe.address(), probe.condition()) {
             (Some(address), _) => {
                 let request = async {
-                    let to = self.find(&address)?;
+                    let connect = |to: Address| async move { self.ports.connect(&to.host, to.port, timeout).await };
                     match probe.tcp {
-                        Some(_) => self.gateway.connect(to, timeout).await.map(|_| String::new()),
-                        None => {
-                            let connect =
-                                |address: Address| async move { self.gateway.connect(self.find(&address)?, timeout).await };
-                            self.destinations.fetch(&address, |next| self.find(next).is_ok(), connect).await
-                        }
+                        Some(_) => connect(address).await.map(|_| String::new()),
+                        None => self.destinations.fetch(&address, |next| self.ports.knows(&next.host, next.port), connect).await,
                     }
                 };
                 let timed_out = |_| Failure::application(format!("no answer within {}", human(timeout)));
@@ -88,7 +85,14 @@ impl Destinations {
     ) -> Result<String, Failure> {
         let mut address = start.clone();
         for _ in 0..=MAX_REDIRECTS {
-            let page = get(connect(address.clone()).await?, &address).await;
+            let connection = connect(address.clone()).await?;
+            let page = match address.is_tls {
+                true => match connect_unverified(&address.host, connection).await {
+                    Ok(connection) => get(connection, &address).await,
+                    Err(error) => Err(format!("TLS: {error}").into()),
+                },
+                false => get(connection, &address).await,
+            };
             let page = page.map_err(|why| Failure::application(one_line(&why.to_string())))?;
             let mut usual = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             match page {
@@ -116,7 +120,7 @@ fn out_of_reach(location: &str, usual: Option<&String>) -> Failure {
     match usual {
         Some(usual) => Failure::application(format!("it leads to {location} instead of {usual}")),
         None => Failure::user(format!(
-            "it redirects to {location}, which is no plain HTTP Service; probe another path, or use a command"
+            "it redirects to {location}, which is neither a Service nor a pod; probe another path, or use a command"
         )),
     }
 }
@@ -127,7 +131,10 @@ async fn get(
 ) -> Result<Page, Box<dyn std::error::Error + Send + Sync>> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(connection)).await?;
     let request = async move {
-        let host = if address.port == 80 { address.service.clone() } else { format!("{}:{}", address.service, address.port) };
+        let host = match (address.is_tls, address.port) {
+            (false, 80) | (true, 443) => address.host.clone(),
+            (_, port) => format!("{}:{port}", address.host),
+        };
         let response = sender.send_request(http::Request::get(&address.path).header("host", host).body(String::new())?).await?;
         match (response.status(), response.headers().get("location")) {
             (status, Some(location)) if status.is_redirection() => Ok(Page::Redirect(location.to_str()?.to_owned())),

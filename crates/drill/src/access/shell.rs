@@ -2,6 +2,7 @@
 
 use crate::history::failure::Failure;
 use crate::workload::world::{ClientPipes, keep_end};
+use ktcw_engine::caller::Caller;
 use ktcw_fault::model::clock::human;
 use ktcw_model::cluster_time;
 use nix::sys::signal::{Signal, killpg};
@@ -16,6 +17,8 @@ use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 pub struct Shell {
     pub directory: PathBuf,
     pub environment: Vec<(OsString, OsString)>,
+    /// The user as whom commands run. `None`: the same as this program.
+    pub caller: Option<Caller>,
 }
 
 /// Dropping it kills the command, and everything that it has started.
@@ -35,6 +38,10 @@ impl Drop for Process {
 impl Shell {
     fn spawn(&self, line: &str) -> Result<(Process, ChildStdout, ChildStderr), Failure> {
         let mut command = Command::new("setpriv");
+        command
+            .args(self.caller.iter().flat_map(Caller::setpriv_arguments))
+            .envs(self.caller.iter().flat_map(Caller::environment));
+        command.env_remove(Caller::VARIABLE);
         // A loop in the command must end even if this process is killed.
         command.args(["--pdeathsig", "KILL", "/bin/sh"]);
         command.args(["-ec", line]).current_dir(&self.directory).envs(self.environment.iter().cloned()).process_group(0);
@@ -76,7 +83,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_command_ends_at_its_first_error_and_takes_its_background_processes_along() {
-        let (shell, minute) = (Shell { directory: "/".into(), environment: Vec::new() }, Duration::from_secs(60));
+        let (shell, minute) = (Shell { directory: "/".into(), environment: Vec::new(), caller: None }, Duration::from_secs(60));
         assert_eq!(shell.run("sleep 600 & echo a", minute).await, Ok("a\n".to_owned()));
         let failure = shell.run("echo why >&2; false; true", minute).await.expect_err("it fails");
         assert_eq!((failure.to_string(), failure.with_its_output()), ("exit status: 1".into(), "exit status: 1\n    why".into()));

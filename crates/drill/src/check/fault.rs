@@ -63,7 +63,7 @@ pub fn missed_the_application(record: &Record, application: &ApplicationHistory)
     let matters =
         |node: &NodeName| node.role() == Role::Controller || pods().any(|pod| pod.active && pod.node == node.to_string());
     let names: Vec<String> = record.touched().iter().map(NodeName::to_string).collect();
-    let seen = format!("no pod in namespace {} runs on {}", record.drill.namespace(), names.join(" or "));
+    let seen = format!("no pod in namespace {} runs on {}", record.drill.namespaces().join(" or "), names.join(" or "));
     let check = Check::new("effect", "the fault reaches the application", Verdict::Unknown, seen).blaming(Blame::User);
     (!record.touched().iter().any(matters)).then_some(check)
 }

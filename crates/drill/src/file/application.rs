@@ -17,7 +17,7 @@ pub struct Setup {
     /// Image archives, or names of images in Docker or Podman on this computer.
     #[serde(default)]
     pub images: Vec<String>,
-    /// Files or directories for `kubectl apply`.
+    /// Files, directories with their subdirectories, or kustomizations, for `kubectl apply`.
     #[serde(default)]
     pub manifests: Vec<PathBuf>,
     /// A shell command, which runs on this computer.
@@ -25,7 +25,7 @@ pub struct Setup {
     /// Files or directories that the command reads, such as a Helm chart. The setup runs again when they change.
     #[serde(default)]
     pub inputs: Vec<PathBuf>,
-    /// For the command, and again until all probes pass.
+    /// For each manifest, for the command, and then for each further pod to become ready, until all probes pass.
     #[serde(default = "seconds::<120>")]
     pub timeout: Bound,
 }
@@ -36,10 +36,10 @@ pub struct Setup {
 pub struct Probe {
     /// For the report.
     pub name: Option<String>,
-    /// `http://SERVICE[:PORT]/PATH` answers a GET with a status of 2xx. Redirects are followed, and must end where they did
-    /// before the fault.
+    /// `http://NAME[:PORT]/PATH` or `https://…` answers a GET with a status of 2xx. NAME is a Service or a pod. Redirects are
+    /// followed, and must end where they did before the fault. Certificates are not verified.
     pub http: Option<String>,
-    /// `SERVICE:PORT` accepts a connection.
+    /// `NAME:PORT` of a Service or a pod accepts a connection.
     pub tcp: Option<String>,
     /// A shell command on this computer exits with 0.
     pub command: Option<String>,
@@ -128,10 +128,12 @@ fn seconds<const N: u16>() -> Bound {
     Bound::seconds(N.into())
 }
 
-/// The parts of `http://SERVICE:PORT/PATH`.
+/// The parts of `http://HOST:PORT/PATH`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Address {
-    pub service: String,
+    pub is_tls: bool,
+    /// A Service or a pod.
+    pub host: String,
     pub port: u16,
     pub path: String,
 }
@@ -139,15 +141,16 @@ pub struct Address {
 impl Address {
     /// `web:80/shop`
     pub fn without_query(&self) -> String {
-        one_line(&format!("{}:{}{}", self.service, self.port, self.path.split('?').next().unwrap_or_default()))
+        one_line(&format!("{}:{}{}", self.host, self.port, self.path.split('?').next().unwrap_or_default()))
     }
 
-    /// Where a redirect leads. `None`: not to plain HTTP.
+    /// Where a redirect leads. `None`: neither to HTTP nor to HTTPS.
     pub fn join(&self, location: &str) -> Option<Address> {
-        let url = url::Url::parse(&format!("http://{}:{}{}", self.service, self.port, self.path)).ok()?.join(location).ok()?;
-        let path = url[url::Position::BeforePath..url::Position::AfterQuery].to_owned();
-        Some(Address { service: url.host_str()?.to_owned(), port: url.port_or_known_default()?, path })
-            .filter(|_| url.scheme() == "http")
+        let scheme = if self.is_tls { "https" } else { "http" };
+        let url = url::Url::parse(&format!("{scheme}://{}:{}{}", self.host, self.port, self.path)).ok()?.join(location).ok()?;
+        let (is_tls, path) = (url.scheme() == "https", url[url::Position::BeforePath..url::Position::AfterQuery].to_owned());
+        Some(Address { is_tls, host: url.host_str()?.to_owned(), port: url.port_or_known_default()?, path })
+            .filter(|_| is_tls || url.scheme() == "http")
     }
 }
 
@@ -183,13 +186,16 @@ impl Probe {
     /// `None`: it has no valid `http` or `tcp`.
     pub fn address(&self) -> Option<Address> {
         let uri: http::Uri = self.http.as_ref().or(self.tcp.as_ref())?.parse().ok()?;
+        let has_port = uri.authority()?.as_str() != uri.host()?;
         let port = match (uri.scheme_str(), self.http.is_some()) {
-            (Some("http"), true) if uri.authority()?.as_str() == uri.host()? => 80,
-            (Some("http"), true) | (None, false) => uri.port_u16()?,
+            (Some("http"), true) if !has_port => 80,
+            (Some("https"), true) if !has_port => 443,
+            (Some("http" | "https"), true) | (None, false) => uri.port_u16()?,
             _ => return None,
         };
         Some(Address {
-            service: uri.host()?.to_owned(),
+            is_tls: uri.scheme_str() == Some("https"),
+            host: uri.host()?.to_owned(),
             port,
             path: uri.path_and_query().map_or("/", |path| path.as_str()).to_owned(),
         })
@@ -198,8 +204,8 @@ impl Probe {
     fn problem(&self) -> Option<&'static str> {
         let rules = [
             (self.subjects().count() != 1, "needs exactly one of http, tcp, command and condition"),
-            (self.http.is_some() && self.address().is_none(), "accepted: http://SERVICE[:PORT]/PATH; for HTTPS, use a command"),
-            (self.tcp.is_some() && self.address().is_none(), "accepted: SERVICE:PORT"),
+            (self.http.is_some() && self.address().is_none(), "accepted: http://NAME[:PORT]/PATH or https://…"),
+            (self.tcp.is_some() && self.address().is_none(), "accepted: NAME:PORT"),
             (self.condition.is_some() && self.condition().is_none(), "accepted: CONDITION KIND/NAME"),
             (self.contains.is_some() && self.http.is_none() && self.command.is_none(), "contains needs http or command"),
             (self.timeout.of(&Timing::native()).is_zero(), "its timeout must be above 0"),
@@ -231,17 +237,25 @@ impl Drill {
     }
 }
 
+pub fn is_namespace(name: &str) -> bool {
+    !name.is_empty() && name.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '-'))
+}
+
 /// What is wrong with the keys that describe the application.
 pub(super) fn problems(drill: &Drill) -> Vec<String> {
     let mut problems = Vec::new();
     let needs_pods = |(fault, target): (&Fault, &FaultTarget)| fault.is_for_pods() || target.needs_pods();
-    let describes_one =
-        drill.setup.is_some() || drill.namespace.is_some() || !drill.recovery.is_default() || !drill.commands().is_empty();
+    let names_pods = drill.namespace.is_some() || !drill.other_namespaces.is_empty() || drill.unready.is_some();
+    let describes_one = drill.setup.is_some() || names_pods || !drill.recovery.is_default() || !drill.commands().is_empty();
     if !drill.watches_application() && (describes_one || drill.faults().any(needs_pods)) {
         problems.push("a drill for an application needs at least one [[probe]], or a [client]".to_owned());
     }
-    if drill.namespace().is_empty() || !drill.namespace().chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '-')) {
-        problems.push("namespace: accepted: lower-case letters a-z, digits and '-'".to_owned());
+    for (nth, _) in drill.namespaces().iter().enumerate().filter(|(_, name)| !is_namespace(name)) {
+        let key = if nth == 0 { "namespace" } else { "other_namespaces" };
+        problems.push(format!("{key}: accepted: lower-case letters a-z, digits and '-'"));
+    }
+    if drill.unready.as_ref().is_some_and(|selector| selector.trim().is_empty()) {
+        problems.push("unready: the selector is empty".to_owned());
     }
     let timeouts = drill.client.iter().flat_map(|client| [&client.timeout, &client.settle]);
     if timeouts.chain(drill.setup.iter().map(|setup| &setup.timeout)).any(|bound| bound.of(&Timing::native()).is_zero()) {

@@ -69,6 +69,12 @@ pub struct Drill {
     /// The namespace of the application. Default: `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
+    /// More namespaces of the application, such as that of its operator. Their pods must recover too, and can be targets.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_namespaces: Vec<String>,
+    /// A label selector for pods that are not ready by design, such as standbys. They count as ready while all their containers run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unready: Option<String>,
     /// Where commands run and relative paths start. Default: the directory of the drill file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub directory: Option<PathBuf>,

@@ -85,6 +85,17 @@ impl Drill {
         self.namespace.as_deref().unwrap_or("default")
     }
 
+    /// `namespace`, and then the others.
+    pub fn namespaces(&self) -> Vec<String> {
+        let mut all = vec![self.namespace().to_owned()];
+        for other in &self.other_namespaces {
+            if !all.contains(other) {
+                all.push(other.clone());
+            }
+        }
+        all
+    }
+
     pub fn directory(&self) -> &Path {
         self.directory.as_deref().unwrap_or(Path::new("."))
     }

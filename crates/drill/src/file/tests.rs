@@ -144,7 +144,7 @@ fn mistakes_in_a_drill_file_are_explained() {
         ("# [client]\n#", "[client]\nsettle = '0 s'\n"),
         ("\"power-off\"", "\"kill-pod\""),
         ("\"power-off\"", "\"move-leader\""),
-        ("http://web/", "https://web/"),
+        ("http://web/", "ftp://web/"),
         ("recover = \"90 s\"", "tcp = 'web:80' #"),
         ("# [[then]]\n#", "[[then]]\n"),
     ];

@@ -55,6 +55,8 @@ pub fn drill(name: &str, title: String) -> Drill {
         recovery: Recovery::default(),
         seed: None,
         namespace: None,
+        other_namespaces: Vec::new(),
+        unready: None,
         directory: None,
     }
 }

@@ -113,6 +113,6 @@ impl<'a> Phases<'a> {
     /// The journal entry that lets another process repair this run.
     pub fn pending(&self, repair: &[Act]) -> Pending {
         let tidy = self.record.first_step().script.tidy.clone();
-        Pending { run: self.record.run.clone(), drill: self.drill.name.clone(), repair: repair.to_vec(), tidy }
+        Pending { run: self.record.run.clone(), drill: self.drill.name.clone(), repair: repair.to_vec(), tidy, until: None }
     }
 }

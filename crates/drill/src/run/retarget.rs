@@ -9,7 +9,7 @@ use crate::history::record::StepRecord;
 use crate::run::options::Stage;
 use crate::run::phases::{Phases, Running};
 use crate::run::precheck::{RECHECK_ELECTIONS, check_effect, plan, recheck};
-use ktcw_fault::model::fault::{Fault, Side};
+use ktcw_fault::model::fault::{Fault, Sides};
 use ktcw_fault::model::target::{FaultTarget, NoTarget};
 use ktcw_fault::model::view::{ClusterView, MemberView};
 use ktcw_model::cluster_time::sleep;
@@ -79,7 +79,9 @@ impl Phases<'_> {
             view = kube.view().await.map_err(Failure::ours)?.complete(view);
         }
         if let Some(application) = &self.options.application
-            && (target.needs_pods() || *target == FaultTarget::Worker || *fault == Fault::Partition { from: Side::Peers })
+            && (target.needs_pods()
+                || *target == FaultTarget::Worker
+                || matches!(fault, Fault::Partition { from } if *from != Sides::Api))
         {
             view.pods = application.pods(target.selector().unwrap_or_default()).await?;
         }

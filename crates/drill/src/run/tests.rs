@@ -113,8 +113,13 @@ async fn timers_stay_armed_until_the_fault_is_repaired() {
     let injector = Node { cut: true.into(), armed: true.into(), silent: true.into() };
     let (etcd_cluster, options, log) = (etcd_cluster(), options(), MemoryLog::default());
     let (drill, chosen, script) = cut();
-    let pending =
-        Pending { run: options.run.clone(), drill: drill.name.clone(), repair: script.repair.clone(), tidy: script.tidy.clone() };
+    let pending = Pending {
+        run: options.run.clone(),
+        drill: drill.name.clone(),
+        repair: script.repair.clone(),
+        tidy: script.tidy.clone(),
+        until: None,
+    };
     log.record(&pending).expect("recorded");
 
     let mut phases = Phases::new(&drill, &etcd_cluster, &injector, &log, &options, before(chosen, script.clone()));

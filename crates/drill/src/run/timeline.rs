@@ -9,11 +9,11 @@ use crate::run::phases::Phases;
 use crate::workload::etcd_keys::read_prefix;
 use futures::FutureExt as _;
 use futures::future::{LocalBoxFuture, Shared, join_all, try_join_all};
-use ktcw_fault::inject::perform;
 use ktcw_fault::inject::repair::{disarm_if_repaired, leftovers, undo};
+use ktcw_fault::inject::{PROOF_TIMEOUT, await_proof, perform};
 use ktcw_fault::model::act::{Act, Claim};
 use ktcw_fault::model::clock::{At, Clock, human};
-use ktcw_fault::model::injector::{InjectError, Injector, Leftover, Proof};
+use ktcw_fault::model::injector::{InjectError, Injector, Leftover};
 use ktcw_fault::model::script::Script;
 use ktcw_fault::model::time_bounds::{Bound, Timing};
 use ktcw_model::cluster_time::sleep;
@@ -23,8 +23,6 @@ use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long to retry a check that a fault took effect.
-const PROOF_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long after the planned repair the timers inside the targets fire: the longer of this and `DEAD_MAN_ELECTIONS` election timeouts.
 const DEAD_MAN_MARGIN: Duration = Duration::from_secs(30);
 const DEAD_MAN_ELECTIONS: u32 = 30;
@@ -224,7 +222,7 @@ impl<'a> Timeline<'a> {
     /// In the order of their scripts, but VMs are started first: they must be on before anything can be undone in them.
     fn outstanding_acts(&self) -> Vec<Act> {
         let mut acts: Vec<Act> = self.outstanding.borrow().iter().map(|(act, _)| act.clone()).collect();
-        acts.sort_by_key(|act| !matches!(act, Act::PowerOnHost { .. } | Act::PowerOn { .. } | Act::Resume { .. }));
+        acts.sort_by_key(|act| !act.starts_vms());
         acts
     }
 
@@ -296,14 +294,8 @@ impl<'a> Timeline<'a> {
     }
 }
 
-/// Asks the injector for proof of a claim, with retries.
+/// `still`: the claim has held before, so there is nothing to wait for.
 async fn check_claim(injector: &dyn Injector, claim: &Claim, still: bool, clock: Clock) -> ClaimCheck {
-    let end = clock.now().plus(if still { Duration::from_millis(300) } else { PROOF_TIMEOUT });
-    loop {
-        let proof = injector.prove(claim).await.unwrap_or_else(|error| Proof { held: false, evidence: error.to_string() });
-        if proof.held || clock.now() >= end {
-            return ClaimCheck { at: clock.now(), claim: claim.clone(), still, proof };
-        }
-        sleep(Duration::from_millis(50)).await;
-    }
+    let proof = await_proof(injector, claim, if still { Duration::from_millis(300) } else { PROOF_TIMEOUT }).await;
+    ClaimCheck { at: clock.now(), claim: claim.clone(), still, proof }
 }

@@ -26,9 +26,9 @@ pub trait Application: Send + Sync {
     fn start_client(&self, command: &str) -> Result<ClientPipes, Failure>;
     fn run_command<'a>(&'a self, command: &'a str, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>>;
 
-    /// The pods of the namespace, their owners and the nodes. The caller sets its time.
+    /// The application's pods, their owners and the nodes. The caller sets its time.
     fn frame(&self) -> BoxFuture<'_, Result<Frame, Failure>>;
-    /// The running pods of the namespace, and whether each matches the label selector.
+    /// Its running pods, and whether each matches the label selector.
     fn pods<'a>(&'a self, selector: &'a str) -> BoxFuture<'a, Result<Vec<PodView>, Failure>>;
     /// Fails if draining the node would destroy the user's work.
     fn check_drain<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<(), Failure>>;

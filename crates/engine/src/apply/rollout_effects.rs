@@ -3,6 +3,7 @@
 use crate::apply::action::Step;
 use crate::apply::world::{StepError, World, await_apiserver, await_leaders, wait};
 use crate::apply::{etcd_member, file_rollout as files};
+use ktcw_clients::kube::Drain;
 use ktcw_clients::kube::{ApiServers, Pods};
 use ktcw_clients::libvirt::xml::console_volume;
 use ktcw_clients::ssh::{Cmd, Guest, put, run_ok};
@@ -10,7 +11,7 @@ use ktcw_model::event::{Event, Events};
 use ktcw_model::host::{Done, HostError};
 use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::sanitize::one_line;
-use ktcw_model::wait::{Readiness, retry};
+use ktcw_model::wait::retry;
 use std::time::Duration;
 
 /// In the order in which they are stopped: clients before the API server.
@@ -134,21 +135,16 @@ pub(super) async fn drain(
         // Controllers recreate its pods on other nodes once the node object is deleted.
         return Ok(true);
     }
-    let deadline = plan.timers.node_ready_deadline();
-    let drained = wait(step, events, format!("{} to be drained", node.name), deadline, || async {
-        match world.api.evict(&node.name, pods).await {
-            Ok(left) if left.is_empty() => Readiness::Ready(()),
-            Ok(left) => Readiness::NotYet(left.join("; ")),
-            Err(error) => Readiness::NotYet(error.to_string()),
-        }
-    });
-    match drained.await {
-        Err(StepError::TimedOut(late)) if force => {
-            let (stage, id, node) = (step.stage, step.id.to_string(), step.node.clone());
-            events.send(Event::StepStatus { stage, step: id, node, status: format!("{late}; removing the node anyway") });
-            Ok(true)
-        }
-        Err(StepError::TimedOut(late)) => Err(StepError::Drain { late }),
-        other => other,
+    let show = |status: &str| {
+        let (stage, id, node) = (step.stage, step.id.to_string(), step.node.clone());
+        events.send(Event::StepStatus { stage, step: id, node, status: status.to_owned() });
+    };
+    show(&format!("waiting for {} to be drained", node.name));
+    let drain = Drain::new(&node.name, pods);
+    match drain.finish(plan.timers.node_ready_deadline(), show, || world.api.evict(&drain)).await {
+        Ok(()) => {}
+        Err(late) if force => show(&format!("{late}; removing the node anyway")),
+        Err(late) => return Err(StepError::Drain { late }),
     }
+    Ok(true)
 }

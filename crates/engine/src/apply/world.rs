@@ -116,13 +116,12 @@ where
     events.send(status(format!("waiting for {what}")));
     let on_progress = |text: &str| {
         events.send(match step.action {
-            // These name the pods that the step waits for.
-            Action::Drain { .. } | Action::AwaitWorkloads => status(text.to_owned()),
+            // It names the pods that the step waits for.
+            Action::AwaitWorkloads => status(text.to_owned()),
             _ => Event::StepDetail { step: id.clone(), node: node.clone(), detail: text.to_owned() },
         });
     };
-    let is_expensive =
-        matches!(step.action, Action::AwaitBoot | Action::PromoteMember | Action::RemoveMember | Action::Drain { .. });
+    let is_expensive = matches!(step.action, Action::AwaitBoot | Action::PromoteMember | Action::RemoveMember);
     let every = if is_expensive { SLOW_POLL } else { FAST_POLL };
     let probe = || {
         let result = probe();

@@ -41,8 +41,8 @@ impl MemoryImage {
         let DomainPlan { memory_mib, cpus, accel, dilation, cmdline, .. } = domain;
         let StoragePlan { base_volume, kernel_volume, initrd_volume, .. } = storage;
         let disks: Vec<&DiskKind> = domain.disks.iter().map(|disk| &disk.kind).collect();
-        let inputs =
-            serde_json::json!([host, base_volume, kernel_volume, initrd_volume, memory_mib, cpus, accel, cmdline, disks]);
+        let cpu = (cpus, accel, xml::TCG_CPU);
+        let inputs = serde_json::json!([host, base_volume, kernel_volume, initrd_volume, memory_mib, cpu, cmdline, disks]);
         MemoryImage(dir.join(format!("{}-x{dilation}", hex(&Sha256::digest(inputs.to_string())[..8]))))
     }
 

@@ -13,6 +13,7 @@ use crate::apply::{self, World};
 use crate::cluster::preconditions::{self, Command};
 use crate::env::Env;
 use crate::error::OpError;
+use crate::images::pull_policy;
 use crate::observe::health;
 use crate::power::state::ClusterPower;
 use crate::power::{self, Vms};
@@ -23,6 +24,7 @@ use crate::records::unfinished;
 use crate::snapshot;
 use crate::snapshot::golden::{self, SaveOutcome};
 use crate::snapshot::vms::SnapshotContext;
+use ktcw_clients::kube::ImageSet;
 use ktcw_clients::libvirt::{Host, blocking};
 use ktcw_clients::ssh::reseed::reseed;
 use ktcw_health::Since;
@@ -156,6 +158,9 @@ impl<'a> Convergence<'a> {
             if request.command == Command::Up {
                 run.resize_nodes(dir, &plan, &world, events).await?;
             }
+            if request.command == Command::Up || request.command == Command::ChangeCluster {
+                update_pull_policies(&run, dir, &plan, &world).await?;
+            }
             close_changes(&run, dir, &plan, &world).await?;
         }
         let vms = Vms { plan, host: run.host.clone(), owner: dir.owner() };
@@ -248,6 +253,17 @@ async fn close_changes(run: &Run, dir: &ClusterDir, plan: &Plan, world: &World) 
         }
     }
     power::mark_clocks_synced(&run.journal, &history)?;
+    Ok(())
+}
+
+async fn update_pull_policies(run: &Run, dir: &ClusterDir, plan: &Plan, world: &World) -> Result<(), OpError> {
+    let (archives, api) = (dir.load_images()?.unwrap_or_else(Vec::new), || crate::env::api(plan, &world.keyring));
+    if !archives.is_empty() {
+        pull_policy::ensure(&api()?, plan, ImageSet::Loaded, &archives).await?;
+    }
+    if run.changes_settings && plan.spec.settings.keep_pull_policy {
+        pull_policy::ensure(&api()?, plan, ImageSet::Setup, &[]).await?;
+    }
     Ok(())
 }
 

@@ -50,7 +50,7 @@ pub enum Reason {
     NotRunning,
     /// An earlier command was interrupted, and must be finished or undone first.
     Unfinished,
-    /// The cluster has a fault that `drill repair` removes.
+    /// The cluster has a fault that `fault repair` removes.
     ActiveFault,
     /// A lab is open.
     LabOpen,

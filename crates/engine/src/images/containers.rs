@@ -120,15 +120,6 @@ pub(crate) async fn load_missing(
     Ok(!missing.is_empty())
 }
 
-/// Loads missing images again, after a snapshot was restored. Returns a line for each worker where that failed.
-pub async fn reload(dir: &ClusterDir, plan: &Plan, guests: &dyn Guest) -> Result<Vec<String>, OpError> {
-    let archives: Vec<LoadedArchive> = dir.load_images()?.unwrap_or_default();
-    let (images, timeout) = (dir.images(), plan.timers.probe_deadline());
-    let reloads = plan.kubelets().map(|worker| load_missing(guests, &worker.name, &archives, &images, timeout));
-    let failed = join_all(reloads).await.into_iter().filter_map(Result::err);
-    Ok(failed.map(|error| format!("loaded images are missing: {error}; to load them: ktcw-vm up -c {}", plan.cluster)).collect())
-}
-
 /// Writes the record, then deletes the archives that it no longer names.
 pub fn save(dir: &ClusterDir, lock: &Lock, archives: &[LoadedArchive]) -> Result<(), OpError> {
     dir.save_images(lock, &archives)?;

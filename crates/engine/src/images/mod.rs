@@ -3,5 +3,7 @@
 pub mod addons;
 pub mod containers;
 pub mod progress;
+pub mod pull_policy;
+pub mod reload;
 pub mod sources;
 pub mod versions;

@@ -5,7 +5,7 @@ use crate::cluster::locked::{LockedCluster, or_interrupted};
 use crate::cluster::session::Session;
 use crate::error::OpError;
 use crate::error::reason::Reason;
-use crate::images::containers;
+use crate::images::reload::reload;
 use crate::observe::health::await_healthy;
 use crate::power::Vms;
 use crate::preflight::memory::Measured;
@@ -111,7 +111,7 @@ pub async fn restore_record(opened: &LockedCluster, record: Record, verify: bool
     let guests = opened.session.guests()?;
     let verifying = async {
         let after = sync_and_compare(&journal, &plan, &opened.session.keyring, &*guests, &record.members).await;
-        for line in containers::reload(&opened.session.dir, &plan, &*guests).await? {
+        for line in reload(&opened.session.dir, &plan, &*guests, &opened.session.keyring).await? {
             env.status(&line);
         }
         let report = match verify {

@@ -15,10 +15,26 @@ use crate::vms::Vms;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use ktcw_clients::ssh::Output;
+use ktcw_model::cluster_time::{Instant, sleep};
 use ktcw_model::plan::NodePlan;
 use ktcw_model::spec::{NodeName, Role};
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+/// How long to retry a check that a fault took effect.
+pub const PROOF_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Asks for proof of a claim until it holds, for at most `timeout`. Returns the last evidence.
+pub async fn await_proof(injector: &dyn Injector, claim: &Claim, timeout: Duration) -> Proof {
+    let end = Instant::now() + timeout;
+    loop {
+        let proof = injector.prove(claim).await.unwrap_or_else(|error| Proof { held: false, evidence: error.to_string() });
+        if proof.held || Instant::now() >= end {
+            return proof;
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
+}
 
 impl Injector for Vms {
     fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), InjectError>> {

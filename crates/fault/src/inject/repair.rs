@@ -52,7 +52,7 @@ pub async fn repair(etcd_cluster: &EtcdCluster, injector: &dyn Injector, log: &d
         match finish_one(etcd_cluster, injector, fault, &mut done).await {
             Ok(()) => {
                 finished.push(&fault.run);
-                done.push(format!("{} (run {})", fault.drill, fault.run));
+                done.push(format!("{} ({}{})", fault.drill, if fault.until.is_some() { "" } else { "run " }, fault.run));
             }
             // Continue, so that one fault that cannot be repaired does not keep the others active.
             Err(why) => {

@@ -7,6 +7,8 @@ use crate::model::injector::Proof;
 use crate::model::script::Script;
 use crate::model::target::{FaultTarget, TargetPod};
 use crate::vms::Vms;
+use k8s_openapi::api::core::v1::Pod;
+use ktcw_clients::kube::objects::grace_period;
 use ktcw_model::wait::retry;
 use serde_json::json;
 
@@ -23,7 +25,7 @@ impl Kind for DeletePod {
 }
 
 pub(crate) async fn prove(vms: &Vms, pod: &TargetPod) -> Result<Proof, String> {
-    Ok(Proof { held: !vms.exists(pod).await?, evidence: format!("asked the API for UID {}", pod.uid) })
+    Ok(Proof { held: vms.find_pod(pod).await?.is_none(), evidence: format!("asked the API for UID {}", pod.uid) })
 }
 
 impl Vms {
@@ -31,12 +33,13 @@ impl Vms {
     pub(crate) async fn delete_pod(&self, pod: &TargetPod) -> Result<(), String> {
         let object = json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "namespace": pod.namespace, "name": pod.name } });
         self.api()?.delete(&object).await.map_err(|error| error.to_string())?;
-        let is_gone = || async { if self.exists(pod).await? { Err("it is terminating".to_owned()) } else { Ok(()) } };
-        retry("the pod to end", POD_TERMINATION, is_gone).await.map_err(|error| error.to_string())
+        let Some(terminating) = self.find_pod(pod).await? else { return Ok(()) };
+        let is_gone = || async { self.find_pod(pod).await?.map_or(Ok(()), |_| Err("it is terminating".to_owned())) };
+        retry("the pod to end", grace_period(&terminating) + POD_TERMINATION, is_gone).await.map_err(|error| error.to_string())
     }
 
-    async fn exists(&self, pod: &TargetPod) -> Result<bool, String> {
+    async fn find_pod(&self, pod: &TargetPod) -> Result<Option<Pod>, String> {
         let named = self.api()?.pods(&format!("metadata.name={}", pod.name)).await.map_err(|error| error.to_string())?;
-        Ok(named.iter().any(|live| live.metadata.uid.as_ref() == Some(&pod.uid)))
+        Ok(named.into_iter().find(|live| live.metadata.uid.as_ref() == Some(&pod.uid)))
     }
 }

@@ -8,7 +8,7 @@ use crate::model::script::Script;
 use crate::model::target::FaultTarget;
 use crate::vms::Vms;
 use ktcw_clients::kube::objects::full_name;
-use ktcw_clients::kube::{Api, ApiError, Pods};
+use ktcw_clients::kube::{self, Api, ApiError, Pods};
 use ktcw_model::spec::NodeName;
 use ktcw_model::wait::retry;
 
@@ -41,15 +41,15 @@ pub async fn obstacle(api: &Api, node: &NodeName, has_snapshot: bool) -> Result<
     let evicted = api.evictable_pods(node).await?;
     Ok(evicted.iter().find(|pod| !has_snapshot && pod.metadata.owner_references.is_none()).map(|pod| {
         format!(
-            "a drain would delete pod {} for good: it has no controller, and the drill has no setup",
+            "a drain would delete pod {} for good: it has no controller, and no setup can install it again",
             full_name(&pod.metadata)
         )
     }))
 }
 
 pub(crate) async fn prove(vms: &Vms, node: &NodeName) -> Result<Proof, String> {
-    let left = vms.api()?.evictable_pods(node).await.map_err(|error| error.to_string())?.len();
-    Ok(Proof { held: left == 0, evidence: format!("{left} pods are left, apart from DaemonSets") })
+    let left = vms.api()?.pods_older_than_cordon(node).await.map_err(|error| error.to_string())?.len();
+    Ok(Proof { held: left == 0, evidence: format!("{left} of its pods are left, apart from DaemonSets") })
 }
 
 impl Vms {
@@ -60,10 +60,7 @@ impl Vms {
 
     pub(crate) async fn drain(&self, node: &NodeName) -> Result<(), String> {
         self.cordon(node, true).await?;
-        let evict = || async {
-            let left = self.api()?.evict(node, Pods::All).await.map_err(|error| error.to_string())?;
-            if left.is_empty() { Ok(()) } else { Err(left.join("; ")) }
-        };
-        retry("its pods to end", POD_TERMINATION, evict).await.map_err(|error| error.to_string())
+        let (api, drain) = (self.api()?, kube::Drain::new(node, Pods::All));
+        drain.finish(POD_TERMINATION, |_| (), || api.evict(&drain)).await.map_err(|error| error.to_string())
     }
 }

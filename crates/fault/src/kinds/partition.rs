@@ -1,9 +1,9 @@
-//! `partition`: a worker loses its peers or the API servers. Probes and clients still reach it.
+//! `partition`: a worker loses its peers, the API servers, or both. Probes and clients still reach it.
 
 use super::only_nodes;
 use crate::kinds::{Kind, Scene};
 use crate::model::act::{Act, Claim};
-use crate::model::fault::Side;
+use crate::model::fault::{Side, Sides};
 use crate::model::injector::Proof;
 use crate::model::packets::{TABLE, dropped};
 use crate::model::script::Script;
@@ -15,7 +15,7 @@ use ktcw_model::spec::{NodeName, Role};
 use std::collections::BTreeMap;
 
 pub(super) struct Partition {
-    pub from: Side,
+    pub from: Sides,
 }
 
 impl Kind for Partition {
@@ -26,8 +26,10 @@ impl Kind for Partition {
     /// The rules drop packets in any case, so their proof cannot show that the partition came between the application's pods.
     fn applies(&self, chosen: &Chosen, view: &ClusterView) -> Result<(), String> {
         match self.from {
-            Side::Api => Ok(()),
-            Side::Peers => separates(chosen, &view.pods).map_err(|why| format!("the partition separates nothing: {why}")),
+            Sides::Api => Ok(()),
+            Sides::Peers | Sides::PeersAndApi => {
+                separates(chosen, &view.pods).map_err(|why| format!("the partition separates nothing: {why}"))
+            }
         }
     }
 
@@ -36,12 +38,13 @@ impl Kind for Partition {
     }
 
     fn script(&self, scene: &Scene) -> Script {
-        let from = self.from;
-        Script::new(
-            scene.each_node(|node| Act::Partition { node, from }),
-            scene.each_node(|node| Claim::Partitioned { node, from }),
-            scene.each_node(|node| Act::Reconnect { node, from }),
-        )
+        let mut script = Script::default();
+        for &from in self.from.each() {
+            script.inject.extend(scene.each_node(|node| Act::Partition { node, from }));
+            script.claims.extend(scene.each_node(|node| Claim::Partitioned { node, from }));
+            script.repair.extend(scene.each_node(|node| Act::Reconnect { node, from }));
+        }
+        script
     }
 }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 /// Election timeouts that etcd gets to stop and to serve again. On a busy host, the start alone takes 10 s.
 pub const RESTART_ELECTIONS: u32 = 40;
 
-/// How long pods get to end after a deletion or an eviction: four times the default grace period.
+/// How long a pod may take to end after its own grace period, and how long a disruption budget may block a drain.
 pub const POD_TERMINATION: Duration = Duration::from_secs(120);
 
 /// One action on the cluster. All are idempotent.
@@ -276,6 +276,11 @@ impl Act {
             Act::CutPower { nodes } | Act::PowerOffHost { nodes, .. } => nodes,
             _ => &[],
         }
+    }
+
+    /// Whether its nodes cannot answer before it is done.
+    pub fn starts_vms(&self) -> bool {
+        matches!(self, Act::PowerOnHost { .. } | Act::PowerOn { .. } | Act::Resume { .. })
     }
 
     /// Whether connections through its nodes suffer.

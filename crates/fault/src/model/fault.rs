@@ -58,7 +58,7 @@ pub enum Fault {
     /// Cordons the node and evicts its pods.
     Drain {},
     /// Cuts a worker off. Probes and the client still reach it.
-    Partition { from: Side },
+    Partition { from: Sides },
     /// Sets a quota `room_mib` above the size of the database and fills it. At most 256 MiB, or less if the members' disks are
     /// small.
     FillQuota {
@@ -165,13 +165,34 @@ pub enum Ports {
     /// All IP traffic, including that of pods. Only with hosts as the target.
     All,
 }
+
 /// What a worker is cut off from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum Side {
+pub enum Sides {
     /// The other workers, and the pods on all other nodes.
     Peers,
     /// The API servers, for its kubelet and its pods.
+    Api,
+    /// Both. An operator then replaces a primary that may still serve its clients.
+    PeersAndApi,
+}
+
+impl Sides {
+    pub fn each(self) -> &'static [Side] {
+        match self {
+            Sides::Peers => &[Side::Peers],
+            Sides::Api => &[Side::Api],
+            Sides::PeersAndApi => &[Side::Peers, Side::Api],
+        }
+    }
+}
+
+/// One part of a partition, with packet rules and a proof of its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Side {
+    Peers,
     Api,
 }
 

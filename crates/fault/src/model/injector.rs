@@ -122,6 +122,25 @@ pub struct Pending {
     pub repair: Vec<Act>,
     /// Undoes the preparation for the fault.
     pub tidy: Vec<Act>,
+    /// Set if `fault inject` has left it active on purpose. `run` is then its ID, and `drill` its description.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until: Option<jiff::Timestamp>,
+}
+
+impl Pending {
+    /// Whether a test still relies on it. After its time, as after a reboot of the host, it is a forgotten fault like any other.
+    pub fn is_wanted(&self, now: jiff::Timestamp) -> bool {
+        self.until.is_some_and(|until| until > now)
+    }
+}
+
+impl fmt::Display for Pending {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.until {
+            Some(_) => write!(f, "{} ({})", self.run, self.drill),
+            None => write!(f, "drill {} (run {})", self.drill, self.run),
+        }
+    }
 }
 
 /// The cluster and the host, for the report.

@@ -50,7 +50,7 @@ pub enum FaultTarget {
     Pods(String),
     /// One pod that matches a label selector. Consecutive seeds take them in turn.
     OnePod(String),
-    /// The pod with this name.
+    /// The pod with this name, or with `NAME.NAMESPACE`.
     Pod(String),
     /// The node of one such pod.
     NodeOf(String),
@@ -142,6 +142,14 @@ impl FaultTarget {
             FaultTarget::LoadBalancerHolder => Some(LOAD_BALANCER),
             _ => None,
         }
+    }
+}
+
+/// As on the command line: `leader`, or a key and its value, as in `node-of=app=db`.
+impl std::str::FromStr for FaultTarget {
+    type Err = serde_json::Error;
+    fn from_str(text: &str) -> Result<FaultTarget, serde_json::Error> {
+        serde_json::from_value(text.split_once('=').map_or_else(|| text.into(), |(key, value)| serde_json::json!({ key: value })))
     }
 }
 

@@ -69,7 +69,7 @@ pub struct WorkerView {
     pub pods: u32,
 }
 
-/// A running pod in the application's namespace.
+/// A running pod in one of the application's namespaces.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PodView {
     pub pod: TargetPod,

@@ -74,6 +74,33 @@ impl Component {
         (!is_harmless && !allows_all).then(|| format!("{consequence}; accepted: {alternative}"))
     }
 
+    /// The arguments that only a new cluster can get, each with the reason.
+    pub(super) fn fixed_arguments(self) -> &'static [(&'static str, &'static str)] {
+        const SAVED: &str = "a kubelet saves its first policy, and does not start with another";
+        match self {
+            Component::Kubelet => &[
+                ("cpu-manager-policy", SAVED),
+                ("memory-manager-policy", SAVED),
+                ("cloud-provider", "a kubelet asks for its cloud provider only when it registers"),
+                ("root-dir", "the volumes of running pods would stay in the old directory"),
+            ],
+            Component::Etcd => &[("initial-cluster-token", "etcd reads it only when the cluster is created")],
+            _ => &[],
+        }
+    }
+
+    /// Why the component would ignore this argument, if it would.
+    pub(super) fn why_ignored(self, name: &str) -> Option<&'static str> {
+        match (self, name) {
+            (Component::Kubelet, "pod-cidr")
+            | (Component::ControllerManager, "node-cidr-mask-size" | "node-cidr-mask-size-ipv4" | "node-cidr-mask-size-ipv6") => {
+                Some("ktcw-vm gives each Node a /24 of --pod-cidr")
+            }
+            (Component::Kubelet, "cgroup-driver") => Some("the kubelet asks containerd for its driver"),
+            _ => None,
+        }
+    }
+
     fn rule(self, name: &str) -> Option<(Accepted, &'static str)> {
         use Accepted::{ListWith, Nothing, OneOf, OwnFile};
         use Component::{Apiserver, ControllerManager, Etcd, KubeProxy, Kubelet, Scheduler};
@@ -86,7 +113,7 @@ impl Component {
                 (OneOf(&["false"]), "it would exit instead of running")
             }
             (Apiserver, "advertise-address")
-            | (Kubelet, "node-ip")
+            | (Kubelet, "node-ip" | "provider-id")
             | (Kubelet | KubeProxy, "hostname-override")
             | (Etcd, "name" | "advertise-client-urls" | "initial-advertise-peer-urls") => {
                 (Nothing, "all nodes would claim the same name or address")

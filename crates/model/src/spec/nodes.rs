@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 /// The key of the label and the taint that kubeadm gives to control plane nodes.
 pub const CONTROL_PLANE_ROLE: &str = "node-role.kubernetes.io/control-plane";
 
+const ZONE: &str = "topology.kubernetes.io/zone";
+
 /// Labels and taints of one node, or of a group of nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
@@ -78,15 +80,34 @@ impl ClusterSpec {
         [format!("{}s", node.role().as_str()), node.to_string()].into_iter().filter_map(|name| self.settings.nodes.get(&name))
     }
 
+    /// The items of a kubelet's argument that is a list. A kubelet reads its labels and taints only when it registers, so `up` sets them too.
+    fn kubelet_list(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.settings.arg(Component::Kubelet, name).into_iter().flat_map(|list| list.split(',')).map(str::trim)
+    }
+
+    /// On a single computer, each node is a zone of its own: it can fail alone, and pods that must spread over zones can be scheduled.
     pub fn labels_of(&self, node: &NodeName) -> BTreeMap<String, String> {
         let role = (node.role() == Role::Controller).then(|| (CONTROL_PLANE_ROLE.to_owned(), String::new()));
-        role.into_iter().chain(self.node_settings(node).flat_map(|settings| settings.labels.clone())).collect()
+        // An empty zone without room for pods would stop a hard spread over zones.
+        let runs_pods = node.role() == Role::Worker || self.taints_of(node).is_empty();
+        let zone = (self.placement.is_none() && runs_pods).then(|| (ZONE.to_owned(), node.to_string()));
+        let of_kubelet = self.kubelet_list("node-labels").filter_map(|label| label.split_once('='));
+        let defaults = role.into_iter().chain(zone).chain(of_kubelet.map(|(key, value)| (key.to_owned(), value.to_owned())));
+        defaults.chain(self.node_settings(node).flat_map(|settings| settings.labels.clone())).collect()
     }
 
     pub fn taints_of(&self, node: &NodeName) -> Vec<Taint> {
         let default = Vec::from_iter((node.role() == Role::Controller).then(|| format!("{CONTROL_PLANE_ROLE}:NoSchedule")));
         let chosen = self.node_settings(node).filter_map(|settings| settings.taints.as_ref()).last();
-        chosen.unwrap_or(&default).iter().filter_map(|text| Taint::parse(text)).collect()
+        let all = chosen.unwrap_or(&default).iter().map(String::as_str).chain(self.kubelet_list("register-with-taints"));
+        // The API refuses two taints with the same key and effect.
+        let mut taints: Vec<Taint> = Vec::new();
+        for taint in all.filter_map(Taint::parse) {
+            if taints.iter().all(|other| (&other.key, &other.effect) != (&taint.key, &taint.effect)) {
+                taints.push(taint);
+            }
+        }
+        taints
     }
 
     /// Whether the pods of `node` can move to `other`, as far as the configured taints show.
@@ -141,12 +162,21 @@ mod tests {
             nodes.worker-0.labels.b = '2'
             nodes.controller-0.taints = []";
         let spec = validate(&parse_config(config).0).unwrap();
-        assert!(spec.labels_of(&NodeName::worker(0)).values().eq(["1", "2"]));
-        assert!(spec.labels_of(&NodeName::controller(0)).keys().eq([CONTROL_PLANE_ROLE]));
+        assert!(spec.labels_of(&NodeName::worker(0)).values().eq(["1", "2", "worker-0"]));
+        assert!(spec.labels_of(&NodeName::controller(0)).keys().eq([CONTROL_PLANE_ROLE, ZONE]));
         let keys = |node: &NodeName| spec.taints_of(node).into_iter().map(|taint| taint.key).collect::<String>();
         assert!(spec.kubelet_nodes().iter().map(keys).eq(["", CONTROL_PLANE_ROLE, CONTROL_PLANE_ROLE, "a", "a"]));
         let takes_over = |other: &NodeName| spec.can_take_over(other, &NodeName::controller(1));
         assert!(spec.kubelet_nodes().iter().map(takes_over).eq([true, false, true, false, false]));
+    }
+
+    #[test]
+    fn what_a_kubelet_reads_only_when_it_registers_reaches_existing_nodes() {
+        let config = "nodes.workers = { labels = { b = 'own' }, taints = ['t=own:NoSchedule'] }
+            kubelet.args = { node-labels = 'a=1,b=1,topology.kubernetes.io/zone=z', register-with-taints = 't=1:NoSchedule,u:NoExecute' }";
+        let (spec, worker) = (validate(&parse_config(config).0).unwrap(), NodeName::worker(0));
+        assert!(spec.labels_of(&worker).values().eq(["1", "own", "z"]));
+        assert!(spec.taints_of(&worker).iter().map(|taint| format!("{}={}", taint.key, taint.value)).eq(["t=own", "u="]));
     }
 
     #[test]

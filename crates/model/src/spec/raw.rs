@@ -37,6 +37,8 @@ pub struct RawSpec {
     pub cni: Option<Cni>,
     /// Run a kubelet on the control plane nodes, which makes them Nodes with kubeadm's label and taint. Default false.
     pub controller_kubelet: Option<bool>,
+    /// Let pods keep `imagePullPolicy: Always` even if their image was loaded with `image load`. Default false.
+    pub keep_pull_policy: Option<bool>,
     /// Memory of a controller in MiB, 768 to 65536.
     pub controller_mem: Option<u64>,
     /// Memory of a worker in MiB, 512 to 65536.
@@ -133,6 +135,7 @@ impl RawSpec {
             kubelet: self.kubelet.or(other.kubelet),
             cni: self.cni.or(other.cni),
             controller_kubelet: self.controller_kubelet.or(other.controller_kubelet),
+            keep_pull_policy: self.keep_pull_policy.or(other.keep_pull_policy),
             kube_proxy: self.kube_proxy.or(other.kube_proxy),
             etcd_table: self.etcd_table.or(other.etcd_table),
             nodes: self.nodes.or(other.nodes),

@@ -28,6 +28,9 @@ pub struct Settings {
     /// Whether control plane nodes run a kubelet. Once set, it stays set.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub controller_kubelet: bool,
+    /// Whether pods keep `imagePullPolicy: Always` even if their image is loaded.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keep_pull_policy: bool,
     /// By the name of a node, `controllers` or `workers`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub nodes: BTreeMap<String, NodeSettings>,
@@ -46,6 +49,7 @@ impl Default for Settings {
             files: Vec::new(),
             former_issuers: Vec::new(),
             controller_kubelet: false,
+            keep_pull_policy: false,
             nodes: BTreeMap::new(),
             debian: Debian::default(),
         }
@@ -195,6 +199,8 @@ pub(super) fn args(component: Component, raw: &RawComponent, problems: &mut Vec<
             reject(format!("{name:?} is not the name of an argument; accepted: a name without leading dashes, such as v"));
         } else if let Some(harm) = component.harm(name, &value) {
             reject(format!("--{name}={} would break the cluster: {harm}", value.escape_debug()));
+        } else if let Some(why) = component.why_ignored(name) {
+            reject(format!("--{name} would have no effect: {why}"));
         } else if !value.chars().all(|c| matches!(c, ' '..='~') && !"\"\\$%`".contains(c)) {
             // systemd and Podman would interpret the others.
             reject(format!("the value of --{name} has unsupported characters; accepted: printable ASCII except \" \\ $ % and `"));

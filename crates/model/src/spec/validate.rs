@@ -203,6 +203,11 @@ fn settings(raw: &RawSpec, existing: Option<&Settings>, problems: &mut Vec<Probl
             args if args.is_empty() => drop(settings.args.remove(&component)),
             args => drop(settings.args.insert(component, args)),
         }
+        let has_changed = |name| existing.is_some_and(|existing| existing.arg(component, name) != settings.arg(component, name));
+        for (name, why) in component.fixed_arguments().iter().filter(|(name, _)| has_changed(name)) {
+            let message = format!("--{name} cannot change in an existing cluster: {why}; create a new cluster with it");
+            problems.push(Problem { field: component.table(), message });
+        }
     }
     let issuer = |settings: &Settings| settings.arg(Component::Apiserver, "service-account-issuer").map(str::to_owned);
     let current = issuer(&settings);
@@ -213,6 +218,7 @@ fn settings(raw: &RawSpec, existing: Option<&Settings>, problems: &mut Vec<Probl
         problems.push(Problem { field: "controller-kubelet", message });
     }
     settings.controller_kubelet |= raw.controller_kubelet == Some(true);
+    settings.keep_pull_policy = raw.keep_pull_policy.unwrap_or(settings.keep_pull_policy);
     if let Some(nodes) = &raw.nodes {
         settings.nodes = nodes.clone();
     }

@@ -5,9 +5,9 @@ mod report;
 mod run;
 mod sweep;
 
-use crate::cli::args::{DrillCommand, Format, Global};
+use crate::cli::args::{DrillCommand, Global};
 use crate::cli::{exit, render};
-use ktcw_commands::practice::drill::{run as drills, setup, watchdog};
+use ktcw_commands::practice::drill::{setup, watchdog};
 use ktcw_engine::OpError;
 
 pub async fn run(global: &Global, command: &DrillCommand) -> Result<u8, OpError> {
@@ -16,7 +16,7 @@ pub async fn run(global: &Global, command: &DrillCommand) -> Result<u8, OpError>
         DrillCommand::Run(args) => run::run(global, args).await,
         DrillCommand::New { file } => new(file),
         DrillCommand::Sweep(args) => Box::pin(sweep::sweep(global, args)).await,
-        DrillCommand::Repair => repair(global).await,
+        DrillCommand::Repair => super::fault::repair(global, &[]).await,
         DrillCommand::Report(args) => report::report(global, args),
         DrillCommand::Watch(args) => watchdog::watch(&global.env()?, &args.run, args.after).await.map(|()| exit::OK),
     }
@@ -25,20 +25,5 @@ pub async fn run(global: &Global, command: &DrillCommand) -> Result<u8, OpError>
 fn new(file: &std::path::Path) -> Result<u8, OpError> {
     setup::create_file(file)?;
     render::status(&format!("created {0}; edit it, then: ktcw-vm drill run {0}", file.display()));
-    Ok(exit::OK)
-}
-
-async fn repair(global: &Global) -> Result<u8, OpError> {
-    let done = drills::repair(&global.env()?).await?;
-    if global.format == Format::Json {
-        render::print_line(&serde_json::json!({ "repaired": done }).to_string());
-        return Ok(exit::OK);
-    }
-    for what in &done {
-        render::print_line(&format!("repaired: {what}"));
-    }
-    if done.is_empty() {
-        render::print_line("nothing to repair: no faults found");
-    }
     Ok(exit::OK)
 }

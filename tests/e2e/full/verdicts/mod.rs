@@ -40,10 +40,10 @@ for line in sys.stdin:
 "#;
 
 /// A shared cluster that runs until this is dropped.
-struct Running(Rig);
+pub(super) struct Running(pub Rig);
 
 impl Running {
-    fn new(name: &'static str, etcd: &str) -> Running {
+    pub fn new(name: &'static str, etcd: &str) -> Running {
         let rig = Rig::native(name);
         if rig.dir().exists() { rig.run(&["resume"]) } else { rig.up(&["--etcd", etcd, "--workers", "2"]) }.exits(0);
         Running(rig)
@@ -57,15 +57,15 @@ impl Drop for Running {
 }
 
 /// The StatefulSet `db` in a namespace of its own, with the Services `db`, `db-0` and `db-1`.
-struct Application<'a> {
+pub(super) struct Application<'a> {
     rig: &'a Rig,
-    namespace: String,
+    pub namespace: String,
     directory: TempDir,
 }
 
 impl<'a> Application<'a> {
     /// Each replica has a worker of its own, and runs `script`.
-    fn new(rig: &'a Rig, name: &str, replicas: u8, script: &str) -> Application<'a> {
+    pub fn new(rig: &'a Rig, name: &str, replicas: u8, script: &str) -> Application<'a> {
         let apart = json!([{ "labelSelector": { "matchLabels": { "app": "db" } }, "topologyKey": "kubernetes.io/hostname" }]);
         Application::placed(
             rig,
@@ -112,12 +112,12 @@ impl<'a> Application<'a> {
         application
     }
 
-    fn kubectl(&self, line: &str) -> String {
+    pub fn kubectl(&self, line: &str) -> String {
         self.rig.kubectl(&format!("-n {} {line}", self.namespace))
     }
 
     /// Writes a drill file. Its observation is short, unless it has its own.
-    fn file(&self, drill: &str) -> String {
+    pub fn file(&self, drill: &str) -> String {
         let recovery = if drill.contains("recovery =") { "" } else { "recovery = { observe = '4 s', pods = '30 s' }" };
         let path = self.directory.path().join("drill.toml");
         std::fs::write(&path, format!("name = 'verdict'\nnamespace = '{}'\n{recovery}\n{drill}", self.namespace))
@@ -126,7 +126,7 @@ impl<'a> Application<'a> {
     }
 
     #[track_caller]
-    fn gets(&self, verdict: DrillOutcome, drill: &str) -> Report {
+    pub fn gets(&self, verdict: DrillOutcome, drill: &str) -> Report {
         report_of(&self.rig.run_json(&["drill", "run", &self.file(drill), "--seed", "1"]), verdict)
     }
 }
@@ -139,7 +139,7 @@ impl Drop for Application<'_> {
 
 /// The report of a run with a fault, which must have this verdict and its exit code.
 #[track_caller]
-fn report_of(run: &Finished, verdict: DrillOutcome) -> Report {
+pub(super) fn report_of(run: &Finished, verdict: DrillOutcome) -> Report {
     let report = Report::from_json("the output", &run.out).unwrap_or_else(|error| panic!("{error}\n{}{}", run.out, run.err));
     step(&text(&report, false));
     let code = match verdict {

@@ -1,15 +1,16 @@
 //! Loads the user's container images onto all workers, and keeps the archives, so that new and restored workers get the images as well.
 
 use futures::future::join_all;
+use ktcw_clients::kube::ImageSet;
 use ktcw_clients::ssh::{Cmd, quote, run_ok};
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
 use ktcw_engine::cluster::preconditions::{self, Command};
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
-use ktcw_engine::images::addons;
 use ktcw_engine::images::containers::{IMPORT_TIMEOUT, LoadedArchive, all_names, import_on_all, save, with_archive};
 use ktcw_engine::images::sources::{describe, read_source};
+use ktcw_engine::images::{addons, pull_policy};
 use ktcw_image::archive;
 use ktcw_model::plural::counted;
 use ktcw_state::ClusterDir;
@@ -28,20 +29,54 @@ async fn open(env: &Env) -> Result<LockedCluster, OpError> {
     Ok(opened)
 }
 
-/// Loads an archive, or an image of docker, podman or containerd on this host, onto all workers. The source `-` is standard input.
-/// `name` is an additional name for the only image in the archive.
-pub async fn load(env: &Env, source: &str, name: Option<&str>) -> Result<LoadedArchive, OpError> {
+/// The result of `load`.
+pub struct Loaded {
+    pub archives: Vec<LoadedArchive>,
+    /// Whether new pods get these images even with `imagePullPolicy: Always`.
+    pub overrides_pull_policy: bool,
+}
+
+/// Loads archives, or images of docker, podman or containerd on this host, onto all workers. The source `-` is standard input.
+/// `name` is an additional name for the only image of the only source. After an error, the earlier sources stay loaded.
+pub async fn load(env: &Env, sources: &[String], name: Option<&str>) -> Result<Loaded, OpError> {
     if let Some(name) = name.filter(|name| !archive::is_reference(name)) {
         return Err(OpError::usage(format!("--name: {name:?} is not valid; accepted: NAME[:TAG][@sha256:DIGEST]")));
     }
-    if source == "-" && io::stdin().is_terminal() {
+    if name.is_some() && sources.len() > 1 {
+        return Err(OpError::usage("--name needs exactly one image"));
+    }
+    if sources.iter().any(|source| source == "-") && io::stdin().is_terminal() {
         return Err(OpError::usage("standard input is a terminal").hint("docker save hello:1 | ktcw-vm image load -"));
     }
     let opened = open(env).await?;
-    let LockedCluster { session, lock, .. } = &opened;
+    let mut archives = Vec::new();
+    for (nth, source) in sources.iter().enumerate() {
+        let left = if nth == 0 { "No changes were made.".to_owned() } else { format!("Loaded: {}.", sources[..nth].join(", ")) };
+        archives.push(load_one(env, &opened, source, name, &left).await?);
+        update_pull_policy(&opened).await?;
+    }
+    Ok(Loaded { archives, overrides_pull_policy: !opened.session.plan.spec.settings.keep_pull_policy })
+}
+
+async fn update_pull_policy(LockedCluster { session, stop, .. }: &LockedCluster) -> Result<(), OpError> {
+    let (api, archives) = (session.api()?, session.dir.load_images()?.unwrap_or_else(Vec::new));
+    let updating = pull_policy::ensure(&api, &session.plan, ImageSet::Loaded, &archives);
+    let updated = or_interrupted(stop, "The admission policy for loaded images may be outdated.", updating).await?;
+    updated.map_err(|error| error.hint(format!("ktcw-vm up -c {}", session.plan.cluster)))
+}
+
+/// `left`: what has changed if the source cannot be read.
+async fn load_one(
+    env: &Env,
+    opened: &LockedCluster,
+    source: &str,
+    name: Option<&str>,
+    left: &str,
+) -> Result<LoadedArchive, OpError> {
+    let LockedCluster { session, lock, .. } = opened;
     let (dir, plan) = (&session.dir, session.plan.clone());
     let guests = session.guests()?;
-    let unchanged = |error: OpError| error.left("No changes were made.");
+    let unchanged = |error: OpError| error.left(left);
 
     env.status(&format!("reading {}", describe(source)));
     let (path, archive) = read_source(dir, lock, source, name).map_err(unchanged)?;
@@ -77,6 +112,7 @@ pub async fn unload(env: &Env, name: &str) -> Result<(), OpError> {
     archives.iter_mut().for_each(|archive| archive.images.retain(|image| image.name != name));
     archives.retain(|archive| !archive.images.is_empty());
     save(dir, &opened.lock, &archives)?;
+    update_pull_policy(&opened).await?;
     let guests = opened.session.guests()?;
     let needed = all_names(&[archives, addons::archives(plan)].concat());
     let unused: Vec<String> = before.difference(&needed).map(|name| quote(name)).collect();

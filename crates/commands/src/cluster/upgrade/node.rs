@@ -4,6 +4,7 @@
 use crate::cluster::upgrade::etcd;
 use crate::cluster::upgrade::steps::{Phase, Step};
 use futures::future::try_join_all;
+use ktcw_clients::kube::Drain;
 use ktcw_clients::kube::Pods;
 use ktcw_clients::ssh::{Cmd, put, run_ok};
 use ktcw_engine::apply::{await_unit_script, update_seeds};
@@ -117,11 +118,8 @@ impl NodeUpgrader<'_> {
         if self.plan.releases_of(node).kubernetes != step.to && self.upgrade.drains(&self.plan, node) {
             context.env.status("      draining");
             cordon(true).await?;
-            let drain = || async {
-                let left = api.evict(node, Pods::Managed).await.map_err(|error| error.to_string())?;
-                if left.is_empty() { Ok(()) } else { Err(left.join("; ")) }
-            };
-            if let Err(error) = retry(format!("{node} to be drained"), deadline, drain).await {
+            let drain = Drain::new(node, Pods::Managed);
+            if let Err(error) = drain.finish(deadline, |_| (), || api.evict(&drain)).await {
                 cordon(was_cordoned).await?;
                 return Err(error.into());
             }

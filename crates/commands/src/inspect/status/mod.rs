@@ -17,6 +17,7 @@ use ktcw_engine::power;
 use ktcw_engine::power::state::{ClusterPower, Power};
 use ktcw_engine::records::golden_record;
 use ktcw_engine::records::upgrade::Upgrade;
+use ktcw_fault::injected::ActiveFault;
 use ktcw_model::cluster_time::{self, Instant};
 use ktcw_model::dilation::Dilation;
 pub use ktcw_model::host::DomainState;
@@ -52,6 +53,8 @@ pub struct Status {
     pub addons: BTreeMap<String, Option<bool>>,
     /// Routes that send the host's packets for the VMs elsewhere; `None`: none or unknown.
     pub detour: Option<RouteConflict>,
+    /// Those of `fault inject`, and that of a drill that runs or was interrupted.
+    pub faults: Vec<ActiveFault>,
     /// Nodes whose `stop` was interrupted.
     pub interrupted_stops: Vec<NodeName>,
     /// Hosts that do not answer. The state of their VMs is unknown.
@@ -177,6 +180,7 @@ pub async fn status(env: &Env) -> Result<Status, OpError> {
         versions: plan.releases(),
         time_dilation: plan.resolved.dilation,
         upgrading_to: Upgrade::unfinished(&history).map(|upgrade| upgrade.target()),
+        faults: ktcw_fault::journal::open(&history).map_err(OpError::failed)?.iter().map(ActiveFault::from).collect(),
         interrupted_stops: power::interrupted_stops(&history),
         unreachable_hosts: seen.unreachable,
         warnings,

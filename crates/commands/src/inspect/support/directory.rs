@@ -49,7 +49,7 @@ fn inclusion_policy(sub: &str, name: &str) -> Option<Oversize> {
     let end = |end: &str| name.ends_with(end) && !name.starts_with('.');
     match (sub, name) {
         ("", "cluster.json" | "plan.json" | "labs.json" | "tour.json" | "lock") => Some(Oversize::Omit),
-        ("", "journal.jsonl" | "drill-watch.log") => Some(Oversize::KeepTail),
+        ("", "journal.jsonl" | "drill-watch.log" | "fault-expire.log") => Some(Oversize::KeepTail),
         // Damaged journals that `down` moved aside.
         ("", _) if name.starts_with("journal.damaged") && end(".jsonl") => Some(Oversize::KeepTail),
         ("reports", _) if end(".json") || end(".html") => Some(Oversize::Omit),

@@ -201,7 +201,10 @@ impl Poller {
             .ok()
             .and_then(|history| ktcw_fault::journal::open(&history).ok())
             .unwrap_or_default();
-        let mut open: Vec<String> = faults.iter().map(|fault| format!("drill {}", fault.drill)).collect();
+        let mut open: Vec<String> = faults
+            .iter()
+            .map(|fault| format!("{} {}", if fault.until.is_some() { "fault" } else { "drill" }, fault.drill))
+            .collect();
         let lab_records: Option<LabRecords> = self.observer.session.dir.load_labs().ok().flatten();
         open.extend(lab_records.and_then(|lab_records| lab_records.open).map(|open| format!("lab {}", open.lab.name)));
         self.seen().open = open;

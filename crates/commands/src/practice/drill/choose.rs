@@ -18,7 +18,8 @@ pub fn adjusted(mut drill: Drill, gates: &[String], target: Option<&str>) -> Res
         apply_gate(&mut drill, gate)?;
     }
     if let Some(rule) = target {
-        let target = serde_json::from_value::<FaultTarget>(rule.into())
+        let target = rule
+            .parse::<FaultTarget>()
             .map_err(|error| OpError::usage(format!("--target: {error}")).hint(format!("ktcw-vm drill list {}", drill.name)))?;
         if target != drill.target {
             let asked: Vec<String> = gates.iter().map(|gate| key_of(gate.split('=').next().unwrap_or_default())).collect();

@@ -1,8 +1,10 @@
-//! Failure drills: selecting, running, sweeping and repairing them, and a watchdog that repairs if the run dies.
+//! Failure drills: selecting, running and sweeping them, and a watchdog that repairs if the run dies.
 
 pub mod choose;
 mod connection;
 mod for_real;
+mod install;
+mod manifests;
 pub mod reports;
 pub mod run;
 mod runner;

@@ -5,13 +5,8 @@ use super::runner::{Purpose, Runner, random_seed};
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::report::RunSummary;
 use ktcw_drill::runs::{RunObserver, explain};
-use ktcw_engine::cluster::preconditions;
-use ktcw_engine::cluster::preconditions::Command;
-use ktcw_engine::cluster::session::Session;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
-use ktcw_engine::faults::DrillContext;
-use ktcw_engine::records::adoptions::ensure_not_adopted;
 
 /// Which drills to run.
 pub struct RunRequest {
@@ -40,18 +35,6 @@ pub async fn run(env: &Env, request: &RunRequest, observer: &mut dyn RunObserver
     }
     let ended = Box::pin(run_all(&mut runner, request)).await;
     Ok(Series { runs: runner.runs, ended })
-}
-
-/// Removes the faults that drills left behind. Returns what was repaired.
-pub async fn repair(env: &Env) -> Result<Vec<String>, OpError> {
-    // Not beside a lab: it would also remove the lab's faults.
-    let precheck = |session: &Session| preconditions::check(Command::RepairDrill, &session.dir);
-    let (session, lock) = Session::open(env)?.lock(Command::RepairDrill.words(), precheck)?;
-    let host = env.connect_to_reachable(&session.dir)?;
-    ensure_not_adopted(&session.dir, &*host)?;
-    let context = DrillContext::new(session, &lock, host, Command::RepairDrill.words())?;
-    context.ensure_not_stopped().await?;
-    context.repair().await
 }
 
 /// Runs all drills in order. An error ends the series. The runs with a fault follow only if their control run passes.

@@ -2,7 +2,6 @@
 
 use super::connection::Connection;
 use super::watchdog::WatchdogLog;
-use futures::future::OptionFuture;
 use jiff::Timestamp;
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::history::attempts::Tally;
@@ -100,8 +99,8 @@ impl<'a> Runner<'a> {
             self.interruptible(context.settle()).await?;
         }
         self.snapshots.current = None;
-        let connection = drill.watches_application().then(|| Connection::open(&self.cluster.session, &context, drill));
-        let connection = OptionFuture::from(connection.map(|opening| self.interruptible(opening))).await.transpose()?;
+        let connection =
+            drill.watches_application().then(|| Connection::open(&self.cluster.session, &context, drill)).transpose()?;
         let mut options = options(&context, drill, seed, &self.cancel);
         if let Some(connection) = &connection {
             options.application = Some(Arc::new(self.interruptible(connection.access()).await?));

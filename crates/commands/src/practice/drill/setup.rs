@@ -6,8 +6,11 @@
 //! ```
 
 use super::connection::Connection;
+use super::install::install;
+use super::manifests::{Source, directories_of, sources};
 use super::runner::Runner;
 use futures::future::try_join_all;
+use ktcw_clients::kube::ImageSet;
 use ktcw_clients::ssh::{Cmd, run_ok};
 use ktcw_drill::file::TEMPLATE;
 use ktcw_drill::file::application::Setup;
@@ -19,6 +22,7 @@ use ktcw_engine::error::reason::Reason;
 use ktcw_engine::faults::DrillContext;
 use ktcw_engine::images::containers;
 use ktcw_engine::images::containers::LoadedArchive;
+use ktcw_engine::images::pull_policy;
 use ktcw_engine::images::sources::read_source;
 use ktcw_engine::preflight::resolve::file_digest;
 use ktcw_engine::records::snapshot::{Name, Record};
@@ -47,10 +51,18 @@ pub(super) fn snapshot_name(text: &str) -> Result<Name, OpError> {
     Name::parse(text).map_err(OpError::failed)
 }
 
-/// The relative path and the digest of each manifest and input, and of the files below them.
+/// The relative path and the digest of each manifest and input, of the files below them, and of those that a kustomization builds on.
 pub(super) fn file_digests(setup: &Setup, directory: &Path) -> Result<Vec<(PathBuf, String)>, OpError> {
     let mut digests = Vec::new();
-    for path in setup.manifests.iter().chain(&setup.inputs) {
+    let mut paths: Vec<PathBuf> = setup.manifests.iter().chain(&setup.inputs).cloned().collect();
+    for manifest in &setup.manifests {
+        for source in sources(&directory.join(manifest))? {
+            if let Source::Kustomization(kustomization) = source {
+                paths.extend(directories_of(&kustomization)?);
+            }
+        }
+    }
+    for path in &paths {
         for entry in WalkDir::new(directory.join(path)).follow_links(true).sort_by_file_name() {
             let entry = entry.map_err(|error| {
                 let why = error.io_error().map_or_else(|| error.to_string(), ToString::to_string);
@@ -123,7 +135,10 @@ impl Runner<'_> {
         let base_taken = may_restore(&self.cluster, &base).await?.taken;
         let archives: Vec<&String> = images.iter().chain(loaded).map(|archive| &archive.file).collect();
         let command = command_digest(setup, drill.directory())?;
-        let name = snapshot_name(&format!("drill-{}", digest(&(base_taken, files, archives, command, drill.namespace()))?))?;
+        let name = snapshot_name(&format!(
+            "drill-{}",
+            digest(&(base_taken, files, archives, command, drill.namespaces(), &drill.unready))?
+        ))?;
         if !self.has_snapshot(&name)? {
             self.restore(&base).await?;
             self.snapshots.current = None;
@@ -160,7 +175,10 @@ impl Runner<'_> {
             self.env.status(&format!("setup: loading {source} ({} MiB)", archive.bytes >> 20));
             containers::import_on_all(&*vms.guest, plan, dir, archive).await.pop().map_or(Ok(()), Err)?;
         }
-        Connection::open(&self.cluster.session, &context, drill).await?.install(setup).await
+        if !images.is_empty() {
+            pull_policy::ensure(&context.kube.fresh, plan, ImageSet::Setup, images).await?;
+        }
+        install(&Connection::open(&self.cluster.session, &context, drill)?, setup).await
     }
 
     pub(super) fn has_snapshot(&self, name: &Name) -> Result<bool, OpError> {

@@ -6,11 +6,13 @@ use super::runner::{Purpose, Runner, random_seed};
 use super::setup::{digest, named_files, snapshot_name};
 use jiff::Timestamp;
 use ktcw_clients::kube::{Api, ApiError, retry_read};
-use ktcw_drill::access::pods::{WORKLOADS, owner};
+use ktcw_drill::access::pods::owner;
+use ktcw_drill::access::scope::Scope;
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::runs::RunObserver;
 use ktcw_drill::sweep::{Cell, Column, Matrix, RunResult, Selection, cells};
 use ktcw_drill::verdict::DrillOutcome;
+use ktcw_engine::caller::Caller;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::faults::DrillContext;
@@ -144,8 +146,8 @@ impl Sweep {
             Some(snapshot) => json!(snapshot),
             None => {
                 runner.restore(start).await?;
-                let api = &runner.context()?.kube.fresh;
-                retry_read(|| fingerprint(api, drill.namespace())).await.map_err(OpError::failed)?
+                let (api, scope) = (&runner.context()?.kube.fresh, &Scope::of(drill));
+                retry_read(|| fingerprint(api, scope)).await.map_err(OpError::failed)?
             }
         };
         let digest = digest(&(drill, named_files(&drill.commands(), drill.directory())?, application))?;
@@ -188,21 +190,20 @@ impl Sweep {
 async fn plan_cells(context: &DrillContext, drill: &Drill) -> Result<Vec<Cell>, OpError> {
     let members = context.etcd_cluster.nodes().into_iter().map(MemberView::unknown).collect();
     let cluster = context.kube.view().await.map_err(OpError::failed)?.complete(ClusterView { members, ..ClusterView::default() });
-    let pods = retry_read(|| context.kube.fresh.pods_in(drill.namespace(), "")).await.map_err(OpError::failed)?;
+    let scope = Scope::of(drill);
+    let pods = retry_read(|| scope.pods(&context.kube.fresh, "")).await.map_err(OpError::failed)?;
     Ok(cells(drill, &pods, &cluster))
 }
 
-/// What defines the installation in a namespace, without what changes by itself.
-async fn fingerprint(api: &Api, namespace: &str) -> Result<Value, ApiError> {
-    let mut parts = BTreeSet::new();
-    let core = ["configmaps", "secrets", "services"].map(|kind| format!("/api/v1/namespaces/{namespace}/{kind}"));
-    let workloads = WORKLOADS.map(|(kind, _)| format!("/apis/apps/v1/namespaces/{namespace}/{}s", kind.to_lowercase()));
-    for path in core.iter().chain(&workloads) {
-        for object in api.get_json(path).await?["items"].as_array().into_iter().flatten() {
-            parts.insert(json!([object["metadata"]["uid"], object["spec"], object["data"]]).to_string());
-        }
+/// What defines the installation, without what changes by itself.
+async fn fingerprint(api: &Api, scope: &Scope) -> Result<Value, ApiError> {
+    let mut objects = scope.workloads(api).await?.concat();
+    for resource in ["configmaps", "secrets", "services"] {
+        objects.extend(scope.objects(api, "/api/v1", resource).await?);
     }
-    for pod in api.pods_in(namespace, "").await?.iter().filter(|pod| owner(pod).is_some()) {
+    let mut parts: BTreeSet<String> =
+        objects.iter().map(|it| json!([it["metadata"]["uid"], it["spec"], it["data"]]).to_string()).collect();
+    for pod in scope.pods(api, "").await?.iter().filter(|pod| owner(pod).is_some()) {
         let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
         parts.extend(containers.map(|it| json!([owner(pod), it.image, it.command, it.args, it.env]).to_string()));
         // A tag may have been loaded again.
@@ -220,5 +221,8 @@ pub fn failure_file(directory: &Path, cell: &Cell) -> PathBuf {
 
 /// The commands of a drill may contain passwords.
 fn write(path: &Path, text: &str) -> Result<(), OpError> {
-    files::write_atomic(path, text.as_bytes(), files::SECRET).map_err(OpError::failed)
+    files::write_atomic(path, text.as_bytes(), files::SECRET).map_err(OpError::failed)?;
+    Caller::find()
+        .map_or(Ok(()), |caller| caller.give(path))
+        .map_err(|error| OpError::failed(format!("{}: {error}", path.display())))
 }

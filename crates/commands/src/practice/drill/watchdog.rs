@@ -49,21 +49,7 @@ impl WatchdogLog<'_> {
             std::fs::OpenOptions::new().create(true).write(true).truncate(true).mode(0o600).open(self.dir.path().join(LOG))?;
         // This path is the running program, even if its file was replaced.
         let mut command = Command::new("/proc/self/exe");
-        command.arg0("ktcw-vm").args([
-            "drill",
-            "watch",
-            run,
-            "--after",
-            &AFTER_S.to_string(),
-            "--cluster",
-            self.dir.name().as_str(),
-        ]);
-        if let Some(parent) = self.dir.path().parent() {
-            command.arg("--state-dir").arg(parent);
-        }
-        if let Some(uri) = self.env.libvirt.as_deref() {
-            command.args(["--connect", uri]);
-        }
+        command.arg0("ktcw-vm").args(["drill", "watch", run, "--after", &AFTER_S.to_string()]).args(self.env.arguments());
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(message).spawn()
     }
 
@@ -88,7 +74,7 @@ impl FaultLog for WatchdogLog<'_> {
         let cluster = self.dir.name();
         self.env
             .frontend
-            .set_abort_message(Some(format!("a fault may still be active; to remove it: ktcw-vm drill repair -c {cluster}")));
+            .set_abort_message(Some(format!("a fault may still be active; to remove it: ktcw-vm fault repair -c {cluster}")));
         // A running watchdog repairs all faults of the run.
         let watched = self.child.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).is_some();
         if watched || !fault.repair.iter().chain(&fault.tidy).any(Act::needs_the_host) {

@@ -9,7 +9,7 @@ use ktcw_engine::cluster::{fork_namespace, memory_sharing};
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
-use ktcw_engine::images::containers;
+use ktcw_engine::images::reload::reload;
 use ktcw_engine::observe::health::await_healthy;
 use ktcw_engine::power::clocks::sync_clocks_after_boot;
 use ktcw_engine::provision::teardown;
@@ -147,7 +147,7 @@ async fn start(mut fork: LockedCluster, options: Options, from_memory: bool) -> 
     identity::renew(&mut fork, &*guests).await?;
 
     let guests = fork.session.guests()?;
-    for line in containers::reload(&fork.session.dir, &plan, &*guests).await? {
+    for line in reload(&fork.session.dir, &plan, &*guests, &fork.session.keyring).await? {
         env.status(&line);
     }
     let mut report = None;

@@ -84,8 +84,7 @@ fn spawn_cleaner(env: &Env) -> std::io::Result<Child> {
         exit $code"#;
     let mut command = Command::new("sh");
     command.args(["-c", script, &identity::network(&env.cluster)]).arg(std::env::current_exe()?);
-    command.args(["down", "--yes", "--cluster", env.cluster.as_str(), "--state-dir"]).arg(&env.state_dir);
-    command.args(env.libvirt.iter().flat_map(|uri| ["--connect", uri]));
+    command.args(["down", "--yes"]).args(env.arguments());
     command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()
 }
 

@@ -17,8 +17,8 @@ async fn fetch(destinations: &Destinations, pages: &'static [(&str, u16, &str)])
         });
         Ok(ours)
     };
-    let start = Address { service: "web".to_owned(), port: 80, path: "/shop".to_owned() };
-    destinations.fetch(&start, |address| address.service == "web", connect).await.map_err(|failure| failure.message)
+    let start = Address { is_tls: false, host: "web".to_owned(), port: 80, path: "/shop".to_owned() };
+    destinations.fetch(&start, |address| address.host == "web", connect).await.map_err(|failure| failure.message)
 }
 
 #[tokio::test]
@@ -35,7 +35,9 @@ async fn a_page_that_has_become_a_redirect_fails() {
 #[tokio::test]
 async fn a_page_that_always_redirects_is_as_good_as_its_destination() {
     let destinations = Destinations::default();
-    assert!(fetch(&destinations, &[("/shop", 301, "https://web/shop")]).await.is_err_and(|why| why.contains("use a command")));
+    assert!(
+        fetch(&destinations, &[("/shop", 301, "https://example.com/shop")]).await.is_err_and(|why| why.contains("use a command"))
+    );
     assert!(fetch(&destinations, &[("/shop", 302, "http://web/login?token=1"), ("/login", 200, "")]).await.is_ok());
     assert!(fetch(&destinations, &[("/shop", 302, "/login?token=2"), ("/login", 200, "")]).await.is_ok());
     let broken = fetch(&destinations, &[("/shop", 302, "/login"), ("/login", 404, "")]).await;

@@ -44,7 +44,8 @@ pub enum Command {
     SaveEtcd,
     RestoreEtcd,
     RunDrill,
-    RepairDrill,
+    InjectFault,
+    RepairFault,
     StartLab,
     CheckLab,
     ResetLab,
@@ -79,7 +80,8 @@ impl Command {
             Command::SaveEtcd => "snapshot save --etcd-only",
             Command::RestoreEtcd => "snapshot restore (etcd only)",
             Command::RunDrill => "drill run",
-            Command::RepairDrill => "drill repair",
+            Command::InjectFault => "fault inject",
+            Command::RepairFault => "fault repair",
             Command::StartLab => "lab start",
             Command::CheckLab => "lab check",
             Command::ResetLab => "lab reset",
@@ -125,6 +127,8 @@ pub enum Condition {
         drill: String,
         run: String,
     },
+    /// The faults of `fault inject`, each with its ID. Somebody relies on them, so no command repairs them in passing.
+    InjectedFaults(Vec<String>),
     OpenLab(Refused),
     Paused,
     Off,
@@ -180,11 +184,22 @@ fn refuses(condition: &Condition, command: Command) -> bool {
                 | C::ResetLab
                 | C::DownKeepGolden
         ),
+        Condition::InjectedFaults(_) => {
+            matches!(command, C::Up | C::Start | C::Stop | C::Resume | C::AddNode | C::RemoveNode | C::RunDrill)
+                || refuses(&Condition::ActiveFault { drill: String::new(), run: String::new() }, command)
+        }
         // These would solve the lab, break more, or make its snapshot useless.
         Condition::OpenLab(_) => {
             matches!(
                 command,
-                C::AddNode | C::RemoveNode | C::Upgrade | C::RestoreSnapshot | C::RestoreEtcd | C::RunDrill | C::RepairDrill
+                C::AddNode
+                    | C::RemoveNode
+                    | C::Upgrade
+                    | C::RestoreSnapshot
+                    | C::RestoreEtcd
+                    | C::RunDrill
+                    | C::InjectFault
+                    | C::RepairFault
             )
         }
         Condition::Paused | Condition::Off => {
@@ -198,18 +213,19 @@ fn refuses(condition: &Condition, command: Command) -> bool {
                     | C::ResetAddon
                     | C::RestoreEtcd
                     | C::RunDrill
-                    | C::RepairDrill
+                    | C::InjectFault
+                    | C::RepairFault
                     | C::StartLab
             )
         }
-        // A drill may have switched off single VMs; `drill repair` starts them.
+        // A drill may have switched off single VMs; `fault repair` starts them.
         Condition::PartlyRunning(_) => {
             matches!(
                 command,
                 C::RenewCerts | C::Upgrade | C::SaveSnapshot | C::Export | C::LoadImage | C::RestoreEtcd | C::StartLab
             )
         }
-        Condition::StoppedNodes { .. } => matches!(command, C::RunDrill | C::RepairDrill),
+        Condition::StoppedNodes { .. } => matches!(command, C::RunDrill | C::InjectFault | C::RepairFault),
     }
 }
 
@@ -237,9 +253,11 @@ impl ClusterState {
         if history.is_unfinished(&ClusterStep::Upgrade.into()) {
             all.push(Condition::UnfinishedUpgrade);
         }
-        if let Some(fault) = ktcw_fault::journal::open(history).map_err(OpError::failed)?.into_iter().next() {
-            all.push(Condition::ActiveFault { drill: fault.drill, run: fault.run });
-        }
+        let faults = ktcw_fault::journal::open(history).map_err(OpError::failed)?;
+        let (injected, forgotten): (Vec<_>, Vec<_>) =
+            faults.into_iter().partition(|fault| fault.is_wanted(jiff::Timestamp::now()));
+        all.extend((!injected.is_empty()).then(|| Condition::InjectedFaults(injected.iter().map(ToString::to_string).collect())));
+        all.extend(forgotten.into_iter().next().map(|fault| Condition::ActiveFault { drill: fault.drill, run: fault.run }));
         all.extend(lab_records.blocking_lab().map(Condition::OpenLab));
         Ok(ClusterState(all))
     }
@@ -295,6 +313,17 @@ pub fn allowed(command: Command, state: &ClusterState, cluster: &str) -> Result<
 
 /// Like `allowed`, with the state recorded in the cluster's directory.
 pub fn check(command: Command, dir: &ClusterDir) -> Result<(), OpError> {
+    allowed(command, &state_for(command, dir)?, dir.name().as_str())
+}
+
+/// Like `check`, for the code that injects and repairs faults.
+pub fn check_despite_faults(command: Command, dir: &ClusterDir) -> Result<(), OpError> {
+    let mut state = state_for(command, dir)?;
+    state.0.retain(|condition| !matches!(condition, Condition::InjectedFaults(_)));
+    allowed(command, &state, dir.name().as_str())
+}
+
+fn state_for(command: Command, dir: &ClusterDir) -> Result<ClusterState, OpError> {
     let history = dir.history()?;
     // An unreadable lab record must not block commands that do not depend on labs.
     let depends = open_restore(&history).is_some() || refuses(&Condition::OpenLab(Refused::None), command);
@@ -304,7 +333,7 @@ pub fn check(command: Command, dir: &ClusterDir) -> Result<(), OpError> {
     if dir.spec().lost_hosts().next().is_some() && matches!(command.equivalent(), Command::AddNode | Command::RemoveNode) {
         state.0.retain(|condition| *condition != Condition::UnfinishedUpgrade);
     }
-    allowed(command, &state, dir.name().as_str())
+    Ok(state)
 }
 
 /// Refuses a command that needs VMs in another state.
@@ -328,7 +357,7 @@ impl Condition {
             | Condition::InterruptedEtcdRestore(_)
             | Condition::UnfinishedUpgrade
             | Condition::UnfinishedChange(_) => Reason::Unfinished,
-            Condition::ActiveFault { .. } => Reason::ActiveFault,
+            Condition::ActiveFault { .. } | Condition::InjectedFaults(_) => Reason::ActiveFault,
             Condition::OpenLab(open) => open.reason(),
             Condition::Paused | Condition::Off | Condition::PartlyRunning(_) | Condition::StoppedNodes { .. } => {
                 Reason::NotRunning
@@ -352,6 +381,7 @@ impl Condition {
             Condition::UnfinishedUpgrade => format!("the upgrade of cluster {cluster} is not finished"),
             Condition::UnfinishedChange(change) => format!("{change} of cluster {cluster} is not finished"),
             Condition::ActiveFault { drill, run } => format!("the fault of drill {drill} (run {run}) is still active"),
+            Condition::InjectedFaults(faults) => format!("cluster {cluster} has injected faults: {}", faults.join("; ")),
             Condition::OpenLab(open) => open.to_string(),
             Condition::Paused => are(&ClusterPower::Paused),
             Condition::Off => are(&ClusterPower::Off),
@@ -378,7 +408,7 @@ impl Condition {
             Condition::InterruptedLabReset(_) => format!("ktcw-vm lab reset -c {cluster} finishes it"),
             Condition::UnfinishedUpgrade => unfinished_upgrade_hint(cluster),
             Condition::UnfinishedChange(_) => format!("ktcw-vm up -c {cluster} finishes it"),
-            Condition::ActiveFault { .. } => format!("ktcw-vm drill repair -c {cluster}"),
+            Condition::ActiveFault { .. } | Condition::InjectedFaults(_) => format!("ktcw-vm fault repair -c {cluster}"),
             // A lab that is being closed can only be closed.
             Condition::OpenLab(open) if !changes_nodes || matches!(open, Refused::Closing(_)) => open.hint(cluster),
             Condition::OpenLab(_) => format!(

@@ -73,12 +73,12 @@ fn a_drill_does_not_run_on_a_cluster_that_is_paused_or_off() {
     let hint = |states: &[DomainState]| check_vms(Command::RunDrill, &power(states), "lab").err().and_then(|error| error.hint);
     assert_eq!(hint(&[Paused, Paused, Paused]).as_deref(), Some("ktcw-vm resume -c lab"));
     assert_eq!(hint(&[ShutOff, ShutOff]).as_deref(), Some("ktcw-vm start -c lab"));
-    // A drill may have caused this, so `drill repair` must run.
+    // A drill may have caused this, so `fault repair` must run.
     assert_eq!(hint(&[Paused, Running]), None);
     assert_eq!(hint(&[Running, Running]), None);
 }
 
-/// `drill repair` must not boot a VM that the user stopped. A VM that is off for another reason is a fault.
+/// `fault repair` must not boot a VM that the user stopped. A VM that is off for another reason is a fault.
 #[test]
 fn a_vm_that_the_user_stopped_is_not_a_fault() {
     use ktcw_model::plan::{Accel, samples};
@@ -92,7 +92,7 @@ fn a_vm_that_the_user_stopped_is_not_a_fault() {
     let history = ktcw_state::journal::read(&path).expect("reads");
     let refused = |states: &[DomainState]| {
         let state = ClusterState::stopped_nodes(&power(states), &history, &plan);
-        allowed(Command::RepairDrill, &state, "lab").err().map(|error| (error.message, error.hint.unwrap_or_default()))
+        allowed(Command::RepairFault, &state, "lab").err().map(|error| (error.message, error.hint.unwrap_or_default()))
     };
     let (paused, resume) = refused(&[Paused, Running, Running]).expect("refused");
     let (paused_and_off, start) = refused(&[Paused, ShutOff, Running]).expect("refused");
@@ -139,7 +139,7 @@ fn markdown() -> String {
 }
 
 /// One condition of each kind, with its name in the documentation.
-fn samples() -> [(&'static str, Condition); 15] {
+fn samples() -> [(&'static str, Condition); 16] {
     let one = || "one".to_owned();
     [
         ("deleted on some hosts", Condition::PartlyDeleted),
@@ -152,6 +152,7 @@ fn samples() -> [(&'static str, Condition); 15] {
         ("unfinished upgrade", Condition::UnfinishedUpgrade),
         ("unfinished change", Condition::UnfinishedChange("changing the settings")),
         ("active fault", Condition::ActiveFault { drill: one(), run: one() }),
+        ("injected faults", Condition::InjectedFaults(vec![one()])),
         ("open lab", Condition::OpenLab(Refused::Open(one()))),
         ("paused", Condition::Paused),
         ("off", Condition::Off),
@@ -161,7 +162,7 @@ fn samples() -> [(&'static str, Condition); 15] {
 }
 
 impl Command {
-    const ALL: [Command; 29] = [
+    const ALL: [Command; 30] = [
         Command::Up,
         Command::ChangeCluster,
         Command::Start,
@@ -185,7 +186,8 @@ impl Command {
         Command::SaveEtcd,
         Command::RestoreEtcd,
         Command::RunDrill,
-        Command::RepairDrill,
+        Command::InjectFault,
+        Command::RepairFault,
         Command::StartLab,
         Command::CheckLab,
         Command::ResetLab,

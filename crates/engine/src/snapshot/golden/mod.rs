@@ -5,7 +5,7 @@ use crate::apply::outcome::{Golden, Outcome};
 use crate::cluster::locked::or_interrupted;
 use crate::env::Env;
 use crate::error::OpError;
-use crate::images::containers;
+use crate::images::reload::reload;
 use crate::observe::health::{await_healthy, members};
 use crate::power::Vms;
 use crate::power::state::ClusterPower;
@@ -279,7 +279,7 @@ pub async fn restore_golden(
     let after: PostResumeState = or_interrupted(&stop, &left, setting).await.map_err(late)?;
     let left = format!("Cluster {cluster} is restored from its golden snapshot, but not verified.");
     over(Stage::Etcd, "clocks and etcd members", began);
-    for text in or_interrupted(&stop, &left, containers::reload(dir, &plan, &*guests)).await?? {
+    for text in or_interrupted(&stop, &left, reload(dir, &plan, &*guests, &keyring)).await?? {
         events.note(text);
     }
     let report = match verify {

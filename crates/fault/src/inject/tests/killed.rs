@@ -138,7 +138,7 @@ impl Injector for FakeProcess {
 /// The acts and journal records of a run, in order.
 async fn run(etcd_cluster: &EtcdCluster, process: &FakeProcess, log: &JournalLog, script: &Script) {
     let (repair, tidy) = (script.repair.clone(), script.tidy.clone());
-    log.record(&Pending { run: "r".to_owned(), drill: "d".to_owned(), repair, tidy }).expect("recorded");
+    log.record(&Pending { run: "r".to_owned(), drill: "d".to_owned(), repair, tidy, until: None }).expect("recorded");
     for act in &script.prepare {
         crate::inject::perform(etcd_cluster, process, act).await.expect("done");
     }

@@ -260,6 +260,7 @@ pub(super) const CHANGES: &[Row] = &[
             "fail pods.witness worker-1",
             "unknown pods.logs worker-1",
             "unknown pods.exec worker-1",
+            "unknown pods.from-apiserver worker-1",
             "unknown pods.network worker-1",
             "unknown pods.service worker-1",
             "unknown pods.dns worker-1",
@@ -269,6 +270,11 @@ pub(super) const CHANGES: &[Row] = &[
         "a pod's address is outside its node's subnet",
         |c| c.edit_api("10.244.102.3", "10.244.101.9"),
         &["fail pods.witness worker-1"],
+    ),
+    (
+        "an API server does not reach a pod",
+        |c| c.edit("worker-0 pod", "log", "page 200", "page 503"),
+        &["fail pods.from-apiserver worker-0"],
     ),
     (
         "DNS lookup fails",

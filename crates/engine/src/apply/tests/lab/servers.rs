@@ -1,7 +1,7 @@
 //! The simulated API servers. They answer only while their services are running and etcd has quorum.
 
 use super::Lab;
-use ktcw_clients::kube::{ApiError, ApiServers, Pods};
+use ktcw_clients::kube::{ApiError, ApiServers, Drain, Remaining};
 use ktcw_model::plan::{AddonPlan, NodePlan, Plan};
 use ktcw_model::spec::NodeName;
 use serde::{Deserialize, Serialize};
@@ -106,7 +106,8 @@ impl ApiServers for Servers {
         self.when(answered, "an answer")
     }
     /// Each call evicts one pod. More than two pods are protected by a budget and never evicted.
-    async fn evict(&self, node: &NodeName, _: Pods) -> Result<Vec<String>, ApiError> {
+    async fn evict(&self, Drain { node, .. }: &Drain) -> Result<Vec<Remaining>, ApiError> {
+        let remaining = |status: &str| vec![Remaining { status: status.to_owned(), grace_period: None }];
         let Some(known) = self.0.lock().registered.get(node).copied() else { return Ok(Vec::new()) };
         let refused = ApiError::NotYet { what: "no API".to_owned() };
         if !self.0.vip_answers() {
@@ -114,7 +115,7 @@ impl ApiServers for Servers {
         }
         assert!(known.cordoned, "{node} must be cordoned first");
         if known.pods > 2 {
-            return Ok(vec!["default/web may not go yet: its budget".to_owned()]);
+            return Ok(remaining("default/web may not go yet: its budget"));
         }
         if known.pods == 0 {
             return Ok(Vec::new());
@@ -124,7 +125,7 @@ impl ApiServers for Servers {
                 known.pods -= 1;
             }
         });
-        if answered { Ok(vec!["default/web is ending".to_owned()]) } else { Err(refused) }
+        if answered { Ok(remaining("default/web is ending")) } else { Err(refused) }
     }
     /// Has no effect while the VM is running, because the kubelet would register the node again.
     async fn unregister(&self, node: &NodeName) -> Result<(), ApiError> {

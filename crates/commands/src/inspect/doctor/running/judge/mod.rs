@@ -188,9 +188,10 @@ pub fn judge(plan: &Plan, facts: &Facts) -> Result<Vec<Line>, OpError> {
     let faults = ktcw_fault::journal::open(&facts.history).map_err(OpError::failed)?;
     let text = match faults.first() {
         None => "none active".to_owned(),
-        Some(fault) => format!("the fault of drill {} (run {}) is active", fault.drill, fault.run),
+        Some(fault) if fault.until.is_some() => format!("injected: {fault}"),
+        Some(fault) => format!("the fault of {fault} is active"),
     };
-    lines.push(line("faults", None, grade(false, !faults.is_empty()), text, typed("drill repair")));
+    lines.push(line("faults", None, grade(false, !faults.is_empty()), text, typed("fault repair")));
     lines.push(match facts.labs.blocking_lab() {
         None => line("lab", None, Severity::Pass, "none is open".to_owned(), String::new()),
         Some(why) => {

@@ -1,0 +1,85 @@
+//! Makes new pods use the images that were loaded onto the nodes.
+//!
+//! With `imagePullPolicy: Always`, which is the default for the tag `latest`, a kubelet asks the registry even for an image that it has.
+//! A MutatingAdmissionPolicy changes that to `IfNotPresent`, for containers with a loaded image only.
+
+use super::{Api, ApiError, invalid};
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt as _;
+use kube::api::PostParams;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+/// A changed pod has this annotation for each changed container, with the container's name appended.
+const ANNOTATION: &str = "loaded-image.ktcw-vm/";
+
+/// Each set has a policy of its own, because they change at different times.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ImageSet {
+    /// Those of `image load`.
+    Loaded,
+    /// Those of a drill's setup, which exist only in its snapshot.
+    Setup,
+}
+
+impl ImageSet {
+    /// The policy and its binding. `references`: the images, in every spelling that a pod may use.
+    fn objects(self, references: &BTreeSet<String>) -> [Value; 2] {
+        let name = if self == ImageSet::Loaded { "ktcw-loaded-images" } else { "ktcw-setup-images" };
+        let object = |kind: &str, spec: Value| json!({ "apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": { "name": name }, "spec": spec });
+        let patch = |expression: String| json!({ "patchType": "JSONPatch", "jsonPatch": { "expression": expression } });
+        let is_affected = "c.imagePullPolicy == 'Always' && c.image in variables.images";
+        // The patches for all affected containers `c`, which have the index `i` in LIST.
+        let for_each = |change: &str| {
+            let of_list =
+                format!("object.spec.?LIST.orValue([]).transformList(i, c, {is_affected}, JSONPatch{{op: 'add', {change}}})");
+            ["initContainers", "containers"].map(|list| of_list.replace("LIST", list)).join(" + ")
+        };
+        let annotate = for_each(&format!(
+            "path: '/metadata/annotations/' + jsonpatch.escapeKey('{ANNOTATION}' + c.name), value: 'imagePullPolicy was Always'"
+        ));
+        // An empty map does not survive to the next mutation, so the same one must fill it.
+        let create_map =
+            "has(object.metadata.annotations) ? [] : [JSONPatch{op: 'add', path: '/metadata/annotations', value: {}}]";
+        let mutations = [
+            patch(format!("({create_map}) + {annotate}")),
+            patch(for_each("path: '/spec/LIST/' + string(i) + '/imagePullPolicy', value: 'IfNotPresent'")),
+        ];
+        let pods = json!({ "apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"] });
+        let policy = json!({
+            "matchConstraints": { "resourceRules": [pods] },
+            "variables": [{ "name": "images", "expression": json!(references).to_string() }],
+            "mutations": mutations,
+            "failurePolicy": "Ignore",
+            // A webhook may add a sidecar.
+            "reinvocationPolicy": "IfNeeded",
+        });
+        [object("MutatingAdmissionPolicy", policy), object("MutatingAdmissionPolicyBinding", json!({ "policyName": name }))]
+    }
+}
+
+impl Api {
+    /// Creates or replaces the policy of a set. Deletes it if `references` is empty.
+    pub async fn set_pull_policy(&self, set: ImageSet, references: &BTreeSet<String>) -> Result<(), ApiError> {
+        for object in set.objects(references) {
+            if references.is_empty() { self.delete(&object).await? } else { self.apply(&object, true).await? }
+        }
+        Ok(())
+    }
+
+    /// Succeeds if this API server would change a pod with these images. A new policy takes about a second to take effect.
+    pub async fn check_pull_policy(&self, images: &BTreeSet<String>) -> Result<(), ApiError> {
+        let container = |(nth, image)| json!({ "name": format!("c{nth}"), "image": image, "imagePullPolicy": "Always" });
+        let containers: Vec<Value> = images.iter().enumerate().map(container).collect();
+        let pod = json!({ "metadata": { "name": "ktcw-pull-policy" }, "spec": { "containers": containers } });
+        let pod: Pod = serde_json::from_value(pod).map_err(|error| invalid("the test pod", error))?;
+        let dry_run = PostParams { dry_run: true, ..PostParams::default() };
+        match self.send(self.namespaced::<Pod>("kube-system").create(&dry_run, &pod)).await {
+            Ok(pod) if pod.annotations().keys().filter(|key| key.starts_with(ANNOTATION)).count() == images.len() => Ok(()),
+            Ok(_) => Err(ApiError::NotYet { what: "a test pod has kept imagePullPolicy: Always".to_owned() }),
+            // The user's own admission rules may refuse the test pod. That says nothing about our policy.
+            Err(ApiError::Status { status: 400..500, .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+}

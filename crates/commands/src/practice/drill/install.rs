@@ -1,0 +1,173 @@
+//! Installs the application of a drill, and waits until it is complete.
+
+use super::connection::Connection;
+use super::manifests::{Source, is_only_about_size, is_transient, sources};
+use ktcw_clients::kube::retry_read;
+use ktcw_drill::access::installation::{Installation, Progress, latest_warnings};
+use ktcw_drill::access::pods::last_logs;
+use ktcw_drill::access::scope::Scope;
+use ktcw_drill::file::application::Setup;
+use ktcw_drill::history::failure::{Blame, Failure};
+use ktcw_drill::report::quote_logs;
+use ktcw_drill::workload::application::await_working;
+use ktcw_engine::error::OpError;
+use ktcw_fault::model::clock::human;
+use ktcw_model::cluster_time::{Instant, sleep};
+use ktcw_model::sanitize::one_line;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// For how long nothing may be created or deleted. An operator often creates one replica only when the one before is ready.
+const QUIET: Duration = Duration::from_secs(10);
+const PAUSE: Duration = Duration::from_secs(2);
+
+struct Installer<'a> {
+    connection: &'a Connection<'a>,
+    scope: Scope,
+    /// The UIDs of the cluster's objects before the setup.
+    earlier: BTreeSet<String>,
+    timeout: Duration,
+    /// What it has last said that it waits for.
+    shown: String,
+}
+
+/// Applies the manifests, runs the command, and waits for the pods and the probes.
+pub(super) async fn install(connection: &Connection<'_>, setup: &Setup) -> Result<(), OpError> {
+    let Connection { context, drill, .. } = connection;
+    let earlier = retry_read(|| Installation::of_cluster(&context.kube.fresh)).await.map_err(OpError::failed)?.uids();
+    let timeout = setup.timeout.of(&context.etcd_cluster.environment.timing);
+    let mut installer = Installer { connection, scope: Scope::of(drill), earlier, timeout, shown: String::new() };
+
+    // Without its service account, a namespace refuses pods.
+    let create =
+        format!("kubectl create namespace {} || true; kubectl wait --for=create sa/default --timeout=1h", drill.namespace());
+    installer.explain("could not create the namespace", connection.shell.run(&create, timeout).await).await?;
+    for manifest in &setup.manifests {
+        context.env.status(&format!("setup: applying {}", manifest.display()));
+        let applied = installer.apply(sources(&drill.directory().join(manifest))?).await;
+        installer.explain(&format!("could not apply {}", manifest.display()), applied).await?;
+    }
+    if let Some(command) = &setup.command {
+        context.env.status("setup: running the command");
+        installer.explain("the command failed", connection.access().await?.shell.run(command, timeout).await).await?;
+    }
+    let started = installer.await_application().await;
+    installer.explain("the application did not start", started).await
+}
+
+impl Installer<'_> {
+    fn show(&mut self, missing: &str) {
+        if self.shown != missing {
+            self.connection.context.env.status(&format!("setup: waiting: {missing}"));
+            missing.clone_into(&mut self.shown);
+        }
+    }
+
+    /// Repeats the sources that fail, because one may need a CRD, a namespace or a webhook from itself or from another.
+    async fn apply(&mut self, mut sources: Vec<Source>) -> Result<(), Failure> {
+        let end = Instant::now() + self.timeout;
+        loop {
+            let (mut failed, mut first_failure) = (Vec::new(), None);
+            for source in sources {
+                match self.apply_once(&source).await {
+                    Ok(()) => {}
+                    Err(failure) if is_transient(&failure.output) => {
+                        failed.push(source);
+                        first_failure.get_or_insert(failure);
+                    }
+                    Err(failure) => return Err(failure),
+                }
+            }
+            let Some(failure) = first_failure else { return Ok(()) };
+            if Instant::now() >= end {
+                return Err(failure.during(format!("it still failed after {}", human(self.timeout))));
+            }
+            self.show(&one_line(failure.output.lines().find(|line| is_transient(line)).unwrap_or_default()));
+            sources = failed;
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// On the client's side, kubectl copies each object into an annotation, which is limited to 256 KiB. The server has no such limit,
+    /// but refuses the repeated ports and variables that many manifests have.
+    async fn apply_once(&self, source: &Source) -> Result<(), Failure> {
+        let apply =
+            async |flags| self.connection.shell.run(&format!("kubectl apply {flags} {}", source.arguments()), self.timeout).await;
+        match apply("--server-side --force-conflicts").await {
+            Err(failure) if failure.output.contains("duplicate entries for key") => match apply("").await {
+                // The server has already taken the large objects.
+                Err(failure) if is_only_about_size(&failure.output) => Ok(()),
+                other => other.map(drop),
+            },
+            other => other.map(drop),
+        }
+    }
+
+    /// Each replica that becomes ready starts the timeout again, because an operator may create them one after the other.
+    async fn await_application(&mut self) -> Result<(), Failure> {
+        let (mut end, mut most_ready) = (Instant::now() + self.timeout, 0);
+        let mut unchanged: Option<(Instant, BTreeSet<String>)> = None;
+        loop {
+            let missing = match self.read().await {
+                Err(failure) if failure.blame == Blame::User => return Err(failure),
+                Err(failure) => Some(failure),
+                Ok(installation) => {
+                    let ready = installation.ready_replicas(&self.scope);
+                    if ready > most_ready {
+                        (end, most_ready) = (Instant::now() + self.timeout, ready);
+                    }
+                    if unchanged.as_ref().is_none_or(|(_, uids)| *uids != installation.uids()) {
+                        unchanged = Some((Instant::now(), installation.uids()));
+                    }
+                    match installation.progress(&self.scope) {
+                        Progress::Failed(why) => return Err(Failure::application(why)),
+                        Progress::Waiting(missing) => Some(Failure::application(missing)),
+                        Progress::Complete => self.probe().await.err(),
+                    }
+                }
+            };
+            match missing {
+                Some(failure) if Instant::now() >= end => return Err(failure),
+                Some(failure) => {
+                    self.show(&failure.message);
+                    unchanged = None;
+                }
+                None if unchanged.as_ref().is_some_and(|(since, _)| since.elapsed() >= QUIET) => return Ok(()),
+                None if Instant::now() >= end + QUIET * 2 => {
+                    return Err(Failure::application("pods are still being created or deleted"));
+                }
+                None => self.show(&format!("everything works; it must stay so for {}", human(QUIET))),
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn read(&self) -> Result<Installation, Failure> {
+        Installation::read(&self.connection.context.kube.fresh, &self.scope, &self.earlier).await
+    }
+
+    /// With new connections, because an operator may have created more Services.
+    async fn probe(&self) -> Result<(), Failure> {
+        let Connection { context, drill, .. } = self.connection;
+        let (access, timing) = (self.connection.try_access().await?, &context.etcd_cluster.environment.timing);
+        await_working(&access, drill, timing, Duration::ZERO, |_| ()).await.map(drop)
+    }
+
+    /// Adds Kubernetes' warnings and the last log lines to an error. A command's output is only shown, because errors also go into
+    /// JUnit files.
+    async fn explain<T>(&self, problem: &str, result: Result<T, Failure>) -> Result<(), OpError> {
+        let (Err(failure), context) = (result, self.connection.context) else { return Ok(()) };
+        if !failure.output.is_empty() {
+            context.env.status(&format!("its last output:{}", failure.output));
+        }
+        let (api, pods) = (&context.kube.fresh, self.read().await.map(|installation| installation.pods).unwrap_or_default());
+        let namespaces =
+            pods.iter().filter_map(|pod| pod.metadata.namespace.clone()).chain(self.scope.namespaces.clone()).collect();
+        let warnings: String =
+            latest_warnings(api, &namespaces).await.iter().map(|line| format!("  warning about {line}\n")).collect();
+        let logs = quote_logs(&last_logs(api, pods).await);
+        Err(OpError::failed(format!("setup: {problem}: {failure}\n{warnings}{logs}").trim_end())
+            .left("No fault was injected. The cluster stays as it is, so that you can inspect it.")
+            .hint(format!("ktcw-vm -c {} kubectl -n {} describe pods", context.plan.cluster, self.scope.namespaces[0])))
+    }
+}

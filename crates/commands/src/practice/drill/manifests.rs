@@ -1,0 +1,189 @@
+//! Turns the manifests of a setup, as projects ship them, into calls of `kubectl apply`.
+
+use ktcw_engine::error::OpError;
+use ktcw_engine::error::reason::Reason;
+use ktcw_model::input_file;
+use serde::Deserialize;
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+use walkdir::WalkDir;
+
+/// The names that kustomize looks for.
+const KUSTOMIZATIONS: [&str; 3] = ["kustomization.yaml", "kustomization.yml", "Kustomization"];
+
+/// Parts of kubectl's errors that go away by themselves, once another object of the installation exists or works.
+const TRANSIENT: [&str; 9] = [
+    "no matches for kind",
+    "the server could not find the requested resource",
+    "failed calling webhook",
+    "conversion webhook for",
+    "Error from server (NotFound)",
+    "error looking up service account",
+    "Error from server (ServiceUnavailable)",
+    "Error from server (Timeout)",
+    "Unable to connect to the server",
+];
+
+/// What one call of `kubectl apply` reads.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    Files(Vec<PathBuf>),
+    Kustomization(PathBuf),
+}
+
+impl Source {
+    /// kubectl's arguments, quoted for a shell.
+    pub fn arguments(&self) -> String {
+        let argument = |flag: &str, path: &PathBuf| format!("{flag} {}", ktcw_clients::ssh::quote(&path.to_string_lossy()));
+        match self {
+            Source::Files(files) => files.iter().map(|file| argument("-f", file)).collect::<Vec<_>>().join(" "),
+            Source::Kustomization(directory) => argument("-k", directory),
+        }
+    }
+}
+
+pub(super) fn is_transient(errors: &str) -> bool {
+    TRANSIENT.iter().any(|part| errors.contains(part))
+}
+
+/// Whether a client-side apply has refused nothing but objects that are too large for its annotation.
+pub(super) fn is_only_about_size(errors: &str) -> bool {
+    let mut lines = errors.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("Warning:")).peekable();
+    lines.peek().is_some() && lines.all(|line| line.contains("metadata.annotations: Too long"))
+}
+
+fn unreadable(path: &Path, why: impl Display) -> OpError {
+    OpError::usage(format!("setup: {}: {why}", path.display()))
+}
+
+fn kustomization_in(directory: &Path) -> Option<PathBuf> {
+    KUSTOMIZATIONS.iter().map(|name| directory.join(name)).find(|file| file.is_file())
+}
+
+/// The sources at or below `path`, as absolute paths: first all plain files, then each kustomization. Hidden files are left out.
+///
+/// # Errors
+/// There is no manifest, or the kustomizations are alternatives, such as a base and its overlays.
+pub(super) fn sources(path: &Path) -> Result<Vec<Source>, OpError> {
+    let root = path.canonicalize().map_err(|error| unreadable(path, error).reason(Reason::NotFound))?;
+    if root.is_file() {
+        // A link may have another name than its file.
+        let is_kustomization = KUSTOMIZATIONS.iter().any(|name| path.ends_with(name));
+        return Ok(vec![if is_kustomization {
+            Source::Kustomization(root.with_file_name(""))
+        } else {
+            Source::Files(vec![root])
+        }]);
+    }
+    let (mut files, mut kustomizations) = (Vec::new(), Vec::new());
+    let is_visible = |entry: &walkdir::DirEntry| entry.depth() == 0 || !entry.file_name().to_string_lossy().starts_with('.');
+    let mut entries = WalkDir::new(&root).follow_links(true).sort_by_file_name().into_iter().filter_entry(is_visible);
+    while let Some(entry) = entries.next() {
+        let entry = entry.map_err(|error| unreadable(path, error))?.into_path();
+        if kustomization_in(&entry).is_some() {
+            entries.skip_current_dir();
+            kustomizations.push(entry);
+        } else if entry.is_file()
+            && entry.extension().is_some_and(|ending| ["yaml", "yml", "json"].iter().any(|it| ending == *it))
+        {
+            files.push(entry);
+        }
+    }
+    let mut used = BTreeSet::new();
+    for kustomization in &kustomizations {
+        if let Some(shared) = directories_of(kustomization)?.into_iter().find(|directory| !used.insert(directory.clone())) {
+            return Err(unreadable(path, format!("several of its kustomizations install {}", shared.display()))
+                .hint("in manifests, name the overlay that you want"));
+        }
+    }
+    let files = (!files.is_empty()).then_some(Source::Files(files));
+    let all: Vec<Source> = files.into_iter().chain(kustomizations.into_iter().map(Source::Kustomization)).collect();
+    if all.is_empty() { Err(unreadable(path, "it has no file that ends with .yaml, .yml or .json")) } else { Ok(all) }
+}
+
+/// The directory of a kustomization, and all local ones that it builds on.
+pub(super) fn directories_of(kustomization: &Path) -> Result<BTreeSet<PathBuf>, OpError> {
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct References {
+        resources: Option<Vec<String>>,
+        bases: Option<Vec<String>>,
+        components: Option<Vec<String>>,
+    }
+    let (mut found, mut open) = (BTreeSet::new(), vec![kustomization.to_owned()]);
+    while let Some(directory) = open.pop() {
+        // Other references are files, which must be inside the directory, or URLs.
+        let Some((file, directory)) = kustomization_in(&directory).zip(directory.canonicalize().ok()) else { continue };
+        if found.insert(directory.clone()) {
+            let text = input_file::read_text(&file, 1 << 20).map_err(|error| unreadable(&file, error))?;
+            let References { resources, bases, components } =
+                serde_saphyr::from_str(&text).map_err(|error| unreadable(&file, error))?;
+            open.extend(
+                [resources, bases, components].into_iter().flatten().flatten().map(|reference| directory.join(reference)),
+            );
+        }
+    }
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn tree(files: &[(&str, &str)]) -> (tempfile::TempDir, PathBuf) {
+        let directory = tempfile::tempdir().expect("a directory");
+        let root = directory.path().canonicalize().expect("a path");
+        for (name, text) in files {
+            std::fs::create_dir_all(root.join(name).with_file_name("")).expect("created");
+            std::fs::write(root.join(name), text).expect("written");
+        }
+        (directory, root)
+    }
+
+    #[test]
+    fn a_directory_includes_its_subdirectories_and_builds_its_kustomizations() {
+        let kustomization = ("web/kustomization.yaml", "namePrefix: my-\nresources: [web.yaml]");
+        let (_directory, root) = tree(&[
+            ("a.yaml", ""),
+            ("db/b.json", ""),
+            ("README.md", ""),
+            (".git/c.yaml", ""),
+            kustomization,
+            ("web/web.yaml", ""),
+        ]);
+        let (files, web) =
+            (Source::Files(vec![root.join("a.yaml"), root.join("db/b.json")]), || Source::Kustomization(root.join("web")));
+        assert_eq!(sources(&root).expect("valid"), [files, web()]);
+        for path in ["web", "web/kustomization.yaml"] {
+            assert_eq!(sources(&root.join(path)).expect("valid"), [web()], "{path}");
+        }
+    }
+
+    #[test]
+    fn alternatives_and_empty_directories_are_refused() {
+        let overlay = ("overlays/prod/kustomization.yaml", "resources: [../../base, 'https://example.org/more']");
+        let (_directory, root) = tree(&[("base/kustomization.yaml", "resources:"), overlay, ("docs/README.md", "")]);
+        assert!(sources(&root).expect_err("ambiguous").message.contains("several of its kustomizations"));
+        assert!(sources(&root.join("docs")).expect_err("empty").message.contains("no file"));
+        assert_eq!(
+            directories_of(&root.join("overlays/prod")).expect("valid"),
+            [root.join("base"), root.join("overlays/prod")].into()
+        );
+    }
+
+    #[test]
+    fn only_errors_that_can_go_away_are_retried() {
+        assert!(is_transient(
+            r#"Error from server (InternalError): failed calling webhook "mcluster.cnpg.io": connection refused"#
+        ));
+        let too_long =
+            "\n    Warning: old\n    The CustomResourceDefinition is invalid: metadata.annotations: Too long: may not be more";
+        assert!(
+            is_only_about_size(too_long)
+                && !is_only_about_size(&format!("{too_long}\n    error: other"))
+                && !is_only_about_size("")
+        );
+        assert!(!is_transient(r#"The Service "web" is invalid: spec.ports: Required value"#));
+    }
+}

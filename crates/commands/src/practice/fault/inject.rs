@@ -1,0 +1,242 @@
+//! `fault inject`: injects and proves one fault, and leaves it active.
+
+use super::repair::{open, repair_one};
+use futures::future::join_all;
+use jiff::Timestamp;
+use ktcw_drill::access::scope::Scope;
+use ktcw_drill::file::application::is_namespace;
+use ktcw_drill::runs::explain;
+use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
+use ktcw_engine::cluster::preconditions::Command;
+use ktcw_engine::env::Env;
+use ktcw_engine::error::reason::Reason;
+use ktcw_engine::error::{Kind, OpError};
+use ktcw_engine::faults::DrillContext;
+use ktcw_fault::choose::{Request, choose};
+use ktcw_fault::etcd::{statuses, views};
+use ktcw_fault::inject::{PROOF_TIMEOUT, await_proof, perform};
+use ktcw_fault::injected::{conflict, ended_by};
+use ktcw_fault::kinds::{Scene, drain};
+use ktcw_fault::kube::Kube as _;
+use ktcw_fault::model::act::Act;
+use ktcw_fault::model::fault::Fault;
+use ktcw_fault::model::injector::{FaultLog as _, Injector as _, Pending};
+use ktcw_fault::model::script::Script;
+use ktcw_fault::model::target::{Chosen, FaultTarget};
+use ktcw_fault::model::view::{ClusterView, MemberView, WorkerView};
+use ktcw_model::cluster_time::from_host;
+use ktcw_model::spec::NodeName;
+use serde::Serialize;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::process::Stdio;
+use std::time::Duration;
+
+/// Real time.
+const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
+/// How long after a fault's end the timers on its nodes repair it. They only fire if `fault expire` has died.
+const TIMER_MARGIN: Duration = Duration::from_secs(60);
+/// The output of all `fault expire` processes, in the cluster's directory.
+const LOG: &str = "fault-expire.log";
+
+pub struct InjectRequest {
+    /// The fault's type, such as `power-off`, and its options, such as `from=api`.
+    pub kind: String,
+    pub options: Vec<String>,
+    pub target: FaultTarget,
+    /// In which the target's pods are. Empty: `default`.
+    pub namespaces: Vec<String>,
+    /// Real time, from the proof.
+    pub duration: Duration,
+    /// Chooses among several candidates. `None`: random.
+    pub seed: Option<u64>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct Injected {
+    pub id: String,
+    pub description: String,
+    pub nodes: Vec<NodeName>,
+    /// Those that the target has selected, also if the fault hits their nodes.
+    pub pods: Vec<String>,
+    /// What was observed.
+    pub proofs: Vec<String>,
+    /// `None`: it needs no repair, like a killed pod.
+    pub until: Option<Timestamp>,
+}
+
+/// Returns when the fault is proven. One that cannot be injected or proven is repaired again.
+pub async fn inject(env: &Env, request: &InjectRequest) -> Result<Injected, OpError> {
+    let fault = validate(request)?;
+    let (LockedCluster { lock, stop, .. }, context) = open(env, Command::InjectFault, Command::InjectFault.words()).await?;
+    if context.log.pending().map_err(OpError::failed)?.iter().all(|fault| fault.until.is_none()) {
+        context.repair_active_fault().await?;
+    }
+    let random = ktcw_state::random_id().as_fields().0;
+    let (chosen, script) = plan(&context, request, &fault, request.seed.unwrap_or(random.into())).await?;
+    let active = context.log.pending().map_err(OpError::failed)?;
+    if let Some(why) = conflict(&active, &script) {
+        let hint = format!("ktcw-vm fault repair ID -c {}", env.cluster);
+        return Err(OpError::failed(why).reason(Reason::ActiveFault).left("No fault was injected.").hint(hint));
+    }
+
+    // A pod may take half an hour to end, and other faults must expire meanwhile. Without a repair, there is nothing to journal.
+    let _lock = (!script.repair.is_empty()).then_some(lock);
+    let id = format!("{}-{:06x}", request.kind, random >> 8);
+    let description = script.inject.iter().map(Act::to_string).collect::<Vec<_>>().join(", ");
+    // Returns the fault's end, which is `duration` from now.
+    let record = || {
+        let until = Some(Timestamp::now() + request.duration).filter(|_| !script.repair.is_empty());
+        let pending =
+            Pending { run: id.clone(), drill: description.clone(), repair: script.repair.clone(), tidy: Vec::new(), until };
+        until.map_or(Ok(()), |_| context.log.record(&pending)).map(|()| until).map_err(OpError::failed)
+    };
+    let injecting = async {
+        if record()?.is_some() {
+            start_expiry(&context, &id)
+                .map_err(|error| OpError::failed(format!("could not start the process that ends the fault: {error}")))?;
+            start_timers(&context, &script).await?;
+        }
+        let proving = perform_and_prove(&context, &script);
+        let proofs = match script.inject.iter().all(Act::is_cancellable) {
+            true => or_interrupted(&stop, "", proving).await??,
+            false => proving.await?,
+        };
+        for ended in ended_by(&active, &script) {
+            context.log.clear(&ended.run).map_err(OpError::failed)?;
+            env.status(&format!("the power cut has ended {ended}"));
+        }
+        match *stop.borrow() {
+            true => Err(OpError::new(Kind::Interrupted, "interrupted")),
+            false => Ok((proofs, record()?)),
+        }
+    };
+    match injecting.await {
+        Ok((proofs, until)) => {
+            let pods = chosen.pods.into_iter().map(|pod| pod.name).collect();
+            Ok(Injected { id, description, nodes: chosen.nodes, pods, proofs, until })
+        }
+        Err(error) => {
+            repair_one(&context, &id).await.inspect_err(|_| env.status(&error.message))?;
+            Err(error.left(if script.repair.is_empty() { "Its pods may have ended." } else { "The fault was repaired." }))
+        }
+    }
+}
+
+/// Needs no cluster.
+fn validate(request: &InjectRequest) -> Result<Fault, OpError> {
+    let refuse = |why: String| OpError::usage(why).hint("ktcw-vm fault inject --help");
+    let fault = ktcw_fault::injected::parse(&request.kind, &request.options).map_err(refuse)?;
+    let mut problems = fault.problems(&request.target);
+    problems
+        .extend(request.namespaces.iter().filter(|name| !is_namespace(name)).map(|name| format!("{name:?} is not a namespace")));
+    if request.duration < Duration::from_secs(1) || request.duration > MAX_DURATION {
+        problems.push("--for: accepted: 1s to 24h".to_owned());
+    }
+    if problems.is_empty() { Ok(fault) } else { Err(refuse(problems.join("\n"))) }
+}
+
+/// Chooses the targets by the rules of drills, and compiles the script.
+async fn plan(context: &DrillContext, request: &InjectRequest, fault: &Fault, seed: u64) -> Result<(Chosen, Script), OpError> {
+    let (target, api) = (&request.target, &context.kube.fresh);
+    let mut view = observe(context, target).await?;
+    // Without a namespace, a target that names no pods says nothing about an application.
+    let knows_application = target.needs_pods() || !request.namespaces.is_empty();
+    if knows_application {
+        let namespaces = if request.namespaces.is_empty() { vec!["default".to_owned()] } else { request.namespaces.clone() };
+        let scope = Scope { namespaces, unready: None };
+        view.pods = scope.views(api, target.selector().unwrap_or_default()).await.map_err(OpError::failed)?;
+    }
+    let (name, target) = (request.kind.clone(), target.clone());
+    let wanted = Request { name, fault: fault.clone(), target, min_members: 0, min_control_planes: 0, min_workers: 0 };
+    let chosen = choose(&wanted, &view, seed).map_err(|why| explain(&context.plan, why.into()))?;
+    let refuse = |why: String| OpError::usage(format!("no fault was injected: {why}"));
+    if knows_application {
+        fault.kind().applies(&chosen, &view).map_err(refuse)?;
+    }
+    for node in chosen.nodes.iter().filter(|_| *fault == Fault::Drain {}) {
+        drain::obstacle(api, node, false).await.map_err(OpError::failed)?.map_or(Ok(()), |why| Err(refuse(why)))?;
+    }
+    let mut script = fault.kind().script(&Scene {
+        target: &request.target,
+        nodes: &chosen.nodes,
+        pods: &chosen.pods,
+        members: &context.etcd_cluster.nodes(),
+        hosts: &view.hosts,
+        timing: &context.etcd_cluster.environment.timing,
+        snapshot: "",
+    });
+    // These claims need the samples of a drill.
+    script.claims.retain(|claim| !claim.observed());
+    Ok((chosen, script))
+}
+
+/// Asks only for what the target needs, because an earlier fault may have stopped the API or etcd.
+async fn observe(context: &DrillContext, target: &FaultTarget) -> Result<ClusterView, OpError> {
+    use FaultTarget::{BusiestWorker, HostOfVip, VipHolder, Worker};
+    let DrillContext { plan, etcd_cluster, vms, kube, .. } = context;
+    let members = match target.is_members() || target.is_host() {
+        true => views(etcd_cluster, &statuses(etcd_cluster).await),
+        false => etcd_cluster.nodes().into_iter().map(MemberView::unknown).collect(),
+    };
+    let view = ClusterView {
+        members,
+        control_planes: plan.control_planes().map(|node| node.name.clone()).collect(),
+        workers: plan.workers().map(|node| WorkerView { node: node.name.clone(), ready: true, pods: 0 }).collect(),
+        hosts: vms.hosts(),
+        controller_kubelets: plan.spec.settings.controller_kubelet,
+        ..ClusterView::default()
+    };
+    match target.lease().is_some() || matches!(target, Worker | BusiestWorker | VipHolder | HostOfVip) {
+        true => Ok(kube.view().await.map_err(OpError::failed)?.complete(view)),
+        false => Ok(view),
+    }
+}
+
+/// The process gets a session of its own, so that it survives the terminal and the test that has injected the fault. It inherits no open
+/// file, because test tools wait until all their pipes are closed.
+fn start_expiry(DrillContext { env, dir, .. }: &DrillContext, id: &str) -> std::io::Result<()> {
+    const CLOSE_FILES: &str = r#"for file in /proc/$$/fd/*; do n=${file##*/}; ((n < 3)) || exec {n}>&-; done; exec "$@""#;
+    let log = std::fs::OpenOptions::new().create(true).append(true).mode(0o600).open(dir.path().join(LOG))?;
+    let mut command = std::process::Command::new("setsid");
+    command
+        .args(["bash", "-c", CLOSE_FILES, "bash"])
+        .arg(std::env::current_exe()?)
+        .args(["fault", "expire", id])
+        .args(env.arguments());
+    command
+        .env_remove(ktcw_clients::netns::CALLER_NETNS_VAR)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(log)
+        .spawn()
+        .map(drop)
+}
+
+/// New timers replace all earlier ones on their nodes, so they must cover the other faults there too.
+async fn start_timers(DrillContext { log, vms, etcd_cluster, .. }: &DrillContext, script: &Script) -> Result<(), OpError> {
+    let (nodes, faults) = (script.touches(), log.pending().map_err(OpError::failed)?);
+    let is_there = |act: &&Act| act.nodes().iter().any(|node| nodes.contains(node));
+    let acts: Vec<Act> = faults.iter().flat_map(|fault| &fault.repair).filter(is_there).cloned().collect();
+    let last_end =
+        faults.iter().filter(|fault| fault.repair.iter().any(|act| is_there(&act))).filter_map(|fault| fault.until).max();
+    let left = last_end.and_then(|end| Timestamp::now().duration_until(end).try_into().ok()).unwrap_or_default();
+    let after = from_host(left) + script.allowance(&etcd_cluster.environment.timing) + TIMER_MARGIN;
+    vms.arm(&acts, after).await.map_err(OpError::failed)
+}
+
+/// Returns the evidence.
+async fn perform_and_prove(
+    DrillContext { etcd_cluster, vms, .. }: &DrillContext,
+    script: &Script,
+) -> Result<Vec<String>, OpError> {
+    for together in script.inject.chunks(if script.is_sequence { 1 } else { usize::MAX }) {
+        // All acts must end before an error is returned, so that the repair cannot overtake one.
+        let results = join_all(together.iter().map(|act| perform(etcd_cluster, vms, act))).await;
+        results.into_iter().collect::<Result<(), _>>().map_err(OpError::failed)?;
+    }
+    let prove = async |claim| match await_proof(vms, claim, PROOF_TIMEOUT).await {
+        proof if proof.held => Ok(format!("{claim} ({})", proof.evidence)),
+        proof => Err(OpError::failed(format!("no proof that {claim} ({})", proof.evidence))),
+    };
+    join_all(script.claims.iter().map(prove)).await.into_iter().collect()
+}

@@ -1,0 +1,129 @@
+//! Which pods belong to the application, and what they are called in a run's history.
+
+use super::pods::{self, WORKLOADS};
+use crate::file::drill::Drill;
+use crate::history::failure::Failure;
+use crate::history::pods::{Frame, PodState, Workload};
+use futures::future::try_join_all;
+use k8s_openapi::api::core::v1::Pod;
+use ktcw_clients::kube::objects::{node_name, ready_condition};
+use ktcw_clients::kube::{Api, ApiError, retry_read};
+use ktcw_fault::model::view::PodView;
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+#[derive(Debug, Clone)]
+pub struct Scope {
+    /// Not empty. Objects of the first are known by their plain names, and all others as `NAME.NAMESPACE`.
+    pub namespaces: Vec<String>,
+    /// A label selector for pods that are not ready by design.
+    pub unready: Option<String>,
+}
+
+/// A selector that the API does not understand is the user's mistake.
+fn blame(selector: &str, error: ApiError) -> Failure {
+    match error {
+        ApiError::Status { status: 400, .. } => Failure::user(format!("selector {selector:?}: {error}")),
+        _ => Failure::ours(error),
+    }
+}
+
+impl Scope {
+    pub fn of(drill: &Drill) -> Scope {
+        Scope { namespaces: drill.namespaces(), unready: drill.unready.clone() }
+    }
+
+    pub fn qualify(&self, name: &str, namespace: Option<&str>) -> String {
+        namespace
+            .filter(|namespace| *namespace != self.namespaces[0])
+            .map_or_else(|| name.to_owned(), |other| format!("{name}.{other}"))
+    }
+
+    /// The pods that match a label selector, which may be empty.
+    pub async fn pods(&self, api: &Api, selector: &str) -> Result<Vec<Pod>, ApiError> {
+        Ok(try_join_all(self.namespaces.iter().map(|namespace| api.pods_in(namespace, selector))).await?.concat())
+    }
+
+    /// The objects of a namespaced resource. `group`: such as `/api/v1` or `/apis/apps/v1`.
+    pub async fn objects(&self, api: &Api, group: &str, resource: &str) -> Result<Vec<Value>, ApiError> {
+        let list = async |namespace| api.list(&format!("{group}/namespaces/{namespace}/{resource}")).await;
+        Ok(try_join_all(self.namespaces.iter().map(list)).await?.concat())
+    }
+
+    /// The Deployments, StatefulSets and DaemonSets, in the order of `WORKLOADS`.
+    pub async fn workloads(&self, api: &Api) -> Result<Vec<Vec<Value>>, ApiError> {
+        try_join_all(
+            WORKLOADS.map(async |(kind, _)| self.objects(api, "/apis/apps/v1", &format!("{}s", kind.to_lowercase())).await),
+        )
+        .await
+    }
+
+    /// The UIDs of the pods that are not ready by design.
+    pub(super) async fn unready_pods(&self, api: &Api) -> Result<BTreeSet<String>, Failure> {
+        let Some(selector) = &self.unready else { return Ok(BTreeSet::new()) };
+        let pods = self.pods(api, selector).await.map_err(|error| blame(selector, error))?;
+        Ok(pods.into_iter().filter_map(|pod| pod.metadata.uid).collect())
+    }
+
+    /// The running pods, and whether each matches the label selector.
+    pub async fn views(&self, api: &Api, selector: &str) -> Result<Vec<PodView>, Failure> {
+        let matching = retry_read(|| self.pods(api, selector)).await.map_err(|error| blame(selector, error))?;
+        let view = |pod: &Pod| {
+            let view = pods::view(pod, matching.iter().any(|other| other.metadata.uid == pod.metadata.uid))?;
+            Some(PodView { owner: self.state(pod, &BTreeSet::new()).owner, ..view })
+        };
+        Ok(retry_read(|| self.pods(api, "")).await.map_err(Failure::ours)?.iter().filter_map(view).collect())
+    }
+
+    /// `unready`: see `unready_pods`.
+    pub(super) fn state(&self, pod: &Pod, unready: &BTreeSet<String>) -> PodState {
+        let (state, namespace) = (pods::state(pod), pod.metadata.namespace.as_deref());
+        PodState {
+            name: self.qualify(&state.name, namespace),
+            owner: state.owner.as_ref().map(|owner| self.qualify(owner, namespace)),
+            ready: state.ready || unready.contains(&state.uid) && pods::runs_completely(pod),
+            ..state
+        }
+    }
+
+    /// Each workload with a name such as `Deployment/web`. `lists`: in the order of `WORKLOADS`.
+    pub(super) fn name_workloads<'a>(&'a self, lists: &'a [Vec<Value>]) -> impl Iterator<Item = (String, Workload)> {
+        WORKLOADS.into_iter().zip(lists).flat_map(move |((kind, path), list)| {
+            list.iter().map(move |object| {
+                let replicas = object.pointer(path).and_then(Value::as_u64).and_then(|count| count.try_into().ok()).unwrap_or(0);
+                let metadata = &object["metadata"];
+                let name = self.qualify(metadata["name"].as_str().unwrap_or_default(), metadata["namespace"].as_str());
+                (format!("{kind}/{name}"), Workload { replicas, is_managed: metadata["ownerReferences"].is_array() })
+            })
+        })
+    }
+
+    /// A frame without its pods.
+    pub(super) async fn workloads_and_nodes(&self, api: &Api) -> Result<Frame, ApiError> {
+        let (lists, nodes) = tokio::try_join!(self.workloads(api), api.nodes())?;
+        let not_ready = nodes.iter().filter(|node| ready_condition(node).is_none_or(|ready| ready.status != "True"));
+        let (not_ready_nodes, workloads) = (not_ready.filter_map(node_name).collect(), self.name_workloads(&lists).collect());
+        Ok(Frame { not_ready_nodes, workloads, ..Frame::default() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_pod_that_is_unready_by_design_must_still_run() {
+        let scope = Scope { namespaces: vec!["shop".to_owned(), "operators".to_owned()], unready: None };
+        let state = |container: &str, unready: &[&str]| {
+            let metadata = json!({ "name": "db", "namespace": "operators", "uid": "1" });
+            let pod = json!({ "metadata": metadata, "status": { "containerStatuses": [{ "state": { container: {} } }] } });
+            scope.state(&serde_json::from_value(pod).expect("a pod"), &unready.iter().map(ToString::to_string).collect())
+        };
+        assert_eq!(
+            [state("running", &["1"]), state("running", &[]), state("waiting", &["1"])].map(|pod| pod.ready),
+            [true, false, false]
+        );
+        assert_eq!(state("running", &[]).owner.as_deref(), Some("Pod/db.operators"));
+    }
+}

@@ -1,0 +1,36 @@
+//! Files that the user's commands read: credentials, and the list of replicas. They are deleted when this is dropped.
+
+use ktcw_engine::caller::Caller;
+use std::io::{self, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use tempfile::{NamedTempFile, TempDir};
+
+pub struct UserFiles {
+    directory: TempDir,
+    caller: Option<Caller>,
+}
+
+impl UserFiles {
+    /// `private`: a directory that only this program's user can enter. If commands run as another user, we are root and use
+    /// `/run`, where what a crash leaves behind is gone after a reboot.
+    pub fn create(private: &Path, caller: Option<Caller>) -> io::Result<UserFiles> {
+        let parent = if caller.is_some() { Path::new("/run") } else { private };
+        // The directory stays ours, so that nobody can replace a file with a link before we write it again.
+        let mode = std::fs::Permissions::from_mode(if caller.is_some() { 0o711 } else { 0o700 });
+        let directory =
+            tempfile::Builder::new().prefix(ktcw_state::files::TEMPORARY).permissions(mode.clone()).tempdir_in(parent)?;
+        // The umask may have removed bits.
+        std::fs::File::open(directory.path())?.set_permissions(mode)?;
+        Ok(UserFiles { directory, caller })
+    }
+
+    /// Creates or replaces a file in one step, and returns its path. Only the user can read it.
+    pub fn write(&self, name: &str, content: &[u8]) -> io::Result<PathBuf> {
+        let (mut file, path) = (NamedTempFile::new_in(&self.directory)?, self.directory.path().join(name));
+        file.write_all(content)?;
+        self.caller.iter().try_for_each(|caller| caller.give(file.path()))?;
+        file.persist(&path)?;
+        Ok(path)
+    }
+}

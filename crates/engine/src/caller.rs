@@ -1,0 +1,43 @@
+//! The user for whom `bin/ktcw-vm` or `make shell` has become root, to reach the private libvirt. That user's own commands must not
+//! inherit root's rights.
+
+use nix::unistd::{Uid, User, geteuid};
+use std::io;
+use std::path::Path;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Caller {
+    uid: u32,
+    gid: u32,
+    /// `None`: the user is not in the system's database.
+    name: Option<String>,
+}
+
+impl Caller {
+    /// `UID:GID`, set by `setup/for-user.sh`. A user who types `sudo` does not have it, and gets what they asked for.
+    pub const VARIABLE: &str = "KTCW_CALLER";
+
+    /// `None`: this program runs as the user who has started it.
+    pub fn find() -> Option<Caller> {
+        let value = std::env::var(Caller::VARIABLE).ok().filter(|_| geteuid().is_root())?;
+        let (uid, gid) = value.split_once(':')?;
+        let (uid, gid) = (uid.parse().ok()?, gid.parse().ok()?);
+        Some(Caller { uid, gid, name: User::from_uid(Uid::from_raw(uid)).ok().flatten().map(|user| user.name) })
+    }
+
+    /// With these, `setpriv` runs a program as the user, with the user's groups.
+    pub fn setpriv_arguments(&self) -> [String; 3] {
+        let groups = if self.name.is_some() { "--init-groups" } else { "--clear-groups" };
+        [format!("--reuid={}", self.uid), format!("--regid={}", self.gid), groups.to_owned()]
+    }
+
+    /// The variables that `sudo` has changed.
+    pub fn environment(&self) -> [(&'static str, String); 2] {
+        ["USER", "LOGNAME"].map(|variable| (variable, self.name.clone().unwrap_or_else(|| self.uid.to_string())))
+    }
+
+    /// Makes the user the owner of a file. Does not follow a symbolic link.
+    pub fn give(&self, path: &Path) -> io::Result<()> {
+        std::os::unix::fs::lchown(path, Some(self.uid), Some(self.gid))
+    }
+}

@@ -1,0 +1,26 @@
+//! Keeps the cluster's admission policy for loaded images in line with the archives and the setting `keep-pull-policy`.
+
+use super::containers::{LoadedArchive, all_names};
+use crate::error::OpError;
+use ktcw_clients::kube::{Api, ImageSet};
+use ktcw_image::archive::spellings;
+use ktcw_model::plan::Plan;
+use ktcw_model::wait::retry;
+use std::collections::BTreeSet;
+
+/// Returns when new pods use these archives' images whatever their `imagePullPolicy` is. Removes the policy if there is no archive, or if
+/// the user has turned it off.
+pub async fn ensure(api: &Api, plan: &Plan, set: ImageSet, archives: &[LoadedArchive]) -> Result<(), OpError> {
+    let names = if plan.spec.settings.keep_pull_policy { BTreeSet::new() } else { all_names(archives) };
+    let references = archives.iter().flat_map(|archive| &archive.images).filter(|image| names.contains(&image.name));
+    // A pod may name both a tag and a digest. The kubelet then looks only for the digest.
+    let with_both = references
+        .flat_map(|image| image.digests.iter().filter_map(|name| Some(format!("{}@{}", image.name, name.split_once('@')?.1))));
+    let references = names.iter().cloned().chain(with_both).flat_map(|name| spellings(&name)).collect();
+    let attempt = || async {
+        api.set_pull_policy(set, &references).await?;
+        if names.is_empty() { Ok(()) } else { api.check_pull_policy(&names).await }
+    };
+    let ended = retry("the admission policy for loaded images", plan.timers.probe_deadline() * 2, attempt).await;
+    ended.map_err(|late| OpError::failed(late).left("Pods with imagePullPolicy: Always may not find their loaded image."))
+}

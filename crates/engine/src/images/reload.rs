@@ -1,0 +1,29 @@
+//! Gives a restored snapshot the images that were loaded after it was saved.
+
+use super::containers::{LoadedArchive, load_missing};
+use super::pull_policy;
+use crate::error::OpError;
+use futures::future::join_all;
+use ktcw_clients::kube::ImageSet;
+use ktcw_clients::ssh::Guest;
+use ktcw_model::plan::Plan;
+use ktcw_pki::Keyring;
+use ktcw_state::ClusterDir;
+
+/// Loads missing images again, and updates their admission policy. Returns a line for each failure.
+pub async fn reload(dir: &ClusterDir, plan: &Plan, guests: &dyn Guest, keyring: &Keyring) -> Result<Vec<String>, OpError> {
+    let archives: Vec<LoadedArchive> = dir.load_images()?.unwrap_or_default();
+    let (images, timeout) = (dir.images(), plan.timers.probe_deadline());
+    let reloads = join_all(plan.kubelets().map(|worker| load_missing(guests, &worker.name, &archives, &images, timeout))).await;
+    let mut problems: Vec<String> = reloads
+        .iter()
+        .filter_map(|result| result.as_ref().err())
+        .map(|error| format!("loaded images are missing: {error}"))
+        .collect();
+    // A snapshot that has all images also has their policy.
+    if reloads.iter().any(|result| matches!(result, Ok(true))) {
+        let updated = pull_policy::ensure(&crate::env::api(plan, keyring)?, plan, ImageSet::Loaded, &archives).await;
+        problems.extend(updated.err().map(|error| error.message));
+    }
+    Ok(problems.iter().map(|problem| format!("{problem}; to try again: ktcw-vm up -c {}", plan.cluster)).collect())
+}

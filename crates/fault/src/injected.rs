@@ -1,0 +1,177 @@
+//! Faults that stay active after `fault inject` has ended: which ones can, and how several share a cluster. No I/O.
+
+use crate::model::act::Act;
+use crate::model::fault::Fault;
+use crate::model::injector::Pending;
+use crate::model::script::Script;
+use jiff::Timestamp;
+use ktcw_model::spec::NodeName;
+use serde::Serialize;
+use serde_json::{Map, Value};
+use std::fmt;
+
+/// A fault as `fault list` and `status` show it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct ActiveFault {
+    pub id: String,
+    pub description: String,
+    /// When it is repaired. `None`: it belongs to a drill.
+    pub until: Option<Timestamp>,
+}
+
+impl From<&Pending> for ActiveFault {
+    fn from(Pending { run, drill, until, .. }: &Pending) -> ActiveFault {
+        let description = if until.is_some() { drill.clone() } else { format!("drill {drill}") };
+        ActiveFault { id: run.clone(), description, until: *until }
+    }
+}
+
+impl fmt::Display for ActiveFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.id, self.description)?;
+        self.until.map_or(Ok(()), |until| write!(f, ", until {until:.0}"))
+    }
+}
+
+/// A fault from the command line: its type, and options such as `from=api`.
+///
+/// # Errors
+/// It is not valid in a drill file either, or only a drill can prove it.
+pub fn parse(kind: &str, options: &[String]) -> Result<Fault, String> {
+    let mut table = Map::from_iter([("type".to_owned(), Value::from(kind))]);
+    for option in options {
+        let (key, value) = option.split_once('=').ok_or_else(|| format!("{option:?} is not an option; accepted: KEY=VALUE"))?;
+        if table.insert(key.to_owned(), value.parse::<i64>().map_or_else(|_| value.into(), Value::from)).is_some() {
+            return Err(format!("{key} is set twice"));
+        }
+    }
+    use Fault::{ExpireCert, FillQuota, Flap, MoveLeader, ReplaceMember, Restore, RollingRestart, Upgrade};
+    match serde_json::from_value(table.into()).map_err(|error| error.to_string())? {
+        MoveLeader {}
+        | RollingRestart {}
+        | Upgrade {}
+        | Flap { .. }
+        | FillQuota { .. }
+        | ReplaceMember {}
+        | Restore {}
+        | ExpireCert { .. } => Err(format!("{kind} is a procedure on etcd that only a drill can prove; see ktcw-vm drill list")),
+        fault => Ok(fault),
+    }
+}
+
+/// Whether the fault keeps this node from answering.
+fn has_stopped(fault: &Pending, node: &NodeName) -> bool {
+    fault.repair.iter().any(|act| act.starts_vms() && act.nodes().contains(&node))
+}
+
+/// Whether one repair would also end the fault of the other.
+fn share_a_repair(a: &Act, b: &Act) -> bool {
+    match (a, b) {
+        // `Uncut` deletes all packet rules of its node.
+        (Act::Uncut { node }, Act::Reconnect { node: other, .. }) | (Act::Reconnect { node, .. }, Act::Uncut { node: other }) => {
+            node == other
+        }
+        (Act::ContinuePod { pod }, Act::ContinuePod { pod: other }) => pod.uid == other.uid,
+        _ => a == b,
+    }
+}
+
+/// Why this script cannot be injected beside the active faults, if it cannot.
+pub fn conflict(active: &[Pending], script: &Script) -> Option<String> {
+    active.iter().find_map(|fault| {
+        if let Some(node) = script.touches().iter().find(|node| has_stopped(fault, node)) {
+            return Some(format!("{node} does not run, because of {fault}"));
+        }
+        let overlaps = script.repair.iter().any(|act| fault.repair.iter().any(|other| share_a_repair(act, other)));
+        overlaps.then(|| format!("a fault of the same kind is active on this target: {fault}"))
+    })
+}
+
+/// The active faults of which nothing is left after this script has cut the power of their nodes.
+pub fn ended_by<'a>(active: &'a [Pending], script: &Script) -> Vec<&'a Pending> {
+    let off: Vec<&NodeName> = script.inject.iter().flat_map(Act::powers_off).collect();
+    let is_lost = |act: &Act| {
+        let survives = act.starts_vms() || matches!(act, Act::FreeVolumes { .. } | Act::Uncordon { .. });
+        !survives && act.nodes().iter().all(|node| off.contains(node))
+    };
+    active.iter().filter(|fault| fault.repair.iter().all(is_lost)).collect()
+}
+
+/// How to end one fault while others stay.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Release {
+    /// To perform now.
+    pub acts: Vec<Act>,
+    /// Faults that have stopped a node, with the acts added that must wait until it runs again.
+    pub heirs: Vec<Pending>,
+}
+
+pub fn release(fault: &Pending, others: &[Pending]) -> Release {
+    let (mut acts, mut heirs) = (Vec::new(), others.to_vec());
+    for act in &fault.repair {
+        // A cordon is in the API, not on its node.
+        let needs_node = !matches!(act, Act::Uncordon { .. });
+        match heirs.iter_mut().find(|other| needs_node && act.nodes().iter().any(|node| has_stopped(other, node))) {
+            Some(heir) => heir.repair.push(act.clone()),
+            None => acts.push(act.clone()),
+        }
+    }
+    heirs.retain(|heir| !others.contains(heir));
+    Release { acts, heirs }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kinds::script;
+    use crate::model::fault::Sides;
+    use crate::model::time_bounds::Timing;
+
+    fn words(line: &str) -> Result<Fault, String> {
+        let mut words = line.split(' ').map(str::to_owned);
+        parse(&words.next().expect("a type"), &words.collect::<Vec<_>>())
+    }
+
+    fn on(worker: u8, fault: &str) -> Script {
+        script(&words(fault).expect("valid"), &[NodeName::worker(worker)], &[], &Timing::native(), "")
+    }
+
+    fn active(worker: u8, fault: &str) -> Pending {
+        let (repair, until) = (on(worker, fault).repair, Some(Timestamp::UNIX_EPOCH));
+        Pending { run: "id".to_owned(), drill: fault.to_owned(), repair, tidy: Vec::new(), until }
+    }
+
+    #[test]
+    fn faults_have_the_names_and_options_of_drill_files() {
+        assert_eq!(words("partition from=peers-and-api"), Ok(Fault::Partition { from: Sides::PeersAndApi }));
+        assert_eq!(words("skew-clock seconds=-60"), Ok(Fault::SkewClock { seconds: -60 }));
+        for bad in ["explode", "partition", "partition api", "power-off now=1", "slow delay_ms=x", "slow type=drain", "restore"] {
+            assert!(words(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn faults_may_overlap_unless_they_share_a_repair_or_the_node_is_off() {
+        let active = [active(0, "partition from=api"), active(1, "power-off")];
+        let is_refused = |worker, fault| conflict(&active, &on(worker, fault)).is_some();
+        assert!(!is_refused(0, "partition from=peers") && !is_refused(0, "power-off") && !is_refused(2, "partition from=api"));
+        assert!(is_refused(0, "partition from=peers-and-api") && is_refused(1, "fill-disk") && is_refused(1, "freeze"));
+    }
+
+    #[test]
+    fn a_power_cut_ends_the_faults_in_the_memory_of_its_node() {
+        let active = [active(0, "slow delay_ms=5"), active(1, "slow delay_ms=5"), active(0, "fill-disk"), active(0, "drain")];
+        assert_eq!(ended_by(&active, &on(0, "power-off")), [&active[0]]);
+        assert!(ended_by(&active, &on(0, "freeze")).is_empty());
+    }
+
+    #[test]
+    fn a_repair_on_a_node_that_is_off_waits_for_its_power() {
+        let (full, off) = (active(0, "fill-disk"), active(0, "power-off"));
+        let heir = Pending { repair: [off.repair.clone(), full.repair.clone()].concat(), ..off.clone() };
+        assert_eq!(release(&full, std::slice::from_ref(&off)), Release { acts: Vec::new(), heirs: vec![heir] });
+        for (fault, other) in [(&full, active(1, "power-off")), (&active(0, "drain"), off.clone()), (&off, full.clone())] {
+            assert_eq!(release(fault, &[other]), Release { acts: fault.repair.clone(), heirs: Vec::new() });
+        }
+    }
+}

@@ -1,0 +1,26 @@
+# The default replication. Nothing else differs from the other file.
+apiVersion: postgresql.cnpg.io/v1
+kind: Cluster
+metadata: {name: db}
+spec:
+  instances: 2
+  imageName: example/postgresql:17
+  postgresUID: 100
+  postgresGID: 102
+  storage: {size: 1Gi}
+  affinity:
+    podAntiAffinityType: required
+    # The first instance becomes the primary. If the operator were cut off with it, nobody would start a failover.
+    additionalPodAntiAffinity:
+      preferredDuringSchedulingIgnoredDuringExecution:
+        - weight: 100
+          podAffinityTerm:
+            labelSelector: {matchLabels: {app.kubernetes.io/name: cloudnative-pg}}
+            namespaces: [cnpg-system]
+            topologyKey: kubernetes.io/hostname
+  postgresql:
+    parameters: {shared_buffers: 32MB, jit: "off"}
+    pg_hba: ["host all all all trust"]
+  bootstrap:
+    initdb:
+      postInitApplicationSQL: ["CREATE TABLE numbers (value bigint)", "GRANT ALL ON numbers TO app"]

@@ -1,0 +1,55 @@
+//! Options of `ktcw-vm fault`.
+
+use super::values::{duration, number};
+use clap::{Args, Subcommand};
+use ktcw_fault::model::target::FaultTarget;
+use std::time::Duration;
+
+#[derive(Debug, Clone, Subcommand)]
+pub enum FaultCommand {
+    /// Inject a fault, prove it, and print its ID
+    Inject(FaultInject),
+    /// List the active faults
+    #[command(alias = "ls")]
+    List,
+    /// End faults, also those of interrupted drills
+    Repair {
+        /// IDs from `fault inject` [default: all faults]
+        #[arg(value_name = "ID")]
+        ids: Vec<String>,
+    },
+    /// Started by `inject` as a second process: repairs the fault when its time is over
+    #[command(hide = true)]
+    Expire {
+        /// The fault's ID
+        id: String,
+    },
+}
+
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "\
+Examples:
+  ktcw-vm fault inject power-off --target node=worker-0
+  ktcw-vm fault inject partition from=peers-and-api --target node-of=role=primary --for 2m
+  ktcw-vm fault inject slow delay_ms=200 --target all-workers
+  ktcw-vm fault inject kill process=etcd --target leader")]
+pub struct FaultInject {
+    /// power-off, freeze, partition, slow, drain, stall-disk, fill-disk, skew-clock, kill-pod, delete-pod, pause-pod, kill, stop, pause or cut
+    #[arg(value_name = "TYPE")]
+    pub kind: String,
+    /// The fault's options, as in a drill file
+    #[arg(value_name = "KEY=VALUE")]
+    pub options: Vec<String>,
+    /// pod=NAME, pods=SELECTOR, one-pod=SELECTOR, node-of=SELECTOR, node=NAME, worker, all-workers, leader, …
+    #[arg(long, value_name = "RULE")]
+    pub target: FaultTarget,
+    /// Namespaces of the target's pods [default: default]
+    #[arg(long = "namespace", short, value_name = "NAME,…", value_delimiter = ',')]
+    pub namespaces: Vec<String>,
+    /// Repair the fault after this much real time
+    #[arg(long = "for", value_name = "TIME", default_value = "10m", value_parser = duration)]
+    pub duration: Duration,
+    /// Seed for the choice among several targets [default: random]
+    #[arg(long, value_parser = number)]
+    pub seed: Option<u64>,
+}

@@ -1,0 +1,58 @@
+//! `ktcw-vm fault`.
+
+use crate::cli::args::{FaultCommand, FaultInject, Format, Global};
+use crate::cli::{exit, render};
+use ktcw_commands::practice::fault::inject::{InjectRequest, inject as inject_fault};
+use ktcw_commands::practice::fault::{self, repair};
+use ktcw_engine::OpError;
+use serde_json::json;
+
+pub async fn run(global: &Global, command: &FaultCommand) -> Result<u8, OpError> {
+    match command {
+        FaultCommand::Inject(args) => inject(global, args.clone()).await,
+        FaultCommand::List => list(global),
+        FaultCommand::Repair { ids } => repair(global, ids).await,
+        FaultCommand::Expire { id } => repair::expire(&global.env()?, id).await.map(|()| exit::OK),
+    }
+}
+
+/// Standard output has only the ID, for `id=$(ktcw-vm fault inject …)`.
+async fn inject(global: &Global, args: FaultInject) -> Result<u8, OpError> {
+    let FaultInject { kind, options, target, namespaces, duration, seed } = args;
+    let (env, request) = (global.env()?, InjectRequest { kind, options, target, namespaces, duration, seed });
+    let injected = Box::pin(inject_fault(&env, &request)).await?;
+    if global.format == Format::Json {
+        render::print_line(&json!(injected).to_string());
+        return Ok(exit::OK);
+    }
+    injected.proofs.iter().for_each(|proof| render::status(proof));
+    if let Some(until) = injected.until {
+        render::status(&format!(
+            "active until {until:.0}; to end it now: ktcw-vm fault repair {} -c {}",
+            injected.id, env.cluster
+        ));
+    }
+    render::print_line(&injected.id);
+    Ok(exit::OK)
+}
+
+fn list(global: &Global) -> Result<u8, OpError> {
+    let faults = fault::list(&global.env()?)?;
+    match global.format {
+        Format::Json => render::print_line(&json!(faults).to_string()),
+        Format::Text if faults.is_empty() => render::status("no fault is active"),
+        Format::Text => faults.iter().for_each(|fault| render::print_line(&fault.to_string())),
+    }
+    Ok(exit::OK)
+}
+
+pub async fn repair(global: &Global, ids: &[String]) -> Result<u8, OpError> {
+    let done = repair::repair(&global.env()?, ids).await?;
+    match global.format {
+        Format::Json => render::print_line(&json!({ "repaired": done }).to_string()),
+        Format::Text if done.is_empty() && ids.is_empty() => render::print_line("nothing to repair: no faults found"),
+        Format::Text if done.is_empty() => render::print_line(&format!("nothing to repair: not active: {}", ids.join(", "))),
+        Format::Text => done.iter().for_each(|what| render::print_line(&format!("repaired: {what}"))),
+    }
+    Ok(exit::OK)
+}
