@@ -81,7 +81,9 @@ fn the_example_runs_in_pytest() {
     let programs = std::path::Path::new(env!("CARGO_BIN_EXE_ktcw-vm")).with_file_name("");
     let path = format!("{}:{}", programs.display(), std::env::var("PATH").expect("a PATH"));
     let example = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/pytest");
-    command_with("/usr/bin/python3", &["-m", "pytest", example], &[("PATH", path), ("KTCW_CLUSTER", rig.cluster.to_owned())])
+    let has_pytest = |python: &&str| command(python, &["-c", "import pytest"]).code == 0;
+    let python = ["/usr/bin/python3", "python3"].into_iter().find(has_pytest).expect("pytest is installed");
+    command_with(python, &["-m", "pytest", example], &[("PATH", path), ("KTCW_CLUSTER", rig.cluster.to_owned())])
         .exits(0)
         .mentions("1 passed");
     assert!(active(rig).is_empty());
