@@ -17,6 +17,10 @@ use std::time::Duration;
 /// The controller manager adds this taint to a cordoned node.
 const CORDON_TAINT: &str = "node.kubernetes.io/unschedulable";
 
+/// A drain changes this annotation while it waits for that taint. The controller manager tries to add the taint only once for each change
+/// of the Node, and its first request fails if its token has expired, as it has after the restore of an old snapshot.
+const REMINDER: &str = "ktcw-vm/awaiting-taint";
+
 /// Which pods to evict from a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -107,7 +111,8 @@ impl Api {
 
     /// Marks the node as unschedulable, or as schedulable again. Succeeds if it is not registered.
     pub async fn cordon(&self, node: &NodeName, cordoned: bool) -> Result<(), ApiError> {
-        if_exists(self.patch_node(node, json!({ "spec": { "unschedulable": cordoned } })).await).map(drop)
+        let patch = json!({ "metadata": { "annotations": { REMINDER: null } }, "spec": { "unschedulable": cordoned } });
+        if_exists(self.patch_node(node, patch).await).map(drop)
     }
 
     pub(super) async fn pods_on(&self, node: &NodeName) -> Result<Vec<Pod>, ApiError> {
@@ -136,6 +141,8 @@ impl Api {
         let mut found = self.evictable_pods(&drain.node).await?;
         found.retain(|pod| drain.pods == Pods::All || !pod.owner_references().is_empty());
         if !found.is_empty() && if_exists(self.node(&drain.node).await)?.is_some_and(awaits_taint) {
+            let now = jiff::Timestamp::now().to_string();
+            self.patch_node(&drain.node, json!({ "metadata": { "annotations": { REMINDER: now } } })).await?;
             return Err(ApiError::NotYet { what: format!("waiting for the controller manager to add the taint {CORDON_TAINT}") });
         }
         let mut left = Vec::new();
