@@ -100,7 +100,7 @@ impl Installation {
         });
     }
 
-    /// While these change, somebody is still at work.
+    /// While these change, a controller is still creating or deleting objects.
     pub fn uids(&self) -> BTreeSet<String> {
         let others = self.workloads.iter().flatten().chain(&self.jobs).map(|object| text(object, "/metadata/uid").to_owned());
         self.pods.iter().filter_map(|pod| pod.metadata.uid.clone()).chain(others).collect()

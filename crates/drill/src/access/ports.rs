@@ -6,6 +6,7 @@ use super::gateway::Gateway;
 use super::names::{Names, Port, service_ports};
 use super::scope::Scope;
 use crate::history::failure::{Blame, Failure};
+use crate::workload::lock;
 use k8s_openapi::api::core::v1::{Pod, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use ktcw_clients::kube::objects::has_ended;
@@ -15,7 +16,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io;
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -34,11 +35,6 @@ pub(super) struct Ports {
     names: Arc<Mutex<Names>>,
     /// The local port of each destination, and the tasks that serve them.
     listeners: Mutex<(BTreeMap<Destination, u16>, JoinSet<()>)>,
-}
-
-/// No change to these values can be left half done.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Ports {

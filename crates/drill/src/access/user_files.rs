@@ -16,7 +16,7 @@ impl UserFiles {
     /// `/run`, where what a crash leaves behind is gone after a reboot.
     pub fn create(private: &Path, caller: Option<Caller>) -> io::Result<UserFiles> {
         let parent = if caller.is_some() { Path::new("/run") } else { private };
-        // The directory stays ours, so that nobody can replace a file with a link before we write it again.
+        // Only we may write to the directory, so the user cannot replace a file with a link.
         let mode = std::fs::Permissions::from_mode(if caller.is_some() { 0o711 } else { 0o700 });
         let directory =
             tempfile::Builder::new().prefix(ktcw_state::files::TEMPORARY).permissions(mode.clone()).tempdir_in(parent)?;

@@ -12,7 +12,7 @@ pub mod world;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// A history only grows, so it is consistent even after a panic.
-fn lock<T>(history: &Mutex<T>) -> MutexGuard<'_, T> {
-    history.lock().unwrap_or_else(PoisonError::into_inner)
+/// For values that no change leaves half done, such as a history that only grows. They are consistent even after a panic.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -16,7 +16,7 @@ use ktcw_state::{ClusterDir, WATCH};
 use std::time::Duration;
 
 /// How long to wait for the cluster's lock. The repair of another fault may hold it while a node boots.
-pub(super) const LOCK_TIMEOUT: Duration = Duration::from_secs(300);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(300);
 /// How often, in real time, `expire` looks whether it is still needed.
 const POLL: Duration = Duration::from_secs(5);
 const EXPIRY_ATTEMPTS: usize = 10;
@@ -84,7 +84,7 @@ fn time_left(env: &Env, id: &str) -> Result<Option<Duration>, OpError> {
     Ok(until.map(|until| Timestamp::now().duration_until(until).try_into().unwrap_or_default()))
 }
 
-/// `fault expire`: repairs a fault when its time is over. Ends early if somebody else repairs it.
+/// `fault expire`: repairs a fault when its time is over. Ends early if another command repairs it.
 pub async fn expire(env: &Env, id: &str) -> Result<(), OpError> {
     let mut failures = 0;
     while let Some(left) = time_left(env, id)? {
