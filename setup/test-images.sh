@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Usage: setup/test-images.sh conformance|prometheus|shop|redis|nats|postgresql|cloudnative-pg
-# Builds container images for tests from Debian packages and pinned Go modules, and prints the cache directory that has them:
+# Usage: setup/test-images.sh conformance|prometheus|shop|redis|valkey|nats|etcd|postgresql|cloudnative-pg
+# Builds container images for tests from Debian packages, pinned Go modules and conda-forge, and prints the cache directory that has them:
 #
 #   conformance   images.tar with the images of the conformance suite, and the programs e2e.test, ginkgo and runner
 #   prometheus    images.tar with Debian's Prometheus, under the name that docs/prometheus.md uses
@@ -144,6 +144,29 @@ redis() {
   image example/redis:1 '{"Entrypoint": ["redis-server"]}' redis
 }
 
+# Debian has neither of these versions.
+valkey() {
+  local release name version library
+  command -v micromamba >/dev/null || die "$EX_HOST" "this example needs micromamba, which installs Valkey and Redis from conda-forge"
+  for release in valkey:9.1.0 redis:8.8.0; do
+    name=${release%:*} version=${release#*:}
+    micromamba create --yes --quiet --root-prefix "$PWD/conda" --prefix "$PWD/conda/$name" --override-channels --channel conda-forge \
+      "$name-server=$version"
+    install -D "conda/$name/bin/$name-server" "$name/$name-server"
+    for library in $(ldd "conda/$name/bin/$name-server" | grep -o '/[^ ]*'); do
+      case $library in */ld-linux*) install -D "$library" "$name$library" ;; *) install -D -t "$name/usr/lib" "$library" ;; esac
+    done
+    layer "$name"
+    image "example/$release" "{\"Entrypoint\": [\"/$name-server\"]}" "$name"
+  done
+}
+
+etcd() {
+  install -D "$(built_program etcd)" etcd/etcd
+  layer etcd
+  image example/etcd:1 '{"Entrypoint": ["/etcd"]}' etcd
+}
+
 nats() {
   use_image_go_settings
   go -C "$sources" build -trimpath -buildvcs=false -ldflags '-s -w' -o "$PWD/nats/nats-server" github.com/nats-io/nats-server/v2
@@ -154,8 +177,8 @@ nats() {
 what=${1:-}
 case $what in
   conformance | prometheus | shop) sources=$root/tests/$what ;;
-  redis | nats | postgresql | cloudnative-pg) sources=$root/examples/$what ;;
-  *) die 2 "usage: setup/test-images.sh conformance|prometheus|shop|redis|nats|postgresql|cloudnative-pg" ;;
+  redis | valkey | nats | etcd | postgresql | cloudnative-pg) sources=$root/examples/$what ;;
+  *) die 2 "usage: setup/test-images.sh conformance|prometheus|shop|redis|valkey|nats|etcd|postgresql|cloudnative-pg" ;;
 esac
 shopt -s nullglob
 key=$(cat "$root/setup/test-images.sh" "$sources"/{go.*,*.go,*.sh} | sha256sum | cut -c 1-16)

@@ -38,6 +38,7 @@ spec:
           image: example/postgresql:1
           command: [sh, -e, /start/start.sh]
           envFrom: [{configMapRef: {name: postgresql}}]
+          ports: [{containerPort: 5432}]
           readinessProbe: {tcpSocket: {port: 5432}, periodSeconds: 2}
           volumeMounts: [{name: data, mountPath: /data}, {name: start, mountPath: /start}]
   volumeClaimTemplates:
@@ -58,6 +59,7 @@ spec:
         - name: postgresql
           image: example/postgresql:1
           command: [sh, -e, /start/start.sh]
+          ports: [{containerPort: 5432}]
           readinessProbe: {tcpSocket: {port: 5432}, periodSeconds: 2}
           volumeMounts: [{name: data, mountPath: /data}, {name: start, mountPath: /start}]
   volumeClaimTemplates:

@@ -7,7 +7,6 @@
 # Writes OUT/rootfs.tar and OUT/packages.txt, which lists the name and version of each installed package.
 set -eu
 variant=$1 packages=$2 mirror=$3 suite=$4 keyring=$5 out=$6
-here=$(dirname "$0")
 
 include=$(sed 's/#.*//' "$packages" | tr -s ' \n' ',,' | sed 's/^,//; s/,$//')
 # Uses the suite and its updates. Security updates are in a separate archive that not every mirror has. They are left out, because nodes
@@ -17,14 +16,8 @@ deb [signed-by=$keyring] $mirror $suite main
 deb [signed-by=$keyring] $mirror $suite-updates main
 LIST
 
-# The initrd is built when the kernel is installed, so it must be configured before that.
-set --
-case ,$include, in *,linux-image-*)
-  set -- --essential-hook="sh '$here/initramfs.sh' \"\$1\"" ;;
-esac
-
 # Excludes documentation, SysV init scripts (they make `systemctl enable` take three seconds), the database of hardware vendors,
-# podman's test program, DHCP for containers, and booting from iSCSI.
+# podman's test program, DHCP for containers, and the hook that would build Debian's initrd.
 mmdebstrap --mode=root --variant="$variant" --format=tar --skip=check/qemu,output/dev \
   --include="$include" \
   --aptopt='Apt::Install-Recommends "false"' \
@@ -44,8 +37,7 @@ mmdebstrap --mode=root --variant="$variant" --format=tar --skip=check/qemu,outpu
   --dpkgopt='path-exclude=/usr/libexec/podman/podman-testing' \
   --dpkgopt='path-exclude=/usr/lib/podman/netavark-dhcp-proxy-client' \
   --dpkgopt='path-exclude=/usr/lib/cni/dhcp' \
-  --dpkgopt='path-exclude=/usr/share/initramfs-tools/*/iscsi' \
-  "$@" \
+  --dpkgopt='path-exclude=/etc/kernel/postinst.d/initramfs-tools' \
   --customize-hook="chroot \"\$1\" dpkg-query -W -f '\${Package} \${Version}\\n' > '$out/packages.txt'" \
   "$suite" "$out/rootfs.tar" "$out/sources.list" </dev/null
 rm "$out/sources.list"

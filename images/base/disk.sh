@@ -4,7 +4,7 @@
 #
 #   disk.sh WORK OUT ROOTFS.TAR
 #
-# WORK contains archives/ (container images) and env. overlay/ and units are next to this script.
+# WORK contains archives/ (container images) and env. overlay/, units and initramfs.sh are next to this script.
 # OUT contains bin/. The script adds base.qcow2, vmlinuz, initrd.img and dpkg-status.
 set -eu
 work=$1 out=$2 tarball=$3
@@ -140,7 +140,7 @@ install -m 0644 "$root/var/lib/dpkg/status" "$out/dpkg-status"
 
 say "extracting the kernel"
 cp "$root"/boot/vmlinuz-* "$out/vmlinuz"
-cp "$root"/boot/initrd.img-* "$out/initrd.img"
+sh "$here/initramfs.sh" "$root" > "$out/initrd.img"
 chmod 0644 "$out/vmlinuz" "$out/initrd.img"
 rm -rf "${root:?}"/boot/* "$root/vmlinuz" "$root/initrd.img" "$root/vmlinuz.old" "$root/initrd.img.old"
 

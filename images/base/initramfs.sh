@@ -1,22 +1,43 @@
 #!/bin/sh
-# Configures the initrd before the kernel is installed. It needs drivers for virtio disks and networks, ext4 and the ACPI power button.
+# Prints the initrd of the nodes, which loads the drivers that Debian's kernel lacks and mounts the root disk. Debian's own initrd starts
+# udev and hundreds of processes, which costs an emulated VM half a minute at every boot.
+#
+#   initramfs.sh ROOT >initrd.img
 set -eu
 root=$1
-mkdir -p "$root/etc/initramfs-tools/conf.d"
-cat > "$root/etc/initramfs-tools/conf.d/ktcw" <<CONF
-MODULES=list
-BUSYBOX=auto
-COMPRESS=zstd
-FSTYPE=ext4
-RESUME=none
-CONF
-printf '%s\n' virtio_pci virtio_blk virtio_net virtio_rng ext4 button > "$root/etc/initramfs-tools/modules"
+files=$(mktemp -d)
+trap 'rm -rf "$files"' EXIT
+mkdir "$files/dev" "$files/proc" "$files/root"
+cp "$root/usr/bin/busybox" "$files"
 
-# The kernel generates the boot ID on first use. If the initrd's udev used it, all VMs that start from one memory image would share it.
-# init-top scripts run in alphabetical order, so boot-id runs before udev.
-install -D -m 0755 /dev/stdin "$root/etc/initramfs-tools/scripts/init-top/boot-id" <<'SCRIPT'
-#!/bin/sh
-[ "${1:-}" != prereqs ] && [ "${init:-}" = /usr/local/sbin/ktcw-memory-image ] || exit 0
-cat /proc/sys/kernel/random/uuid >/run/initramfs/boot-id
-mount -o bind /run/initramfs/boot-id /proc/sys/kernel/random/boot_id
+# Lists the modules in the order in which they must be loaded. `button` is the ACPI power button.
+kernel=$(ls "$root/usr/lib/modules")
+dependencies=$(chroot "$root" modprobe --set-version "$kernel" --show-depends --all virtio_pci virtio_blk virtio_net virtio_rng ext4 button)
+for path in $(echo "$dependencies" | awk '$1 == "insmod" && !seen[$2]++ { print $2 }'); do
+  module=$(basename "$path" .xz)
+  chroot "$root" busybox xzcat "$path" >"$files/$module"
+  echo "$module" >>"$files/modules"
+done
+
+cat >"$files/init" <<'SCRIPT'
+#!/busybox sh
+set -ef
+/busybox mount -t devtmpfs -o nosuid,mode=755 devtmpfs /dev
+/busybox mount -t proc -o nosuid,nodev,noexec proc /proc
+while read -r module; do /busybox insmod "/$module"; done </modules
+
+init=/sbin/init
+read -r arguments </proc/cmdline
+for argument in $arguments; do
+  case $argument in init=*) init=${argument#init=} ;; esac
+done
+
+# After a power cut, the kernel replays the journal.
+/busybox mount -t ext4 /dev/vda /root
+/busybox mount --move /dev /root/dev
+/busybox mount --move /proc /root/proc
+exec /busybox switch_root /root "$init" "$@"
 SCRIPT
+chmod 0755 "$files" "$files/init"
+cd "$files"
+find . | sort | ./busybox cpio -o -H newc

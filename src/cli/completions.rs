@@ -44,7 +44,10 @@ mod tests {
     fn bash_completes_subcommands_and_options() {
         let verbs = |words: &[&str]| complete(words).into_iter().filter(|word| !word.starts_with('-')).collect::<Vec<_>>();
         assert!(verbs(&["ktcw-vm", ""]).contains(&"drill".to_owned()));
-        assert_eq!(verbs(&["ktcw-vm", "drill", ""]), ["list", "run", "new", "sweep", "repair", "report", "help"]);
+        assert_eq!(
+            verbs(&["ktcw-vm", "drill", ""]),
+            ["list", "run", "new", "sweep", "search", "shrink", "repair", "report", "help"]
+        );
         assert_eq!(verbs(&["ktcw-vm", "snapshot", "sa"]), ["save"]);
         assert_eq!(verbs(&["ktcw-vm", "plan", "--accel", ""]), ["auto", "kvm", "tcg"]);
         assert!(complete(&["ktcw-vm", "drill", "run", "--"]).contains(&"--repeat".to_owned()));

@@ -72,7 +72,14 @@ fn may_change_state(verb: &Verb) -> bool {
         Verb::Upgrade(_) | Verb::Stop(_) | Verb::Start(_) | Verb::Pause(_) | Verb::Resume(_) | Verb::Node(_) => true,
         Verb::Tour(_) => true,
         Verb::Snapshot(args) => !matches!(args.command, SnapshotCommand::List(_)),
-        Verb::Drill(args) => matches!(args.command, DrillCommand::Run(_) | DrillCommand::Sweep(_) | DrillCommand::Repair),
+        Verb::Drill(args) => matches!(
+            args.command,
+            DrillCommand::Run(_)
+                | DrillCommand::Sweep(_)
+                | DrillCommand::Search(_)
+                | DrillCommand::Shrink(_)
+                | DrillCommand::Repair
+        ),
         Verb::Fault(command) => !matches!(command, FaultCommand::List),
         Verb::Lab(args) => matches!(args.command, LabCommand::Start(_) | LabCommand::Check | LabCommand::Reset(_)),
         Verb::Certs(args) => matches!(args.command, Some(CertsCommand::Renew { .. })),

@@ -13,7 +13,7 @@ fn a_million_operations_are_judged_in_at_most_twice_the_time_of_reading_them() {
     // A prime step shuffles the values. Every thousandth is lost.
     let values: Vec<u64> = (0..OPERATIONS).map(|nth| nth * 7919 % OPERATIONS + 1).filter(|value| value % 1000 != 0).collect();
     let replicas = [("web-0", 0), ("web-1", 0), ("web-2", 500)].map(|(name, from)| (name.to_owned(), values[from..].to_vec()));
-    let adds = vec![Add { answered: Some(At(1)), outcome: Outcome::Ok }; OPERATIONS as usize];
+    let adds = vec![Add { sent: At(1), answered: Some(At(1)), outcome: Outcome::Ok }; OPERATIONS as usize];
     let reads = vec![Read { answered: At(2), is_settled: true, replicas: replicas.into() }];
     let json = serde_json::to_string(&Writes { adds, reads, ..Writes::default() }).expect("JSON");
 

@@ -2,6 +2,8 @@
 
 use crate::rig::{Rig, step};
 use ktcw_drill::report::{Report, text};
+use serde_json::Value;
+use std::path::Path;
 
 pub fn example(name: &str) -> String {
     format!("{}/examples/{name}.toml", env!("CARGO_MANIFEST_DIR"))
@@ -14,6 +16,27 @@ pub fn valid_run(rig: &Rig, file: &str, flags: &[&str]) -> Report {
     step(&text(&report, false));
     assert_eq!(run.code, if report.judgement.reasons.is_empty() { 0 } else { 3 }, "{}", text(&report, false));
     report
+}
+
+/// Continues the search in `directory` until `schedules` have run. Returns its summary and its exit code.
+pub fn search(rig: &Rig, file: &str, directory: &Path, flags: &[&str], schedules: usize) -> (Value, i32) {
+    let (out, schedules) = (directory.display().to_string(), schedules.to_string());
+    let words = ["drill", "search", file, "--yes", "--seed", "1", "--budget", "24h", "--out", &out, "--schedules", &schedules];
+    let run = rig.run_json(&[&words, flags].concat());
+    step(&run.err);
+    (run.json(), run.code)
+}
+
+/// Adds one schedule at a time, all of which must be valid. Returns the summary, and the number of schedules.
+pub fn search_until_it_fails(rig: &Rig, file: &str, directory: &Path, flags: &[&str], within: usize) -> (Value, usize) {
+    for schedules in 1..=within {
+        match search(rig, file, directory, flags, schedules) {
+            (_, 0) => {}
+            (summary, 3) if summary["failures"][0].is_object() => return (summary, schedules),
+            (summary, code) => panic!("exit code {code}: {summary}"),
+        }
+    }
+    panic!("{file} has not failed in {within} schedules");
 }
 
 pub fn has_lost_writes(report: &Report) -> bool {

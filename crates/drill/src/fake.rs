@@ -159,6 +159,7 @@ pub fn options(progress: impl Fn(Stage) + Send + Sync + 'static) -> Options {
         kube: None,
         application: None,
         is_control: false,
+        is_chained: false,
         control: Vec::new(),
         contention: Arc::new(|| 0),
         progress: Arc::new(move |stage, _| progress(stage)),

@@ -1,9 +1,9 @@
 //! Failure drills: inject faults into a running cluster, prove that they took effect, measure the effects and judge them.
-//! One engine runs the catalogue, users' files and sweeps. Data flows one way:
+//! One engine runs the catalogue, users' files, sweeps and searches. Data flows one way:
 //!
 //! ```text
-//! file, sweep ─► schedule ─► run ─┬─ faults (ktcw_fault) ─┬─► history ─► check ─► verdict ─► report
-//!                  data           └─ workload ────────────┘     data      pure
+//! file, sweep, search ─► schedule ─► run ─┬─ faults (ktcw_fault) ─┬─► history ─► check ─► verdict ─► report
+//!                          data           └─ workload ────────────┘     data      pure
 //! ```
 //!
 //! A run reaches the cluster only through the traits `Injector`, `Kube` and `Application`, so tests can simulate it.
@@ -18,8 +18,10 @@ mod fake;
 pub mod file;
 pub mod history;
 pub mod report;
+mod roles;
 pub mod run;
 pub mod runs;
+pub mod search;
 #[cfg(test)]
 mod simulation;
 pub mod sweep;

@@ -2,8 +2,10 @@
 
 use crate::access::pods::view;
 use crate::file::drill::{Drill, Expect};
+use crate::file::search::FAULTS;
 use crate::history::attempts::Tally;
 use crate::report::{Report, RunSummary};
+use crate::roles::{has_volumes, roles};
 use crate::verdict::DrillOutcome;
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_fault::choose::choose;
@@ -15,32 +17,6 @@ use ktcw_model::plural::counted;
 use ktcw_model::spec::NodeName;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The faults of a sweep by name, the most telling ones first.
-pub const FAULTS: [(&str, Fault); 13] = [
-    ("kill-pod", Fault::KillPod {}),
-    ("power-off", Fault::PowerOff {}),
-    ("partition-peers", Fault::Partition { from: Sides::Peers }),
-    ("isolate", Fault::Partition { from: Sides::PeersAndApi }),
-    ("delete-pod", Fault::DeletePod {}),
-    ("pause-pod", Fault::PausePod {}),
-    ("drain", Fault::Drain {}),
-    ("partition-api", Fault::Partition { from: Sides::Api }),
-    ("delay", Fault::Slow { delay_ms: 200, jitter_ms: 50, loss_percent: 0 }),
-    ("loss", Fault::Slow { delay_ms: 0, jitter_ms: 0, loss_percent: 20 }),
-    ("stall-disk", Fault::StallDisk {}),
-    ("fill-disk", Fault::FillDisk {}),
-    ("skew-clock", Fault::SkewClock { seconds: 300 }),
-];
-
-/// Labels that controllers add to tell replicas or revisions apart.
-const INSTANCE_LABELS: [&str; 5] = [
-    "pod-template-hash",
-    "pod-template-generation",
-    "controller-revision-hash",
-    "statefulset.kubernetes.io/pod-name",
-    "apps.kubernetes.io/pod-index",
-];
 
 /// What a sweep keeps of a run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -133,35 +109,6 @@ impl Cell {
     }
 }
 
-/// The labels that a pod shares with the other pods of its role.
-fn role_labels(pod: &Pod) -> BTreeMap<&String, &String> {
-    // Operators often repeat the name of a pod in a label.
-    let is_shared = |(key, value): &(&String, &String)| {
-        !INSTANCE_LABELS.contains(&key.as_str()) && Some(*value) != pod.metadata.name.as_ref()
-    };
-    let all = || pod.metadata.labels.iter().flatten();
-    if all().any(|label| is_shared(&label)) { all().filter(is_shared).collect() } else { all().collect() }
-}
-
-/// Running pods with the same labels have the same role, except those of Jobs. Each role is named by a selector that matches only its own
-/// pods: `app=db,!primary` if there are also pods with the labels `app=db,primary=yes`.
-fn roles(pods: &[Pod]) -> BTreeMap<String, Vec<&Pod>> {
-    let permanent = || pods.iter().filter(|pod| view(pod, false).is_some_and(|pod| pod.owner.is_some()));
-    let mut roles: BTreeMap<String, Vec<&Pod>> = BTreeMap::new();
-    for pod in permanent() {
-        let own = role_labels(pod);
-        let with_more = permanent().map(role_labels).filter(|other| own.iter().all(|(key, value)| other.get(key) == Some(value)));
-        let excluded: BTreeSet<&String> =
-            with_more.filter_map(|other| other.into_keys().find(|key| !own.contains_key(key))).collect();
-        let terms = own.iter().map(|(key, value)| format!("{key}={value}")).chain(excluded.iter().map(|key| format!("!{key}")));
-        let selector = terms.collect::<Vec<_>>().join(",");
-        if !selector.is_empty() {
-            roles.entry(selector).or_default().push(pod);
-        }
-    }
-    roles
-}
-
 /// All cells of a drill. `pods`: those of its namespaces.
 pub fn cells(drill: &Drill, pods: &[Pod], cluster: &ClusterView) -> Vec<Cell> {
     let roles = roles(pods);
@@ -195,10 +142,7 @@ pub fn cells(drill: &Drill, pods: &[Pod], cluster: &ClusterView) -> Vec<Cell> {
 }
 
 fn check_applies(cell: &Drill, role: &[&Pod], cluster: &ClusterView) -> Result<(), String> {
-    let mut volumes = role.iter().flat_map(|pod| &pod.spec).flat_map(|spec| spec.volumes.iter().flatten());
-    if matches!(cell.fault, Fault::StallDisk {} | Fault::FillDisk {})
-        && !volumes.any(|volume| volume.persistent_volume_claim.is_some() || volume.host_path.is_some())
-    {
+    if matches!(cell.fault, Fault::StallDisk {} | Fault::FillDisk {}) && !has_volumes(role) {
         return Err("its pods have no claim and no host path".to_owned());
     }
     let chosen = choose(&cell.request(&cell.fault, &cell.target), cluster, 0).map_err(|why| why.to_string())?;

@@ -83,11 +83,14 @@ pub fn judge(record: &Record) -> Judgement {
         etcd = Some(results);
     }
     if let Some(application) = &record.application {
-        if record.drill.client.is_some() {
+        if let Some(client) = &record.drill.client {
             let (own, findings) = check::data::check(&application.writes, repaired.verdict == Verdict::Pass);
             checks.extend(own);
+            let since = if record.is_control { At::ZERO } else { record.marks.inject };
+            checks.extend(client.reads.map(|consistency| check::data::interim_reads(&application.writes, consistency, since)));
             data = findings;
         }
+        checks.extend(record.drill.check.as_ref().map(|_| check::data::final_check(application)));
         let (own, figures) = check::availability::check(record, application);
         checks.extend(own.into_iter().chain(check::pods::check(record, application)));
         checks.extend(fault::missed_the_application(record, application).filter(|_| record.marks.inject != At::ZERO));

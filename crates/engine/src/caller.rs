@@ -4,6 +4,7 @@
 use nix::unistd::{Uid, User, geteuid};
 use std::io;
 use std::path::Path;
+use tokio::process::Command;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caller {
@@ -25,15 +26,14 @@ impl Caller {
         Some(Caller { uid, gid, name: User::from_uid(Uid::from_raw(uid)).ok().flatten().map(|user| user.name) })
     }
 
-    /// With these, `setpriv` runs a program as the user, with the user's groups.
-    pub fn setpriv_arguments(&self) -> [String; 3] {
+    /// A command for `setpriv`, which becomes the user with the user's groups. Add the program and its arguments.
+    pub fn setpriv(&self) -> Command {
         let groups = if self.name.is_some() { "--init-groups" } else { "--clear-groups" };
-        [format!("--reuid={}", self.uid), format!("--regid={}", self.gid), groups.to_owned()]
-    }
-
-    /// The variables that `sudo` has changed.
-    pub fn environment(&self) -> [(&'static str, String); 2] {
-        ["USER", "LOGNAME"].map(|variable| (variable, self.name.clone().unwrap_or_else(|| self.uid.to_string())))
+        let mut command = Command::new("setpriv");
+        command.args([&format!("--reuid={}", self.uid), &format!("--regid={}", self.gid), groups]).env_remove(Caller::VARIABLE);
+        // `sudo` has changed these.
+        command.envs(["USER", "LOGNAME"].map(|variable| (variable, self.name.clone().unwrap_or_else(|| self.uid.to_string()))));
+        command
     }
 
     /// Makes the user the owner of a file. Does not follow a symbolic link.

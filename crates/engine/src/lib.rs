@@ -21,6 +21,7 @@ pub mod records;
 #[cfg(any(test, feature = "testing"))]
 pub mod samples;
 pub mod snapshot;
+pub mod user_files;
 
 pub use env::{Env, Frontend};
 pub use error::reason::Reason;

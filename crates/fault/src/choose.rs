@@ -61,7 +61,11 @@ pub fn choose(drill: &Request, view: &ClusterView, seed: u64) -> Result<Chosen, 
     let mut pods = Vec::new();
     let (nodes, why) = match drill.target {
         FaultTarget::Leader => (vec![leader()?], "the leader".to_owned()),
-        FaultTarget::Pods(_) | FaultTarget::OnePod(_) | FaultTarget::Pod(_) | FaultTarget::NodeOf(_) => {
+        FaultTarget::Pods(_)
+        | FaultTarget::OnePod(_)
+        | FaultTarget::Pod(_)
+        | FaultTarget::NodeOf(_)
+        | FaultTarget::Replicas { .. } => {
             pods = choose_pods(&drill.target, &view.pods, seed).map_err(|seen| missing("a pod", &seen))?;
             let nodes: BTreeSet<NodeName> = pods.iter().map(|pod| pod.node.clone()).collect();
             let names: Vec<&str> = pods.iter().map(|pod| pod.name.as_str()).collect();
@@ -176,7 +180,13 @@ pub fn choose(drill: &Request, view: &ClusterView, seed: u64) -> Result<Chosen, 
 
 /// The error says why there is none.
 fn choose_pods(target: &FaultTarget, pods: &[PodView], seed: u64) -> Result<Vec<TargetPod>, String> {
-    let is_match = |PodView { pod, is_match, .. }: &&PodView| match target {
+    if let FaultTarget::Replicas { of, numbers } = target
+        && let Some(missing) = numbers.iter().find(|number| pods.iter().all(|pod| pod.replica != Some(**number)))
+    {
+        return Err(format!("replica {missing} of {of:?} does not run; the first one has the number 0"));
+    }
+    let is_match = |PodView { pod, is_match, replica, .. }: &&PodView| match target {
+        FaultTarget::Replicas { numbers, .. } => replica.is_some_and(|number| numbers.contains(&number)),
         FaultTarget::Pod(name) => pod.name == *name || format!("{}.{}", pod.name, pod.namespace) == *name,
         _ => *is_match,
     };
@@ -191,7 +201,7 @@ fn choose_pods(target: &FaultTarget, pods: &[PodView], seed: u64) -> Result<Vec<
         FaultTarget::Pod(name) if matching.len() > 1 => {
             Err(format!("several namespaces have a pod {name}; use {name}.NAMESPACE"))
         }
-        FaultTarget::Pods(_) => Ok(matching),
+        FaultTarget::Pods(_) | FaultTarget::Replicas { .. } => Ok(matching),
         _ => Ok(Vec::from_iter(in_turn(matching, seed))),
     }
 }

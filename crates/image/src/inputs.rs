@@ -240,7 +240,6 @@ impl Inputs {
         hash.field("suite", SUITE);
         hash.field("packages", &package_list(self.text(packages)).join(" "));
         hash.field("debian.sh", self.text("base/debian.sh"));
-        hash.field("initramfs.sh", self.text("base/initramfs.sh"));
         hash.finish()
     }
 
@@ -356,7 +355,7 @@ mod tests {
             for ((name, old), (_, new)) in before.modules.iter().zip(&after.modules) {
                 assert_eq!(old != new, *name == directory, "{} and the key of module {name}", source.path);
             }
-            let debian = ["base/debian.sh", "base/initramfs.sh"].contains(&source.path);
+            let debian = source.path == "base/debian.sh";
             assert_eq!(
                 before.guest_os != after.guest_os,
                 debian || source.path == "base/packages",

@@ -5,7 +5,8 @@ use super::fork::ForkArgs;
 use super::output::Output;
 use super::values::{count, duration, number, tour_step};
 use clap::{Args, Subcommand};
-use ktcw_drill::sweep::FAULTS;
+use ktcw_drill::file::search::FAULTS;
+use ktcw_drill::search::Shard;
 use ktcw_engine::records::snapshot::Name;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -102,6 +103,10 @@ pub enum DrillCommand {
     },
     /// Try every fault on every role of your application, and print a matrix
     Sweep(DrillSweep),
+    /// Try schedules of overlapping faults on your application, and keep those that fail
+    Search(DrillSearch),
+    /// Reduce a failing drill to the faults that it needs
+    Shrink(DrillShrink),
     /// The same as `fault repair`
     Repair,
     /// Show the report of a run, or compare two runs
@@ -184,6 +189,48 @@ pub struct DrillSweep {
     /// Also write the matrix as JUnit XML
     #[arg(long, value_name = "FILE")]
     pub junit: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct DrillSearch {
+    /// Drill file with a probe or a client; its own faults are not used
+    pub file: String,
+    /// After this much real time, finish one run and stop; the same command continues the search
+    #[arg(long, value_name = "TIME", default_value = "30m", value_parser = duration)]
+    pub budget: Duration,
+    /// Stop earlier, when this many schedules have run
+    #[arg(long, value_name = "N", value_parser = |text: &str| count::<usize>(text, 1..=100_000))]
+    pub schedules: Option<usize>,
+    /// The same seed gives the same schedules [default: random]
+    #[arg(long, value_parser = number)]
+    pub seed: Option<u64>,
+    /// Run only one part of the schedules, such as 2/8; needs --seed
+    #[arg(long, value_name = "K/N", default_value = "1/1")]
+    pub shard: Shard,
+    /// Try only these faults
+    #[arg(long, value_name = "FAULT,…", value_delimiter = ',', value_parser = FAULTS.map(|(name, _)| name))]
+    pub faults: Vec<String>,
+    /// Directory for the progress, the page, and a drill file of each failure
+    #[arg(long, value_name = "DIR", default_value = "search")]
+    pub out: PathBuf,
+    /// Also write the results as JUnit XML
+    #[arg(long, value_name = "FILE")]
+    pub junit: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct DrillShrink {
+    /// Drill file that fails, such as one from a search
+    pub file: String,
+    /// After this much real time, finish one run and stop
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration)]
+    pub budget: Duration,
+    /// Number of runs of the result, to measure how often it fails
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = |text: &str| count::<usize>(text, 1..=1000))]
+    pub runs: usize,
+    /// The drill file to create [default: FILE, with -shrunk added to its name]
+    #[arg(long, value_name = "FILE")]
+    pub out: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Args)]

@@ -64,7 +64,7 @@ fn nats_and_postgresql_lose_writes_only_with_their_default_settings() {
 #[test]
 fn every_fault_of_a_sweep_is_proven_and_repaired() {
     on_a_new_cluster(|rig, out| {
-        for cell in sweep(rig, out, &[&example("redis/always")], 11) {
+        for cell in sweep(rig, out, &[&example("redis/always")], 12) {
             // A single replica has no peer.
             assert_eq!(
                 count(&cell, "pass"),

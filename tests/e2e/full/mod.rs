@@ -13,6 +13,7 @@ mod labs;
 mod memory_images;
 mod nodes;
 mod outages;
+mod searches;
 mod shipped;
 mod sizes;
 mod software;

@@ -8,11 +8,9 @@ mod ports;
 mod probes;
 pub mod scope;
 pub mod shell;
-pub mod user_files;
 
 use crate::access::scope::Scope;
 use crate::access::shell::Shell;
-use crate::access::user_files::UserFiles;
 use crate::file::application::Probe;
 use crate::file::drill::Drill;
 use crate::history::failure::Failure;
@@ -21,6 +19,7 @@ use crate::workload::world::{Application, ClientPipes};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use ktcw_clients::kube::{Api, retry_read};
+use ktcw_engine::user_files::UserFiles;
 use ktcw_fault::model::view::PodView;
 use ktcw_fault::vms::Vms;
 use ktcw_model::cluster_time;
@@ -103,8 +102,14 @@ impl Application for Access {
         self.attempt(probe, timeout).boxed()
     }
 
-    fn start_client(&self, command: &str) -> Result<ClientPipes, Failure> {
-        self.shell.start(command)
+    fn start_client(&self, command: &str, number: u8) -> Result<ClientPipes, Failure> {
+        let mut shell = self.shell.clone();
+        shell.environment.push(("KTCW_CLIENT".into(), number.to_string().into()));
+        shell.start(command)
+    }
+
+    fn run_check<'a>(&'a self, command: &'a str, input: String, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>> {
+        self.shell.check(command, input, timeout).boxed()
     }
 
     fn run_command<'a>(&'a self, command: &'a str, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>> {

@@ -51,7 +51,7 @@ fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     pod.status.iter().flat_map(|status| status.container_statuses.iter().chain(&status.init_container_statuses).flatten())
 }
 
-pub(super) fn state(pod: &Pod) -> PodState {
+pub(crate) fn state(pod: &Pod) -> PodState {
     let status = pod.status.clone().unwrap_or_default();
     let states = status.container_statuses.iter().flatten().filter_map(|container| container.state.clone());
     let mut reasons =
@@ -109,7 +109,15 @@ pub(super) fn obstacle(pod: &Pod) -> Option<String> {
 pub fn view(pod: &Pod, is_match: bool) -> Option<PodView> {
     let PodState { name, uid, owner, node, active, containers, .. } = state(pod);
     let pod = TargetPod { namespace: pod.metadata.namespace.clone()?, name, uid, node: NodeName::parse(&node).ok()?, containers };
-    (active && !pod.containers.is_empty()).then_some(PodView { pod, owner, is_match })
+    (active && !pod.containers.is_empty()).then_some(PodView { pod, owner, is_match, replica: None })
+}
+
+/// Like `view`, with the pod's number among the pods that match a selector.
+pub fn view_among(pod: &Pod, matching: &[&Pod]) -> Option<PodView> {
+    let mut replicas: Vec<&Pod> = matching.iter().copied().filter(|other| owner(other).is_some()).collect();
+    replicas.sort_by(|a, b| (&a.metadata.name, &a.metadata.namespace).cmp(&(&b.metadata.name, &b.metadata.namespace)));
+    let is_same = |other: &&Pod| other.metadata.uid == pod.metadata.uid;
+    Some(PodView { replica: replicas.iter().position(is_same), ..view(pod, matching.iter().any(is_same))? })
 }
 
 /// Never returns.

@@ -68,8 +68,9 @@ impl Scope {
     /// The running pods, and whether each matches the label selector.
     pub async fn views(&self, api: &Api, selector: &str) -> Result<Vec<PodView>, Failure> {
         let matching = retry_read(|| self.pods(api, selector)).await.map_err(|error| blame(selector, error))?;
+        let matching: Vec<&Pod> = matching.iter().collect();
         let view = |pod: &Pod| {
-            let view = pods::view(pod, matching.iter().any(|other| other.metadata.uid == pod.metadata.uid))?;
+            let view = pods::view_among(pod, &matching)?;
             Some(PodView { owner: self.state(pod, &BTreeSet::new()).owner, ..view })
         };
         Ok(retry_read(|| self.pods(api, "")).await.map_err(Failure::ours)?.iter().filter_map(view).collect())

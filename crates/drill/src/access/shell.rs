@@ -1,6 +1,6 @@
 //! Runs the user's commands on this computer. No error has the text of a command, which may hold a password.
 
-use crate::history::failure::Failure;
+use crate::history::failure::{Blame, Failure};
 use crate::workload::world::{ClientPipes, keep_end};
 use ktcw_engine::caller::Caller;
 use ktcw_fault::model::clock::human;
@@ -11,6 +11,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
+use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 
 #[derive(Debug, Clone)]
@@ -37,11 +38,7 @@ impl Drop for Process {
 
 impl Shell {
     fn spawn(&self, line: &str) -> Result<(Process, ChildStdout, ChildStderr), Failure> {
-        let mut command = Command::new("setpriv");
-        command
-            .args(self.caller.iter().flat_map(Caller::setpriv_arguments))
-            .envs(self.caller.iter().flat_map(Caller::environment));
-        command.env_remove(Caller::VARIABLE);
+        let mut command = self.caller.as_ref().map_or_else(|| Command::new("setpriv"), Caller::setpriv);
         // A loop in the command must end even if this process is killed.
         command.args(["--pdeathsig", "KILL", "/bin/sh"]);
         command.args(["-ec", line]).current_dir(&self.directory).envs(self.environment.iter().cloned()).process_group(0);
@@ -59,7 +56,19 @@ impl Shell {
 
     /// Returns the end of the standard output. The error has the exit status and the last lines of output.
     pub async fn run(&self, line: &str, timeout: Duration) -> Result<String, Failure> {
+        self.execute(line, String::new(), timeout, Blame::User).await
+    }
+
+    /// Like `run`, but exit code 1 means that the command has found a failure of the application.
+    pub async fn check(&self, line: &str, input: String, timeout: Duration) -> Result<(), Failure> {
+        self.execute(line, input, timeout, Blame::Application).await.map(drop)
+    }
+
+    async fn execute(&self, line: &str, input: String, timeout: Duration, blame_for_1: Blame) -> Result<String, Failure> {
         let (mut process, stdout, stderr) = self.spawn(line)?;
+        let mut stdin = process.child.stdin.take().ok_or_else(|| Failure::ours("it has no pipes"))?;
+        // The command need not read its input.
+        let feeding = async move { stdin.write_all(input.as_bytes()).await.is_ok() };
         let (mut output, mut errors) = (Vec::new(), Vec::new());
         // Background processes must end with the command, because they would keep its pipes open.
         let status = async move {
@@ -67,9 +76,10 @@ impl Shell {
             drop(process);
             status
         };
-        let all = async { tokio::join!(status, keep_end(stdout, &mut output), keep_end(stderr, &mut errors)).0 };
+        let all = async { tokio::join!(status, feeding, keep_end(stdout, &mut output), keep_end(stderr, &mut errors)).0 };
         let failure = match cluster_time::timeout(timeout, all).await {
             Ok(Ok(status)) if status.success() => return Ok(String::from_utf8_lossy(&output).into_owned()),
+            Ok(Ok(status)) if status.code() == Some(1) => Failure { blame: blame_for_1, ..Failure::user(status) },
             Ok(status) => status.map_or_else(Failure::ours, Failure::user),
             Err(_) => Failure::user(format!("it did not end within {}", human(timeout))),
         };
@@ -87,5 +97,19 @@ mod tests {
         assert_eq!(shell.run("sleep 600 & echo a", minute).await, Ok("a\n".to_owned()));
         let failure = shell.run("echo why >&2; false; true", minute).await.expect_err("it fails");
         assert_eq!((failure.to_string(), failure.with_its_output()), ("exit status: 1".into(), "exit status: 1\n    why".into()));
+    }
+
+    #[tokio::test]
+    async fn a_check_blames_the_application_only_with_exit_code_1() {
+        let shell = Shell { directory: "/".into(), environment: Vec::new(), caller: None };
+        let blame =
+            async |line, timeout| shell.check(line, "7\n".repeat(100_000), timeout).await.err().map(|failure| failure.blame);
+        let minute = Duration::from_secs(60);
+        assert_eq!(blame("test $(grep -c 7) = 100000", minute).await, None);
+        assert_eq!(blame("false", minute).await, Some(Blame::Application));
+        for crash in ["exit 2", "kill -KILL $$", "no-such-program"] {
+            assert_eq!(blame(crash, minute).await, Some(Blame::User), "{crash}");
+        }
+        assert_eq!(blame("sleep 600", Duration::from_millis(10)).await, Some(Blame::User));
     }
 }

@@ -35,18 +35,28 @@ pub struct Availability {
     pub after: Tally,
 }
 
+/// Each client is judged by itself, but only the worst results of all clients are returned.
 pub fn check(record: &Record, application: &ApplicationHistory) -> (Vec<Check>, Vec<Availability>) {
-    let (mut checks, mut figures) = (Vec::new(), Vec::new());
+    let (mut checks, mut figures): (Vec<Check>, Vec<Availability>) = Default::default();
     for (index, limits) in record.drill.series().into_iter().enumerate() {
         let (attempts, usual) = (application.usable(index, ALWAYS), application.usual(index, record.first_fault()));
         let blind_spots = if had_blackout(record) { Vec::new() } else { application.blind_spots(index) };
         let series = Series { record, application, index, limits, attempts, usual, blind_spots };
-        checks.push(series.without_a_fault());
+        let mut own = vec![series.without_a_fault()];
         if let Some(observation) = application.observation {
-            checks.extend((!record.is_control).then(|| series.recovery(observation)));
-            checks.push(series.gap(observation));
-            figures.push(series.figures(observation));
+            own.extend((!record.is_control).then(|| series.recovery(observation)));
+            own.push(series.gap(observation));
         }
+        let mut own_figures = application.observation.map(|observation| series.figures(observation));
+        if index > record.drill.probes.len() {
+            let severity = |check: &Check| (check.verdict == Verdict::Fail, check.verdict != Verdict::Pass);
+            let so_far = checks.split_off(checks.len() - own.len());
+            own = own.into_iter().zip(so_far).map(|(own, other)| std::cmp::max_by_key(own, other, severity)).collect();
+            own_figures =
+                own_figures.into_iter().chain(figures.pop()).max_by_key(|one| (one.recovery.is_none(), one.outage.length()));
+        }
+        checks.extend(own);
+        figures.extend(own_figures);
     }
     (checks, figures)
 }

@@ -1,6 +1,6 @@
 //! The parts of a drill file that describe the user's application. The doc comments are part of the published JSON schema.
 
-use crate::file::drill::Drill;
+use crate::file::drill::{Drill, one};
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::{Bound, Timing};
@@ -73,6 +73,36 @@ pub struct Client {
     pub max_gap: Option<Bound>,
     /// The longest accepted time from the end of a fault until writes keep succeeding. Default: the longest of the probes, or 90 s.
     pub recover: Option<Bound>,
+    /// How many copies of the program write at once, 1 to 64. Each is judged by itself, and finds its number in `KTCW_CLIENT`.
+    #[serde(default = "one")]
+    #[schemars(range(min = 1, max = MAX_CLIENTS))]
+    pub count: u8,
+    /// Lets one more copy read during the run, and says what the application promises of those reads.
+    pub reads: Option<Consistency>,
+    /// The pause between two of those reads.
+    #[serde(default = "seconds::<1>")]
+    pub read_interval: Bound,
+}
+
+const MAX_CLIENTS: u8 = 64;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Consistency {
+    /// A read may lack recent writes, but has no value twice, and none that was never written.
+    Eventual,
+    /// A read also has every write that was acknowledged before it began.
+    Linearizable,
+}
+
+/// A command that gets the acknowledged values on its standard input, one in each line.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct FinalCheck {
+    /// A shell command, which runs on this computer. Exit code 1 is a FAIL. Any other error makes the run INVALID.
+    pub command: String,
+    #[serde(default = "seconds::<60>")]
+    pub timeout: Bound,
 }
 
 /// An application has recovered when its probes pass, each owner of pods has its ready replicas, and that lasts.
@@ -122,6 +152,12 @@ pub struct Then {
     pub hold: Option<Bound>,
     /// A shell command, which runs on this computer. It must succeed within two minutes.
     pub command: Option<String>,
+    /// What reports call the command.
+    pub name: Option<String>,
+    /// Leaves out the replicas that an earlier fault keeps out of reach, instead of making the run INVALID. Only with the target
+    /// `replicas`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub optional: bool,
 }
 
 fn seconds<const N: u16>() -> Bound {
@@ -215,7 +251,7 @@ impl Probe {
 }
 
 impl Drill {
-    /// Each probe, and then the client's writes.
+    /// Each probe, and then the writes of each client.
     pub fn series(&self) -> Vec<SeriesLimits> {
         let of_probe = |(index, probe): (usize, &Probe)| {
             let Probe { timeout, max_gap, recover, .. } = probe.clone();
@@ -224,11 +260,14 @@ impl Drill {
             SeriesLimits { name: probe.label(index), timeout, max_gap, recover, min_attempts }
         };
         let longest = self.probes.iter().map(|probe| &probe.recover).max_by_key(|bound| bound.of(&Timing::native()));
-        let of_client = self.client.clone().map(|Client { timeout, max_gap, recover, .. }| {
+        let of_client = |(number, client): (u8, &Client)| {
+            let Client { timeout, max_gap, recover, count, .. } = client.clone();
+            let name = if count == 1 { "the client's writes".to_owned() } else { format!("the writes of client {number}") };
             let recover = recover.or(longest.cloned()).unwrap_or_else(seconds::<90>);
-            SeriesLimits { name: "the client's writes".to_owned(), timeout, max_gap, recover, min_attempts: MIN_ATTEMPTS }
-        });
-        self.probes.iter().enumerate().map(of_probe).chain(of_client).collect()
+            SeriesLimits { name, timeout, max_gap, recover, min_attempts: MIN_ATTEMPTS }
+        };
+        let clients = self.client.iter().flat_map(|client| (0..client.count).map(move |number| (number, client)));
+        self.probes.iter().enumerate().map(of_probe).chain(clients.map(of_client)).collect()
     }
 
     /// The longest `recover` of all probes and the client.
@@ -257,9 +296,13 @@ pub(super) fn problems(drill: &Drill) -> Vec<String> {
     if drill.unready.as_ref().is_some_and(|selector| selector.trim().is_empty()) {
         problems.push("unready: the selector is empty".to_owned());
     }
-    let timeouts = drill.client.iter().flat_map(|client| [&client.timeout, &client.settle]);
+    if let Some(Client { count, .. }) = drill.client.as_ref().filter(|client| !(1..=MAX_CLIENTS).contains(&client.count)) {
+        problems.push(format!("client.count: {count} is out of range; accepted: 1 to {MAX_CLIENTS}"));
+    }
+    let timeouts = drill.client.iter().flat_map(|client| [&client.timeout, &client.settle, &client.read_interval]);
+    let timeouts = timeouts.chain(drill.check.iter().map(|check| &check.timeout));
     if timeouts.chain(drill.setup.iter().map(|setup| &setup.timeout)).any(|bound| bound.of(&Timing::native()).is_zero()) {
-        problems.push("timeout and settle must be above 0".to_owned());
+        problems.push("timeout, settle and read_interval must be above 0".to_owned());
     }
     if drill.recovery.observe.of(&Timing::native()) < Duration::from_secs(1) {
         problems.push("recovery.observe: that is too short to see anything; accepted: at least 1 s".to_owned());
@@ -267,7 +310,13 @@ pub(super) fn problems(drill: &Drill) -> Vec<String> {
     for (index, probe) in drill.probes.iter().enumerate() {
         problems.extend(probe.problem().map(|problem| format!("probe {:?}: {problem}", probe.label(index))));
     }
-    for Then { at, fault, target, hold, command } in &drill.then {
+    for Then { at, fault, target, hold, command, name, optional } in &drill.then {
+        if *optional && !matches!(target, Some(FaultTarget::Replicas { .. })) {
+            problems.push(format!("then at {at}: optional needs the target replicas"));
+        }
+        if name.is_some() && command.is_none() {
+            problems.push(format!("then at {at}: only a command has a name"));
+        }
         if [fault.is_some(), target.is_some(), hold.is_some()] != [command.is_none(); 3] {
             problems.push(format!("then at {at}: accepted: either fault, target and hold, or command"));
         }

@@ -1,7 +1,8 @@
 //! The definition of a drill, as in `catalogue.toml` and in users' drill files: the fault, its target, the load, how long the
 //! fault lasts, and the expected result. The doc comments are part of the published JSON schema.
 
-use super::application::{Client, Probe, Recovery, Setup, Then};
+use super::application::{Client, FinalCheck, Probe, Recovery, Setup, Then};
+use super::search::SearchSettings;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::Bound;
@@ -57,6 +58,16 @@ pub struct Drill {
     /// A program that writes to the application, to find out whether it loses data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client: Option<Client>,
+    /// A shell command that runs at the start of each run, unless a search continues from the run before. It can create data that
+    /// must be young, which a setup cannot. It must succeed within two minutes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub after_restore: Option<String>,
+    /// Checks the application's own rules at the end of each run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub check: Option<FinalCheck>,
+    /// What `drill search` may do.
+    #[serde(default, skip_serializing_if = "SearchSettings::is_default")]
+    pub search: SearchSettings,
     /// More faults and commands on the same timeline.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub then: Vec<Then>,

@@ -4,6 +4,7 @@ pub mod application;
 pub mod catalogue;
 pub mod drill;
 pub mod schedule;
+pub mod search;
 #[cfg(test)]
 mod tests;
 pub mod validate;

@@ -6,45 +6,96 @@ use ktcw_fault::choose::Request;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::{Bound, Timing};
+use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::time::Duration;
 
 /// Stands for the text of a command wherever a drill is recorded.
 const HIDDEN: &str = "(hidden)";
 
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Step {
     /// Counted from the proof of the first step.
     pub at: Bound,
     pub action: Action,
 }
 
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Action {
-    Fault { fault: Fault, target: FaultTarget, hold: Bound },
-    Command(String),
+    /// `is_optional`: see [`Then::optional`]. The first step never is.
+    Fault {
+        fault: Fault,
+        target: FaultTarget,
+        hold: Bound,
+        is_optional: bool,
+    },
+    Command {
+        text: String,
+        name: Option<String>,
+    },
+}
+
+impl Step {
+    pub fn fault(&self) -> Option<(&Fault, &FaultTarget)> {
+        match &self.action {
+            Action::Fault { fault, target, .. } => Some((fault, target)),
+            Action::Command { .. } => None,
+        }
+    }
+
+    /// The same step, some seconds later. It starts at 0 s at the earliest.
+    pub fn shifted(&self, seconds: f64) -> Step {
+        let at = (self.at.of(&Timing::native()).as_secs_f64() + seconds).max(0.0);
+        Step { at: Bound::seconds((at * 1000.0).round() / 1000.0), action: self.action.clone() }
+    }
+
+    fn to_then(&self) -> Then {
+        let empty =
+            Then { at: self.at.clone(), fault: None, target: None, hold: None, command: None, name: None, optional: false };
+        match self.action.clone() {
+            Action::Fault { fault, target, hold, is_optional } => {
+                Then { fault: Some(fault), target: Some(target), hold: Some(hold), optional: is_optional, ..empty }
+            }
+            Action::Command { text, name } => Then { command: Some(text), name, ..empty },
+        }
+    }
 }
 
 impl Drill {
     /// The first fault, and then the steps of `then`, which may overlap.
     pub fn schedule(&self) -> Vec<Step> {
         let (fault, target, hold) = (self.fault.clone(), self.target.clone(), self.hold.clone());
-        let first = Step { at: Bound::seconds(0.0), action: Action::Fault { fault, target, hold } };
+        let first = Step { at: Bound::seconds(0.0), action: Action::Fault { fault, target, hold, is_optional: false } };
         let later = self.then.iter().cloned().filter_map(|then| {
             let action = match then {
-                Then { fault: Some(fault), target: Some(target), hold: Some(hold), .. } => Action::Fault { fault, target, hold },
-                Then { command, .. } => Action::Command(command?),
+                Then { fault: Some(fault), target: Some(target), hold: Some(hold), optional, .. } => {
+                    Action::Fault { fault, target, hold, is_optional: optional }
+                }
+                Then { command, name, .. } => Action::Command { text: command?, name },
             };
             Some(Step { at: then.at, action })
         });
         std::iter::once(first).chain(later).collect()
     }
 
+    /// The same application with another schedule, which is moved so that its earliest fault starts at 0 s. `None`: it has no fault.
+    pub fn with_schedule(&self, steps: &[Step]) -> Option<Drill> {
+        let start = |step: &Step| step.at.of(&Timing::native());
+        let mut later = steps.to_vec();
+        later.sort_by_key(start);
+        let first = later.remove(later.iter().position(|step| step.fault().is_some())?);
+        let offset = start(&first).as_secs_f64();
+        let Action::Fault { fault, target, hold, .. } = first.action else { return None };
+        // Times that depend on the cluster's timers stay as they are, if possible.
+        let then = later.iter().map(|step| if offset > 0.0 { step.shifted(-offset).to_then() } else { step.to_then() }).collect();
+        Some(Drill { fault, target, hold, then, ..self.clone() })
+    }
+
     /// How long the schedule is planned to last. A control run waits that long instead.
     pub fn length(&self, timing: &Timing) -> Duration {
         let end = |step: Step| match step.action {
             Action::Fault { hold, .. } => step.at.of(timing) + hold.of(timing),
-            Action::Command(_) => step.at.of(timing),
+            Action::Command { .. } => step.at.of(timing),
         };
         self.schedule().into_iter().map(end).max().unwrap_or_default()
     }
@@ -115,7 +166,11 @@ impl Drill {
     fn commands_mut(&mut self) -> impl Iterator<Item = &mut String> {
         let optional = (self.setup.iter_mut().map(|setup| &mut setup.command))
             .chain(self.probes.iter_mut().map(|probe| &mut probe.command))
-            .chain(self.then.iter_mut().map(|then| &mut then.command));
-        optional.flatten().chain(self.client.iter_mut().map(|client| &mut client.command))
+            .chain(self.then.iter_mut().map(|then| &mut then.command))
+            .chain([&mut self.after_restore]);
+        (optional.flatten())
+            .chain(self.client.iter_mut().map(|client| &mut client.command))
+            .chain(self.check.iter_mut().map(|check| &mut check.command))
+            .chain(self.search.actions.iter_mut().map(|action| &mut action.command))
     }
 }

@@ -32,7 +32,7 @@ pub fn problems(drill: &Drill) -> Vec<String> {
         }
     }
     for (index, step) in drill.schedule().iter().enumerate() {
-        let Action::Fault { fault, target, hold } = &step.action else { continue };
+        let Action::Fault { fault, target, hold, .. } = &step.action else { continue };
         let mut own = fault.problems(target);
         own.extend(hold_problem(fault, target, hold).filter(|_| drill.watches_etcd()));
         // One needs a preparation before the baseline, and the other divides the history into two.
@@ -43,6 +43,7 @@ pub fn problems(drill: &Drill) -> Vec<String> {
             .extend(own.into_iter().map(|problem| if index == 0 { problem } else { format!("then at {}: {problem}", step.at) }));
     }
     problems.extend(super::application::problems(drill));
+    problems.extend(drill.search.problems());
     problems.extend(gate_problems(drill));
     problems.extend(alarm_problem(drill));
     problems.extend(window_problem(drill));
@@ -132,7 +133,7 @@ fn gate_problems(drill: &Drill) -> Vec<String> {
 
 fn hits_workers(target: &FaultTarget) -> bool {
     target.is_worker()
-        || matches!(target, FaultTarget::NodeOf(_) | FaultTarget::AllWorkers)
+        || matches!(target, FaultTarget::NodeOf(_) | FaultTarget::Replicas { .. } | FaultTarget::AllWorkers)
         || matches!(target, FaultTarget::Node(node) if node.role() == Role::Worker)
 }
 

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ApplicationHistory {
-    /// The attempts of each probe of the drill, and then those of the client's writes.
+    /// The attempts of each probe of the drill, and then the writes of each client.
     pub attempts: Vec<Vec<Attempt>>,
     /// The same series in the control run. Empty in the control run itself.
     pub control: Vec<Tally>,
@@ -32,6 +32,9 @@ pub struct ApplicationHistory {
     pub pods_wait: Wait,
     /// The observation after the recovery. `None`: the run ended before it.
     pub observation: Option<Gap>,
+    /// The user's own check, as a single attempt. `None`: it has not run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub final_check: Option<Attempt>,
 }
 
 /// How the wait for a recovery ended.

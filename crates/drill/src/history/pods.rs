@@ -147,8 +147,13 @@ impl<'a> PodHistory<'a> {
         }
     }
 
+    /// Whether a fault has ended one of these containers.
+    pub fn has_ended(&self, containers: &[String]) -> bool {
+        containers.iter().any(|id| self.dead.contains(id.as_str()))
+    }
+
     fn replicas_in(&self, frame: &Frame) -> Vec<Replicas> {
-        let is_dead = |pod: &PodState| pod.containers.iter().any(|id| self.dead.contains(id.as_str()));
+        let is_dead = |pod: &PodState| self.has_ended(&pod.containers);
         let owners: BTreeSet<&str> = self.before.keys().copied().chain(frame.owners().map(String::as_str)).collect();
         let replicas = |owner: &str| {
             let (ready, others): (Vec<&PodState>, Vec<_>) = frame.pods_of(owner).partition(|pod| pod.ready && !is_dead(pod));

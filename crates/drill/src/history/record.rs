@@ -84,7 +84,7 @@ pub struct StepRecord {
     pub proven: At,
     pub repair: At,
     pub repaired: At,
-    /// When a later fault stopped one of its nodes.
+    /// When a later fault stopped one of its nodes, or when its paused pods were found to have been killed.
     pub interrupted: Option<At>,
 }
 
@@ -112,6 +112,12 @@ impl StepRecord {
     pub fn disturbed_nodes(&self) -> BTreeSet<NodeName> {
         self.script.inject.iter().filter(|act| act.disturbs_connections()).flat_map(Act::nodes).cloned().collect()
     }
+}
+
+/// The acts of the steps that have begun, each with its time.
+pub fn injected_acts(steps: &[StepRecord]) -> Vec<(At, &Act)> {
+    let begun = steps.iter().filter(|step| step.inject != At::ZERO);
+    begun.flat_map(|step| step.script.inject.iter().map(|act| (step.inject, act))).collect()
 }
 
 /// One check of a claim.
@@ -346,11 +352,9 @@ impl Record {
 
     /// `frames`: those of the application, which the record only gets at the end of the run.
     pub fn pod_history<'a>(&'a self, frames: &'a [Frame]) -> PodHistory<'a> {
-        let acts: Vec<(At, &Act)> =
-            self.steps.iter().flat_map(|step| step.script.inject.iter().map(|act| (step.inject, act))).collect();
         let commands =
             self.steps.iter().filter(|step| step.fault.is_none()).map(|step| Gap { from: step.inject, to: step.repaired });
-        PodHistory::new(frames, self.first_fault(), &acts, commands.collect())
+        PodHistory::new(frames, self.first_fault(), &injected_acts(&self.steps), commands.collect())
     }
 
     /// Indices of the first fault's targets in `members`.

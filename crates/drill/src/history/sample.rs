@@ -240,6 +240,7 @@ pub fn power_cut() -> Record {
     let attempts: Vec<Attempt> =
         (0..20).map(|second| Attempt { sent: at(second), ended: at(second), failure: failure(second) }).collect();
     let add = |attempt: &Attempt| Add {
+        sent: attempt.sent,
         answered: Some(attempt.ended),
         outcome: if attempt.is_ok() { Outcome::Ok } else { Outcome::Unknown },
     };

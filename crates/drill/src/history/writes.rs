@@ -10,6 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Add {
+    #[serde(default)]
+    pub sent: At,
     /// `None`: the client never answered.
     pub answered: Option<At>,
     pub outcome: Outcome,
@@ -26,12 +28,51 @@ pub struct Read {
     pub replicas: ReplicaValues,
 }
 
+/// A read while the clients write.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct InterimRead {
+    pub sent: At,
+    pub answered: At,
+    /// The first and the last of each series of consecutive values. A run has hundreds of these reads, and each has all values so far.
+    pub replicas: BTreeMap<String, Vec<(u64, u64)>>,
+}
+
+impl InterimRead {
+    pub fn new(sent: At, answered: At, replicas: ReplicaValues) -> InterimRead {
+        let compress = |(replica, mut values): (String, Vec<u64>)| {
+            values.sort_unstable();
+            (replica, values.chunk_by(|a, b| b - a == 1).map(|series| (series[0], series[series.len() - 1])).collect())
+        };
+        InterimRead { sent, answered, replicas: replicas.into_iter().map(compress).collect() }
+    }
+
+    fn expand(&self) -> Read {
+        let values = |ranges: &[(u64, u64)]| ranges.iter().flat_map(|&(first, last)| first..=last).collect();
+        let replicas = self.replicas.iter().map(|(replica, ranges)| (replica.clone(), values(ranges))).collect();
+        Read { answered: self.answered, is_settled: false, replicas }
+    }
+}
+
+/// A read that lacks a write, although the write was acknowledged before the read began. Jepsen's checker `set-full` calls it stale.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StaleRead<'a> {
+    pub read: &'a InterimRead,
+    pub replica: &'a str,
+    /// The lowest value that it lacks.
+    pub value: u64,
+    /// `None`: the value existed before the run.
+    pub acknowledged: Option<At>,
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Writes {
     /// Value → its number of copies before the run. These values must stay too.
     pub existing: BTreeMap<u64, u8>,
     /// They add consecutive values, which start above the existing ones.
     pub adds: Vec<Add>,
+    /// The reads during the run that succeeded.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub interim_reads: Vec<InterimRead>,
     /// All final reads that succeeded.
     pub reads: Vec<Read>,
     /// Whether the client has done all the final reads that it should.
@@ -77,8 +118,34 @@ impl Writes {
 
     /// Whether the value was acknowledged in this run, or existed before it.
     pub fn is_acknowledged(&self, value: u64) -> bool {
-        let add = value.checked_sub(self.first_value()).and_then(|nth| self.adds.get(usize::try_from(nth).ok()?));
-        add.map_or_else(|| self.existing.contains_key(&value), |add| add.outcome == Outcome::Ok)
+        self.add_of(value).map_or_else(|| self.existing.contains_key(&value), |add| add.outcome == Outcome::Ok)
+    }
+
+    /// All such values, in ascending order.
+    pub fn acknowledged(&self) -> impl Iterator<Item = u64> {
+        let added = self.adds.iter().zip(self.first_value()..=u64::MAX).filter(|(add, _)| add.outcome == Outcome::Ok);
+        self.existing.keys().copied().chain(added.map(|(_, value)| value))
+    }
+
+    pub fn add_of(&self, value: u64) -> Option<&Add> {
+        self.adds.get(usize::try_from(value.checked_sub(self.first_value())?).ok()?)
+    }
+
+    /// Each replica's answer counts as a read of its own.
+    pub fn stale_reads(&self) -> Vec<StaleRead<'_>> {
+        let due: Vec<(u64, Option<At>)> =
+            self.acknowledged().map(|value| (value, self.add_of(value).and_then(|add| add.answered))).collect();
+        let mut stale = Vec::new();
+        for read in &self.interim_reads {
+            for (replica, ranges) in &read.replicas {
+                let has = |value| {
+                    ranges.get(ranges.partition_point(|(_, last)| *last < value)).is_some_and(|(first, _)| *first <= value)
+                };
+                let missing = due.iter().find(|(value, acknowledged)| *acknowledged < Some(read.sent) && !has(*value));
+                stale.extend(missing.map(|&(value, acknowledged)| StaleRead { read, replica, value, acknowledged }));
+            }
+        }
+        stale
     }
 
     pub fn count(&self, outcome: Outcome) -> usize {
@@ -91,16 +158,16 @@ impl Writes {
         !lost.is_empty() || !behind.is_empty()
     }
 
-    /// What all reads together prove. A later read cannot take anything back. `None` without a final read.
+    /// What all reads together prove. A later read cannot take anything back. `None`: there is no final read, and no finding.
     pub fn findings(&self) -> Option<Findings> {
         let mut all = Findings::default();
         let mut missing: BTreeMap<u64, usize> = BTreeMap::new();
-        for read in &self.reads {
-            let findings = self.check_read(read);
+        let interim = self.interim_reads.iter().map(|read| (false, self.check_read(&read.expand())));
+        for (is_settled, findings) in interim.chain(self.reads.iter().map(|read| (read.is_settled, self.check_read(read)))) {
             all.duplicated.extend(findings.duplicated);
             all.unexpected.extend(findings.unexpected);
             // A replica that is still catching up has lost nothing.
-            if read.is_settled {
+            if is_settled {
                 findings.lost.into_iter().for_each(|value| *missing.entry(value).or_default() += 1);
                 findings.behind.into_iter().for_each(|(replica, values)| all.behind.entry(replica).or_default().extend(values));
             }
@@ -111,7 +178,7 @@ impl Writes {
             values.sort_unstable();
             values.dedup();
         }
-        (!self.reads.is_empty()).then_some(all)
+        (!self.reads.is_empty() || all != Findings::default()).then_some(all)
     }
 
     /// How many writes without a clear answer are in the last read.
@@ -172,7 +239,7 @@ mod tests {
             is_settled: true,
             replicas: replicas.iter().enumerate().map(|(nth, values)| (format!("web-{nth}"), values.to_vec())).collect(),
         };
-        let adds = outcomes.iter().map(|&outcome| Add { answered: Some(At(1)), outcome }).collect();
+        let adds = outcomes.iter().map(|&outcome| Add { sent: At(1), answered: Some(At(1)), outcome }).collect();
         Writes { adds, reads: reads.iter().map(read).collect(), ..Writes::default() }
     }
 
@@ -199,6 +266,23 @@ mod tests {
         assert_eq!(check(&[3, 7, 7, 8]), Some(Findings::default()));
         let wrong = Findings { lost: vec![3], duplicated: vec![7], unexpected: vec![4], ..Findings::default() };
         assert_eq!(check(&[4, 7, 7, 7, 8]), Some(wrong));
+    }
+
+    #[test]
+    fn a_read_is_stale_only_if_the_write_was_acknowledged_before_it_began() {
+        let mut history = writes(&[Outcome::Ok, Outcome::Unknown, Outcome::Ok, Outcome::Ok], &[]);
+        history.adds[3].answered = Some(At(5));
+        let mut lacks = |sent, values: &[u64]| {
+            history.interim_reads = vec![InterimRead::new(At(sent), At(9), [(String::new(), values.to_vec())].into())];
+            (
+                history.stale_reads().first().map(|stale| stale.value),
+                history.findings().map(|all| (all.duplicated, all.unexpected)),
+            )
+        };
+        assert_eq!(lacks(5, &[3, 1]), (None, None), "4 was still on its way, and 2 may have failed");
+        assert_eq!(lacks(6, &[1, 2, 3]), (Some(4), None));
+        assert_eq!(lacks(5, &[1, 2, 4]), (Some(3), None));
+        assert_eq!(lacks(6, &[1, 2, 3, 3, 4, 7]), (None, Some((vec![3], vec![7]))));
     }
 
     #[test]

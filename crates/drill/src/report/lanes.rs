@@ -2,6 +2,7 @@
 
 use crate::check::etcd::windows::{Condition, Lane};
 use crate::check::limit::{DISCONNECTED, STALLED};
+use crate::file::application::Consistency;
 use crate::history::attempts::Attempt;
 use crate::history::failure::Blame;
 use crate::history::pods::{Frame, PodState};
@@ -57,10 +58,13 @@ pub fn rows(report: &Report) -> Vec<Row> {
         for (limits, attempts) in record.drill.series().iter().zip(&application.attempts) {
             rows.push(row(&limits.name, attempt_bars(attempts)));
         }
-        if let (Some(findings), Some(writes)) = (&judgement.data, application.attempts.last()) {
-            let sent = |value: &u64| writes.get(usize::try_from(value.checked_sub(application.writes.first_value())?).ok()?);
-            let lost = findings.lost.iter().chain(&findings.intermittent).filter_map(sent);
-            rows.push(row("lost writes", lost.map(|write| bar(write.sent, write.ended, "bad", "lost"))));
+        if let Some(findings) = &judgement.data {
+            let lost = findings.lost.iter().chain(&findings.intermittent).filter_map(|value| application.writes.add_of(*value));
+            rows.push(row("lost writes", lost.map(|add| bar(add.sent, add.answered.unwrap_or(add.sent), "bad", "lost"))));
+        }
+        if record.drill.client.as_ref().is_some_and(|client| client.reads == Some(Consistency::Linearizable)) {
+            let stale = application.writes.stale_reads().into_iter();
+            rows.push(row("stale reads", stale.map(|stale| bar(stale.read.sent, stale.read.answered, "bad", "stale"))));
         }
         rows.extend(pod_rows(&application.frames, record.marks.end));
         rows.push(row(

@@ -15,7 +15,7 @@ pub use data::{FORMAT, Report, ReportError};
 pub use hint::hint;
 pub use html::html;
 pub use series::{RunSummary, Runs, SERIES_FORMAT, Series, Spread};
-pub use text::{quote_logs, text, timeline};
+pub use text::{headline, quote_logs, text, timeline};
 pub use truncate::{MAX_REPORT_BYTES, Shortened, shortened};
 
 /// JSON schema of a saved report.

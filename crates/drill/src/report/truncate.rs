@@ -63,6 +63,7 @@ fn halve(record: &mut Record) {
     if let Some(application) = &mut record.application {
         application.attempts.iter_mut().for_each(every_other);
         every_other(&mut application.writes.reads);
+        every_other(&mut application.writes.interim_reads);
     }
     if let Some(kube) = &mut record.kube {
         every_other(&mut kube.probes);

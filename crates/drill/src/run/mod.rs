@@ -6,6 +6,7 @@
 mod baseline;
 mod load_backoff;
 pub mod options;
+pub mod overlap;
 mod phases;
 pub mod precheck;
 #[cfg(test)]

@@ -30,6 +30,8 @@ pub struct Options {
     pub application: Option<Arc<dyn Application>>,
     /// Leave out all faults and commands.
     pub is_control: bool,
+    /// The run continues from the one before, without a restore.
+    pub is_chained: bool,
     /// What the control run has seen of each probe, and of the client.
     pub control: Vec<Tally>,
     pub contention: Contention,

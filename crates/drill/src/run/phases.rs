@@ -2,6 +2,7 @@
 
 use crate::file::drill::Drill;
 use crate::history::application::{ApplicationHistory, Note};
+use crate::history::failure::Failure;
 use crate::history::record::Record;
 use crate::run::options::{Options, Stage};
 use crate::run::precheck::Prechecked;
@@ -16,6 +17,8 @@ use ktcw_fault::model::clock::Clock;
 use ktcw_fault::model::injector::{FaultLog, Injector, Pending};
 use std::sync::Mutex;
 use std::time::Duration;
+
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The load on etcd and on the API.
 pub struct Running {
@@ -108,6 +111,15 @@ impl<'a> Phases<'a> {
     pub fn announce_targets(&self, stage: Stage, introduction: &str) {
         let chosen = &self.record.first_step().chosen;
         self.report_stage(stage, &format!("{introduction} {} ({})", chosen.names(), chosen.why));
+    }
+
+    /// Runs a command of the drill file. Only the terminal gets its output.
+    pub async fn run_command(&self, title: &str, command: &str) -> Result<(), Failure> {
+        self.report_progress(&format!("run {title}"));
+        let application = self.options.application.as_ref().ok_or_else(|| Failure::ours("there is no shell"))?;
+        let result =
+            application.run_command(command, COMMAND_TIMEOUT).await.map_err(|failure| failure.during(format!("{title} failed")));
+        result.inspect_err(|failure| (self.options.progress)(Stage::Other, &failure.with_its_output()))
     }
 
     /// The journal entry that lets another process repair this run.

@@ -73,7 +73,7 @@ impl Phases<'_> {
     }
 
     /// Asks the API only for what the fault needs, because an earlier fault may have stopped it.
-    async fn view_for(&self, fault: &Fault, target: &FaultTarget) -> Result<ClusterView, Failure> {
+    pub(super) async fn view_for(&self, fault: &Fault, target: &FaultTarget) -> Result<ClusterView, Failure> {
         let mut view = ClusterView { members: self.members_now(), ..self.record.before.clone() };
         if let (TargetRole::Lease(_) | TargetRole::VirtualAddress, Some(kube)) = (target_role(target), &self.options.kube) {
             view = kube.view().await.map_err(Failure::ours)?.complete(view);

@@ -1,11 +1,14 @@
 //! Performs the schedule of a drill. Its steps may overlap. Each fault is journalled, injected, proven, held and repaired.
 
 use crate::file::schedule::{Action, Step};
-use crate::history::failure::Failure;
+use crate::history::failure::{Blame, Failure};
 use crate::history::ops::Restored;
-use crate::history::record::{ClaimCheck, Marks, Record, StepRecord};
+use crate::history::pods::PodHistory;
+use crate::history::record::{ClaimCheck, Marks, Record, StepRecord, injected_acts};
 use crate::run::options::{HOLDING, Stage};
+use crate::run::overlap::can_hit;
 use crate::run::phases::Phases;
+use crate::run::precheck::{check_effect, plan};
 use crate::workload::etcd_keys::read_prefix;
 use futures::FutureExt as _;
 use futures::future::{LocalBoxFuture, Shared, join_all, try_join_all};
@@ -13,16 +16,18 @@ use ktcw_fault::inject::repair::{disarm_if_repaired, leftovers, undo};
 use ktcw_fault::inject::{PROOF_TIMEOUT, await_proof, perform};
 use ktcw_fault::model::act::{Act, Claim};
 use ktcw_fault::model::clock::{At, Clock, human};
+use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::injector::{InjectError, Injector, Leftover};
 use ktcw_fault::model::script::Script;
+use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::{Bound, Timing};
 use ktcw_model::cluster_time::sleep;
+use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
 use std::cell::{Cell, RefCell};
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long after the planned repair the timers inside the targets fire: the longer of this and `DEAD_MAN_ELECTIONS` election timeouts.
 const DEAD_MAN_MARGIN: Duration = Duration::from_secs(30);
 const DEAD_MAN_ELECTIONS: u32 = 30;
@@ -126,24 +131,43 @@ impl<'a> Timeline<'a> {
             self.steps.borrow().len() - 1
         };
         match action {
-            Action::Fault { fault, target, hold } => {
-                let index = add(self.phases.plan_now(&fault, &target).await?);
+            Action::Fault { fault, target, hold, is_optional } => {
+                let step = match is_optional {
+                    true => self.plan_optional(&fault, target).await?,
+                    false => Some(self.phases.plan_now(&fault, &target).await?),
+                };
+                let Some(index) = step.map(add) else {
+                    self.phases
+                        .report_progress(&format!("leaving out the optional fault at {at}, which can reach no replica now"));
+                    return Ok(());
+                };
                 self.inject(index, &hold).await?;
                 self.hold(index, &hold).await
             }
-            Action::Command(command) => {
-                let title = format!("the command at {at}");
-                self.phases.report_progress(&format!("run {title}"));
+            Action::Command { text, name } => {
+                let title = name.map_or_else(|| format!("the command at {at}"), |name| one_line(&name));
                 let index = add(StepRecord { title: title.clone(), inject: self.phases.clock.now(), ..StepRecord::default() });
-                let application = self.phases.options.application.as_ref().ok_or_else(|| Failure::ours("there is no shell"))?;
-                if let Err(failure) = application.run_command(&command, COMMAND_TIMEOUT).await {
-                    let failure = failure.during(format!("{title} failed"));
-                    (self.phases.options.progress)(Stage::Other, &failure.with_its_output());
-                    return Err(failure.into());
-                }
+                self.phases.run_command(&title, &text).await?;
                 self.end(index);
                 Ok(())
             }
+        }
+    }
+
+    /// Plans the fault for those of its replicas that the steps so far leave within reach. `None`: it would have no effect.
+    async fn plan_optional(&self, fault: &Fault, mut target: FaultTarget) -> Result<Option<StepRecord>, Failure> {
+        let Phases { drill, etcd_cluster, options, application, .. } = self.phases;
+        let view = self.phases.view_for(fault, &target).await?;
+        if let (FaultTarget::Replicas { numbers, .. }, Some(load)) = (&mut target, application) {
+            let (steps, history) = (self.steps.borrow(), load.history());
+            let pods = PodHistory::new(&history.frames, At::ZERO, &injected_acts(&steps), Vec::new());
+            let reachable = view.pods.iter().filter(|it| !pods.has_ended(&it.pod.containers) && can_hit(fault, &it.pod, &steps));
+            *numbers = reachable.filter_map(|pod| pod.replica).filter(|number| numbers.contains(number)).collect();
+        }
+        let Ok(step) = plan(drill, (fault, &target), &view, etcd_cluster, options) else { return Ok(None) };
+        match check_effect(fault, &step.chosen, &view, options).await {
+            Err(failure) if failure.blame == Blame::User => Ok(None),
+            checked => checked.map(|()| Some(step)),
         }
     }
 
@@ -232,10 +256,24 @@ impl<'a> Timeline<'a> {
         let claims = step.script.claims.iter().filter(|claim| !claim.observed() && (!still || step.needs_second_proof(claim)));
         let proofs = join_all(claims.map(|claim| check_claim(self.phases.injector, claim, still, self.phases.clock))).await;
         let all_hold = proofs.iter().all(|check| check.proof.held);
+        if still && !all_hold && self.were_killed(&proofs).await {
+            self.steps.borrow_mut()[index].interrupted.get_or_insert(self.phases.clock.now());
+        }
         let step = &mut self.steps.borrow_mut()[index];
         // A later fault may have stopped the node meanwhile.
         step.proofs.extend(proofs.into_iter().filter(|_| !still || step.interrupted.is_none()));
         all_hold
+    }
+
+    /// Whether the missing proofs are all about paused pods that have been killed since. That is how a liveness probe reacts to a pause.
+    async fn were_killed(&self, proofs: &[ClaimCheck]) -> bool {
+        for check in proofs.iter().filter(|check| !check.proof.held) {
+            let Claim::PodPaused { pod } = &check.claim else { return false };
+            if !await_proof(self.phases.injector, &Claim::PodKilled { pod: pod.clone() }, Duration::ZERO).await.held {
+                return false;
+            }
+        }
+        true
     }
 
     async fn hold(&self, index: usize, hold: &Bound) -> Result<(), Stop> {

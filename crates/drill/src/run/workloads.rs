@@ -1,7 +1,7 @@
 //! Starts the workloads before the schedule, and ends them after it.
 
+use crate::history::attempts::Attempt;
 use crate::history::failure::Failure;
-use crate::history::ops::Outcome;
 use crate::history::record::{LogSource, Record};
 use crate::run::options::Stage;
 use crate::run::phases::{Phases, Running};
@@ -29,6 +29,9 @@ impl Phases<'_> {
             self.report_act(act);
             perform(&self.etcd_cluster, self.injector, act).await.map_err(Failure::ours)?;
         }
+        if let Some(command) = self.drill.after_restore.as_ref().filter(|_| !self.options.is_chained) {
+            self.run_command("after_restore", command).await?;
+        }
         self.record.marks.baseline = self.clock.now();
         self.start_application().await?;
         if self.record.watches_etcd() {
@@ -43,7 +46,7 @@ impl Phases<'_> {
         Ok(())
     }
 
-    /// Returns when each probe has passed, and the client has written its first value.
+    /// Returns when each probe has passed, and each client has written its first value.
     async fn start_application(&mut self) -> Result<(), Failure> {
         let (Some(application), Some(history)) = (&self.options.application, &self.record.application) else { return Ok(()) };
         let (progress, timing) = (self.options.progress.clone(), &self.record.environment.timing);
@@ -66,11 +69,12 @@ impl Phases<'_> {
         let Some(client) = &self.drill.client else { return Ok(()) };
         let has_written = || async {
             let history = load.history();
-            match &history.writes.failure {
-                Some(failure) => Readiness::Ready(Err(failure.clone())),
-                None if history.writes.count(Outcome::Ok) > 0 => Readiness::Ready(Ok(())),
-                None => {
-                    let last = history.attempts.last().and_then(|writes| writes.last()?.failure.as_ref());
+            let mut clients = history.attempts[self.drill.probes.len()..].iter();
+            match (&history.writes.failure, clients.find(|writes| !writes.iter().any(Attempt::is_ok))) {
+                (Some(failure), _) => Readiness::Ready(Err(failure.clone())),
+                (None, None) => Readiness::Ready(Ok(())),
+                (None, Some(writes)) => {
+                    let last = writes.last().and_then(|write| write.failure.as_ref());
                     Readiness::NotYet(last.map_or("no answer".to_owned(), Failure::to_string))
                 }
             }

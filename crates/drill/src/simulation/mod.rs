@@ -2,18 +2,22 @@
 //!
 //! To see one run: `KTCW_SIMULATE=CrashLoop:17 cargo test --workspace --lib simulation::one_run -- --ignored --nocapture`.
 
+mod quorum;
+mod searches;
 pub mod world;
 
 use crate::fake::{Kubernetes, etcd_cluster, options};
 use crate::file::catalogue::parse;
+use crate::file::drill::Drill;
 use crate::history::failure::Blame;
 use crate::report::{Report, html, text};
 use crate::run::options::{Options, RunError};
 use crate::verdict::DrillOutcome;
 use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
+use crate::workload::world::Application;
 use ktcw_fault::kube::KubeView;
 use ktcw_fault::model::clock::Clock;
-use ktcw_fault::model::injector::{FaultLog as _, MemoryLog};
+use ktcw_fault::model::injector::{FaultLog as _, Injector, MemoryLog};
 use ktcw_fault::model::view::WorkerView;
 use ktcw_model::spec::NodeName;
 use std::sync::{Arc, Mutex};
@@ -139,35 +143,33 @@ const WITHOUT_EVIDENCE: &[Scenario] = &[
     Scenario(&[DiesByItself], &[KILL], WITHIN_4_S, Invalid, "without any fault: baseline"),
 ];
 
+/// For a cluster with three workers.
+fn options_for(world: &(impl Application + Clone + 'static)) -> Options {
+    let workers = (0..3).map(|nth| WorkerView { node: NodeName::worker(nth), ready: true, pods: 0 }).collect();
+    let kube = Arc::new(Kubernetes { view: KubeView { workers, ..KubeView::default() }, ..Kubernetes::default() });
+    Options { application: Some(Arc::new(world.clone())), kube: Some(kube), ..options(|_| ()) }
+}
+
+async fn run_on(world: &dyn Injector, drill: &Drill, options: &Options) -> Report {
+    // The drill does not watch etcd, so nothing connects to this address.
+    let (etcd_cluster, log) = (etcd_cluster(&[([127, 0, 0, 1], 1).into()]), MemoryLog::default());
+    let ended = crate::run::run(drill, &etcd_cluster, world, &log, options).await;
+    assert_eq!(log.pending().expect("a list").is_empty(), ended.is_ok(), "only a failed repair stays in the journal");
+    match ended {
+        Ok(record) => Report::new(record),
+        Err(RunError::NotRepaired { record: Some(record), .. }) => Report::new(*record),
+        Err(error) => panic!("seed {}: {error}", options.seed),
+    }
+}
+
 /// Runs the control run and, if that passes, the run with the fault. Returns the last report.
 fn simulate(Scenario(traits, faults, rest, ..): &Scenario, seed: u64) -> Report {
     let fault = faults[seed as usize % faults.len()];
     let text = format!("name = 'db'\nload = {{ interval_ms = 100 }}\nrecovery = {{ pods = '20 s' }}\n{fault}\n{rest}");
     let drill = parse(&text).expect("a valid drill");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
-    let workers = (0..3).map(|nth| WorkerView { node: NodeName::worker(nth), ready: true, pods: 0 }).collect();
-    let kube = Arc::new(Kubernetes { view: KubeView { workers, ..KubeView::default() }, ..Kubernetes::default() });
-    // The drill does not watch etcd, so nothing connects to this address.
-    let etcd_cluster = etcd_cluster(&[([127, 0, 0, 1], 1).into()]);
     let one_run = async |world: &World, is_control, control| {
-        let (application, contention) = (Arc::new(world.clone()), world.contention());
-        let options = Options {
-            seed,
-            is_control,
-            control,
-            contention,
-            application: Some(application),
-            kube: Some(kube.clone()),
-            ..options(|_| ())
-        };
-        let log = MemoryLog::default();
-        let ended = crate::run::run(&drill, &etcd_cluster, world, &log, &options).await;
-        assert_eq!(log.pending().expect("a list").is_empty(), ended.is_ok(), "only a failed repair stays in the journal");
-        match ended {
-            Ok(record) => Report::new(record),
-            Err(RunError::NotRepaired { record: Some(record), .. }) => Report::new(*record),
-            Err(error) => panic!("{traits:?}, seed {seed}: {error}"),
-        }
+        run_on(world, &drill, &Options { seed, is_control, control, contention: world.contention(), ..options_for(world) }).await
     };
     runtime.block_on(async {
         let world = World::new(traits, seed);

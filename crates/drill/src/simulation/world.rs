@@ -392,7 +392,7 @@ impl Application for World {
             .map(move |()| problem.map_or(Ok(()), |problem| Err(Failure::application(problem).with_output(output))))
             .boxed()
     }
-    fn start_client(&self, command: &str) -> Result<ClientPipes, Failure> {
+    fn start_client(&self, command: &str, _: u8) -> Result<ClientPipes, Failure> {
         let ((ours, its), mut process) = (tokio::io::duplex(1 << 16), JoinSet::new());
         process.spawn(self.clone().be_the_client(its));
         let ((output, input), errors) = (tokio::io::split(ours), std::io::Cursor::new(format!("+ {command}")));
@@ -402,6 +402,9 @@ impl Application for World {
         self.state().is_scaled_down = self.has(Trait::UserScalesDown);
         let failure = self.has(Trait::CommandFails).then(|| Failure::user("exit status: 1").with_output(command.as_bytes()));
         sleep(Duration::from_millis(200)).map(|()| failure.map_or(Ok(()), Err)).boxed()
+    }
+    fn run_check<'a>(&'a self, command: &'a str, _: String, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>> {
+        self.run_command(command, timeout)
     }
     fn frame(&self) -> BoxFuture<'_, Result<Frame, Failure>> {
         let (pods, state) = (self.pod_states(), self.state());
@@ -413,7 +416,12 @@ impl Application for World {
     fn pods<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<Vec<PodView>, Failure>> {
         let view = |PodState { name, uid, owner, node, containers, .. }| {
             let (is_match, node) = (name == "db-1", NodeName::parse(&node).expect("a node"));
-            PodView { pod: TargetPod { namespace: "default".to_owned(), name, uid, node, containers }, owner, is_match }
+            PodView {
+                pod: TargetPod { namespace: "default".to_owned(), name, uid, node, containers },
+                owner,
+                is_match,
+                replica: None,
+            }
         };
         let views = self.pod_states().into_iter().filter(|pod| pod.ready).map(view).collect();
         async { Ok(views) }.boxed()

@@ -85,7 +85,7 @@ impl ApplicationLoad {
         }
     }
 
-    /// Takes a last look at the pods, and lets the client do its final reads.
+    /// Takes a last look at the pods, lets the client do its final reads, and runs the user's check.
     pub async fn conclude(&mut self) {
         self.stop_writing.cancel();
         // The checker reports what is missing.
@@ -95,6 +95,7 @@ impl ApplicationLoad {
             (history.frames.len(), history.last_frame_at)
         };
         self.client.join_next().await;
+        self.watch.run_final_check().await;
         self.observers.shutdown().await;
         let logs = self.watch.application.logs().await;
         // How long the reads take must not change the length of the observation.
@@ -107,6 +108,14 @@ impl ApplicationLoad {
 impl Watch {
     pub fn history(&self) -> MutexGuard<'_, ApplicationHistory> {
         lock(&self.history)
+    }
+
+    async fn run_final_check(&self) {
+        let Some(check) = &self.drill.check else { return };
+        let (sent, values) = (self.clock.now(), self.history().writes.acknowledged().map(|value| format!("{value}\n")).collect());
+        let failure = self.application.run_check(&check.command, values, check.timeout.of(&self.timing)).await.err();
+        failure.iter().for_each(|failure| (self.show)(&format!("the check: {}", failure.with_its_output())));
+        self.history().final_check = Some(Attempt { sent, ended: self.clock.now(), failure });
     }
 
     async fn keep_probing(self: Arc<Self>, index: usize) {

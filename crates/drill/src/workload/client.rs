@@ -6,18 +6,19 @@ use crate::history::attempts::Attempt;
 use crate::history::failure::Failure;
 use crate::history::host::overlap;
 use crate::history::ops::Outcome;
-use crate::history::writes::{Add, Read, ReplicaValues, Writes};
+use crate::history::writes::{Add, InterimRead, Read, ReplicaValues, Writes};
 use crate::workload::world::{ClientPipes, keep_end};
-use futures::FutureExt as _;
+use futures::future::try_join_all;
 use ktcw_fault::model::clock::{Gap, human};
 use ktcw_model::cluster_time;
 use ktcw_model::cluster_time::sleep;
 use ktcw_model::sanitize::one_line;
 use serde::Deserialize;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
+use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 /// Enough for millions of values.
@@ -26,6 +27,7 @@ const MAX_LINE_BYTES: u64 = 64 << 20;
 const FINAL_READS: usize = 24;
 /// Slow reads stop after `settle`, but not before there are this many.
 const MIN_FINAL_READS: usize = 8;
+const READ: &str = r#""op": "read""#;
 
 #[derive(Deserialize)]
 struct Reply {
@@ -36,6 +38,16 @@ struct Reply {
     error: Option<String>,
 }
 
+impl Reply {
+    fn into_values(self) -> Result<ReplicaValues, Failure> {
+        match (self.values, self.replicas) {
+            (Some(values), None) => Ok(ReplicaValues::from([(String::new(), values)])),
+            (None, Some(replicas)) if !replicas.is_empty() => Ok(replicas),
+            _ => Err(Failure::user("its answer to a read needs either values or replicas")),
+        }
+    }
+}
+
 #[derive(Clone, Copy)]
 enum Request {
     /// With its index in the history.
@@ -44,61 +56,124 @@ enum Request {
     Answered,
 }
 
+/// One copy of the client.
 struct Conversation<'a> {
     watch: &'a Watch,
     client: &'a Client,
+    /// The copies that write come first.
+    number: u8,
     input: Pin<Box<dyn AsyncWrite + Send>>,
     output: BufReader<Pin<Box<dyn AsyncRead + Send>>>,
+    /// Returns the end of its standard error.
+    errors: JoinSet<Vec<u8>>,
+    process: Option<Box<dyn Send>>,
     /// A timeout may interrupt a line.
     line: Vec<u8>,
     /// By ID.
     requests: Vec<Request>,
 }
 
-/// Reads the existing values, adds values until `stop`, then does the final reads. Notes in the history why it could not.
+/// Runs all copies of the client. Notes in the history why they could not finish.
 pub(super) async fn run(watch: Arc<Watch>, stop: CancellationToken) {
     let Some(client) = &watch.drill.client else { return };
-    let mut printed = Vec::new();
-    let work = async {
-        let ClientPipes { input, output, errors, process: _process } = watch.application.start_client(&client.command)?;
-        let (output, line, requests) = (BufReader::new(output), Vec::new(), Vec::new());
-        let mut conversation = Conversation { watch: &watch, client, input, output, line, requests };
-        let mut reading_errors = pin!(keep_end(errors, &mut printed).fuse());
-        let mut talking = pin!(conversation.run(&stop));
-        let result = tokio::select! { biased; result = &mut talking => result, () = &mut reading_errors => return talking.await };
-        // Its last words may still be in the pipe.
-        let _ = cluster_time::timeout(Duration::from_millis(100), reading_errors).await;
-        result
+    let start = |number| {
+        watch.application.start_client(&client.command, number).map(|pipes| Conversation::new(&watch, client, number, pipes))
     };
-    match work.await {
-        Ok(()) => watch.history().writes.is_finished = true,
-        Err(failure) => {
-            let printed = Failure::user("").with_output(&printed).output;
-            (watch.show)(&format!("the client: {}{printed}", failure.with_its_output()));
-            watch.history().writes.failure = Some(failure);
-        }
-    }
+    let started: Result<Vec<Conversation>, Failure> = (0..client.count + u8::from(client.reads.is_some())).map(start).collect();
+    let (failure, printed) = match started {
+        Err(failure) => (failure, Vec::new()),
+        Ok(mut copies) => match converse(&mut copies, &stop).await {
+            Ok(()) => return watch.history().writes.is_finished = true,
+            Err((number, failure)) => (failure, copies[usize::from(number)].last_words().await),
+        },
+    };
+    (watch.show)(&format!("the client: {}{}", failure.with_its_output(), Failure::user("").with_output(&printed).output));
+    watch.history().writes.failure = Some(failure);
 }
 
-impl Conversation<'_> {
-    async fn run(&mut self, stop: &CancellationToken) -> Result<(), Failure> {
+/// Reads the existing values, adds and reads values until `stop`, then does the final reads. The error has the number of the copy.
+async fn converse(copies: &mut [Conversation<'_>], stop: &CancellationToken) -> Result<(), (u8, Failure)> {
+    let existing = copies[0].read("first").await.map_err(|failure| (0, failure))?;
+    copies[0].watch.history().writes = Writes::after(&existing);
+    let mut working = Vec::new();
+    for copy in copies.iter_mut() {
+        working.push(copy.work(stop));
+    }
+    try_join_all(working).await?;
+    copies[0].conclude().await.map_err(|failure| (0, failure))
+}
+
+impl<'a> Conversation<'a> {
+    fn new(watch: &'a Watch, client: &'a Client, number: u8, pipes: ClientPipes) -> Conversation<'a> {
+        let (ClientPipes { input, output, errors: stream, process }, mut errors) = (pipes, JoinSet::new());
+        errors.spawn(async move {
+            let mut printed = Vec::new();
+            keep_end(stream, &mut printed).await;
+            printed
+        });
+        let (output, process) = (BufReader::new(output), Some(process));
+        Conversation { watch, client, number, input, output, errors, process, line: Vec::new(), requests: Vec::new() }
+    }
+
+    /// Ends the program, and returns the end of its standard error.
+    async fn last_words(&mut self) -> Vec<u8> {
+        // A program that is crashing may still be printing why.
+        sleep(Duration::from_millis(100)).await;
+        self.process = None;
+        let printed = cluster_time::timeout(Duration::from_secs(1), self.errors.join_next()).await;
+        printed.ok().flatten().and_then(Result::ok).unwrap_or_default()
+    }
+
+    async fn work(&mut self, stop: &CancellationToken) -> Result<(), (u8, Failure)> {
+        let result = match self.number < self.client.count {
+            true => self.keep_adding(stop).await,
+            false => stop.run_until_cancelled(self.keep_reading()).await.unwrap_or(Ok(())),
+        };
+        result.map_err(|failure| (self.number, failure))
+    }
+
+    async fn keep_adding(&mut self, stop: &CancellationToken) -> Result<(), Failure> {
         let Watch { drill, timing, clock, .. } = self.watch;
-        let writes = Writes::after(&self.read("first").await?);
-        let (values, timeout) = (writes.first_value()..=u64::MAX, self.client.timeout.of(timing));
-        self.watch.history().writes = writes;
-        for (index, value) in values.enumerate().take_while(|_| !stop.is_cancelled()) {
+        let (series, timeout) = (drill.probes.len() + usize::from(self.number), self.client.timeout.of(timing));
+        while !stop.is_cancelled() {
             let (sent, next) = (clock.now(), cluster_time::Instant::now() + Duration::from_millis(drill.load.interval_ms.into()));
-            self.watch.history().writes.adds.push(Add { answered: None, outcome: Outcome::Unknown });
+            let (index, value) = {
+                let writes = &mut self.watch.history().writes;
+                let index = writes.adds.len();
+                let value =
+                    writes.first_value().checked_add(index as u64).ok_or_else(|| Failure::user("its values are too large"))?;
+                writes.adds.push(Add { sent, answered: None, outcome: Outcome::Unknown });
+                (index, value)
+            };
             let failure = match self.ask(Request::Add(index), &format!(r#""op": "add", "value": {value}"#), timeout).await? {
                 Some(Reply { result: Outcome::Ok, .. }) => None,
                 Some(reply) => Some(Failure::application(self.reason(&reply))),
                 None => Some(Failure::application(format!("no answer within {}", human(timeout)))),
             };
-            self.watch.history().attempts[drill.probes.len()].push(Attempt { sent, ended: clock.now(), failure });
+            self.watch.history().attempts[series].push(Attempt { sent, ended: clock.now(), failure });
             cluster_time::sleep_until(next).await;
         }
+        Ok(())
+    }
+
+    /// A read may fail while a fault is active, so only those that succeed count.
+    async fn keep_reading(&mut self) -> Result<(), Failure> {
+        let Watch { timing, clock, .. } = self.watch;
+        loop {
+            let sent = clock.now();
+            if let Some(reply @ Reply { result: Outcome::Ok, .. }) =
+                self.ask(Request::Read, READ, self.client.settle.of(timing)).await?
+            {
+                let read = InterimRead::new(sent, clock.now(), reply.into_values()?);
+                self.watch.history().writes.interim_reads.push(read);
+            }
+            sleep(self.client.read_interval.of(timing)).await;
+        }
+    }
+
+    async fn conclude(&mut self) -> Result<(), Failure> {
         // Waiting is only needed if something is missing. After it, every read counts, whatever the others show.
-        let settled = cluster_time::Instant::now() + self.client.settle.of(timing);
+        let settled = cluster_time::Instant::now() + self.client.settle.of(&self.watch.timing);
         if !self.final_reads(false).await? {
             cluster_time::sleep_until(settled).await;
             self.final_reads(true).await?;
@@ -130,13 +205,9 @@ impl Conversation<'_> {
         let Watch { timing, clock, .. } = self.watch;
         let (began, settle) = (clock.now(), self.client.settle.of(timing));
         loop {
-            let reply = self.ask(Request::Read, r#""op": "read""#, settle).await?;
+            let reply = self.ask(Request::Read, READ, settle).await?;
             let failure = match reply {
-                Some(Reply { result: Outcome::Ok, values, replicas, .. }) => match (values, replicas) {
-                    (Some(values), None) => return Ok(ReplicaValues::from([(String::new(), values)])),
-                    (None, Some(replicas)) if !replicas.is_empty() => return Ok(replicas),
-                    _ => return Err(Failure::user("its answer to a read needs either values or replicas")),
-                },
+                Some(reply @ Reply { result: Outcome::Ok, .. }) => return reply.into_values(),
                 Some(reply) => Failure::application(format!("the {which} read kept failing: {}", self.reason(&reply))),
                 None => Failure::user(format!("it did not answer the {which} read within {} (settle)", human(settle))),
             };
@@ -197,7 +268,8 @@ impl Conversation<'_> {
             None | Some(Request::Answered) => return Err(Failure::user(format!("no request with the id {} is open", reply.id))),
             Some(Request::Read) => {}
             Some(Request::Add(index)) => {
-                self.watch.history().writes.adds[index] = Add { answered: Some(self.watch.clock.now()), outcome: reply.result };
+                let add = &mut self.watch.history().writes.adds[index];
+                (add.answered, add.outcome) = (Some(self.watch.clock.now()), reply.result);
             }
         }
         Ok(reply)

@@ -23,7 +23,10 @@ pub struct ClientPipes {
 pub trait Application: Send + Sync {
     /// One attempt of a probe.
     fn probe<'a>(&'a self, probe: &'a Probe, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>>;
-    fn start_client(&self, command: &str) -> Result<ClientPipes, Failure>;
+    /// `number` counts the copies of the client from 0.
+    fn start_client(&self, command: &str, number: u8) -> Result<ClientPipes, Failure>;
+    /// Only exit code 1 is the application's failure.
+    fn run_check<'a>(&'a self, command: &'a str, input: String, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>>;
     fn run_command<'a>(&'a self, command: &'a str, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>>;
 
     /// The application's pods, their owners and the nodes. The caller sets its time.

@@ -102,6 +102,9 @@ impl Fault {
             true => problems.push("target: the selector is empty".to_owned()),
             false => problems.extend(self.kind().accepts(target).err()),
         }
+        if matches!(target, FaultTarget::Replicas { numbers, .. } if numbers.is_empty()) {
+            problems.push("target: the list of numbers is empty".to_owned());
+        }
         problems
     }
 }
@@ -173,7 +176,7 @@ fn only_nodes(target: &FaultTarget) -> Result<(), String> {
 
 fn only_pods(target: &FaultTarget) -> Result<(), String> {
     let problem = "target: this fault affects pods; accepted: { pods = \"…\" }, { one-pod = \"…\" } or { pod = \"NAME\" }";
-    target.is_pods().then_some(()).ok_or_else(|| problem.to_owned())
+    (target.is_pods() || matches!(target, FaultTarget::Replicas { .. })).then_some(()).ok_or_else(|| problem.to_owned())
 }
 
 fn only_nodes_of(process: Process, target: &FaultTarget) -> Result<(), String> {

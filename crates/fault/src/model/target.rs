@@ -11,7 +11,7 @@ pub const LOAD_BALANCER: &str = "load-balancer";
 
 /// What the fault affects. The nodes are chosen when the drill starts.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum FaultTarget {
     Leader,
     /// A random follower.
@@ -54,6 +54,12 @@ pub enum FaultTarget {
     Pod(String),
     /// The node of one such pod.
     NodeOf(String),
+    /// Some of the pods that match a label selector, or their nodes if the fault affects nodes.
+    Replicas {
+        of: String,
+        /// The matching pods are numbered from 0 in the order of their names, whether they run or not.
+        numbers: Vec<usize>,
+    },
     Node(NodeName),
     AllWorkers,
 }
@@ -80,7 +86,7 @@ impl FaultTarget {
         FaultTarget::MEMBERS.contains(self)
     }
 
-    /// Whether the fault hits pods instead of nodes.
+    /// Whether the rule can only mean pods, and never their nodes.
     pub fn is_pods(&self) -> bool {
         matches!(self, FaultTarget::Pods(_) | FaultTarget::OnePod(_) | FaultTarget::Pod(_))
     }
@@ -93,6 +99,7 @@ impl FaultTarget {
     pub fn selector(&self) -> Option<&str> {
         match self {
             FaultTarget::Pods(selector) | FaultTarget::OnePod(selector) | FaultTarget::NodeOf(selector) => Some(selector),
+            FaultTarget::Replicas { of, .. } => Some(of),
             _ => None,
         }
     }
@@ -121,6 +128,7 @@ impl FaultTarget {
             FaultTarget::OnePod(_) => "one-pod",
             FaultTarget::Pod(_) => "pod",
             FaultTarget::NodeOf(_) => "node-of",
+            FaultTarget::Replicas { .. } => "replicas",
             FaultTarget::Node(_) => "node",
             FaultTarget::AllWorkers => "all-workers",
         }

@@ -77,6 +77,8 @@ pub struct PodView {
     pub owner: Option<String>,
     /// Whether the label selector of the target matches it.
     pub is_match: bool,
+    /// Its number in the target `replicas`. `None`: it does not match, or belongs to a Job.
+    pub replica: Option<usize>,
 }
 
 /// A physical host that runs nodes of the cluster.

@@ -52,8 +52,8 @@ fn text(drill: &Drill, width: usize) -> String {
     let target = format!("{}, for {}{needs}", word(&drill.target), drill.hold);
     let later = |Step { at, action }| {
         let what = match action {
-            Action::Fault { fault, target, hold } => format!("{} on {}, for {hold}", fault_words(&fault), word(&target)),
-            Action::Command(_) => "a command".to_owned(),
+            Action::Fault { fault, target, hold, .. } => format!("{} on {}, for {hold}", fault_words(&fault), word(&target)),
+            Action::Command { name, .. } => name.unwrap_or_else(|| "a command".to_owned()),
         };
         paragraph("    then      ", format!("at {at}: {what}").split(' '), width)
     };

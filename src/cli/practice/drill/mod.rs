@@ -3,6 +3,7 @@
 mod list;
 mod report;
 mod run;
+mod search;
 mod sweep;
 
 use crate::cli::args::{DrillCommand, Global};
@@ -16,6 +17,8 @@ pub async fn run(global: &Global, command: &DrillCommand) -> Result<u8, OpError>
         DrillCommand::Run(args) => run::run(global, args).await,
         DrillCommand::New { file } => new(file),
         DrillCommand::Sweep(args) => Box::pin(sweep::sweep(global, args)).await,
+        DrillCommand::Search(args) => Box::pin(search::search(global, args)).await,
+        DrillCommand::Shrink(args) => Box::pin(search::shrink(global, args)).await,
         DrillCommand::Repair => super::fault::repair(global, &[]).await,
         DrillCommand::Report(args) => report::report(global, args),
         DrillCommand::Watch(args) => watchdog::watch(&global.env()?, &args.run, args.after).await.map(|()| exit::OK),

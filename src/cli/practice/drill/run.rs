@@ -8,7 +8,7 @@ use ktcw_commands::practice::drill::choose::{drills, each_adjusted};
 use ktcw_commands::practice::drill::run;
 use ktcw_commands::practice::drill::run::RunRequest;
 use ktcw_drill::file::drill::Drill;
-use ktcw_drill::report::{Report, RunSummary, Runs, SERIES_FORMAT, Series, text};
+use ktcw_drill::report::{Report, RunSummary, Runs, SERIES_FORMAT, Series, headline, text};
 use ktcw_drill::runs::RunObserver;
 use ktcw_drill::verdict::DrillOutcome;
 use ktcw_engine::OpError;
@@ -51,6 +51,10 @@ pub(super) struct Printer {
     checks: bool,
     /// There is only one run, so no summary follows.
     alone: bool,
+    /// Print only the headline of a run that has passed.
+    is_brief: bool,
+    /// Only the headline of the last run was printed.
+    was_brief: bool,
     cluster: String,
     /// A control run that has passed is no result of its own.
     is_passing_control: bool,
@@ -61,7 +65,22 @@ pub(super) struct Printer {
 impl Printer {
     pub fn new(format: Format, env: &Env) -> Printer {
         let cluster = env.cluster.to_string();
-        Printer { format, checks: false, alone: false, cluster, is_passing_control: false, cases: Vec::new(), has_unsaved: false }
+        Printer {
+            format,
+            checks: false,
+            alone: false,
+            is_brief: false,
+            was_brief: false,
+            cluster,
+            is_passing_control: false,
+            cases: Vec::new(),
+            has_unsaved: false,
+        }
+    }
+
+    /// For many runs, most of which pass.
+    pub fn brief(format: Format, env: &Env) -> Printer {
+        Printer { is_brief: true, ..Printer::new(format, env) }
     }
 }
 
@@ -75,7 +94,10 @@ impl RunObserver for Printer {
             format!("{}\n{}", judgement.reasons.join("; "), text(report, false)),
         ));
         self.is_passing_control = report.is_passing_control();
-        if self.format == Format::Text {
+        self.was_brief = self.is_brief && judgement.result == DrillOutcome::Pass;
+        if self.format == Format::Text && self.was_brief {
+            render::print_line(&format!("{name}: {}", headline(report)));
+        } else if self.format == Format::Text {
             render::print(&format!("\n{}", text(report, self.checks)));
         }
     }
@@ -85,7 +107,7 @@ impl RunObserver for Printer {
         }
     }
     fn saved(&mut self, run: &str, page: Option<PathBuf>, hint: Option<String>) {
-        if self.format == Format::Text {
+        if self.format == Format::Text && !self.was_brief {
             page.iter().for_each(|page| render::print_line(&format!("  timeline  file://{}", page.display())));
             render::print_line(&format!("  report    ktcw-vm drill report {run} -c {}", self.cluster));
             render::print_line(&hint.map_or_else(String::new, |hint| format!("hint: {hint}\n")));
@@ -181,7 +203,7 @@ pub(super) fn is_outranked(error: &OpError, code_of_runs: u8, cases: &mut Vec<Ca
 }
 
 /// Results are one JSON document. Once that is printed, an error must not add a second one.
-fn report_error(error: OpError, printed_json: bool, cases: &mut Vec<Case>) -> Result<u8, OpError> {
+pub(super) fn report_error(error: OpError, printed_json: bool, cases: &mut Vec<Case>) -> Result<u8, OpError> {
     if !printed_json {
         return Err(error);
     }

@@ -2,7 +2,6 @@
 
 use ktcw_drill::access::Access;
 use ktcw_drill::access::shell::Shell;
-use ktcw_drill::access::user_files::UserFiles;
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::history::failure::Failure;
 use ktcw_drill::run::options::RunError;
@@ -12,11 +11,9 @@ use ktcw_engine::cluster::session::Session;
 use ktcw_engine::cluster::tools;
 use ktcw_engine::error::OpError;
 use ktcw_engine::faults::DrillContext;
+use ktcw_engine::user_files::UserFiles;
 use serde_json::Value;
 use std::sync::Arc;
-
-/// The variables that name files in the cluster's key store, which the user may not be able to read.
-const CREDENTIALS: [&str; 4] = ["KUBECONFIG", "ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"];
 
 /// Valid until the next restore.
 pub(super) struct Connection<'a> {
@@ -32,12 +29,10 @@ impl<'a> Connection<'a> {
             |error: std::io::Error| OpError::failed(format!("could not copy the credentials for the drill's commands: {error}"));
         let (caller, mut environment) = (Caller::find(), tools::environment(session)?);
         let files = UserFiles::create(session.dir.path(), caller.clone()).map_err(failed)?;
-        for (name, path) in environment.iter_mut().filter(|(name, _)| CREDENTIALS.iter().any(|known| name == known)) {
-            let mut text = std::fs::read_to_string(&path).map_err(failed)?;
-            if name == "KUBECONFIG" {
-                text = with_namespace(&text, drill.namespace())?;
-            }
-            *path = files.write(&name.to_string_lossy().to_lowercase(), text.as_bytes()).map_err(failed)?.into();
+        files.copy_credentials(&mut environment).map_err(failed)?;
+        for (name, path) in environment.iter().filter(|(name, _)| name == "KUBECONFIG") {
+            let kubeconfig = with_namespace(&std::fs::read_to_string(path).map_err(failed)?, drill.namespace())?;
+            files.write(&name.to_string_lossy(), kubeconfig.as_bytes()).map_err(failed)?;
         }
         let shell = Shell { directory: drill.directory().to_owned(), environment, caller };
         Ok(Connection { context, drill, shell, files: Arc::new(files) })

@@ -1,4 +1,4 @@
-//! Failure drills: selecting, running and sweeping them, and a watchdog that repairs if the run dies.
+//! Failure drills: selecting, running, sweeping, searching and shrinking them, and a watchdog that repairs if the run dies.
 
 pub mod choose;
 mod connection;
@@ -8,6 +8,9 @@ mod manifests;
 pub mod reports;
 pub mod run;
 mod runner;
+pub mod search;
+mod series;
 pub mod setup;
+pub mod shrink;
 pub mod sweep;
 pub mod watchdog;

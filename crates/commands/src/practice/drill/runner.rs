@@ -1,4 +1,4 @@
-//! Runs drills on a locked cluster, one at a time. Series and sweeps share it.
+//! Runs drills on a locked cluster, one at a time. Series, sweeps and searches share it.
 
 use super::connection::Connection;
 use super::watchdog::WatchdogLog;
@@ -9,6 +9,7 @@ use ktcw_drill::history::record::Record;
 use ktcw_drill::report::{Report, RunSummary};
 use ktcw_drill::run::options::{Options, RunError};
 use ktcw_drill::runs::{RunObserver, cancel_on_interrupt, explain, judged, options};
+use ktcw_drill::search::trial::Trial;
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
 use ktcw_engine::cluster::preconditions;
 use ktcw_engine::cluster::preconditions::Command;
@@ -31,6 +32,8 @@ pub(super) struct Runner<'a> {
     pub for_real: bool,
     /// All runs so far, except control runs that have passed.
     pub runs: Vec<RunSummary>,
+    /// The verdict of the current run, which an error of its repair would hide.
+    pub last_trial: Option<Trial>,
     /// The last run may have left the cluster in the middle of its recovery.
     must_settle: bool,
     pub snapshots: Snapshots,
@@ -54,6 +57,8 @@ pub(super) enum Purpose<'a> {
     Control,
     /// With what the control run has seen. Empty for a drill that needs none.
     Fault(&'a [Tally]),
+    /// The same, right after a run of the same application.
+    NextInChain(&'a [Tally]),
 }
 
 impl<'a> Runner<'a> {
@@ -63,7 +68,17 @@ impl<'a> Runner<'a> {
         let cluster =
             LockedCluster::on_reachable_hosts(env, verb, |session| preconditions::check(Command::RunDrill, &session.dir))?;
         let (cancel, snapshots) = (cancel_on_interrupt(cluster.stop.clone()), Snapshots::default());
-        let runner = Runner { env, cluster, cancel, observer, for_real: false, runs: Vec::new(), must_settle: false, snapshots };
+        let runner = Runner {
+            env,
+            cluster,
+            cancel,
+            observer,
+            for_real: false,
+            runs: Vec::new(),
+            last_trial: None,
+            must_settle: false,
+            snapshots,
+        };
         let context = runner.context()?;
         context.repair_active_fault().await?;
         context.ensure_not_stopped().await?;
@@ -91,6 +106,7 @@ impl<'a> Runner<'a> {
         seed: u64,
         purpose: Purpose<'_>,
     ) -> Result<Result<Report, NoTarget>, OpError> {
+        self.last_trial = None;
         if let Some(start) = start {
             self.restore(start).await?;
         }
@@ -108,6 +124,7 @@ impl<'a> Runner<'a> {
         match purpose {
             Purpose::Control => (options.run, options.is_control) = (format!("{}-control", options.run), true),
             Purpose::Fault(control) => options.control = control.to_vec(),
+            Purpose::NextInChain(control) => (options.control, options.is_chained) = (control.to_vec(), true),
         }
         let ended = Box::pin(self.run_watched(&context, drill, options)).await;
         // Report the result before returning an error of the cleanup.
@@ -161,6 +178,7 @@ impl<'a> Runner<'a> {
         let report = Report::new(record);
         let summary = judged(self.env, self.observer, &context.dir, &report);
         self.runs.extend((!report.is_passing_control()).then_some(summary));
+        self.last_trial = Some(Trial::of(&report));
         report
     }
 }

@@ -3,28 +3,18 @@
 //! Drills without a setup test what is installed now. So each call saves that as a new snapshot, and never restores an older one.
 
 use super::runner::{Purpose, Runner, random_seed};
-use super::setup::{digest, named_files, snapshot_name};
-use jiff::Timestamp;
-use ktcw_clients::kube::{Api, ApiError, retry_read};
-use ktcw_drill::access::pods::owner;
-use ktcw_drill::access::scope::Scope;
+use super::series::{check_watches_application, read_progress, write, write_drill};
+use super::setup::snapshot_name;
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::runs::RunObserver;
 use ktcw_drill::sweep::{Cell, Column, Matrix, RunResult, Selection, cells};
 use ktcw_drill::verdict::DrillOutcome;
-use ktcw_engine::caller::Caller;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::{Kind, OpError};
-use ktcw_engine::faults::DrillContext;
 use ktcw_engine::records::snapshot::Name;
-use ktcw_fault::kube::Kube as _;
 use ktcw_fault::model::time_bounds::Timing;
-use ktcw_fault::model::view::{ClusterView, MemberView};
-use ktcw_model::{host_time, input_file};
-use ktcw_state::files;
-use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Display;
+use ktcw_model::host_time;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -44,22 +34,12 @@ impl Sweep {
     /// Continues the sweep in `directory`, if there is one. `faults` and `runs`: see [`Selection`].
     pub fn open(drills: Vec<Drill>, faults: Vec<String>, runs: usize, directory: &Path) -> Result<Sweep, OpError> {
         for (nth, drill) in drills.iter().enumerate() {
-            if !drill.watches_application() {
-                return Err(OpError::usage(format!("a sweep needs a probe or a client, but drill {} has none", drill.name))
-                    .hint("ktcw-vm drill new"));
-            }
+            check_watches_application("sweep", drill)?;
             if drills[..nth].iter().any(|other| other.name == drill.name) {
                 return Err(OpError::usage(format!("two of the drills have the name {}", drill.name)));
             }
         }
-        let path = directory.join(PROGRESS_FILE);
-        let unreadable =
-            |why: &dyn Display| OpError::usage(format!("{}: {why}", path.display())).hint("delete it, or choose another --out");
-        let matrix = match path.exists() {
-            true => serde_json::from_str(&input_file::read_text(&path, 64 << 20).map_err(|error| unreadable(&error))?)
-                .map_err(|error| unreadable(&error))?,
-            false => Matrix::default(),
-        };
+        let matrix = read_progress(&directory.join(PROGRESS_FILE))?.unwrap_or_default();
         let selection = Selection { drills: drills.iter().map(|drill| drill.name.clone()).collect(), faults, runs };
         Ok(Sweep { drills, directory: directory.to_owned(), selection, matrix, failed_controls: BTreeMap::new() })
     }
@@ -81,14 +61,12 @@ impl Sweep {
                     .inspect(|_| env.status(&format!("the last sweep of {} is complete, so it starts again", drill.name)));
             }
         }
-        let installed = snapshot_name(&Timestamp::now().strftime("before-sweep-%y%m%d-%H%M%S").to_string())?;
-        runner.save(&installed, "your installation before a sweep").await?;
+        let installed = runner.save_installation("sweep").await?;
         if let Some(spare) = self.matrix.spare_snapshot.take() {
             runner.delete(&snapshot_name(&spare)?).await?;
         }
         let ended = self.run_cells(&mut runner, Some(&installed), || host_time::now() >= end).await;
-        let undo = format!("ktcw-vm snapshot restore {installed} -c {}", env.cluster);
-        ended.inspect_err(|_| env.status(&format!("to get your installation back as it was before the sweep: {undo}")))?;
+        ended.inspect_err(|_| runner.show_way_back(&installed))?;
         runner.restore(&installed).await?;
         // Repeating a failure may destroy data, and then the user needs this snapshot.
         let has_failed = self.matrix.selected(&self.selection).any(|(.., cell)| cell.has_failed());
@@ -127,7 +105,7 @@ impl Sweep {
                 (Err(error), last) => cell.runs.push(RunResult::after_error(&cell.drill, seed, &error.message, last)),
             }
             if let Some(repetition) = cell.repetition() {
-                write(&failure_file(&self.directory, cell), &toml::to_string(&repetition).map_err(OpError::failed)?)?;
+                write_drill(&failure_file(&self.directory, cell), &repetition)?;
             }
             runner.runs.clear();
             self.save().and(ended)?;
@@ -142,15 +120,7 @@ impl Sweep {
     async fn prepare(&mut self, runner: &mut Runner<'_>, drill: &Drill, installed: Option<&Name>) -> Result<(), OpError> {
         let of_setup = runner.set_up(drill).await?;
         let start = of_setup.as_ref().or(installed).ok_or_else(|| OpError::failed("the installation was not saved"))?;
-        let application = match &of_setup {
-            Some(snapshot) => json!(snapshot),
-            None => {
-                runner.restore(start).await?;
-                let (api, scope) = (&runner.context()?.kube.fresh, &Scope::of(drill));
-                retry_read(|| fingerprint(api, scope)).await.map_err(OpError::failed)?
-            }
-        };
-        let digest = digest(&(drill, named_files(&drill.commands(), drill.directory())?, application))?;
+        let digest = runner.digest_of(drill, start).await?;
         let earlier = self.matrix.columns.get(&drill.name).filter(|column| column.digest == digest).cloned();
         if earlier.as_ref().is_some_and(|column| of_setup.is_some() && !column.control.is_empty()) {
             return Ok(());
@@ -161,7 +131,10 @@ impl Sweep {
         runner.restore(start).await?;
         let (seed, cells) = match earlier {
             Some(Column { seed, cells, .. }) => (seed, cells),
-            None => (drill.seed.unwrap_or_else(random_seed), plan_cells(&runner.context()?, drill).await?),
+            None => {
+                let (pods, cluster) = runner.observe(drill).await?;
+                (drill.seed.unwrap_or_else(random_seed), cells(drill, &pods, &cluster))
+            }
         };
         // The control run must be as long as the longest run. Without any run, it has nothing to do.
         let to_run = cells.iter().filter(|cell| self.selection.has(cell) && cell.not_applicable.is_none());
@@ -181,48 +154,11 @@ impl Sweep {
     }
 
     fn save(&self) -> Result<(), OpError> {
-        std::fs::create_dir_all(&self.directory)
-            .map_err(|error| OpError::usage(format!("--out {}: {error}", self.directory.display())))?;
         write(&self.directory.join(PROGRESS_FILE), &serde_json::to_string(&self.matrix).map_err(OpError::failed)?)
     }
-}
-
-async fn plan_cells(context: &DrillContext, drill: &Drill) -> Result<Vec<Cell>, OpError> {
-    let members = context.etcd_cluster.nodes().into_iter().map(MemberView::unknown).collect();
-    let cluster = context.kube.view().await.map_err(OpError::failed)?.complete(ClusterView { members, ..ClusterView::default() });
-    let scope = Scope::of(drill);
-    let pods = retry_read(|| scope.pods(&context.kube.fresh, "")).await.map_err(OpError::failed)?;
-    Ok(cells(drill, &pods, &cluster))
-}
-
-/// What defines the installation, without what changes by itself.
-async fn fingerprint(api: &Api, scope: &Scope) -> Result<Value, ApiError> {
-    let mut objects = scope.workloads(api).await?.concat();
-    for resource in ["configmaps", "secrets", "services"] {
-        objects.extend(scope.objects(api, "/api/v1", resource).await?);
-    }
-    let mut parts: BTreeSet<String> =
-        objects.iter().map(|it| json!([it["metadata"]["uid"], it["spec"], it["data"]]).to_string()).collect();
-    for pod in scope.pods(api, "").await?.iter().filter(|pod| owner(pod).is_some()) {
-        let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
-        parts.extend(containers.map(|it| json!([owner(pod), it.image, it.command, it.args, it.env]).to_string()));
-        // A tag may have been loaded again.
-        parts.extend(
-            pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten()).map(|it| it.image_id.clone()),
-        );
-    }
-    Ok(json!(parts))
 }
 
 /// The drill file that repeats a failed cell.
 pub fn failure_file(directory: &Path, cell: &Cell) -> PathBuf {
     directory.join(format!("{}.toml", cell.drill.name))
-}
-
-/// The commands of a drill may contain passwords.
-fn write(path: &Path, text: &str) -> Result<(), OpError> {
-    files::write_atomic(path, text.as_bytes(), files::SECRET).map_err(OpError::failed)?;
-    Caller::find()
-        .map_or(Ok(()), |caller| caller.give(path))
-        .map_err(|error| OpError::failed(format!("{}: {error}", path.display())))
 }

@@ -2,19 +2,21 @@
 
 use crate::state::fork::create::{self, Options};
 use ktcw_clients::netns;
+use ktcw_engine::caller::Caller;
 use ktcw_engine::cluster::session::Session;
 use ktcw_engine::cluster::{fork_namespace, tools};
 use ktcw_engine::env::{Env, Stop};
 use ktcw_engine::error::reason::Reason;
 use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::records::snapshot::Name;
+use ktcw_engine::user_files::UserFiles;
 use ktcw_model::event::Verdict;
 use ktcw_model::host_time;
 use ktcw_model::plan::identity;
 use ktcw_model::spec::ClusterName;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{AccessFlags, Pid, access};
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -46,8 +48,7 @@ pub async fn run(env: &Env, request: RunRequest) -> Result<ExitStatus, OpError> 
                 .left("The command was not run.")
                 .hint("to run it anyway: --no-verify"));
         }
-        let mut command = Command::new(request.program);
-        command.args(request.args).envs(tools::environment(&Session::open(&fork_env)?)?);
+        let (command, _credentials) = user_command(&Session::open(&fork_env)?, &request.program, &request.args)?;
         let stop = stop.clone();
         fork_namespace::run_inside(&fork_env, async move || run_to_end(command, stop).await).await
     };
@@ -57,6 +58,20 @@ pub async fn run(env: &Env, request: RunRequest) -> Result<ExitStatus, OpError> 
         env.status(&format!("could not delete cluster {name}\nhint: ktcw-vm down -c {name}"));
     }
     result
+}
+
+/// The command, as the user for whom this program has become root. That user needs copies of the credentials while it runs.
+fn user_command(fork: &Session, program: &OsStr, args: &[OsString]) -> Result<(Command, Option<UserFiles>), OpError> {
+    let (mut command, mut environment, mut credentials) = (Command::new(program), tools::environment(fork)?, None);
+    if let Some(caller) = Caller::find() {
+        let failed = |error| OpError::failed(format!("could not copy the credentials for the command: {error}"));
+        command = caller.setpriv();
+        command.arg("--").arg(program);
+        let files = credentials.insert(UserFiles::create(fork.dir.path(), Some(caller)).map_err(failed)?);
+        files.copy_credentials(&mut environment).map_err(failed)?;
+    }
+    command.args(args).envs(environment);
+    Ok((command, credentials))
 }
 
 /// Finds a misspelt name before the fork is created. The fork has the same programs on its `PATH` as the original.

@@ -42,6 +42,7 @@ pub fn target_role(target: &FaultTarget) -> TargetRole {
         | FaultTarget::OnePod(_)
         | FaultTarget::Pod(_)
         | FaultTarget::NodeOf(_)
+        | FaultTarget::Replicas { .. }
         | FaultTarget::Node(_)
         | FaultTarget::AllWorkers
         | FaultTarget::Host => TargetRole::Nothing,

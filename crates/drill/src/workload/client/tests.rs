@@ -29,10 +29,13 @@ async fn talk_to(answers: &'static [&str]) -> Result<Writes, Failure> {
         sleep(Duration::from_secs(if answers.is_empty() { 0 } else { 600 })).await;
     });
     let ((output, input), client) = (tokio::io::split(ours), watch.drill.client.as_ref().expect("a client"));
-    let output = BufReader::new(Box::pin(output) as Pin<Box<dyn AsyncRead + Send>>);
-    Conversation { watch: &watch, client, input: Box::pin(input), output, line: Vec::new(), requests: Vec::new() }
-        .run(&stop)
-        .await?;
+    let pipes = ClientPipes {
+        input: Box::pin(input),
+        output: Box::pin(output),
+        errors: Box::pin(tokio::io::empty()),
+        process: Box::new(()),
+    };
+    converse(&mut [Conversation::new(&watch, client, 0, pipes)], &stop).await.map_err(|(_, failure)| failure)?;
     Ok(watch.history().writes.clone())
 }
 

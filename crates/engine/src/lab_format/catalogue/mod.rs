@@ -347,6 +347,7 @@ fn min_cluster_size(hit: &FaultTarget) -> (u8, u8) {
         | FaultTarget::OnePod(_)
         | FaultTarget::Pod(_)
         | FaultTarget::NodeOf(_)
+        | FaultTarget::Replicas { .. }
         | FaultTarget::Node(_)
         | FaultTarget::AllWorkers
         | FaultTarget::TwoHosts => (1, 0),
@@ -387,6 +388,7 @@ fn controllers_hit(hit: &FaultTarget, members: u8) -> u8 {
         | FaultTarget::OnePod(_)
         | FaultTarget::Pod(_)
         | FaultTarget::NodeOf(_)
+        | FaultTarget::Replicas { .. }
         | FaultTarget::Node(_)
         | FaultTarget::AllWorkers
         | FaultTarget::TwoHosts => members,

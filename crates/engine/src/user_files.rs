@@ -1,10 +1,14 @@
 //! Files that the user's commands read: credentials, and the list of replicas. They are deleted when this is dropped.
 
-use ktcw_engine::caller::Caller;
+use crate::caller::Caller;
+use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use tempfile::{NamedTempFile, TempDir};
+
+/// The variables that name files in the cluster's key store, which the user may not be able to read.
+const CREDENTIALS: [&str; 4] = ["KUBECONFIG", "ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"];
 
 pub struct UserFiles {
     directory: TempDir,
@@ -23,6 +27,14 @@ impl UserFiles {
         // The umask may have removed bits.
         std::fs::File::open(directory.path())?.set_permissions(mode)?;
         Ok(UserFiles { directory, caller })
+    }
+
+    /// Copies the credentials that `environment` names, and points its variables to the copies.
+    pub fn copy_credentials(&self, environment: &mut [(OsString, OsString)]) -> io::Result<()> {
+        for (name, path) in environment.iter_mut().filter(|(name, _)| CREDENTIALS.iter().any(|known| name == known)) {
+            *path = self.write(&name.to_string_lossy(), &std::fs::read(&path)?)?.into();
+        }
+        Ok(())
     }
 
     /// Creates or replaces a file in one step, and returns its path. Only the user can read it.

@@ -1,0 +1,137 @@
+//! What sweeps, searches and shrinking share: the snapshot from which their runs start, and the files that they keep.
+
+use super::runner::{Purpose, Runner};
+use super::setup::{digest, named_files, snapshot_name};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+use ktcw_clients::kube::{Api, ApiError, retry_read};
+use ktcw_drill::access::pods::owner;
+use ktcw_drill::access::scope::Scope;
+use ktcw_drill::file::drill::Drill;
+use ktcw_drill::history::attempts::Tally;
+use ktcw_drill::search::trial::Trial;
+use ktcw_drill::verdict::DrillOutcome;
+use ktcw_engine::caller::Caller;
+use ktcw_engine::error::{Kind, OpError};
+use ktcw_engine::records::snapshot::Name;
+use ktcw_fault::kube::Kube as _;
+use ktcw_fault::model::view::{ClusterView, MemberView};
+use ktcw_model::input_file;
+use ktcw_state::files;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::path::Path;
+
+/// `verb`: the command, such as `sweep`.
+pub(super) fn check_watches_application(verb: &str, drill: &Drill) -> Result<(), OpError> {
+    let missing = || OpError::usage(format!("a {verb} needs a probe or a client, but drill {} has none", drill.name));
+    drill.watches_application().then_some(()).ok_or_else(|| missing().hint("ktcw-vm drill new"))
+}
+
+impl Runner<'_> {
+    /// Saves what is installed now, for drills without a setup. `verb`: the command, such as `sweep`.
+    pub(super) async fn save_installation(&mut self, verb: &str) -> Result<Name, OpError> {
+        let name = snapshot_name(&format!("before-{verb}-{}", Timestamp::now().strftime("%y%m%d-%H%M%S")))?;
+        self.save(&name, &format!("your installation before a {verb}")).await?;
+        Ok(name)
+    }
+
+    /// Says how to get back to `installed`, which a command that ends with an error does not restore.
+    pub(super) fn show_way_back(&self, installed: &Name) {
+        let undo = format!("ktcw-vm snapshot restore {installed} -c {}", self.env.cluster);
+        self.env.status(&format!("to get your installation back as it was: {undo}"));
+    }
+
+    /// Changes with the drill, its scripts and its application. Restores `start` if the drill has no setup.
+    pub(super) async fn digest_of(&mut self, drill: &Drill, start: &Name) -> Result<String, OpError> {
+        let application = match &drill.setup {
+            Some(_) => json!(start),
+            None => {
+                self.restore(start).await?;
+                let (api, scope) = (&self.context()?.kube.fresh, &Scope::of(drill));
+                retry_read(|| fingerprint(api, scope)).await.map_err(OpError::failed)?
+            }
+        };
+        digest(&(drill, named_files(&drill.commands(), drill.directory())?, application))
+    }
+
+    /// The pods of the drill's namespaces, and the nodes.
+    pub(super) async fn observe(&self, drill: &Drill) -> Result<(Vec<Pod>, ClusterView), OpError> {
+        let (context, scope) = (self.context()?, Scope::of(drill));
+        let members = context.etcd_cluster.nodes().into_iter().map(MemberView::unknown).collect();
+        let cluster =
+            context.kube.view().await.map_err(OpError::failed)?.complete(ClusterView { members, ..ClusterView::default() });
+        Ok((retry_read(|| scope.pods(&context.kube.fresh, "")).await.map_err(OpError::failed)?, cluster))
+    }
+
+    /// One run from `start`, or else right after the run before. An error of the run makes it invalid.
+    ///
+    /// # Errors
+    /// Ctrl-C, or the cluster cannot be brought back to `start`.
+    pub(super) async fn trial(&mut self, drill: &Drill, start: Option<&Name>, control: &[Tally]) -> Result<Trial, OpError> {
+        if let Some(start) = start {
+            self.context()?.repair_active_fault().await?;
+            self.restore(start).await?;
+        }
+        let purpose = if start.is_some() { Purpose::Fault(control) } else { Purpose::NextInChain(control) };
+        let ended = self.run(drill, start, drill.seed.unwrap_or_default(), purpose).await;
+        self.runs.clear();
+        match (ended, self.last_trial.take()) {
+            (Ok(Ok(report)), _) => Ok(Trial::of(&report)),
+            (Ok(Err(no_target)), _) => Ok(Trial::invalid(&no_target.to_string())),
+            (Err(error), _) if error.kind == Kind::Interrupted => Err(error),
+            (Err(error), judged) => {
+                self.env.status(&error.text());
+                // A failed repair does not undo a finding.
+                Ok(judged.filter(|trial| trial.result == DrillOutcome::Fail).unwrap_or_else(|| Trial::invalid(&error.message)))
+            }
+        }
+    }
+}
+
+/// What defines the installation, without what changes by itself.
+async fn fingerprint(api: &Api, scope: &Scope) -> Result<Value, ApiError> {
+    let mut objects = scope.workloads(api).await?.concat();
+    for resource in ["configmaps", "secrets", "services"] {
+        objects.extend(scope.objects(api, "/api/v1", resource).await?);
+    }
+    let mut parts: BTreeSet<String> =
+        objects.iter().map(|it| json!([it["metadata"]["uid"], it["spec"], it["data"]]).to_string()).collect();
+    for pod in scope.pods(api, "").await?.iter().filter(|pod| owner(pod).is_some()) {
+        let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+        parts.extend(containers.map(|it| json!([owner(pod), it.image, it.command, it.args, it.env]).to_string()));
+        // A tag may have been loaded again.
+        parts.extend(
+            pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten()).map(|it| it.image_id.clone()),
+        );
+    }
+    Ok(json!(parts))
+}
+
+/// `None`: there is no such file yet.
+pub(super) fn read_progress<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, OpError> {
+    let unreadable =
+        |why: &dyn Display| OpError::usage(format!("{}: {why}", path.display())).hint("delete it, or choose another --out");
+    let read = || {
+        let text = input_file::read_text(path, 64 << 20).map_err(|error| unreadable(&error))?;
+        serde_json::from_str(&text).map_err(|error| unreadable(&error))
+    };
+    path.exists().then(read).transpose()
+}
+
+/// Creates or replaces a file that only the user can read, because the commands of a drill may contain passwords.
+pub(super) fn write(path: &Path, text: &str) -> Result<(), OpError> {
+    let failed = |error| OpError::usage(format!("{}: {error}", path.display()));
+    let directory = path.with_file_name("");
+    let new_directories: Vec<&Path> = directory.ancestors().take_while(|it| !it.as_os_str().is_empty() && !it.exists()).collect();
+    std::fs::create_dir_all(&directory).map_err(failed)?;
+    files::write_atomic(path, text.as_bytes(), files::SECRET).map_err(OpError::failed)?;
+    let Some(caller) = Caller::find() else { return Ok(()) };
+    new_directories.into_iter().chain([path]).try_for_each(|path| caller.give(path)).map_err(failed)
+}
+
+pub(super) fn write_drill(path: &Path, drill: &Drill) -> Result<(), OpError> {
+    write(path, &toml::to_string(drill).map_err(OpError::failed)?)
+}

@@ -1,0 +1,74 @@
+//! Runs the attempts of a shrinker, each from the snapshot, and writes the smallest drill so far after each.
+
+use super::runner::{Purpose, Runner, random_seed};
+use super::series::{check_watches_application, write_drill};
+use ktcw_drill::file::drill::Drill;
+use ktcw_drill::runs::RunObserver;
+use ktcw_drill::search::shrink::Shrinker;
+use ktcw_drill::search::summary::describe;
+use ktcw_engine::env::Env;
+use ktcw_engine::error::OpError;
+use ktcw_engine::records::snapshot::Name;
+use ktcw_fault::model::clock::human;
+use ktcw_model::host_time;
+use std::path::Path;
+use std::time::Duration;
+
+/// `final_runs`: how often the result runs in all. `file`: for the result. Needs no cluster.
+pub fn open(drill: Drill, final_runs: usize, file: &Path) -> Result<Shrinker, OpError> {
+    check_watches_application("shrinker", &drill)?;
+    if file.extension().is_none_or(|extension| extension != "toml") || file.exists() {
+        return Err(OpError::usage(format!("{} must be a new file whose name ends with .toml", file.display()))
+            .hint("choose another --out"));
+    }
+    // Otherwise each attempt would have other targets.
+    Ok(Shrinker::new(Drill { seed: drill.seed.or_else(|| Some(random_seed())), ..drill }, final_runs))
+}
+
+/// Stops after the run during which `budget` (real time) is spent. Returns whether the shrinker is done.
+pub async fn run(
+    env: &Env,
+    shrinker: &mut Shrinker,
+    budget: Duration,
+    file: &Path,
+    observer: &mut dyn RunObserver,
+) -> Result<bool, OpError> {
+    let end = host_time::now() + budget;
+    let time_left = || end.saturating_duration_since(host_time::now());
+    let mut runner = Runner::open(env, "drill shrink", observer).await?;
+    if let Some(start) = runner.set_up(&shrinker.best.drill).await? {
+        return Box::pin(shrink_from(&mut runner, shrinker, &start, file, time_left)).await;
+    }
+    let installed = runner.save_installation("shrink").await?;
+    let ended = Box::pin(shrink_from(&mut runner, shrinker, &installed, file, time_left)).await;
+    let is_done = ended.inspect_err(|_| runner.show_way_back(&installed))?;
+    runner.restore(&installed).await?;
+    runner.delete(&installed).await.map(|()| is_done)
+}
+
+async fn shrink_from(
+    runner: &mut Runner<'_>,
+    shrinker: &mut Shrinker,
+    start: &Name,
+    file: &Path,
+    time_left: impl Fn() -> Duration,
+) -> Result<bool, OpError> {
+    // No attempt is longer than the original.
+    let control = runner.run_one(&shrinker.best.drill, start, 0, Purpose::Control).await?;
+    if !control.is_passing_control() {
+        return Err(OpError::failed(format!("the control run did not pass: {}", control.judgement.reasons.join("; "))));
+    }
+    let control = control.tallies();
+    while let Some(drill) = shrinker.next().map_err(OpError::failed)?.cloned() {
+        let steps: String = drill.schedule().iter().map(|step| format!("\n  {}", describe(step))).collect();
+        runner.env.status(&format!("\n{} left; trying:{steps}", human(time_left())));
+        if shrinker.record(&runner.trial(&drill, Some(start), &control).await?) {
+            runner.env.status("that is the smallest failure so far");
+        }
+        shrinker.result().map_or(Ok(()), |result| write_drill(file, &result))?;
+        if time_left().is_zero() {
+            break;
+        }
+    }
+    Ok(shrinker.next() == Ok(None))
+}

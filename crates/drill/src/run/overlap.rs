@@ -1,0 +1,64 @@
+//! Which faults can share a node without spoiling each other's proof or repair. A search draws its schedules by these rules, and an
+//! optional step checks them again when it knows where the pods run.
+
+use crate::history::record::StepRecord;
+use ktcw_fault::model::clock::At;
+use ktcw_fault::model::fault::Fault;
+use ktcw_fault::model::target::TargetPod;
+
+/// Whether `later` can begin on a node on which `earlier` is active. `is_same_pod`: both have chosen the same pod.
+pub fn can_overlap(earlier: &Fault, later: &Fault, is_same_pod: bool) -> bool {
+    use Fault::{KillPod, Partition, PausePod, PowerOff, SkewClock, Slow, StallDisk};
+    match (earlier, later) {
+        (KillPod {} | PausePod {}, KillPod {} | PausePod {}) => !is_same_pod,
+        (KillPod {} | PausePod {}, Slow { .. } | Partition { .. } | StallDisk {}) => true,
+        (Slow { .. } | Partition { .. }, KillPod {} | PausePod {}) | (SkewClock { .. }, PausePod {}) => true,
+        // A power cut ends these early.
+        (KillPod {} | PausePod {} | Slow { .. } | Partition { .. } | StallDisk {}, PowerOff {}) => true,
+        _ => false,
+    }
+}
+
+/// Whether a fault can hit a running pod, or its node, after the steps so far.
+pub fn can_hit(fault: &Fault, pod: &TargetPod, steps: &[StepRecord]) -> bool {
+    let is_pod_fault = |fault: &Fault| matches!(fault, Fault::KillPod {} | Fault::PausePod {});
+    steps.iter().filter(|step| step.chosen.nodes.contains(&pod.node)).all(|step| match &step.fault {
+        // The kubelet tells the newest container by its start time, so a restart after a step of the clock may never end.
+        Some(Fault::SkewClock { .. }) if matches!(fault, Fault::KillPod {} | Fault::DeletePod {} | Fault::Drain {}) => false,
+        Some(earlier) if step.repaired == At::ZERO => {
+            // Otherwise the new fault could get in the way of the first proof, or of the repair.
+            let is_holding = step.proven != At::ZERO && step.repair == At::ZERO;
+            let is_same_pod = step.chosen.pods.iter().any(|other| other.uid == pod.uid);
+            can_overlap(earlier, fault, is_same_pod) && (is_holding || is_pod_fault(earlier) && is_pod_fault(fault))
+        }
+        _ => true,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ktcw_fault::model::target::Chosen;
+    use ktcw_model::spec::NodeName;
+
+    #[test]
+    fn a_replica_is_out_of_reach_while_its_node_is_off_and_is_not_restarted_after_a_step_of_the_clock() {
+        let pod = |uid: &str, worker| {
+            let (namespace, name) = Default::default();
+            TargetPod { namespace, name, uid: uid.to_owned(), node: NodeName::worker(worker), containers: Vec::new() }
+        };
+        let step = |fault, proven, repaired| {
+            let chosen = Chosen { nodes: vec![NodeName::worker(0)], pods: vec![pod("a", 0)], why: String::new() };
+            StepRecord { fault: Some(fault), chosen, proven: At(proven), repaired: At(repaired), ..StepRecord::default() }
+        };
+        let can_kill = |step: StepRecord| {
+            [pod("a", 0), pod("b", 0), pod("c", 1)].map(|pod| can_hit(&Fault::KillPod {}, &pod, std::slice::from_ref(&step)))
+        };
+        assert_eq!(can_kill(step(Fault::PausePod {}, 0, 0)), [false, true, true]);
+        assert_eq!(can_kill(step(Fault::PowerOff {}, 1, 0)), [false, false, true]);
+        assert_eq!(can_kill(step(Fault::PowerOff {}, 1, 2)), [true; 3]);
+        assert_eq!(can_kill(step(Fault::SkewClock { seconds: -10 }, 1, 2)), [false, false, true]);
+        let can_cut = |proven| can_hit(&Fault::PowerOff {}, &pod("a", 0), &[step(Fault::PausePod {}, proven, 0)]);
+        assert!(can_cut(1) && !can_cut(0));
+    }
+}

@@ -1,0 +1,109 @@
+//! The replicas that a search can aim at, and where they run.
+
+use crate::access::pods::{owner, view_among};
+use crate::file::drill::Drill;
+use crate::file::schedule::Step;
+use crate::file::search::{ANY_FAULT, name_of};
+use crate::roles::{has_volumes, roles};
+use k8s_openapi::api::core::v1::Pod;
+use ktcw_fault::choose::choose;
+use ktcw_fault::model::fault::Fault;
+use ktcw_fault::model::target::{Chosen, FaultTarget};
+use ktcw_fault::model::view::ClusterView;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Role {
+    pub selector: String,
+    pub replicas: usize,
+    pub has_volumes: bool,
+    /// In which the role's pods match.
+    view: ClusterView,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Layout {
+    /// Those that keep data come first, and among them the largest.
+    pub roles: Vec<Role>,
+}
+
+/// The pods that are no Job's and have all these terms, each of which is `KEY=VALUE` or `!KEY`.
+fn select<'a>(pods: &'a [Pod], terms: &[&str]) -> Vec<&'a Pod> {
+    let has = |pod: &Pod, term: &str| {
+        let label = |key: &str| pod.metadata.labels.as_ref().and_then(|labels| labels.get(key));
+        term.split_once('=')
+            .map_or_else(|| label(&term[1..]).is_none(), |(key, value)| label(key).is_some_and(|own| own == value))
+    };
+    pods.iter().filter(|pod| owner(pod).is_some() && terms.iter().all(|term| has(pod, term))).collect()
+}
+
+/// Drops the terms that make no difference, the longest first. Charts and operators set a dozen labels.
+fn shorten<'a>(pods: &[Pod], mut terms: Vec<&'a str>) -> Vec<&'a str> {
+    let count = select(pods, &terms).len();
+    let mut by_length = terms.clone();
+    by_length.sort_by_key(|term| Reverse(term.len()));
+    for term in by_length {
+        let rest: Vec<&str> = terms.iter().copied().filter(|other| *other != term).collect();
+        if rest.iter().any(|term| term.contains('=')) && select(pods, &rest).len() == count {
+            terms = rest;
+        }
+    }
+    terms
+}
+
+impl Layout {
+    /// `pods`: those of the drill's namespaces. If the pods of one owner have several roles, such as primary and standby, they are also
+    /// one role together.
+    pub fn of(pods: &[Pod], cluster: &ClusterView) -> Layout {
+        let exact = roles(pods);
+        let mut selectors: Vec<Vec<&str>> = exact.keys().map(|selector| selector.split(',').collect()).collect();
+        let mut of_owners: BTreeMap<Option<String>, Vec<&str>> = BTreeMap::new();
+        for (terms, own) in selectors.iter().zip(exact.values()) {
+            of_owners.entry(owner(own[0])).or_insert_with(|| terms.clone()).retain(|term| terms.contains(term));
+        }
+        let is_exact = |name: &Option<String>, terms: &[&str]| select(pods, terms).iter().all(|pod| owner(pod) == *name);
+        selectors.extend(
+            of_owners.into_iter().filter(|(name, terms)| !terms.is_empty() && is_exact(name, terms)).map(|(_, terms)| terms),
+        );
+        let role = |terms: Vec<&str>| {
+            let own = select(pods, &terms);
+            let view = ClusterView { pods: pods.iter().filter_map(|pod| view_among(pod, &own)).collect(), ..cluster.clone() };
+            Role { selector: shorten(pods, terms).join(","), replicas: own.len(), has_volumes: has_volumes(&own), view }
+        };
+        let mut roles: Vec<Role> = selectors.into_iter().map(role).collect();
+        roles.sort_by_key(|role| (Reverse((role.has_volumes, role.replicas)), role.selector.clone()));
+        roles.dedup_by(|a, b| a.selector == b.selector);
+        Layout { roles }
+    }
+
+    /// Whether each fault has an effect where the pods run, and all of them together stay within `search.at_most`.
+    pub fn admits(&self, drill: &Drill, steps: &[Step]) -> bool {
+        let (mut counts, mut all): (BTreeMap<&str, usize>, BTreeSet<&str>) = Default::default();
+        for (fault, target) in steps.iter().filter_map(Step::fault) {
+            let Some(hit) = self.replicas_hit(drill, fault, target) else { return false };
+            *counts.entry(name_of(fault).unwrap_or_default()).or_default() += hit.len();
+            all.extend(hit);
+        }
+        counts.insert(ANY_FAULT, all.len());
+        drill.search.at_most.iter().all(|(name, most)| counts.get(name.as_str()).is_none_or(|count| count <= most))
+    }
+
+    /// The UIDs of the pods that the fault hits, in the role that suffers most. `None`: it would have no effect.
+    fn replicas_hit(&self, drill: &Drill, fault: &Fault, target: &FaultTarget) -> Option<Vec<&str>> {
+        let aimed_at = self.roles.iter().find(|role| Some(role.selector.as_str()) == target.selector())?;
+        let chosen = choose(&drill.request(fault, target), &aimed_at.view, 0).ok()?;
+        fault.kind().applies(&chosen, &aimed_at.view).ok()?;
+        let hits_nodes = fault.kind().accepts(&FaultTarget::AllWorkers).is_ok();
+        self.roles.iter().chain([aimed_at]).map(|role| role.pods_among(&chosen, hits_nodes)).max_by_key(Vec::len)
+    }
+}
+
+impl Role {
+    fn pods_among(&self, chosen: &Chosen, whole_nodes: bool) -> Vec<&str> {
+        let own = self.view.pods.iter().filter(|pod| pod.is_match).map(|pod| &pod.pod);
+        own.filter(|pod| chosen.pods.contains(pod) || whole_nodes && chosen.nodes.contains(&pod.node))
+            .map(|pod| pod.uid.as_str())
+            .collect()
+    }
+}

@@ -1,0 +1,81 @@
+//! Orders of faults that break replicated systems, but are too rare for chance. None knows a particular program.
+
+use Who::{All, Majority, Nth, Others};
+
+/// Replicas of one role, in an order that is drawn for each schedule.
+#[derive(Debug, Clone, Copy)]
+pub enum Who {
+    Nth(usize),
+    /// All but the first.
+    Others,
+    Majority,
+    All,
+}
+
+impl Who {
+    pub fn among(self, order: &[usize]) -> &[usize] {
+        match self {
+            Nth(nth) => &order[nth..=nth],
+            Others => &order[1..],
+            Majority => &order[..=order.len() / 2],
+            All => order,
+        }
+    }
+}
+
+/// When it starts, the faults to choose from (the most telling one first), its targets, and how long it lasts. Times are in seconds.
+pub struct Move(pub u16, pub &'static [&'static str], pub Who, pub u16);
+
+pub struct Pattern {
+    pub name: &'static str,
+    pub min_replicas: usize,
+    pub moves: &'static [Move],
+    /// It starts from the snapshot.
+    pub needs_young_data: bool,
+    /// One of the user's actions starts at this second.
+    pub action_at: Option<u16>,
+}
+
+const fn pattern(name: &'static str, min_replicas: usize, moves: &'static [Move]) -> Pattern {
+    Pattern { name, min_replicas, moves, needs_young_data: false, action_at: None }
+}
+
+const CRASHES: &[&str] = &["kill-pod", "power-off"];
+/// Only a power cut loses what a program has written but not flushed.
+const FORGETS: &[&str] = &["power-off"];
+const IS_AWAY: &[&str] = &["pause-pod", "partition-peers"];
+const IS_CUT_OFF: &[&str] = &["partition-peers"];
+
+/// The most productive ones first.
+pub const PATTERNS: [Pattern; 13] = [
+    Pattern { needs_young_data: true, ..pattern("all crash while the data is young", 1, &[Move(0, CRASHES, All, 1)]) },
+    pattern("one forgets", 1, &[Move(0, FORGETS, Nth(0), 1)]),
+    pattern("one is cut off", 2, &[Move(0, IS_CUT_OFF, Nth(0), 15)]),
+    // The first two then form a majority that lacks the latest writes. The third must stay away until the second has booted.
+    pattern(
+        "one lags, one forgets, one is away",
+        3,
+        &[Move(0, IS_AWAY, Nth(0), 14), Move(10, FORGETS, Nth(1), 1), Move(10, IS_AWAY, Nth(2), 75)],
+    ),
+    pattern("all forget", 2, &[Move(0, FORGETS, All, 1)]),
+    pattern("one lags, then the others crash", 2, &[Move(0, IS_AWAY, Nth(0), 10), Move(9, CRASHES, Others, 1)]),
+    pattern(
+        "one's clock steps back, then the others are away",
+        2,
+        &[Move(0, &["clock-back"], Nth(0), 20), Move(3, IS_AWAY, Others, 8)],
+    ),
+    pattern("one crashes while another catches up", 2, &[Move(0, IS_AWAY, Nth(0), 15), Move(16, CRASHES, Nth(1), 1)]),
+    Pattern {
+        action_at: Some(8),
+        ..pattern("an administrator acts while one lags", 2, &[Move(0, &["delay", "partition-peers"], Nth(0), 20)])
+    },
+    pattern("a majority is away", 2, &[Move(0, IS_AWAY, Majority, 15)]),
+    // By default, Kubernetes waits 50 seconds for a silent node. Only then does an operator begin its failover.
+    pattern("one is replaced while clients still reach it", 2, &[Move(0, &["isolate"], Nth(0), 90)]),
+    pattern(
+        "one crashes after another",
+        3,
+        &[Move(0, CRASHES, Nth(0), 1), Move(3, CRASHES, Nth(1), 1), Move(6, CRASHES, Nth(2), 1)],
+    ),
+    pattern("one's disk stalls, then it forgets", 1, &[Move(0, &["stall-disk"], Nth(0), 10), Move(5, FORGETS, Nth(0), 1)]),
+];

@@ -1,0 +1,185 @@
+//! Reduces a drill that fails: it drops steps, then shortens faults, then uses fewer targets, while the same check still fails.
+//!
+//! Runs are random. So one failure accepts a smaller drill, but only several passes reject it. The candidates take turns, because the
+//! first failure of any of them saves the remaining runs of all.
+
+use crate::file::drill::{Drill, Expect};
+use crate::file::schedule::{Action, Step};
+use crate::file::validate::problems;
+use crate::search::trial::{FailedCheck, InvalidStreak, Stuck, Trial};
+use crate::verdict::DrillOutcome;
+use ktcw_fault::model::target::FaultTarget;
+use ktcw_fault::model::time_bounds::{Bound, Timing};
+use ktcw_model::plural::counted;
+
+/// The accepted chance of rejecting a candidate that fails as often as the drills before it.
+const MISS: f64 = 0.05;
+/// However rare the failure is, a candidate gets no more runs than this.
+const MAX_TRIES: usize = 8;
+/// A schedule with more steps is a chain, of which a whole half may be unnecessary.
+const SHORT: usize = 4;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// Runs the original until it fails.
+    Reproduce,
+    DropSteps,
+    ShortenFaults,
+    DropTargets,
+    /// Runs the result a few more times.
+    Confirm,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Candidate {
+    pub drill: Drill,
+    /// How many of its runs have failed the check.
+    pub failures: usize,
+    /// Its valid runs.
+    pub runs: usize,
+    is_invalid: bool,
+}
+
+impl Candidate {
+    fn new(drill: Drill) -> Candidate {
+        Candidate { drill, failures: 0, runs: 0, is_invalid: false }
+    }
+
+    /// Such as "failed in 4 of 5 runs".
+    pub fn tally(&self) -> String {
+        format!("failed in {} of {}", self.failures, counted(self.runs, "run"))
+    }
+}
+
+pub struct Shrinker {
+    /// The smallest drill that has failed, or the original.
+    pub best: Candidate,
+    /// The check that must keep failing. `None`: the original has not failed yet.
+    pub check: Option<FailedCheck>,
+    phase: Phase,
+    candidates: Vec<Candidate>,
+    /// The failures and runs of the earlier best drills.
+    earlier: (usize, usize),
+    final_runs: usize,
+    invalid: InvalidStreak,
+}
+
+impl Shrinker {
+    /// `final_runs`: how often the result runs in all.
+    pub fn new(drill: Drill, final_runs: usize) -> Shrinker {
+        let (check, candidates, earlier, invalid) = Default::default();
+        Shrinker { best: Candidate::new(drill), check, phase: Phase::Reproduce, candidates, earlier, final_runs, invalid }
+    }
+
+    /// The drill to run from the snapshot. `None`: the shrinker is done.
+    ///
+    /// # Errors
+    /// The original does not fail, or the last runs were all invalid.
+    pub fn next(&self) -> Result<Option<&Drill>, Stuck> {
+        self.invalid.check()?;
+        match self.phase {
+            Phase::Reproduce if self.best.runs >= MAX_TRIES => Err(Stuck::NoFailure(self.best.runs)),
+            Phase::Confirm if self.best.runs >= self.final_runs => Ok(None),
+            _ => Ok(Some(&self.turn().map_or(&self.best, |index| &self.candidates[index]).drill)),
+        }
+    }
+
+    /// `trial`: the result of the drill from `next`. Returns whether `best` has changed, or has failed for the first time.
+    pub fn record(&mut self, trial: &Trial) -> bool {
+        self.invalid.record(trial);
+        if self.check.is_none() {
+            self.check = trial.failed.first().cloned();
+        }
+        let has_failed = trial.failed.iter().any(|failed| self.check.as_ref().is_some_and(|check| check.id == failed.id));
+        let turn = self.turn();
+        let candidate = turn.map_or(&mut self.best, |index| &mut self.candidates[index]);
+        candidate.is_invalid = trial.result == DrillOutcome::Invalid;
+        candidate.runs += usize::from(!candidate.is_invalid);
+        candidate.failures += usize::from(has_failed);
+        let is_progress = has_failed && self.phase != Phase::Confirm;
+        if let Some(index) = turn.filter(|_| has_failed) {
+            let replaced = std::mem::replace(&mut self.best, self.candidates.swap_remove(index));
+            self.earlier = (self.earlier.0 + replaced.failures, self.earlier.1 + replaced.runs);
+            self.enter(self.phase);
+        }
+        while self.check.is_some() && self.phase != Phase::Confirm && self.turn().is_none() {
+            self.enter(match self.phase {
+                Phase::Reproduce => Phase::DropSteps,
+                Phase::DropSteps => Phase::ShortenFaults,
+                Phase::ShortenFaults => Phase::DropTargets,
+                Phase::DropTargets | Phase::Confirm => Phase::Confirm,
+            });
+        }
+        is_progress
+    }
+
+    /// The best drill so far, as an ordinary drill file. `None`: it has not failed yet.
+    pub fn result(&self) -> Option<Drill> {
+        let story = format!("This is a shrunk drill. Its check \"{}\" {}.", self.check.as_ref()?.title, self.best.tally());
+        Some(Drill { story, ..self.best.drill.clone() })
+    }
+
+    /// The candidate with the fewest runs, unless all are rejected.
+    fn turn(&self) -> Option<usize> {
+        // Laplace's rule of succession, because a few failures in a row do not prove that every run fails.
+        let rate = (self.earlier.0 + self.best.failures + 1) as f64 / (self.earlier.1 + self.best.runs + 2) as f64;
+        let tries = (MISS.ln() / (1.0 - rate).ln()).ceil().clamp(2.0, MAX_TRIES as f64) as usize;
+        let open = self.candidates.iter().enumerate().filter(|(_, candidate)| candidate.runs < tries && !candidate.is_invalid);
+        open.min_by_key(|(_, candidate)| candidate.runs).map(|(index, _)| index)
+    }
+
+    fn enter(&mut self, phase: Phase) {
+        let (drill, steps) = (&self.best.drill, self.best.drill.schedule());
+        let schedules = match phase {
+            // `expect` describes the first fault.
+            Phase::DropSteps => fewer_steps(&steps, usize::from(drill.expect != Expect::default())),
+            Phase::ShortenFaults => each_changed(&steps, shorter),
+            Phase::DropTargets => each_changed(&steps, narrower),
+            Phase::Reproduce | Phase::Confirm => Vec::new(),
+        };
+        let drills = schedules.iter().filter_map(|steps| drill.with_schedule(steps)).filter(|drill| problems(drill).is_empty());
+        (self.phase, self.candidates) = (phase, drills.map(Candidate::new).collect());
+    }
+}
+
+/// The schedule without either half if it is long, and without each single step. The first `kept` steps stay.
+fn fewer_steps(steps: &[Step], kept: usize) -> Vec<Vec<Step>> {
+    let (count, middle) = (steps.len(), steps.len() / 2);
+    let halves = [kept..middle, middle..count].into_iter().filter(|_| count > SHORT);
+    let dropped = halves.chain((kept..count).map(|index| index..index + 1));
+    dropped.map(|range| [&steps[..range.start], &steps[range.end..]].concat()).collect()
+}
+
+/// The schedules in which one step has one of the actions that `variants` offers for it.
+fn each_changed(steps: &[Step], variants: fn(&Action) -> Vec<Action>) -> Vec<Vec<Step>> {
+    let mut schedules = Vec::new();
+    for (index, step) in steps.iter().enumerate() {
+        for action in variants(&step.action) {
+            let mut changed = steps.to_vec();
+            changed[index].action = action;
+            schedules.push(changed);
+        }
+    }
+    schedules
+}
+
+/// Halves the hold, down to a second.
+fn shorter(action: &Action) -> Vec<Action> {
+    let Action::Fault { fault, target, hold, is_optional } = action.clone() else { return Vec::new() };
+    let half = (hold.of(&Timing::native()).as_secs_f64() / 2.0).floor();
+    Vec::from_iter((half >= 1.0).then(|| Action::Fault { fault, target, hold: Bound::seconds(half), is_optional }))
+}
+
+fn narrower(action: &Action) -> Vec<Action> {
+    let Action::Fault { fault, target, hold, is_optional } = action.clone() else { return Vec::new() };
+    let targets = match target {
+        FaultTarget::Replicas { of, numbers } => {
+            let without = |dropped| numbers.iter().copied().filter(|number| number != dropped).collect();
+            numbers.iter().map(|dropped| FaultTarget::Replicas { of: of.clone(), numbers: without(dropped) }).collect()
+        }
+        FaultTarget::Pods(selector) => vec![FaultTarget::OnePod(selector)],
+        FaultTarget::AllWorkers => vec![FaultTarget::Worker],
+        _ => Vec::new(),
+    };
+    targets.into_iter().map(|target| Action::Fault { fault: fault.clone(), target, hold: hold.clone(), is_optional }).collect()
+}

@@ -1,0 +1,277 @@
+//! A replicated log with three replicas, each on a worker of its own. A write needs a majority, and the longest log in it wins.
+
+use crate::access::pods::view_among;
+use crate::file::application::Probe;
+use crate::history::failure::Failure;
+use crate::history::pods::{Frame, Workload};
+use crate::workload::world::{Application, ClientPipes};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use k8s_openapi::api::core::v1::Pod;
+use ktcw_fault::model::act::{Act, Claim};
+use ktcw_fault::model::clock::{At, Clock};
+use ktcw_fault::model::fault::Side;
+use ktcw_fault::model::injector::{InjectError, Injector, Leftover, Proof};
+use ktcw_fault::model::view::PodView;
+use ktcw_model::cluster_time::sleep;
+use ktcw_model::spec::NodeName;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, DuplexStream};
+use tokio::task::JoinSet;
+
+const NEVER: At = At(u64::MAX);
+const START: Duration = Duration::from_secs(2);
+const BOOT: Duration = Duration::from_secs(8);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Defect {
+    /// A power cut takes the last five values from a replica. One alone does no harm, because the others have them.
+    FlushesLate,
+    /// A replica that is cut off still answers reads.
+    ReadsLocally,
+    /// The second kill since the restore loses a value.
+    WearsOut,
+    /// A kill of all replicas loses everything, within ten seconds of `after_restore`.
+    LosesYoungData,
+    /// A kill loses a value if eight clients have written.
+    RacesUnderLoad,
+    /// Client 2 cannot write after a kill.
+    ForgetsAClient,
+    /// A liveness probe kills a replica that is paused for five seconds. That is no defect.
+    KillsPausedPods,
+    ClientCrashes,
+}
+
+#[derive(Clone, Default)]
+struct Replica {
+    /// It has this many values of the log.
+    length: usize,
+    runs_from: At,
+    paused_at: Option<At>,
+    is_cut_off: bool,
+    restarts: i32,
+}
+
+#[derive(Default)]
+struct State {
+    log: Vec<u64>,
+    replicas: [Replica; 3],
+    kills: usize,
+    created: Option<At>,
+    writers: BTreeSet<u8>,
+}
+
+/// A new one is what a restore gives.
+#[derive(Clone)]
+pub struct Quorum {
+    defects: Vec<Defect>,
+    clock: Clock,
+    state: Arc<Mutex<State>>,
+}
+
+pub fn pod(number: usize, worker: usize, labels: Value, status: Value) -> Pod {
+    let (name, owners) =
+        (format!("db-{number}"), json!([{ "apiVersion": "v1", "kind": "StatefulSet", "name": "db", "uid": "db" }]));
+    let metadata = json!({ "namespace": "default", "name": name, "uid": name, "labels": labels, "ownerReferences": owners });
+    let spec = json!({ "nodeName": format!("worker-{worker}"), "volumes": [{ "hostPath": {} }] });
+    serde_json::from_value(json!({ "metadata": metadata, "spec": spec, "status": status })).expect("a pod")
+}
+
+pub fn status(container: &str, restarts: i32, is_running: bool) -> Value {
+    let (state, ready) = if is_running { ("running", "True") } else { ("waiting", "False") };
+    let container =
+        json!({ "containerID": format!("containerd://{container}"), "restartCount": restarts, "state": { state: {} } });
+    json!({ "conditions": [{ "type": "Ready", "status": ready }], "containerStatuses": [container] })
+}
+
+fn number_of(node: &NodeName) -> usize {
+    (0..3).position(|nth| NodeName::worker(nth) == *node).expect("a worker")
+}
+
+impl Quorum {
+    pub fn new(defects: &[Defect]) -> Quorum {
+        Quorum { defects: defects.to_vec(), clock: Clock::start(), state: Arc::default() }
+    }
+
+    fn has(&self, defect: Defect) -> bool {
+        self.defects.contains(&defect)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        let (mut state, now) = (self.state.lock().expect("free"), self.clock.now());
+        for replica in state.replicas.iter_mut().filter(|_| self.has(Defect::KillsPausedPods)) {
+            if replica.paused_at.take_if(|paused| now.since(*paused).as_secs() >= 5).is_some() {
+                replica.restarts += 1;
+            }
+        }
+        state
+    }
+
+    pub fn all_pods(&self) -> Vec<Pod> {
+        let (replicas, now) = (self.state().replicas.clone(), self.clock.now());
+        let of = |(number, replica): (usize, &Replica)| {
+            let status = status(&format!("{number}-{}", replica.restarts), replica.restarts, replica.runs_from <= now);
+            pod(number, number, json!({ "app": "db" }), status)
+        };
+        replicas.iter().enumerate().map(of).collect()
+    }
+
+    /// The rest of the client's answer. `value`: `None` for a read.
+    fn answer(&self, client: u8, value: Option<u64>) -> Option<String> {
+        let (mut state, now) = (self.state(), self.clock.now());
+        let State { log, replicas, writers, kills, .. } = &mut *state;
+        let (mut connected, cut_off): (Vec<_>, Vec<_>) =
+            replicas.iter_mut().filter(|it| it.runs_from <= now && it.paused_at.is_none()).partition(|it| !it.is_cut_off);
+        if let Some(replica) = cut_off.first().filter(|_| value.is_none() && self.has(Defect::ReadsLocally)) {
+            return Some(format!(r#", "values": {:?}"#, &log[..replica.length.min(log.len())]));
+        }
+        if connected.len() < 2 || self.has(Defect::ForgetsAClient) && client == 2 && *kills > 0 {
+            return None;
+        }
+        log.truncate(connected.iter().map(|replica| replica.length).max()?);
+        log.extend(value);
+        connected.iter_mut().for_each(|replica| replica.length = log.len());
+        writers.extend(value.map(|_| client));
+        Some(if value.is_some() { String::new() } else { format!(r#", "values": {log:?}"#) })
+    }
+
+    async fn be_the_client(self, client: u8, pipe: DuplexStream) {
+        let (input, mut output) = tokio::io::split(pipe);
+        let mut lines = BufReader::new(input).lines();
+        while let Ok(Some(line)) = lines.next_line().await {
+            if self.has(Defect::ClientCrashes) {
+                return;
+            }
+            let request: Value = serde_json::from_str(&line).expect("JSON");
+            let result =
+                self.answer(client, request["value"].as_u64()).map_or(r#""unknown""#.to_owned(), |rest| format!(r#""ok"{rest}"#));
+            sleep(Duration::from_millis(5)).await;
+            let _ = output.write_all(format!("{{\"id\": {}, \"result\": {result}}}\n", request["id"]).as_bytes()).await;
+        }
+    }
+
+    fn apply(&self, act: &Act, number: usize) -> Result<(), String> {
+        let (mut state, now) = (self.state(), self.clock.now());
+        let State { log, replicas, kills, created, writers } = &mut *state;
+        let replica = &mut replicas[number];
+        match act {
+            Act::PowerOn { .. } => replica.runs_from = replica.runs_from.min(now.plus(BOOT)),
+            _ if replica.runs_from > now.plus(START) => return Err("no route to host".to_owned()),
+            Act::CutPower { .. } => {
+                let length = replica.length.saturating_sub(if self.has(Defect::FlushesLate) { 5 } else { 0 });
+                *replica = Replica { length, runs_from: NEVER, restarts: replica.restarts + 1, ..Replica::default() };
+            }
+            Act::KillPod { .. } | Act::PausePod { .. } if replica.runs_from > now => return Err("no container".to_owned()),
+            Act::KillPod { .. } | Act::DeletePod { .. } => {
+                (replica.runs_from, replica.restarts, *kills) = (now.plus(START), replica.restarts + 1, *kills + 1);
+                if self.has(Defect::WearsOut) && *kills == 2 || self.has(Defect::RacesUnderLoad) && writers.len() >= 8 {
+                    log.pop();
+                }
+                let is_young = created.is_some_and(|created| now.since(created).as_secs() < 10);
+                if self.has(Defect::LosesYoungData) && is_young && replicas.iter().all(|replica| replica.runs_from > now) {
+                    log.clear();
+                }
+            }
+            Act::PausePod { .. } => replica.paused_at = Some(now),
+            Act::ContinuePod { .. } => replica.paused_at = None,
+            Act::Partition { from: Side::Peers, .. } => replica.is_cut_off = true,
+            Act::Reconnect { from: Side::Peers, .. } => replica.is_cut_off = false,
+            _without_effect_on_the_log => {}
+        }
+        Ok(())
+    }
+}
+
+impl Injector for Quorum {
+    fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), InjectError>> {
+        let done = act.nodes().into_iter().try_for_each(|node| self.apply(act, number_of(node)));
+        sleep(Duration::from_millis(10))
+            .map(|()| done.map_err(|reason| InjectError::Act { act: act.to_string(), reason }))
+            .boxed()
+    }
+    fn prove<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Proof, InjectError>> {
+        let held = match claim {
+            Claim::PodPaused { pod } => self.state().replicas[number_of(&pod.node)].paused_at.is_some(),
+            _ => true,
+        };
+        async move { Ok(Proof { held, evidence: "simulated".to_owned() }) }.boxed()
+    }
+    fn arm<'a>(&'a self, _: &'a [Act], _: Duration) -> BoxFuture<'a, Result<(), InjectError>> {
+        async { Ok(()) }.boxed()
+    }
+    fn disarm(&self) -> BoxFuture<'_, Result<(), InjectError>> {
+        async { Ok(()) }.boxed()
+    }
+    /// Like the real one, it waits for nodes that boot.
+    fn leftovers(&self) -> BoxFuture<'_, Result<Vec<Leftover>, InjectError>> {
+        let last_start = self.state().replicas.iter().map(|replica| replica.runs_from).max().unwrap_or_default();
+        sleep(last_start.since(self.clock.now()).min(BOOT)).map(|()| Ok(Vec::new())).boxed()
+    }
+    fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, InjectError>> {
+        async { Ok(Vec::new()) }.boxed()
+    }
+    fn incarnation<'a>(&'a self, _: &'a NodeName) -> BoxFuture<'a, Result<String, InjectError>> {
+        async { Ok(String::new()) }.boxed()
+    }
+}
+
+impl Application for Quorum {
+    fn probe<'a>(&'a self, _: &'a Probe, _: Duration) -> BoxFuture<'a, Result<(), Failure>> {
+        async { Ok(()) }.boxed()
+    }
+    fn start_client(&self, _: &str, number: u8) -> Result<ClientPipes, Failure> {
+        let ((ours, its), mut process) = (tokio::io::duplex(1 << 16), JoinSet::new());
+        process.spawn(self.clone().be_the_client(number, its));
+        let (output, input) = tokio::io::split(ours);
+        Ok(ClientPipes {
+            input: Box::pin(input),
+            output: Box::pin(output),
+            errors: Box::pin(tokio::io::empty()),
+            process: Box::new(process),
+        })
+    }
+    /// `create` makes the data young. Other commands do nothing.
+    fn run_command<'a>(&'a self, command: &'a str, _: Duration) -> BoxFuture<'a, Result<(), Failure>> {
+        let repeated = command == "create" && self.state().created.replace(self.clock.now()).is_some();
+        sleep(Duration::from_millis(10)).map(move |()| if repeated { Err(Failure::user("it exists")) } else { Ok(()) }).boxed()
+    }
+    /// `compare` passes if the log has all acknowledged values, `reject` never does, and other commands crash.
+    fn run_check<'a>(&'a self, command: &'a str, input: String, _: Duration) -> BoxFuture<'a, Result<(), Failure>> {
+        let log: String = self.state().log.iter().map(|value| format!("{value}\n")).collect();
+        let result = match command {
+            "compare" if input == log && !log.is_empty() => Ok(()),
+            "compare" | "reject" => Err(Failure::application("exit status: 1")),
+            _ => Err(Failure::user("signal: 11 (SIGSEGV)")),
+        };
+        async { result }.boxed()
+    }
+    fn frame(&self) -> BoxFuture<'_, Result<Frame, Failure>> {
+        let workloads = [("StatefulSet/db".to_owned(), Workload { replicas: 3, is_managed: false })].into();
+        let pods = self.all_pods().iter().map(crate::access::pods::state).collect();
+        async { Ok(Frame { pods, workloads, ..Frame::default() }) }.boxed()
+    }
+    fn pods<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<Vec<PodView>, Failure>> {
+        let pods = self.all_pods();
+        let views = pods.iter().filter_map(|pod| view_among(pod, &pods.iter().collect::<Vec<_>>())).collect();
+        async { Ok(views) }.boxed()
+    }
+    fn check_drain<'a>(&'a self, _: &'a NodeName) -> BoxFuture<'a, Result<(), Failure>> {
+        async { Ok(()) }.boxed()
+    }
+    fn watch_events<'a>(&'a self, _: &'a (dyn Fn(String) + Sync)) -> BoxFuture<'a, ()> {
+        std::future::pending().boxed()
+    }
+    fn logs(&self) -> BoxFuture<'_, BTreeMap<String, Vec<String>>> {
+        async { BTreeMap::new() }.boxed()
+    }
+    fn is_connected(&self) -> BoxFuture<'_, bool> {
+        async { true }.boxed()
+    }
+    fn fail_over(&self) {}
+    fn avoid(&self, _: &BTreeSet<NodeName>) -> bool {
+        false
+    }
+}

@@ -1,0 +1,282 @@
+//! Several clients, reads during the run, the user's check, the search and the shrinker, against the simulated replicated log.
+
+use super::quorum::Defect::*;
+use super::quorum::{Defect, Quorum, pod, status};
+use super::{options_for, run_on};
+use crate::file::catalogue::parse;
+use crate::file::drill::Drill;
+use crate::file::schedule::Step;
+use crate::report::{Report, text};
+use crate::run::options::Options;
+use crate::search::draw::Space;
+use crate::search::layout::Layout;
+use crate::search::shrink::Shrinker;
+use crate::search::summary::{Summary, describe};
+use crate::search::trial::{Stuck, Trial};
+use crate::search::{Search, Shard};
+use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
+use k8s_openapi::api::core::v1::Pod;
+use ktcw_fault::model::fault::Fault;
+use ktcw_fault::model::view::{ClusterView, MemberView, WorkerView};
+use ktcw_model::spec::NodeName;
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::path::Path;
+
+const ONE_POWER_CUT: &str =
+    "search = { at_most = { power-off = 1 }, action = [{ name = 'switchover', command = 'switch sesame' }] }";
+
+/// A drill with a harmless fault. `client`: more keys of its client.
+fn drill(client: &str, rest: &str) -> Drill {
+    let fault = "fault = { type = 'kill-pod' }\ntarget = { pod = 'db-0' }\nhold = '1 s'";
+    let head = "name = 'db'\nload = { interval_ms = 500 }\nrecovery = { observe = '3 s' }";
+    let fault = if rest.starts_with("fault") { "" } else { fault };
+    parse(&format!("{head}\nclient = {{ command = 'client', recover = '20 s', settle = '2 s'{client} }}\n{fault}\n{rest}"))
+        .expect("valid")
+}
+
+fn space_of(drill: &Drill, pods: &[Pod], faults: &[&str]) -> Space {
+    let workers = (0..3).map(|nth| WorkerView { node: NodeName::worker(nth), ready: true, pods: 0 }).collect();
+    let cluster = ClusterView { members: vec![MemberView::unknown(NodeName::controller(0))], workers, ..ClusterView::default() };
+    Space::new(drill.clone(), Layout::of(pods, &cluster), &faults.iter().map(ToString::to_string).collect::<Vec<_>>())
+}
+
+fn space(drill: &Drill, faults: &[&str]) -> Space {
+    space_of(drill, &Quorum::new(&[]).all_pods(), faults)
+}
+
+async fn run(world: &Quorum, drill: &Drill, is_chained: bool) -> Report {
+    run_on(world, drill, &Options { is_chained, seed: drill.seed.unwrap_or(1), ..options_for(world) }).await
+}
+
+/// The verdict and the IDs of the checks that decide it.
+async fn verdict(defects: &[Defect], drill: &Drill) -> (crate::verdict::DrillOutcome, String) {
+    let judgement = run(&Quorum::new(defects), drill, false).await.judgement;
+    (judgement.result, judgement.reasons.iter().filter_map(|reason| reason.split(' ').next()).collect::<Vec<_>>().join(" "))
+}
+
+/// Goes on until `count` schedules have run, or with `until_found`, until a failure needs no repeat.
+async fn search_on(search: &mut Search, space: &Space, defects: &[Defect], count: usize, until_found: bool) -> Result<(), Stuck> {
+    let mut world = Quorum::new(defects);
+    loop {
+        let (attempt, drill) = search.next(space)?;
+        let is_found = until_found && search.tried.iter().any(|tried| tried.trial.result == Fail);
+        if !attempt.is_repeat && (search.count() == count || is_found) {
+            return Ok(());
+        }
+        if attempt.chain.is_empty() {
+            world = Quorum::new(defects);
+        }
+        let trial = Trial::of(&run(&world, &drill, !attempt.chain.is_empty()).await);
+        search.record(attempt, trial);
+    }
+}
+
+async fn first_failure(space: &Space, defects: &[Defect], seed: u64, within: usize) -> (Search, Drill) {
+    let mut search = Search::new(space, seed, Shard::ALL);
+    search_on(&mut search, space, defects, within, true).await.expect("it goes on");
+    let repetitions = search.tried.iter().filter_map(|tried| search.repetition(&space.drill, tried));
+    let repetition =
+        repetitions.min_by_key(|drill| drill.then.len()).unwrap_or_else(|| panic!("{defects:?} is not found with seed {seed}"));
+    assert_eq!(parse(&toml::to_string(&repetition).expect("TOML")).as_ref(), Ok(&repetition), "an ordinary drill file");
+    (search, repetition)
+}
+
+/// `defects`: those of the run with this number.
+async fn shrink(drill: Drill, defects: impl Fn(usize) -> Vec<Defect>) -> Result<Shrinker, Stuck> {
+    let mut shrinker = Shrinker::new(drill, 6);
+    for nth in 0..300 {
+        let Some(drill) = shrinker.next()?.cloned() else { return Ok(shrinker) };
+        shrinker.record(&Trial::of(&run(&Quorum::new(&defects(nth)), &drill, false).await));
+    }
+    panic!("the shrinker does not end");
+}
+
+fn steps(drill: &Drill) -> String {
+    drill.schedule().iter().map(describe).collect::<Vec<_>>().join("\n")
+}
+
+#[tokio::test(start_paused = true)]
+async fn some_losses_need_many_clients_and_each_client_must_recover() {
+    let (one, many) = (drill("", ""), drill(", count = 32", ""));
+    assert_eq!(verdict(&[RacesUnderLoad], &one).await, (Pass, String::new()));
+    assert_eq!(verdict(&[RacesUnderLoad], &many).await, (Fail, "lost".into()));
+    assert_eq!(verdict(&[], &many).await, (Pass, String::new()));
+    let report = run(&Quorum::new(&[ForgetsAClient]), &many, false).await;
+    assert!(
+        matches!(&report.judgement.reasons[..], [only] if only.contains("the writes of client 2")),
+        "{}",
+        text(&report, true)
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stale_read_fails_only_if_reads_must_be_linearizable() {
+    let partition =
+        "fault = { type = 'partition', from = 'peers' }\ntarget = { replicas = { of = 'app=db', numbers = [1] } }\nhold = '5 s'";
+    let reads = |promise: &str| drill(&format!(", count = 3, reads = '{promise}'"), partition);
+    assert_eq!(verdict(&[], &reads("linearizable")).await, (Pass, String::new()));
+    assert_eq!(verdict(&[ReadsLocally], &reads("eventual")).await, (Pass, String::new()));
+    insta::assert_snapshot!(run(&Quorum::new(&[ReadsLocally]), &reads("linearizable"), false).await.judgement.reasons.concat());
+    let too_rare = drill(", reads = 'linearizable', read_interval = '10 m'", partition);
+    assert_eq!(verdict(&[ReadsLocally], &too_rare).await, (Invalid, "reads".into()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_users_check_gets_the_acknowledged_values_and_only_its_own_verdict_is_a_failure() {
+    let check = |command: &str| drill("", &format!("check = {{ command = '{command}' }}"));
+    assert_eq!(verdict(&[], &check("compare")).await, (Pass, String::new()));
+    assert_eq!(verdict(&[], &check("reject")).await, (Fail, "check".into()));
+    assert_eq!(verdict(&[], &check("crash")).await, (Invalid, "check".into()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_pod_may_be_killed_by_its_liveness_probe() {
+    let pause = drill("", "fault = { type = 'pause-pod' }\ntarget = { pod = 'db-0' }\nhold = '20 s'");
+    assert_eq!(verdict(&[KillsPausedPods], &pause).await, (Pass, String::new()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_an_optional_fault_may_miss_a_replica_whose_node_is_off() {
+    let after_a_power_cut = |optional: bool| {
+        let kill = "at = '2 s', fault = { type = 'kill-pod' }, target = { replicas = { of = 'app=db', numbers = [0, 1] } }, hold = '1 s'";
+        let power_cut = "fault = { type = 'power-off' }\ntarget = { node = 'worker-0' }\nhold = '5 s'";
+        drill("", &format!("{power_cut}\nthen = [{{ {kill}, optional = {optional} }}]"))
+    };
+    assert_eq!(verdict(&[], &after_a_power_cut(false)).await.0, Invalid);
+    let report = run(&Quorum::new(&[]), &after_a_power_cut(true), false).await;
+    assert_eq!((report.judgement.result, report.record.steps[1].chosen.why.as_str()), (Pass, "with db-1"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_healthy_application_survives_every_schedule_and_each_is_valid() {
+    let space = space(
+        &drill(", reads = 'linearizable', read_interval = '5 s'", &format!("after_restore = 'create'\n{ONE_POWER_CUT}")),
+        &[],
+    );
+    let mut search = Search::new(&space, 1, Shard::ALL);
+    search_on(&mut search, &space, &[], 60, false).await.expect("it goes on");
+    let summary = Summary::of(&search, &space.drill, Path::new("search"));
+    assert_eq!(summary.headline, "60 schedules: 0 failed, 60 passed, 0 invalid", "{}", summary.text(""));
+    assert!(
+        !summary.text("").contains("safe") && !(summary.html().expect("a page") + &json!(summary).to_string()).contains("sesame")
+    );
+    assert!(search.tried.iter().filter(|tried| tried.attempt.chain.is_empty()).count() < 30, "most runs are chained");
+    for pair in search.tried.windows(2).filter(|pair| !pair[1].attempt.chain.is_empty()) {
+        let has_moved_a_clock = pair[0].trial.tested.iter().any(|name| name.contains("clock"));
+        assert!(pair[1].attempt.chain.len() < 5 && !has_moved_a_clock);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_loss_that_needs_three_faults_is_found_within_the_promise() {
+    let space = space(&drill("", ONE_POWER_CUT), &[]);
+    for seed in 0..3 {
+        let (search, repetition) = first_failure(&space, &[FlushesLate], seed, 40).await;
+        assert_eq!((repetition.then.len(), verdict(&[FlushesLate], &repetition).await), (2, (Fail, "lost".into())));
+        if seed == 0 {
+            insta::assert_snapshot!(Summary::of(&search, &space.drill, Path::new("search")).text(""));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stale_reads_and_the_loss_of_young_data_are_found() {
+    let space = space(&drill(", reads = 'linearizable'", "after_restore = 'create'"), &[]);
+    for (defect, check) in [(ReadsLocally, "stale"), (LosesYoungData, "lost")] {
+        assert!(first_failure(&space, &[defect], 5, 20).await.1.name.ends_with(check));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failure_that_needs_the_runs_before_it_keeps_them_as_its_schedule() {
+    let space = space(&drill("", "search = { at_most = { any = 1 } }"), &["kill-pod"]);
+    let (search, repetition) = first_failure(&space, &[WearsOut], 1, 10).await;
+    assert_eq!(search.tried.iter().map(|tried| tried.trial.result).collect::<Vec<_>>(), [Pass, Fail, Pass]);
+    assert_eq!((repetition.then.len(), verdict(&[WearsOut], &repetition).await), (1, (Fail, "lost".into())));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_shrinker_keeps_the_three_faults_of_a_loss_even_if_only_every_second_run_fails() {
+    let step = |at: u8, fault: &str, numbers: &str, hold: u8| {
+        let target = format!("target = {{ replicas = {{ of = 'app=db', numbers = [{numbers}] }} }}");
+        format!("{{ at = '{at} s', fault = {{ type = {fault} }}, {target}, hold = '{hold} s', optional = true }}")
+    };
+    let then = [
+        step(6, "'pause-pod'", "0", 8),
+        step(7, "'slow', delay_ms = 9", "1", 2),
+        step(12, "'power-off'", "1", 2),
+        step(12, "'pause-pod'", "1, 2", 32),
+        "{ at = '13 s', command = 'true' }".to_owned(),
+    ];
+    let noisy = drill("", &format!("then = [{}]", then.join(", ")));
+    for period in [1, 2] {
+        let shrinker = shrink(noisy.clone(), |nth| Vec::from_iter((nth % period == period - 1).then_some(FlushesLate)))
+            .await
+            .expect("it fails");
+        let result = shrinker.result().expect("a drill");
+        insta::assert_snapshot!(format!("shrunk_with_period_{period}"), format!("{}\n{}", result.story, steps(&result)));
+        assert_eq!((result.then.len(), verdict(&[FlushesLate], &result).await), (2, (Fail, "lost".into())));
+    }
+    assert_eq!(shrink(drill("", ""), |_| Vec::new()).await.err(), Some(Stuck::NoFailure(8)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_broken_client_stops_the_search_which_keeps_its_findings_and_can_go_on() {
+    let space = space(&drill("", "after_restore = 'create'"), &[]);
+    let (mut search, _) = first_failure(&space, &[LosesYoungData], 1, 1).await;
+    let stuck = search_on(&mut search, &space, &[ClientCrashes], 20, false).await.expect_err("it stops");
+    assert!(stuck.to_string().contains("it exited") && search.count() == 5, "{stuck}");
+    let mut resumed: Search = serde_json::from_str(&serde_json::to_string(&search).expect("JSON")).expect("readable");
+    search_on(&mut resumed, &space, &[], 6, false).await.expect("it goes on");
+    assert_eq!(Summary::of(&resumed, &space.drill, Path::new("")).headline, "6 schedules: 1 failed, 1 passed, 4 invalid");
+}
+
+#[test]
+fn shards_divide_the_schedules_of_their_seed() {
+    let space = space(&drill("", ""), &[]);
+    let schedules = |seed, shard: &str| {
+        let mut search = Search::new(&space, seed, shard.parse().expect("a shard"));
+        let next = || {
+            let (attempt, _) = search.next(&space).expect("a schedule");
+            search.record(attempt.clone(), Trial { result: Pass, ..Trial::invalid("") });
+            Some(attempt.schedule).filter(|schedule| schedule.number <= 60)
+        };
+        std::iter::from_fn(next).collect::<Vec<_>>()
+    };
+    let mut shards = ["1/4", "2/4", "3/4", "4/4"].map(|shard| schedules(7, shard)).concat();
+    shards.sort_by_key(|schedule| schedule.number);
+    assert!(shards == schedules(7, "1/1") && shards != schedules(8, "1/1"));
+    assert!(["0/4", "5/4", "1", "1/0"].iter().all(|shard| shard.parse::<Shard>().is_err()));
+}
+
+#[test]
+fn schedules_have_up_to_four_faults_and_every_size_of_target() {
+    let space = space(&drill("", "search = { action = [{ name = 'switchover', command = 'true' }] }"), &[]);
+    let (mut counts, mut words) = (BTreeSet::new(), String::new());
+    for schedule in (1..600).filter_map(|number| space.draw(1, number)) {
+        assert_eq!(crate::file::validate::problems(&space.drill.with_schedule(&schedule.steps).expect("a fault")), [""; 0]);
+        counts.insert(schedule.steps.iter().filter_map(Step::fault).count());
+        words.extend(schedule.steps.iter().map(describe));
+    }
+    assert_eq!(counts, [1, 2, 3, 4].into());
+    let targets = ["replica 2 of", "replicas 0, 2 of", "replicas 0, 1, 2 of"].map(str::to_owned);
+    assert_eq!(space.vocabulary().into_iter().chain(targets).find(|word| !words.contains(word)), None);
+}
+
+#[test]
+fn a_promise_counts_the_replicas_that_share_a_node() {
+    let roles = [(0, 0, "standby"), (1, 0, "primary"), (2, 1, "standby")];
+    let labels = |role| json!({ "cluster": "db", "role": role, "app.kubernetes.io/managed-by": "operator" });
+    let pods = roles.map(|(number, worker, role)| pod(number, worker, labels(role), status("a", 0, true)));
+    let space = space_of(&drill("", ONE_POWER_CUT), &pods, &[]);
+    let selectors: Vec<_> = space.layout.roles.iter().map(|role| (role.selector.as_str(), role.replicas)).collect();
+    assert_eq!(selectors, [("cluster=db", 3), ("role=standby", 2), ("role=primary", 1)]);
+    let steps = (1..600).filter_map(|number| space.draw(1, number)).flat_map(|schedule| schedule.steps);
+    let cuts = steps.filter_map(|step| {
+        step.fault().filter(|(fault, _)| **fault == Fault::PowerOff {}).map(|(_, target)| json!(target).to_string())
+    });
+    let on_worker_1 = [("cluster=db", 2), ("role=standby", 1)]
+        .map(|(of, number)| json!({ "replicas": { "of": of, "numbers": [number] } }).to_string());
+    assert_eq!(cuts.collect::<BTreeSet<_>>(), on_worker_1.into());
+}
