@@ -57,7 +57,8 @@ if [ "${KTCW_E2E_BUILT:-}" != 1 ]; then
   case $suite in full | bench) "$root/setup/images.sh" "$program" --kubernetes 1.36 --etcd-version 3.6 --addons metrics,network-policies,load-balancer,ingress ;; esac
   case $suite in e2e | full) "$root/setup/test-images.sh" redis >/dev/null ;; esac
   if [ "$suite" = full ]; then
-    for example in nats postgresql cloudnative-pg valkey etcd; do "$root/setup/test-images.sh" "$example" >/dev/null; done
+    for example in nats postgresql cloudnative-pg etcd; do "$root/setup/test-images.sh" "$example" >/dev/null; done
+    "$root/setup/test-images.sh" valkey >/dev/null || say "without the images of examples/valkey, searches:: will fail"
     KTCW_CONFORMANCE=$("$root/setup/test-images.sh" conformance)
     KTCW_SHOP=$("$root/setup/test-images.sh" shop)
     KTCW_PROMETHEUS=$("$root/setup/test-images.sh" prometheus)

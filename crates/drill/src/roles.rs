@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::Pod;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Labels that controllers add to tell replicas or revisions apart.
-const INSTANCE_LABELS: [&str; 5] = [
+pub const INSTANCE_LABELS: [&str; 5] = [
     "pod-template-hash",
     "pod-template-generation",
     "controller-revision-hash",

@@ -90,11 +90,13 @@ pub fn conflict(active: &[Pending], script: &Script) -> Option<String> {
 /// The active faults of which nothing is left after this script has cut the power of their nodes.
 pub fn ended_by<'a>(active: &'a [Pending], script: &Script) -> Vec<&'a Pending> {
     let off: Vec<&NodeName> = script.inject.iter().flat_map(Act::powers_off).collect();
-    let is_lost = |act: &Act| {
-        let survives = act.starts_vms() || matches!(act, Act::FreeVolumes { .. } | Act::Uncordon { .. });
-        !survives && act.nodes().iter().all(|node| off.contains(node))
-    };
-    active.iter().filter(|fault| fault.repair.iter().all(is_lost)).collect()
+    active.iter().filter(|fault| fault.repair.iter().all(|act| is_needless_after_power_cut(act, &off))).collect()
+}
+
+/// Whether the fault that this act repairs has ended with the power of these nodes.
+pub fn is_needless_after_power_cut(repair: &Act, off: &[&NodeName]) -> bool {
+    let survives = repair.starts_vms() || matches!(repair, Act::FreeVolumes { .. } | Act::Uncordon { .. });
+    !survives && !repair.nodes().is_empty() && repair.nodes().iter().all(|node| off.contains(node))
 }
 
 /// How to end one fault while others stay.

@@ -295,7 +295,7 @@ pub fn package_list(text: &str) -> Vec<&str> {
 
 /// The version of a module that a `go.mod` requires, such as `v1.36.3`.
 pub fn module_version<'a>(go_mod: &'a str, module: &str) -> Option<&'a str> {
-    go_mod.lines().find_map(|line| {
+    go_mod.lines().filter(|line| line.contains(module)).find_map(|line| {
         let mut words = line.trim().trim_start_matches("require").split_whitespace();
         (words.next() == Some(module)).then(|| words.next()).flatten()
     })

@@ -225,6 +225,9 @@ pub struct DrillShrink {
     /// After this much real time, finish one run and stop
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration)]
     pub budget: Duration,
+    /// The check that must keep failing, such as `lost` [default: the first that fails]
+    #[arg(long, value_name = "ID")]
+    pub check: Option<String>,
     /// Number of runs of the result, to measure how often it fails
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = |text: &str| count::<usize>(text, 1..=1000))]
     pub runs: usize,

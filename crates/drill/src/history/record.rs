@@ -84,7 +84,7 @@ pub struct StepRecord {
     pub proven: At,
     pub repair: At,
     pub repaired: At,
-    /// When a later fault stopped one of its nodes, or when its paused pods were found to have been killed.
+    /// When a later fault stopped one of its nodes.
     pub interrupted: Option<At>,
 }
 

@@ -3,7 +3,7 @@
 
 use crate::history::record::StepRecord;
 use ktcw_fault::model::clock::At;
-use ktcw_fault::model::fault::Fault;
+use ktcw_fault::model::fault::{Fault, Sides};
 use ktcw_fault::model::target::TargetPod;
 
 /// Whether `later` can begin on a node on which `earlier` is active. `is_same_pod`: both have chosen the same pod.
@@ -12,7 +12,8 @@ pub fn can_overlap(earlier: &Fault, later: &Fault, is_same_pod: bool) -> bool {
     match (earlier, later) {
         (KillPod {} | PausePod {}, KillPod {} | PausePod {}) => !is_same_pod,
         (KillPod {} | PausePod {}, Slow { .. } | Partition { .. } | StallDisk {}) => true,
-        (Slow { .. } | Partition { .. }, KillPod {} | PausePod {}) | (SkewClock { .. }, PausePod {}) => true,
+        // Without the API, nothing shows which containers run on the node.
+        (Slow { .. } | Partition { from: Sides::Peers }, KillPod {} | PausePod {}) | (SkewClock { .. }, PausePod {}) => true,
         // A power cut ends these early.
         (KillPod {} | PausePod {} | Slow { .. } | Partition { .. } | StallDisk {}, PowerOff {}) => true,
         _ => false,

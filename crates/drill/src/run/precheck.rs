@@ -71,6 +71,7 @@ pub async fn precheck(
             sleep(STEADY).await;
             await_application(application.as_ref(), drill, etcd_cluster, options).await?;
         }
+        check_optional_steps(application.as_ref(), drill, &view).await?;
         view.pods = application.pods(drill.target.selector().unwrap_or_default()).await.map_err(RunError::Unusable)?;
     }
     // The pods and roles of later faults may not exist yet.
@@ -90,6 +91,19 @@ pub async fn precheck(
     }
     let no_effect = check_effect(&drill.fault, &first.chosen, &view, options).await.err();
     Ok(Prechecked { view, first, no_effect, back_off_reset })
+}
+
+/// An optional fault may be left out because of an earlier one, but not because of a mistake in its target.
+async fn check_optional_steps(application: &dyn Application, drill: &Drill, view: &ClusterView) -> Result<(), RunError> {
+    for (fault, target) in
+        drill.then.iter().filter(|then| then.optional).filter_map(|then| then.fault.as_ref().zip(then.target.as_ref()))
+    {
+        let pods = application.pods(target.selector().unwrap_or_default()).await.map_err(RunError::Unusable)?;
+        let view = ClusterView { pods, ..view.clone() };
+        let chosen = choose(&drill.request(fault, target), &view, 0)?;
+        fault.kind().applies(&chosen, &view).map_err(|why| RunError::Unusable(Failure::user(why)))?;
+    }
+    Ok(())
 }
 
 /// Chooses the targets of a fault, and compiles its script.

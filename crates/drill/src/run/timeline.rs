@@ -14,6 +14,7 @@ use futures::FutureExt as _;
 use futures::future::{LocalBoxFuture, Shared, join_all, try_join_all};
 use ktcw_fault::inject::repair::{disarm_if_repaired, leftovers, undo};
 use ktcw_fault::inject::{PROOF_TIMEOUT, await_proof, perform};
+use ktcw_fault::injected::is_needless_after_power_cut;
 use ktcw_fault::model::act::{Act, Claim};
 use ktcw_fault::model::clock::{At, Clock, human};
 use ktcw_fault::model::fault::Fault;
@@ -256,24 +257,10 @@ impl<'a> Timeline<'a> {
         let claims = step.script.claims.iter().filter(|claim| !claim.observed() && (!still || step.needs_second_proof(claim)));
         let proofs = join_all(claims.map(|claim| check_claim(self.phases.injector, claim, still, self.phases.clock))).await;
         let all_hold = proofs.iter().all(|check| check.proof.held);
-        if still && !all_hold && self.were_killed(&proofs).await {
-            self.steps.borrow_mut()[index].interrupted.get_or_insert(self.phases.clock.now());
-        }
         let step = &mut self.steps.borrow_mut()[index];
         // A later fault may have stopped the node meanwhile.
         step.proofs.extend(proofs.into_iter().filter(|_| !still || step.interrupted.is_none()));
         all_hold
-    }
-
-    /// Whether the missing proofs are all about paused pods that have been killed since. That is how a liveness probe reacts to a pause.
-    async fn were_killed(&self, proofs: &[ClaimCheck]) -> bool {
-        for check in proofs.iter().filter(|check| !check.proof.held) {
-            let Claim::PodPaused { pod } = &check.claim else { return false };
-            if !await_proof(self.phases.injector, &Claim::PodKilled { pod: pod.clone() }, Duration::ZERO).await.held {
-                return false;
-            }
-        }
-        true
     }
 
     async fn hold(&self, index: usize, hold: &Bound) -> Result<(), Stop> {
@@ -286,8 +273,8 @@ impl<'a> Timeline<'a> {
         self.mark(index, |step| &mut step.repair);
         let repair = self.steps.borrow()[index].script.repair.clone();
         for act in &repair {
-            // What fails here, perhaps because the node is off, is repeated at the end.
-            if self.phases.with_load_backoff(self.start(act)).await.is_ok() {
+            // What fails here is repeated at the end.
+            if self.has_lost_power(index, act) || self.phases.with_load_backoff(self.start(act)).await.is_ok() {
                 self.outstanding.borrow_mut().retain(|(other, _)| other != act);
             }
         }
@@ -295,6 +282,16 @@ impl<'a> Timeline<'a> {
             self.end(index);
         }
         Ok(())
+    }
+
+    /// Whether a later power cut has already done what this repair would.
+    fn has_lost_power(&self, index: usize, repair: &Act) -> bool {
+        let steps = self.steps.borrow();
+        let later = steps.iter().filter(|step| step.inject > steps[index].injected && step.injected != At::ZERO);
+        is_needless_after_power_cut(
+            repair,
+            &later.flat_map(|step| &step.script.inject).flat_map(Act::powers_off).collect::<Vec<_>>(),
+        )
     }
 
     /// Sets the remaining times of a step that has begun.

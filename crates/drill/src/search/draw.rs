@@ -173,9 +173,12 @@ impl Space {
                 break;
             }
         }
-        if let Some(action) = self.drill.search.actions.choose(random).filter(|_| random.random_ratio(1, 3)) {
+        // An action may restart containers, which confuses the kubelet after a step of the clock.
+        let may_act =
+            steps.first()?.fault().is_some_and(|(first, _)| !stands_alone(first) && !matches!(first, Fault::SkewClock { .. }));
+        if let Some(action) = self.drill.search.actions.choose(random).filter(|_| may_act && random.random_ratio(1, 3)) {
             steps.push(action_step(random.random_range(0..=end), action));
         }
-        steps.first()?.fault().is_some().then_some(steps)
+        Some(steps)
     }
 }

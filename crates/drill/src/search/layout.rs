@@ -4,7 +4,7 @@ use crate::access::pods::{owner, view_among};
 use crate::file::drill::Drill;
 use crate::file::schedule::Step;
 use crate::file::search::{ANY_FAULT, name_of};
-use crate::roles::{has_volumes, roles};
+use crate::roles::{INSTANCE_LABELS, has_volumes, roles};
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_fault::choose::choose;
 use ktcw_fault::model::fault::Fault;
@@ -52,9 +52,22 @@ fn shorten<'a>(pods: &[Pod], mut terms: Vec<&'a str>) -> Vec<&'a str> {
     terms
 }
 
+/// A selector such as `role in (primary,standby)` for exactly the pods with volumes, and those pods. `None`: there is none, or only one pod.
+fn all_with_volumes(pods: &[Pod]) -> Option<(String, Vec<&Pod>)> {
+    let (own, others): (Vec<&Pod>, Vec<&Pod>) = select(pods, &[]).into_iter().partition(|pod| has_volumes(&[pod]));
+    let label = |pod: &Pod, key: &str| pod.metadata.labels.as_ref()?.get(key).cloned();
+    let selector = |key: &String| {
+        let values: BTreeSet<String> = own.iter().map(|pod| label(pod, key)).collect::<Option<_>>()?;
+        let is_exact = others.iter().all(|pod| label(pod, key).is_none_or(|value| !values.contains(&value)));
+        is_exact.then(|| format!("{key} in ({})", Vec::from_iter(values).join(",")))
+    };
+    let keys = own.get(1)?.metadata.labels.as_ref()?.keys().filter(|key| !INSTANCE_LABELS.contains(&key.as_str()));
+    keys.filter_map(selector).min_by_key(String::len).map(|selector| (selector, own))
+}
+
 impl Layout {
     /// `pods`: those of the drill's namespaces. If the pods of one owner have several roles, such as primary and standby, they are also
-    /// one role together.
+    /// one role together. So are all pods with volumes, if each of them would otherwise be alone.
     pub fn of(pods: &[Pod], cluster: &ClusterView) -> Layout {
         let exact = roles(pods);
         let mut selectors: Vec<Vec<&str>> = exact.keys().map(|selector| selector.split(',').collect()).collect();
@@ -66,12 +79,15 @@ impl Layout {
         selectors.extend(
             of_owners.into_iter().filter(|(name, terms)| !terms.is_empty() && is_exact(name, terms)).map(|(_, terms)| terms),
         );
-        let role = |terms: Vec<&str>| {
-            let own = select(pods, &terms);
-            let view = ClusterView { pods: pods.iter().filter_map(|pod| view_among(pod, &own)).collect(), ..cluster.clone() };
-            Role { selector: shorten(pods, terms).join(","), replicas: own.len(), has_volumes: has_volumes(&own), view }
+        let role = |selector: String, own: &[&Pod]| {
+            let view = ClusterView { pods: pods.iter().filter_map(|pod| view_among(pod, own)).collect(), ..cluster.clone() };
+            Role { selector, replicas: own.len(), has_volumes: has_volumes(own), view }
         };
-        let mut roles: Vec<Role> = selectors.into_iter().map(role).collect();
+        let mut roles: Vec<Role> =
+            selectors.into_iter().map(|terms| role(shorten(pods, terms.clone()).join(","), &select(pods, &terms))).collect();
+        if !roles.iter().any(|role| role.has_volumes && role.replicas > 1) {
+            roles.extend(all_with_volumes(pods).map(|(selector, own)| role(selector, &own)));
+        }
         roles.sort_by_key(|role| (Reverse((role.has_volumes, role.replicas)), role.selector.clone()));
         roles.dedup_by(|a, b| a.selector == b.selector);
         Layout { roles }

@@ -142,11 +142,13 @@ impl Search {
 
     pub fn record(&mut self, attempt: Attempt, trial: Trial) {
         self.invalid.record(&trial);
-        // The repair of a step forward is a step back too.
-        let mut faults = attempt.schedule.steps.iter().filter_map(Step::fault);
-        let has_moved_a_clock = faults.any(|(fault, _)| matches!(fault, Fault::SkewClock { .. }));
+        // The repair of a clock's step forward is a step back too. Pods that have moved may no longer fit the layout.
+        let leaves_traces = |step: &Step| {
+            step.fault().is_none_or(|(fault, _)| matches!(fault, Fault::SkewClock { .. } | Fault::DeletePod {} | Fault::Drain {}))
+        };
         self.chain = [&attempt.chain[..], &[self.tried.len()]].concat();
-        if trial.result != DrillOutcome::Pass || has_moved_a_clock || self.chain.len() == MAX_CHAIN {
+        if trial.result != DrillOutcome::Pass || attempt.schedule.steps.iter().any(leaves_traces) || self.chain.len() == MAX_CHAIN
+        {
             self.chain.clear();
         }
         self.tried.push(Tried { attempt, trial });

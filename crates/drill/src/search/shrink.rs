@@ -56,6 +56,7 @@ pub struct Shrinker {
     pub best: Candidate,
     /// The check that must keep failing. `None`: the original has not failed yet.
     pub check: Option<FailedCheck>,
+    check_id: Option<String>,
     phase: Phase,
     candidates: Vec<Candidate>,
     /// The failures and runs of the earlier best drills.
@@ -65,10 +66,19 @@ pub struct Shrinker {
 }
 
 impl Shrinker {
-    /// `final_runs`: how often the result runs in all.
-    pub fn new(drill: Drill, final_runs: usize) -> Shrinker {
+    /// `check_id`: that of the check to keep failing; by default, the first that fails. `final_runs`: how often the result runs in all.
+    pub fn new(drill: Drill, check_id: Option<String>, final_runs: usize) -> Shrinker {
         let (check, candidates, earlier, invalid) = Default::default();
-        Shrinker { best: Candidate::new(drill), check, phase: Phase::Reproduce, candidates, earlier, final_runs, invalid }
+        Shrinker {
+            best: Candidate::new(drill),
+            check,
+            check_id,
+            phase: Phase::Reproduce,
+            candidates,
+            earlier,
+            final_runs,
+            invalid,
+        }
     }
 
     /// The drill to run from the snapshot. `None`: the shrinker is done.
@@ -88,7 +98,7 @@ impl Shrinker {
     pub fn record(&mut self, trial: &Trial) -> bool {
         self.invalid.record(trial);
         if self.check.is_none() {
-            self.check = trial.failed.first().cloned();
+            self.check = trial.failed.iter().find(|failed| self.check_id.as_ref().is_none_or(|id| *id == failed.id)).cloned();
         }
         let has_failed = trial.failed.iter().any(|failed| self.check.as_ref().is_some_and(|check| check.id == failed.id));
         let turn = self.turn();

@@ -48,7 +48,7 @@ pub struct Failure {
 pub struct Run {
     pub schedule: u64,
     pub origin: String,
-    /// For a failed run, all since the restore.
+    /// As planned; the report of the run shows what was left out. For a failed run, all steps since the restore.
     pub steps: Vec<String>,
     pub run: String,
     pub result: DrillOutcome,
@@ -115,7 +115,7 @@ impl Summary {
             // A repeat that passes takes nothing back.
             results.entry(run.schedule).or_insert(run.result);
             let Some(check) = tried.trial.failed.first() else { continue };
-            match failures.iter_mut().find(|failure| failure.check == *check) {
+            match failures.iter_mut().find(|failure| failure.check.id == check.id) {
                 Some(failure) => {
                     failure.schedules.insert(run.schedule);
                     if run.steps.len() < failure.smallest.steps.len() {
@@ -151,11 +151,16 @@ impl Summary {
     /// `options`: what to add to the commands that it suggests.
     pub fn text(&self, options: &str) -> String {
         let mut out = format!("{}, {}\n{}\n", self.drill, self.options(), self.headline);
-        for Failure { schedules, found_after, smallest, .. } in &self.failures {
+        for Failure { check, schedules, found_after, smallest, .. } in &self.failures {
             let (count, after) = (counted(schedules.len(), "schedule"), counted(*found_after, "schedule"));
             let _ = writeln!(out, "\nFAIL in {count}, first after {after}: {}", smallest.reasons.join("; "));
             out.extend(smallest.steps.iter().map(|step| format!("  {step}\n")));
-            out.extend(smallest.file.iter().map(|file| format!("  to shrink it: ktcw-vm drill shrink {file}{options}\n")));
+            out.extend(
+                smallest
+                    .file
+                    .iter()
+                    .map(|file| format!("  to shrink it: ktcw-vm drill shrink {file} --check {}{options}\n", check.id)),
+            );
         }
         for run in self.runs.iter().filter(|run| run.result == DrillOutcome::Invalid) {
             let _ = writeln!(out, "\nINVALID, schedule {}: {}", run.schedule, run.reasons.join("; "));

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 /// One invalid run may be bad luck. This many in a row have a cause that another schedule does not remove.
 const MAX_INVALID_IN_A_ROW: usize = 4;
 
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailedCheck {
     pub id: String,
     pub title: String,
@@ -23,7 +23,7 @@ pub struct Trial {
     pub run: String,
     pub result: DrillOutcome,
     pub reasons: Vec<String>,
-    /// The checks that make it a FAIL. Failures with the same first one count as equal.
+    /// The checks that make it a FAIL. Failures whose first one has the same ID count as equal.
     pub failed: Vec<FailedCheck>,
     /// The names of the faults that took effect, and of the actions that ran. Empty for an invalid run.
     pub tested: BTreeSet<String>,

@@ -40,8 +40,6 @@ pub enum Defect {
     RacesUnderLoad,
     /// Client 2 cannot write after a kill.
     ForgetsAClient,
-    /// A liveness probe kills a replica that is paused for five seconds. That is no defect.
-    KillsPausedPods,
     ClientCrashes,
 }
 
@@ -50,7 +48,7 @@ struct Replica {
     /// It has this many values of the log.
     length: usize,
     runs_from: At,
-    paused_at: Option<At>,
+    is_paused: bool,
     is_cut_off: bool,
     restarts: i32,
 }
@@ -101,13 +99,7 @@ impl Quorum {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        let (mut state, now) = (self.state.lock().expect("free"), self.clock.now());
-        for replica in state.replicas.iter_mut().filter(|_| self.has(Defect::KillsPausedPods)) {
-            if replica.paused_at.take_if(|paused| now.since(*paused).as_secs() >= 5).is_some() {
-                replica.restarts += 1;
-            }
-        }
-        state
+        self.state.lock().expect("free")
     }
 
     pub fn all_pods(&self) -> Vec<Pod> {
@@ -124,7 +116,7 @@ impl Quorum {
         let (mut state, now) = (self.state(), self.clock.now());
         let State { log, replicas, writers, kills, .. } = &mut *state;
         let (mut connected, cut_off): (Vec<_>, Vec<_>) =
-            replicas.iter_mut().filter(|it| it.runs_from <= now && it.paused_at.is_none()).partition(|it| !it.is_cut_off);
+            replicas.iter_mut().filter(|it| it.runs_from <= now && !it.is_paused).partition(|it| !it.is_cut_off);
         if let Some(replica) = cut_off.first().filter(|_| value.is_none() && self.has(Defect::ReadsLocally)) {
             return Some(format!(r#", "values": {:?}"#, &log[..replica.length.min(log.len())]));
         }
@@ -175,8 +167,8 @@ impl Quorum {
                     log.clear();
                 }
             }
-            Act::PausePod { .. } => replica.paused_at = Some(now),
-            Act::ContinuePod { .. } => replica.paused_at = None,
+            Act::PausePod { .. } => replica.is_paused = true,
+            Act::ContinuePod { .. } => replica.is_paused = false,
             Act::Partition { from: Side::Peers, .. } => replica.is_cut_off = true,
             Act::Reconnect { from: Side::Peers, .. } => replica.is_cut_off = false,
             _without_effect_on_the_log => {}
@@ -192,12 +184,8 @@ impl Injector for Quorum {
             .map(|()| done.map_err(|reason| InjectError::Act { act: act.to_string(), reason }))
             .boxed()
     }
-    fn prove<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Proof, InjectError>> {
-        let held = match claim {
-            Claim::PodPaused { pod } => self.state().replicas[number_of(&pod.node)].paused_at.is_some(),
-            _ => true,
-        };
-        async move { Ok(Proof { held, evidence: "simulated".to_owned() }) }.boxed()
+    fn prove<'a>(&'a self, _: &'a Claim) -> BoxFuture<'a, Result<Proof, InjectError>> {
+        async { Ok(Proof { held: true, evidence: "simulated".to_owned() }) }.boxed()
     }
     fn arm<'a>(&'a self, _: &'a [Act], _: Duration) -> BoxFuture<'a, Result<(), InjectError>> {
         async { Ok(()) }.boxed()

@@ -17,6 +17,7 @@ use crate::search::{Search, Shard};
 use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_fault::model::fault::Fault;
+use ktcw_fault::model::injector::MemoryLog;
 use ktcw_fault::model::view::{ClusterView, MemberView, WorkerView};
 use ktcw_model::spec::NodeName;
 use serde_json::json;
@@ -84,7 +85,7 @@ async fn first_failure(space: &Space, defects: &[Defect], seed: u64, within: usi
 
 /// `defects`: those of the run with this number.
 async fn shrink(drill: Drill, defects: impl Fn(usize) -> Vec<Defect>) -> Result<Shrinker, Stuck> {
-    let mut shrinker = Shrinker::new(drill, 6);
+    let mut shrinker = Shrinker::new(drill, None, 6);
     for nth in 0..300 {
         let Some(drill) = shrinker.next()?.cloned() else { return Ok(shrinker) };
         shrinker.record(&Trial::of(&run(&Quorum::new(&defects(nth)), &drill, false).await));
@@ -131,9 +132,24 @@ async fn the_users_check_gets_the_acknowledged_values_and_only_its_own_verdict_i
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_paused_pod_may_be_killed_by_its_liveness_probe() {
-    let pause = drill("", "fault = { type = 'pause-pod' }\ntarget = { pod = 'db-0' }\nhold = '20 s'");
-    assert_eq!(verdict(&[KillsPausedPods], &pause).await, (Pass, String::new()));
+async fn a_fault_that_a_power_cut_has_ended_does_not_block_a_later_one() {
+    let pause = "fault = { type = 'pause-pod' }\ntarget = { pod = 'db-0' }\nhold = '4 s'";
+    let power_cut = "{ at = '2 s', fault = { type = 'power-off' }, target = { node = 'worker-0' }, hold = '5 s' }";
+    let kill =
+        "fault = { type = 'kill-pod' }, target = { replicas = { of = 'app=db', numbers = [0] } }, hold = '1 s', optional = true";
+    let report =
+        run(&Quorum::new(&[]), &drill("", &format!("{pause}\nthen = [{power_cut}, {{ at = '30 s', {kill} }}]")), false).await;
+    assert_eq!((report.judgement.result, report.record.steps.len()), (Pass, 3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_optional_fault_must_fit_the_healthy_application() {
+    let kill =
+        "fault = { type = 'kill-pod' }, target = { replicas = { of = 'app=db', numbers = [7] } }, hold = '1 s', optional = true";
+    let (world, drill) = (Quorum::new(&[]), drill("", &format!("then = [{{ at = '1 s', {kill} }}]")));
+    let etcd_cluster = crate::fake::etcd_cluster(&[([127, 0, 0, 1], 1).into()]);
+    let ended = crate::run::run(&drill, &etcd_cluster, &world, &MemoryLog::default(), &options_for(&world)).await;
+    assert!(ended.is_err_and(|error| error.to_string().contains("replica 7")));
 }
 
 #[tokio::test(start_paused = true)]
@@ -161,7 +177,7 @@ async fn a_healthy_application_survives_every_schedule_and_each_is_valid() {
     assert!(
         !summary.text("").contains("safe") && !(summary.html().expect("a page") + &json!(summary).to_string()).contains("sesame")
     );
-    assert!(search.tried.iter().filter(|tried| tried.attempt.chain.is_empty()).count() < 30, "most runs are chained");
+    assert!(search.tried.iter().filter(|tried| tried.attempt.chain.is_empty()).count() < 36, "many runs are chained");
     for pair in search.tried.windows(2).filter(|pair| !pair[1].attempt.chain.is_empty()) {
         let has_moved_a_clock = pair[0].trial.tested.iter().any(|name| name.contains("clock"));
         assert!(pair[1].attempt.chain.len() < 5 && !has_moved_a_clock);
@@ -218,6 +234,8 @@ async fn the_shrinker_keeps_the_three_faults_of_a_loss_even_if_only_every_second
         insta::assert_snapshot!(format!("shrunk_with_period_{period}"), format!("{}\n{}", result.story, steps(&result)));
         assert_eq!((result.then.len(), verdict(&[FlushesLate], &result).await), (2, (Fail, "lost".into())));
     }
+    let mut for_another_check = Shrinker::new(noisy.clone(), Some("stale".to_owned()), 6);
+    assert!(!for_another_check.record(&Trial::of(&run(&Quorum::new(&[FlushesLate]), &noisy, false).await)));
     assert_eq!(shrink(drill("", ""), |_| Vec::new()).await.err(), Some(Stuck::NoFailure(8)));
 }
 
@@ -279,4 +297,14 @@ fn a_promise_counts_the_replicas_that_share_a_node() {
     let on_worker_1 = [("cluster=db", 2), ("role=standby", 1)]
         .map(|(of, number)| json!({ "replicas": { "of": of, "numbers": [number] } }).to_string());
     assert_eq!(cuts.collect::<BTreeSet<_>>(), on_worker_1.into());
+}
+
+#[test]
+fn single_servers_with_volumes_are_taken_for_replicas_of_each_other() {
+    let mut pods =
+        [(0, "primary"), (1, "standby")].map(|(nth, role)| pod(nth, nth, json!({ "role": role }), status("a", 0, true)));
+    pods[1].metadata.owner_references = None;
+    let space = space_of(&drill("", ""), &pods, &[]);
+    assert_eq!((space.layout.roles[0].selector.as_str(), space.layout.roles[0].replicas), ("role in (primary,standby)", 2));
+    assert_eq!(space.draw(1, 4).expect("a schedule").origin, "one is cut off");
 }

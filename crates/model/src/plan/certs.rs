@@ -5,6 +5,7 @@ use crate::spec::{ClusterSpec, NodeName, Role};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::Ipv4Addr;
+use std::sync::LazyLock;
 
 const TABLE: &str = include_str!("../../../../certs/certificates.toml");
 
@@ -164,10 +165,11 @@ pub(super) fn expand(spec: &ClusterSpec, addresses: &AddressPlan) -> (Vec<CertPl
 }
 
 #[expect(clippy::expect_used, reason = "the table is compiled in; a test parses it")]
-fn table() -> Table {
-    let table: Table = toml::from_str(TABLE).expect("certs/certificates.toml is checked by a test");
-    debug_assert!(table.ca.iter().all(|row| row.cn == row.id.common_name()));
-    table
+fn table() -> &'static Table {
+    static PARSED: LazyLock<Table> =
+        LazyLock::new(|| toml::from_str(TABLE).expect("certs/certificates.toml is checked by a test"));
+    debug_assert!(PARSED.ca.iter().all(|row| row.cn == row.id.common_name()));
+    &PARSED
 }
 
 /// Names of the certificates stored on workers or on controllers, as a file or inside a kubeconfig.

@@ -68,7 +68,7 @@ async fn run_search(global: &Global, args: &DrillSearch, cases: &mut Vec<Case>) 
 pub async fn shrink(global: &Global, args: &DrillShrink) -> Result<u8, OpError> {
     let default = || Path::new(&format!("{}-shrunk.toml", args.file.trim_end_matches(".toml"))).to_owned();
     let file = args.out.clone().unwrap_or_else(default);
-    let (mut shrinker, env) = (shrink::open(find(&args.file)?, args.runs, &file)?, global.env()?);
+    let (mut shrinker, env) = (shrink::open(find(&args.file)?, args.check.clone(), args.runs, &file)?, global.env()?);
     let ended = Box::pin(shrink::run(&env, &mut shrinker, args.budget, &file, &mut Printer::brief(global.format, &env))).await;
     let (best, is_done) = (&shrinker.best, matches!(ended, Ok(true)));
     let Some(check) = &shrinker.check else {

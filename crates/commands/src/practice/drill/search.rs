@@ -2,7 +2,6 @@
 
 use super::runner::{Purpose, Runner, random_seed};
 use super::series::{check_watches_application, read_progress, write, write_drill};
-use super::setup::snapshot_name;
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::runs::RunObserver;
 use ktcw_drill::search::draw::Space;
@@ -40,8 +39,6 @@ pub struct SearchRequest {
 struct Progress {
     /// Of the drill and the application.
     digest: String,
-    /// The snapshot of the user's own installation, until the search has restored it at its end.
-    unrestored: Option<String>,
     search: Search,
 }
 
@@ -83,17 +80,9 @@ impl Searcher {
         if let Some(start) = runner.set_up(&self.request.drill).await? {
             return Box::pin(self.search_from(&mut runner, &start, time_left)).await;
         }
-        // After a crash, what is installed now is what the last run has left of it.
-        let installed =
-            match self.progress.as_ref().and_then(|progress| progress.unrestored.as_deref()).map(snapshot_name).transpose()? {
-                Some(earlier) if runner.has_snapshot(&earlier)? => earlier,
-                _ => runner.save_installation("search").await?,
-            };
+        let installed = runner.save_installation("search").await?;
         Box::pin(self.search_from(&mut runner, &installed, time_left)).await.inspect_err(|_| runner.show_way_back(&installed))?;
-        runner.restore(&installed).await?;
-        self.progress.iter_mut().for_each(|progress| progress.unrestored = None);
-        self.save()?;
-        runner.delete(&installed).await
+        runner.end_with(&installed, self.summary().is_some_and(|summary| !summary.failures.is_empty())).await
     }
 
     async fn search_from(
@@ -157,7 +146,7 @@ impl Searcher {
         }
         let roles: Vec<String> = space.layout.roles.iter().map(|role| format!("{} × {}", role.replicas, role.selector)).collect();
         runner.env.status(&format!("searching with seed {}; the roles: {}", search.seed, roles.join("; ")));
-        self.progress = Some(Progress { digest, unrestored: drill.setup.is_none().then(|| start.to_string()), search });
+        self.progress = Some(Progress { digest, search });
         self.save().map(|()| space)
     }
 

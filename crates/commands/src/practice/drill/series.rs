@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fmt::Display;
-use std::path::Path;
+use std::path::{Component, Path, PathBuf};
 
 /// `verb`: the command, such as `sweep`.
 pub(super) fn check_watches_application(verb: &str, drill: &Drill) -> Result<(), OpError> {
@@ -42,6 +42,17 @@ impl Runner<'_> {
     pub(super) fn show_way_back(&self, installed: &Name) {
         let undo = format!("ktcw-vm snapshot restore {installed} -c {}", self.env.cluster);
         self.env.status(&format!("to get your installation back as it was: {undo}"));
+    }
+
+    /// Restores `installed`. Repeating a failure may destroy data, so the snapshot stays if there was one.
+    pub(super) async fn end_with(&mut self, installed: &Name, has_failed: bool) -> Result<(), OpError> {
+        self.restore(installed).await?;
+        if !has_failed {
+            return self.delete(installed).await;
+        }
+        self.env
+            .status(&format!("your installation is restored; snapshot {installed} can undo the damage if you repeat a failure"));
+        Ok(())
     }
 
     /// Changes with the drill, its scripts and its application. Restores `start` if the drill has no setup.
@@ -132,6 +143,38 @@ pub(super) fn write(path: &Path, text: &str) -> Result<(), OpError> {
     new_directories.into_iter().chain([path]).try_for_each(|path| caller.give(path)).map_err(failed)
 }
 
+/// The drill's directory becomes relative to the file, so that the file also works in another checkout, as after a search in CI.
 pub(super) fn write_drill(path: &Path, drill: &Drill) -> Result<(), OpError> {
-    write(path, &toml::to_string(drill).map_err(OpError::failed)?)
+    let own = path.with_file_name(".").canonicalize().ok();
+    let directory = own.map_or_else(|| drill.directory().to_owned(), |own| relative(&own, drill.directory()));
+    write(path, &toml::to_string(&Drill { directory: Some(directory), ..drill.clone() }).map_err(OpError::failed)?)
+}
+
+/// The way between two canonical paths. It stays absolute if they only share the root.
+fn relative(from: &Path, to: &Path) -> PathBuf {
+    let shared = from.components().zip(to.components()).take_while(|(a, b)| a == b).count();
+    let up = from.components().skip(shared).map(|_| Component::ParentDir);
+    if shared > 1 {
+        [Component::CurDir].into_iter().chain(up).chain(to.components().skip(shared)).collect()
+    } else {
+        to.to_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ktcw_drill::file::catalogue::find;
+
+    #[test]
+    fn the_file_of_a_failure_can_move_with_its_project() {
+        let parent = tempfile::tempdir().expect("a directory");
+        let [before, after] = ["before", "after"].map(|name| parent.path().canonicalize().expect("a path").join(name));
+        write(&before.join("drills/web.toml"), ktcw_drill::file::TEMPLATE).expect("written");
+        write(&before.join("search/search.json"), "").expect("written");
+        let read = |path: PathBuf| find(&path.to_string_lossy()).expect("a drill");
+        write_drill(&before.join("search/web-1.toml"), &read(before.join("drills/web.toml"))).expect("written");
+        std::fs::rename(before, &after).expect("moved");
+        assert_eq!(read(after.join("search/web-1.toml")).directory(), after.join("drills"));
+    }
 }

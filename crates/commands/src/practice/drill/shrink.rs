@@ -14,15 +14,15 @@ use ktcw_model::host_time;
 use std::path::Path;
 use std::time::Duration;
 
-/// `final_runs`: how often the result runs in all. `file`: for the result. Needs no cluster.
-pub fn open(drill: Drill, final_runs: usize, file: &Path) -> Result<Shrinker, OpError> {
+/// See [`Shrinker::new`]. `file`: for the result. Needs no cluster.
+pub fn open(drill: Drill, check_id: Option<String>, final_runs: usize, file: &Path) -> Result<Shrinker, OpError> {
     check_watches_application("shrinker", &drill)?;
     if file.extension().is_none_or(|extension| extension != "toml") || file.exists() {
         return Err(OpError::usage(format!("{} must be a new file whose name ends with .toml", file.display()))
             .hint("choose another --out"));
     }
     // Otherwise each attempt would have other targets.
-    Ok(Shrinker::new(Drill { seed: drill.seed.or_else(|| Some(random_seed())), ..drill }, final_runs))
+    Ok(Shrinker::new(Drill { seed: drill.seed.or_else(|| Some(random_seed())), ..drill }, check_id, final_runs))
 }
 
 /// Stops after the run during which `budget` (real time) is spent. Returns whether the shrinker is done.
@@ -42,8 +42,7 @@ pub async fn run(
     let installed = runner.save_installation("shrink").await?;
     let ended = Box::pin(shrink_from(&mut runner, shrinker, &installed, file, time_left)).await;
     let is_done = ended.inspect_err(|_| runner.show_way_back(&installed))?;
-    runner.restore(&installed).await?;
-    runner.delete(&installed).await.map(|()| is_done)
+    runner.end_with(&installed, shrinker.check.is_some()).await.map(|()| is_done)
 }
 
 async fn shrink_from(

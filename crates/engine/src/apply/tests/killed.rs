@@ -22,10 +22,11 @@ use ktcw_state::{ClusterDir, Lock, StoreError, shared};
 use std::ffi::OsStr;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 pub(super) fn planned() -> Arc<Plan> {
-    sample("lab", 1, 1)
+    static PLAN: LazyLock<Arc<Plan>> = LazyLock::new(|| sample("lab", 1, 1));
+    PLAN.clone()
 }
 
 /// A simulated host, stored in a directory: `clusters` is the state directory, `lab` contains the state of the VMs.
