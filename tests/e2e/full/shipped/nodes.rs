@@ -97,6 +97,11 @@ fn a_fork_reaches_its_pods_behind_bridge_netfilter_and_verify_would_notice_other
     drop(guard);
     assert!(!command("nft", &["list", "tables"]).exits(0).out.contains("ktcw_fork"));
     std::fs::write(FILTER, before).expect("written");
+
+    // While there is a snapshot: the command of `run` does not inherit root's rights either.
+    let script = "test $(id -u):$USER = 65534:nobody && test -r $KUBECONFIG && test -r $ETCDCTL_KEY";
+    let words = ["-c", rig.cluster, "run", "--from", "forked", "--no-verify", "--no-ksm", "--", "sh", "-c", script];
+    crate::rig::command_with("ktcw-vm", &words, &[("KTCW_CALLER", "65534:65534".to_owned())]).exits(0);
     rig.run(&["resume"]).exits(0);
     rig.run(&["snapshot", "delete", "forked", "--yes"]).exits(0);
 }
