@@ -86,12 +86,12 @@ dist: setup images ## create the files of a release in dist/
 .PHONY: examples
 examples: ## build the container images of examples/ (only some: APPS=redis)
 	@setup/install.sh build run test
-	@for app in $(or $(APPS),redis nats postgresql cloudnative-pg); do setup/test-images.sh $$app >/dev/null || exit; done
+	@for app in $(or $(APPS),redis nats nats-releases etcd postgresql cloudnative-pg); do setup/test-images.sh $$app >/dev/null || exit; done
 
 .PHONY: test
 test: ## run the quick tests, which need no VM image
 	@setup/install.sh build run test $(if $(CI),ci)
-	cargo test --locked --workspace --no-fail-fast -- --show-output --test-threads=$$(($$(nproc) * 2)) # many tests only wait
+	cargo test --locked --workspace --no-fail-fast -- --test-threads=$$(($$(nproc) * 2)) # many tests only wait
 	@setup/go.sh test
 
 .PHONY: e2e
@@ -102,12 +102,9 @@ e2e: ## test an emulated cluster, KVM, and drills on etcd processes
 	@setup/go.sh vet
 
 .PHONY: e2e-full
-e2e-full: ## run all tests with VMs (hours)
-	@setup/install.sh build run test e2e $(if $(CI),ci)
-	@setup/e2e.sh full
-	@$(MAKE) dist
-	@setup/installed.sh
-	@setup/rebuild.sh
+e2e-full: ## run all tests with VMs, or continue that (hours; only some: PARTS=labs)
+	@setup/install.sh build run test e2e $(if $(KTCW_NO_BROWSER),,browser) $(if $(CI),ci)
+	@setup/suite.sh $(PARTS)
 
 .PHONY: conformance
 conformance: setup images ## run the Kubernetes conformance suite (results in target/conformance)

@@ -1,23 +1,24 @@
 #!/usr/bin/env bash
-# Usage: setup/e2e.sh e2e|full|bench|soak [libtest arguments…]
+# Usage: setup/e2e.sh e2e|make-up|full|bench|soak [libtest arguments…]
 # Runs tests with VMs, in a private libvirt and state directory. Needs root or sudo. Sets these variables for `tests/e2e`:
 #
 #   setup/e2e.sh full cluster::power           runs the tests of one file
 #   setup/e2e.sh full cluster::power::top      runs the tests whose names start with this
 #
-# A suite is a selection of the modules that tests/e2e/main.rs lists.
+# A suite is a selection of the modules that tests/e2e/main.rs lists. `make-up` is the first half of `e2e`. The tests run in the parts of
+# tests/e2e/parts.txt, and no cluster outlives its part.
 #
-#   KTCW_E2E            the suite: `e2e`, `full`, `bench` or `soak`
+#   KTCW_E2E            the suite: `e2e`, `make-up`, `full`, `bench` or `soak`
 #   KTCW_E2E_MODE       `kvm`, `kvm-test-kernel` (the image's kernel does not boot with KVM, the test kernel does) or `tcg`
 #   KTCW_E2E_KERNEL     the unpacked test kernel, in mode kvm-test-kernel only
 #   KTCW_E2E_ARTEFACTS  a directory that is kept if a test fails; results to keep in any case go to `bench` next to it
 #   KTCW_HELM           the program helm, in the suite `full`
 #   KTCW_CONFORMANCE, KTCW_PROMETHEUS, KTCW_SHOP   the directories of setup/test-images.sh, in the suite `full`
-#   KTCW_OLD_PROGRAM, KTCW_UNDILATED_PROGRAM   programs of setup/baseline.sh, in the suite `bench`
+#   KTCW_OLD_PROGRAM, KTCW_UNDILATED_PROGRAM, KTCW_SWEEPING_PROGRAM   programs of setup/baseline.sh, in the suite `bench`
 #   XDG_STATE_HOME      an empty directory
 #
-# Variables for the caller: KTCW_E2E_MODE (default: detected), KTCW_TEST_KERNEL (default: ../shared/kernel/vmlinux.zst, if it exists) and
-# KTCW_E2E_DEADLINE (timeout in seconds).
+# Variables for the caller: KTCW_E2E_MODE (default: detected), KTCW_TEST_KERNEL (default: ../shared/kernel/vmlinux.zst, if it exists),
+# KTCW_E2E_DEADLINE (timeout of each part in seconds) and KTCW_E2E_RESULTS (a file that gets each result, see setup/suite.sh).
 set -euo pipefail
 # shellcheck source=setup/env.sh
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
@@ -29,10 +30,11 @@ suite=${1:-}
 cargo_flags=(--locked --workspace)
 case $suite in
   e2e) deadline=3600 filter=(bad_input:: kernel_crashes:: kvm:: power_cuts::) ;;
+  make-up) deadline=3600 ;;
   full) deadline=28800 filter=(--skip bench:: --skip soak:: --skip emulated::) ;;
   bench) deadline=14400 filter=(bench::) ;;
   soak) deadline=$((${KTCW_SOAK_SECONDS:-3600} + 3600)) filter=(soak::) ;;
-  *) die 2 "usage: setup/e2e.sh e2e|full|bench|soak [libtest arguments…]" ;;
+  *) die 2 "usage: setup/e2e.sh e2e|make-up|full|bench|soak [libtest arguments…]" ;;
 esac
 # A name from the caller replaces the selection.
 case ${1:--} in -*) ;; *) filter=() ;; esac
@@ -55,9 +57,9 @@ if [ "${KTCW_E2E_BUILT:-}" != 1 ]; then
   "$root/setup/images.sh" "$program"
   # The versions that tests/e2e/upgrade.rs starts with, and the add-ons.
   case $suite in full | bench) "$root/setup/images.sh" "$program" --kubernetes 1.36 --etcd-version 3.6 --addons metrics,network-policies,load-balancer,ingress ;; esac
-  case $suite in e2e | full) "$root/setup/test-images.sh" redis >/dev/null ;; esac
+  case $suite in e2e | full | bench) "$root/setup/test-images.sh" redis >/dev/null ;; esac
   if [ "$suite" = full ]; then
-    for example in nats postgresql cloudnative-pg etcd; do "$root/setup/test-images.sh" "$example" >/dev/null; done
+    for example in nats nats-releases postgresql cloudnative-pg etcd; do "$root/setup/test-images.sh" "$example" >/dev/null; done
     "$root/setup/test-images.sh" valkey >/dev/null || say "without the images of examples/valkey, searches:: will fail"
     KTCW_CONFORMANCE=$("$root/setup/test-images.sh" conformance)
     KTCW_SHOP=$("$root/setup/test-images.sh" shop)
@@ -68,7 +70,8 @@ if [ "${KTCW_E2E_BUILT:-}" != 1 ]; then
   if [ "$suite" = bench ]; then
     KTCW_OLD_PROGRAM=$("$root/setup/baseline.sh" e3c7842)
     KTCW_UNDILATED_PROGRAM=$("$root/setup/baseline.sh" b74a4dd)
-    export KTCW_OLD_PROGRAM KTCW_UNDILATED_PROGRAM
+    KTCW_SWEEPING_PROGRAM=$("$root/setup/baseline.sh" 5dbc908a)
+    export KTCW_OLD_PROGRAM KTCW_UNDILATED_PROGRAM KTCW_SWEEPING_PROGRAM
   fi
   if [ "$EUID" -ne 0 ]; then
     KTCW_E2E_BUILT=1 as_root "$root/setup/e2e.sh" "$suite" "$@"
@@ -172,11 +175,8 @@ private start
 
 choose_mode
 say "$suite: mode $mode ($reason)"
-if [ "$mode" = tcg ]; then
-  filter+=(--skip kvm::)
-  # Most of these tests wait in cluster time.
-  [ "$suite" != full ] || deadline=${KTCW_E2E_DEADLINE:-$((deadline * 8))}
-fi
+# Most of these tests wait in cluster time.
+if [ "$mode:$suite" = tcg:full ]; then deadline=${KTCW_E2E_DEADLINE:-$((deadline * 8))}; fi
 environment=(KTCW_E2E="$suite" KTCW_E2E_MODE="$mode" KTCW_E2E_ARTEFACTS="$artefacts" XDG_STATE_HOME="$work/state")
 if [ "$mode" = kvm-test-kernel ]; then environment+=(KTCW_E2E_KERNEL="$work/vmlinux"); fi
 
@@ -193,7 +193,7 @@ part() {
   tests=
   echo "$((SECONDS - began)) $name" >>"$work/times"
 }
-case $suite:$# in e2e:0 | full:0)
+case $suite:$# in e2e:0 | make-up:0)
   kernels=("KTCW_TEST_KERNEL_TCG=$(find "$cache/images" -maxdepth 2 -name vmlinuz -print -quit)")
   if [ "$mode" = kvm-test-kernel ]; then kernels+=("KTCW_TEST_KERNEL=$work/vmlinux"); fi
   part tests/libvirt_real.rs 600 env "${kernels[@]}" cargo test "${cargo_flags[@]}" --offline --test libvirt_real -- --ignored --nocapture
@@ -205,6 +205,9 @@ case $suite:$# in e2e:0 | full:0)
   ;;
 esac
 
+# record RESULT SECONDS TEST
+record() { [ -z "${KTCW_E2E_RESULTS:-}" ] || echo "$1 $2 $mode $3" >>"$KTCW_E2E_RESULTS"; }
+
 # Copies the output of the tests and records how long each test took. They run one after the other. A result follows its test's name, or
 # has a line of its own if the test printed something.
 measure() {
@@ -214,6 +217,7 @@ measure() {
     if [[ $line =~ ^test\ ([a-z0-9_:]+)\ \.\.\. ]]; then name=${BASH_REMATCH[1]}; fi
     if [ -n "$name" ] && [[ $line =~ ^(test .* \.\.\. )?(ok|FAILED)$ ]]; then
       echo "$((SECONDS - began)) $name" >>"$work/times"
+      record "${BASH_REMATCH[2]}" "$((SECONDS - began))" "$name"
       name='' began=$SECONDS
     fi
   done
@@ -236,25 +240,45 @@ run_tests() {
 # The test kernel crashes now and then. tests/e2e/evidence.rs lists the tests whose failure such a crash explains.
 only_crashes_failed() {
   [ "$status" -eq 101 ] && [ -s "$artefacts/crashed.txt" ] &&
-    grep -aq "^test result: FAILED\..* $(sort -u "$artefacts/crashed.txt" | wc -l) failed;" "$work/tests.log"
+    grep -a '^test result: ' "$work/tests.log" | tail -n 1 | grep -q " $(sort -u "$artefacts/crashed.txt" | wc -l) failed;"
+}
+
+# A shared cluster would take the processors from the tests that follow.
+remove_clusters() {
+  local cluster ktcw=(private exec env XDG_STATE_HOME="$work/state" "$program")
+  for cluster in ha3 small apps verdicts; do
+    [ ! -d "$work/state/ktcw-vm/$cluster" ] || "${ktcw[@]}" down -c "$cluster" --yes </dev/null
+  done
+}
+
+# run_part NAME TEST…
+run_part() {
+  local name=$1 test runnable=() crashed
+  for test in "${@:2}"; do
+    if [[ $mode:$test == tcg:kvm::* ]]; then record needs-kvm 0 "$test"; else runnable+=("$test"); fi
+  done
+  [ ${#runnable[@]} -gt 0 ] || return 0
+  run_tests --exact "${runnable[@]}"
+  if only_crashes_failed; then
+    mapfile -t crashed < <(sort -u "$artefacts/crashed.txt")
+    say "repeating once, because a guest's test kernel crashed: ${crashed[*]}"
+    remove_clusters
+    run_tests --exact "${crashed[@]}"
+    [ "$status" -ne 0 ] || say "${#crashed[@]} passed when repeated"
+  fi
+  rm -f "$artefacts/crashed.txt"
+  [ "$status" -ne 124 ] || say "part $name timed out after $deadline s (KTCW_E2E_DEADLINE)"
+  [ "$status" -eq 0 ] || failed+=" $name"
+  remove_clusters
 }
 
 mkfifo "$work/output"
-run_tests "${filter[@]}" "$@"
-if only_crashes_failed; then
-  mapfile -t crashed < <(sort -u "$artefacts/crashed.txt")
-  say "repeating once, because a guest's test kernel crashed: ${crashed[*]}"
-  # The shared cluster of the first run would take the processors.
-  for shared in ha3 small; do private exec env XDG_STATE_HOME="$work/state" "$program" down -c "$shared" --yes </dev/null; done
-  run_tests --exact "${crashed[@]}"
-  [ "$status" -ne 0 ] || say "${#crashed[@]} passed when repeated"
+if [ "$suite" != make-up ]; then
+  selection=$(cargo test --quiet "${cargo_flags[@]}" --offline --test e2e -- --list "${filter[@]}" "$@" 8>&- | group_by_part)
+  [ -n "$selection" ] || die 2 "no test matches: $*"
+  while read -r -a words; do run_part "${words[@]}"; done <<<"$selection"
 fi
 say "$suite: seconds for each part and test, longest first:"
-sort -rn "$work/times" | awk '$1 > 0' >&2
-[ "$status" -ne 124 ] || say "$suite: timed out after $deadline s (KTCW_E2E_DEADLINE)"
-if [ -n "$failed" ]; then
-  say "failed:$failed"
-  status=1
-fi
+[ ! -e "$work/times" ] || sort -rn "$work/times" | awk '$1 > 0' >&2
 rmdir --ignore-fail-on-non-empty -- "$artefacts"
-[ "$status" -eq 0 ] || exit "$status"
+[ -z "$failed" ] || die 1 "failed:$failed"

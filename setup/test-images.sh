@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Usage: setup/test-images.sh conformance|prometheus|shop|redis|valkey|nats|etcd|postgresql|cloudnative-pg
+# Usage: setup/test-images.sh conformance|prometheus|shop|redis|valkey|nats|nats-releases|etcd|postgresql|cloudnative-pg
 # Builds container images for tests from Debian packages, pinned Go modules and conda-forge, and prints the cache directory that has them:
 #
 #   conformance   images.tar with the images of the conformance suite, and the programs e2e.test, ginkgo and runner
@@ -174,11 +174,22 @@ nats() {
   image example/nats:1 '{"Entrypoint": ["/nats-server"]}' nats
 }
 
+# Older releases, with losses that a search must find, and their twin.
+nats-releases() {
+  local version
+  use_image_go_settings
+  for version in 2.10.22 2.10.23 2.12.1; do
+    GOBIN=$PWD/$version go install -trimpath -ldflags '-s -w' "github.com/nats-io/nats-server/v2@v$version"
+    layer "$version"
+    image "example/nats:$version" '{"Entrypoint": ["/nats-server"]}' "$version"
+  done
+}
+
 what=${1:-}
 case $what in
   conformance | prometheus | shop) sources=$root/tests/$what ;;
-  redis | valkey | nats | etcd | postgresql | cloudnative-pg) sources=$root/examples/$what ;;
-  *) die 2 "usage: setup/test-images.sh conformance|prometheus|shop|redis|valkey|nats|etcd|postgresql|cloudnative-pg" ;;
+  redis | valkey | nats | nats-releases | etcd | postgresql | cloudnative-pg) sources=$root/examples/$what ;;
+  *) die 2 "usage: setup/test-images.sh conformance|prometheus|shop|redis|valkey|nats|nats-releases|etcd|postgresql|cloudnative-pg" ;;
 esac
 shopt -s nullglob
 key=$(cat "$root/setup/test-images.sh" "$sources"/{go.*,*.go,*.sh} | sha256sum | cut -c 1-16)
@@ -188,7 +199,7 @@ exec 7>"$cache/test-images/lock"
 flock 7
 if [ ! -d "$result" ]; then
   say "building the $what images; this takes a few minutes"
-  rm -rf -- "${cache:?}/test-images/$what"-*
+  rm -rf -- "${cache:?}/test-images/$what"-{incomplete,????????????????}
   mkdir -p "$fresh/work"
   cd "$fresh/work"
   "$what" >&2

@@ -6,6 +6,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+const GLOBAL_OPTIONS: &str = "Global options:";
+
 fn read(path: &Path) -> String {
     std::fs::read_to_string(path).expect("a readable file")
 }
@@ -33,18 +35,65 @@ fn linked_files(document: &Path) -> Vec<PathBuf> {
     files.map(|target| document.with_file_name("").join(target)).collect()
 }
 
+/// The paragraphs of a command's short help.
+fn help_of(command: &[&str]) -> Vec<String> {
+    // An empty environment, so that the caller's settings do not change the text.
+    let mut program = Command::new(env!("CARGO_BIN_EXE_ktcw-vm"));
+    let output = program.args(command).arg("-h").env_clear().env("KTCW_STATE_DIR", "/nonexistent").output().expect("it starts");
+    assert!(output.status.success(), "{command:?}: {output:?}");
+    String::from_utf8(output.stdout).expect("text").trim_end().split("\n\n").map(str::to_owned).collect()
+}
+
+/// The names in a list of commands.
+fn command_names(list: &str) -> impl Iterator<Item = &str> {
+    let names = list.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    names.filter(|name| name.starts_with(|first: char| first.is_ascii_lowercase()) && *name != "help")
+}
+
+/// The lines of a paragraph, without `--help` and `--version`.
+fn specific_lines(paragraph: &str) -> impl Iterator<Item = &str> {
+    paragraph.lines().filter(|line| !line.starts_with("  -h, --help ") && !line.starts_with("  -V, --version "))
+}
+
+/// The section of a command, and those of its subcommands.
+fn sections(command: &[&str]) -> String {
+    let help = help_of(command);
+    let (purpose, details) = help.split_first().expect("a paragraph");
+    let shown: Vec<String> = details
+        .iter()
+        .map(|paragraph| specific_lines(paragraph).collect::<Vec<_>>().join("\n"))
+        .filter(|paragraph| !paragraph.starts_with(GLOBAL_OPTIONS) && paragraph != "Options:")
+        .collect();
+    let subcommands = details.iter().filter(|paragraph| paragraph.starts_with("Commands:")).flat_map(|list| command_names(list));
+    let below: String = subcommands.map(|name| sections(&[command, &[name]].concat())).collect();
+    format!("\n## {}\n\n{purpose}\n\n```text\n{}\n```\n{below}", command.join(" "), shown.join("\n\n"))
+}
+
+/// The content of `docs/commands.md`.
+fn command_reference() -> String {
+    let help = help_of(&[]);
+    let global = help.iter().position(|paragraph| paragraph.starts_with(GLOBAL_OPTIONS)).expect("global options");
+    let options = specific_lines(&help[global]).skip(1).collect::<Vec<_>>().join("\n");
+    let commands: String = help[..global].iter().flat_map(|list| command_names(list)).map(|name| sections(&[name])).collect();
+    format!(
+        "# Commands\n\n\
+         This page is generated from the help texts of the program (`--help`). [File formats](formats.md) lists the exit codes.\n\n\
+         All commands accept these options:\n\n```text\n{options}\n  -h, --help               Print help\n```\n{commands}"
+    )
+}
+
 #[test]
 fn the_command_reference_is_what_the_help_says() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let output =
-        Command::new(root.join("setup/reference.sh")).arg(env!("CARGO_BIN_EXE_ktcw-vm")).output().expect("the script starts");
-    assert!(output.status.success(), "{output:?}");
-    let reference = String::from_utf8(output.stdout).expect("text");
-    let page = root.join("docs/commands.md");
+    let (page, reference) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/commands.md"), command_reference());
     if std::env::var_os("KTCW_WRITE_DOCS").is_some() {
         std::fs::write(&page, &reference).expect("written");
     }
-    assert!(read(&page) == reference, "docs/commands.md is out of date; KTCW_WRITE_DOCS=1 cargo test --test docs writes it");
+    let written = read(&page);
+    assert!(
+        written == reference,
+        "docs/commands.md is out of date; KTCW_WRITE_DOCS=1 cargo test --test docs writes it. First difference: {:?}",
+        written.lines().zip(reference.lines()).find(|(written, current)| written != current)
+    );
 }
 
 #[test]

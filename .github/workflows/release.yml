@@ -6,7 +6,12 @@ on:
 permissions:
   contents: write
 jobs:
+  tests:
+    permissions:
+      contents: read
+    uses: ./.github/workflows/nightly.yml
   release:
+    needs: tests
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     env:

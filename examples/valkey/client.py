@@ -29,6 +29,8 @@ def handle(request):
     if request["op"] == "read":
         return {"values": call("LRANGE values 0 -1")}
     call(f"RPUSH values {request['value']}")
+    if "--no-waitaof" in sys.argv:
+        return {}
     # It counts only the writes of its own connection.
     on_disk, _replicas = call(f"WAITAOF 1 0 {(TIMEOUT - 1) * 1000}")
     return {} if on_disk else {"result": "unknown", "error": "WAITAOF timed out"}

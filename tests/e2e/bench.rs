@@ -6,6 +6,7 @@ mod bare_qemu;
 mod emulation;
 mod from_memory;
 mod hosts;
+mod search;
 mod upgrade;
 mod workloads;
 

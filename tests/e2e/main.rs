@@ -7,7 +7,7 @@
 //!   versions) and `full` (long runs and other clusters).
 //! - `bench`: `make bench`; `soak`: `make soak`.
 //!
-//! All other modules are helpers.
+//! All other modules are helpers. `parts.txt` divides the tests into the parts of `make e2e-full`.
 
 #![expect(
     clippy::expect_used,

@@ -13,13 +13,16 @@ pub const INSTANCE_LABELS: [&str; 5] = [
     "apps.kubernetes.io/pod-index",
 ];
 
+/// Labels that Kubernetes copies from a node to its pods. Each of our workers is a zone, so they would give each replica a role of its own.
+pub const PLACEMENT_LABELS: [&str; 2] = ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"];
+
 /// The labels that a pod shares with the other pods of its role.
 fn role_labels(pod: &Pod) -> BTreeMap<&String, &String> {
     // Operators often repeat the name of a pod in a label.
     let is_shared = |(key, value): &(&String, &String)| {
         !INSTANCE_LABELS.contains(&key.as_str()) && Some(*value) != pod.metadata.name.as_ref()
     };
-    let all = || pod.metadata.labels.iter().flatten();
+    let all = || pod.metadata.labels.iter().flatten().filter(|(key, _)| !PLACEMENT_LABELS.contains(&key.as_str()));
     if all().any(|label| is_shared(&label)) { all().filter(is_shared).collect() } else { all().collect() }
 }
 

@@ -182,11 +182,7 @@ mod tests {
         let mut file = tempfile::NamedTempFile::new().expect("temp file");
         std::io::Write::write_all(&mut file, &iso(&seed).expect("fits")).expect("written");
         let isoinfo = |args: &[&str]| Command::new("isoinfo").arg("-i").arg(file.path()).args(args).output();
-        let Ok(listing) = isoinfo(&["-R", "-l"]) else {
-            assert!(std::env::var_os("CI").is_none(), "CI needs isoinfo (package genisoimage)");
-            eprintln!("skipped: isoinfo is not installed (package genisoimage)");
-            return;
-        };
+        let listing = isoinfo(&["-R", "-l"]).expect("isoinfo, which `make test` installs");
         let listing = String::from_utf8_lossy(&listing.stdout).into_owned();
         for name in ["user-data", "meta-data", "network-config"] {
             let line = listing.lines().find(|line| line.trim_end().ends_with(name)).unwrap_or_else(|| panic!("{listing}"));

@@ -76,7 +76,7 @@ pub struct Global {
     pub state_dir: Option<PathBuf>,
 }
 
-/// `setup/reference.sh` looks for this heading.
+/// `tests/docs.rs` looks for this heading.
 const GLOBAL_OPTIONS: &str = "Global options";
 
 impl Cli {

@@ -3,26 +3,48 @@
 use crate::evidence::Remove;
 use crate::examples::{example, search, search_until_it_fails};
 use crate::rig::{Rig, step};
+use serde_json::Value;
+use std::path::Path;
 use std::time::Instant;
 
-/// Returns the file that repeats the failure.
-fn is_found(rig: &Rig, directory: &std::path::Path, [broken, twin]: [&str; 2], check: &str, within: usize) -> String {
+fn on_three_workers(test: impl FnOnce(&Rig, &Path)) {
+    let rig = Rig::native("search");
+    let _guard = Remove(&rig);
+    rig.up(&["--etcd", "1", "--workers", "3"]).exits(0);
+    test(&rig, tempfile::tempdir().expect("a directory").path());
+}
+
+/// `checks`: the IDs of the checks that may notice the loss. Returns the file that repeats it.
+fn is_found(rig: &Rig, directory: &Path, [broken, twin]: [&str; 2], checks: &[&str], within: usize) -> String {
     let began = Instant::now();
     let (summary, schedules) = search_until_it_fails(rig, &example(broken), &directory.join(broken), &[], within);
     step(&format!("{broken}: found after {schedules} schedules and {} s", began.elapsed().as_secs()));
-    assert_eq!(summary["failures"][0]["check"]["id"], check, "{summary}");
+    assert!(checks.iter().any(|check| summary["failures"][0]["check"]["id"] == *check), "{summary}");
     let (silent, code) = search(rig, &example(twin), &directory.join(twin), &[], schedules);
     assert_eq!(code, 0, "{silent}");
     summary["failures"][0]["smallest"]["file"].as_str().expect("a file").to_owned()
 }
 
+/// Returns the number of steps that are left.
+fn shrink(rig: &Rig, file: &str) -> usize {
+    let shrunk: Value = rig.run_json(&["drill", "shrink", file, "--yes", "--runs", "2", "--budget", "24h"]).exits(0).json();
+    assert_eq!(shrunk["done"], true, "{shrunk}");
+    shrunk["steps"].as_array().expect("steps").len()
+}
+
 #[test]
-fn known_losses_are_found_and_shrunk() {
-    let (rig, directory) = (Rig::native("search"), tempfile::tempdir().expect("a directory"));
-    let _guard = Remove(&rig);
-    rig.up(&["--etcd", "1", "--workers", "3"]).exits(0);
-    is_found(&rig, directory.path(), ["etcd/serializable", "etcd/default"], "stale", 20);
-    let file = is_found(&rig, directory.path(), ["valkey/valkey", "valkey/redis"], "lost", 10);
-    let shrunk = rig.run_json(&["drill", "shrink", &file, "--yes", "--runs", "2", "--budget", "24h"]).exits(0).json();
-    assert!(shrunk["done"] == true && shrunk["steps"].as_array().is_some_and(|steps| steps.len() == 1), "{shrunk}");
+fn the_stale_reads_of_etcd_and_the_lost_writes_of_valkey_are_found() {
+    on_three_workers(|rig, directory| {
+        is_found(rig, directory, ["etcd/serializable", "etcd/default"], &["stale"], 20);
+        assert_eq!(shrink(rig, &is_found(rig, directory, ["valkey/valkey", "valkey/redis"], &["lost"], 10)), 1);
+    });
+}
+
+#[test]
+fn the_losses_of_two_releases_of_nats_are_found() {
+    on_three_workers(|rig, directory| {
+        is_found(rig, directory, ["nats-releases/2.10.22", "nats-releases/2.10.23"], &["lost"], 20);
+        let file = is_found(rig, directory, ["nats-releases/2.12.1", "nats-releases/2.12.1-always"], &["lost"], 40);
+        assert!(shrink(rig, &file) <= 3);
+    });
 }

@@ -6,6 +6,7 @@ use crate::file::drill::Drill;
 use crate::file::validate::problems;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::path::Path;
 
 /// One built-in drill for each type of fault.
 fn by_fault_type() -> BTreeMap<String, Drill> {
@@ -155,11 +156,16 @@ fn mistakes_in_a_drill_file_are_explained() {
 
 #[test]
 fn the_examples_are_valid() {
-    for name in
-        ["redis/everysec", "redis/always", "nats/default", "nats/always", "postgresql/asynchronous", "postgresql/synchronous"]
-    {
-        let drill = find(&format!("{}/../../examples/{name}.toml", env!("CARGO_MANIFEST_DIR"))).expect(name);
-        assert!(drill.setup.iter().flat_map(|setup| &setup.manifests).all(|file| drill.directory().join(file).exists()));
+    let entries = |directory: &Path| std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples");
+    let files = entries(&examples).flat_map(|directory| entries(&directory));
+    let names: Vec<String> = files.map(|file| file.display().to_string()).filter(|name| name.ends_with(".toml")).collect();
+    assert!(names.len() > 10, "{names:?}");
+    for name in &names {
+        let drill = find(name).expect(name);
+        // `make examples` creates operator.yaml.
+        let mut manifests = drill.setup.iter().flat_map(|setup| &setup.manifests).filter(|file| !file.ends_with("operator.yaml"));
+        assert!(manifests.all(|file| drill.directory().join(file).exists()), "{name}");
     }
 }
 

@@ -4,7 +4,7 @@ use crate::access::pods::{owner, view_among};
 use crate::file::drill::Drill;
 use crate::file::schedule::Step;
 use crate::file::search::{ANY_FAULT, name_of};
-use crate::roles::{INSTANCE_LABELS, has_volumes, roles};
+use crate::roles::{INSTANCE_LABELS, PLACEMENT_LABELS, has_volumes, roles};
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_fault::choose::choose;
 use ktcw_fault::model::fault::Fault;
@@ -61,7 +61,8 @@ fn all_with_volumes(pods: &[Pod]) -> Option<(String, Vec<&Pod>)> {
         let is_exact = others.iter().all(|pod| label(pod, key).is_none_or(|value| !values.contains(&value)));
         is_exact.then(|| format!("{key} in ({})", Vec::from_iter(values).join(",")))
     };
-    let keys = own.get(1)?.metadata.labels.as_ref()?.keys().filter(|key| !INSTANCE_LABELS.contains(&key.as_str()));
+    let is_stable = |key: &&String| !INSTANCE_LABELS.iter().chain(&PLACEMENT_LABELS).any(|label| label == key);
+    let keys = own.get(1)?.metadata.labels.as_ref()?.keys().filter(is_stable);
     keys.filter_map(selector).min_by_key(String::len).map(|selector| (selector, own))
 }
 

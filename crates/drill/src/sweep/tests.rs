@@ -101,6 +101,13 @@ fn the_file_of_a_failure_has_its_seed_and_its_target() {
 }
 
 #[test]
+fn replicas_in_different_zones_have_one_role() {
+    let replica = |name, zone| pod(name, 0, "emptyDir", json!({ "app": "db", "topology.kubernetes.io/zone": zone }));
+    let pods = [replica("db-0", "worker-0"), replica("db-1", "worker-1")];
+    assert_eq!(roles(&pods).into_keys().collect::<Vec<_>>(), ["app=db"]);
+}
+
+#[test]
 fn a_pod_with_only_its_own_name_as_a_label_or_with_none_has_a_role() {
     let pods = [pod("db-0", 0, "emptyDir", json!({ "run": "db-0" })), pod("web-0", 0, "emptyDir", json!({}))];
     assert_eq!(roles(&pods).into_keys().collect::<Vec<_>>(), ["!run", "run=db-0"]);

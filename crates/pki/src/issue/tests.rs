@@ -103,11 +103,6 @@ fn a_request_becomes_a_client_certificate_for_its_key() {
 /// `openssl` signs P-384 requests with SHA-256, which `rcgen` never does.
 #[test]
 fn requests_from_openssl_are_accepted_and_openssl_verifies_the_certificates() {
-    if Command::new("openssl").arg("version").output().is_err() {
-        assert!(std::env::var_os("CI").is_none(), "CI needs openssl");
-        eprintln!("skipped: openssl is not installed");
-        return;
-    }
     let keys = keys(Lifetimes::default());
     let at = |name: &str| keys.dir.path().join(name).display().to_string();
     let openssl = |args: &[&str]| Command::new("openssl").args(args).output().expect("it ran");

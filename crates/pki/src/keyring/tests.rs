@@ -131,11 +131,6 @@ fn certificates_match_the_plan() {
 
 #[test]
 fn openssl_accepts_each_certificate_only_for_its_planned_usages() {
-    if Command::new("openssl").arg("version").output().is_err() {
-        assert!(std::env::var_os("CI").is_none(), "CI needs openssl");
-        eprintln!("skipped: openssl is not installed");
-        return;
-    }
     let dir = dir();
     let plan = planned(1, 1);
     let (keyring, _) = ensure(dir.path(), &plan).expect("made");

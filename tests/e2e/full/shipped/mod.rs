@@ -49,8 +49,3 @@ impl Drop for Deployed<'_> {
         self.0.run(&["kubectl", "delete", "deployment", self.1, "--wait=false"]);
     }
 }
-
-#[test]
-fn when_all_are_done_the_cluster_is_removed() {
-    Rig::native("apps").run(&["down", "--yes"]).exits(0);
-}

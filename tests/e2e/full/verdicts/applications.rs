@@ -1,7 +1,6 @@
 //! On one controller and two workers.
 
 use super::{Application, Running, reasons};
-use crate::rig::Rig;
 use ktcw_drill::verdict::DrillOutcome::{Fail, Invalid, Pass};
 use serde_json::json;
 
@@ -160,9 +159,4 @@ fn a_sweep_without_a_setup_tests_what_is_installed_now() {
     let bundled = crate::rig::command("tar", &["--extract", "--to-stdout", "--file", &bundle]).exits(0).out;
     let cases = std::fs::read_to_string(&junit).expect("a file");
     assert!(bundled.contains("verdict-kill-pod") && cases.contains("<failure") && !(bundled + &cases).contains("sesame"));
-}
-
-#[test]
-fn when_all_are_done_the_cluster_is_removed() {
-    Rig::native("apps").run(&["down", "--yes"]).exits(0);
 }

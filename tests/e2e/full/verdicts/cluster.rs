@@ -1,7 +1,7 @@
 //! On three controllers and two workers.
 
 use super::{Application, Running, reasons, report_of};
-use crate::rig::{Rig, virsh};
+use crate::rig::virsh;
 use ktcw_drill::check::limit::OVERLOADED;
 use ktcw_drill::history::failure::Blame;
 use ktcw_drill::verdict::DrillOutcome::{Fail, Invalid, Pass};
@@ -62,9 +62,4 @@ fn a_starved_host_excuses_a_slow_recovery_but_no_election() {
     let report = report_of(&starved, Invalid);
     let gap = report.judgement.checks.iter().find(|check| check.id == "write-gap").expect("a check");
     assert!(report.judgement.blame == Some(Blame::KtcwVm) && gap.seen.contains(OVERLOADED), "{gap:?}");
-}
-
-#[test]
-fn when_all_are_done_the_cluster_is_removed() {
-    Rig::native("verdicts").run(&["down", "--yes"]).exits(0);
 }

@@ -88,9 +88,19 @@ pub fn create_file(path: &Path) -> Result<(), OpError> {
     written.map_err(|error| OpError::usage(format!("{}: {error}", path.display())))
 }
 
-/// Fails if a manifest or an input of the setup cannot be read. Needs no cluster.
+/// Fails if a manifest, an input or an image archive of the setup cannot be read. Needs no cluster.
 pub fn check_files(drill: &Drill) -> Result<(), OpError> {
-    drill.setup.iter().try_for_each(|setup| file_digests(setup, drill.directory()).map(drop))
+    let Some(setup) = &drill.setup else { return Ok(()) };
+    for archive in setup.images.iter().filter_map(|image| archive_path(drill, image)) {
+        let missing = |error| OpError::usage(format!("setup: {}: {error}", archive.display())).reason(Reason::NotFound);
+        archive.metadata().map_err(missing)?;
+    }
+    file_digests(setup, drill.directory()).map(drop)
+}
+
+/// `None`: it is the name of an image in Docker or Podman.
+fn archive_path(drill: &Drill, image: &str) -> Option<PathBuf> {
+    Some(drill.directory().join(image)).filter(|file| file.is_file() || image.contains(".tar"))
 }
 
 /// The digests of those words of the commands that are files in `directory`, such as the script of a client.
@@ -152,8 +162,8 @@ impl Runner<'_> {
     }
 
     fn read_image(&self, drill: &Drill, image: &str, loaded: &[LoadedArchive]) -> Result<LoadedArchive, OpError> {
-        let (dir, lock, file) = (&self.cluster.session.dir, &self.cluster.lock, drill.directory().join(image));
-        let source = if file.is_file() || image.contains(".tar") { file.to_string_lossy() } else { image.into() };
+        let (dir, lock) = (&self.cluster.session.dir, &self.cluster.lock);
+        let source = archive_path(drill, image).map_or_else(|| image.to_owned(), |file| file.display().to_string());
         let (copy, archive) = read_source(dir, lock, &source, None)?;
         dir.keep_image_archive(lock, &copy, &archive.file)?;
         let mut others = loaded.iter().filter(|other| other.file != archive.file).flat_map(|other| &other.images);
@@ -274,6 +284,15 @@ mod tests {
         assert!(digest_in(&here) == first && digest_in(&there) != first);
         std::fs::write(here.path().join("install.sh"), "changed").expect("written");
         assert_ne!(digest_in(&here), first);
+    }
+
+    #[test]
+    fn a_missing_archive_is_found_without_a_cluster() {
+        let check = |image: &str| {
+            let drill = ktcw_drill::file::catalogue::parse(TEMPLATE).expect("valid");
+            check_files(&Drill { setup: toml::from_str(&format!("images = ['{image}']")).ok(), ..drill })
+        };
+        assert!(check("web:1").is_ok() && check("missing.tar").is_err_and(|error| error.message.contains("missing.tar")));
     }
 
     #[test]

@@ -90,7 +90,9 @@ fn up_reports_a_file_system_that_is_too_small_and_continues_once_it_is_larger() 
     if !tried.status.success() {
         let why = String::from_utf8_lossy(&tried.stderr);
         assert!(std::env::var_os("CI").is_none(), "CI needs root or user namespaces: {why}");
-        eprintln!("skipped: mounting needs root or user namespaces: {why}");
+        // libtest would hide the output of `eprintln!`.
+        let notice = format!("skipped: mounting needs root or user namespaces: {why}");
+        std::io::Write::write_all(&mut std::io::stderr(), notice.as_bytes()).expect("written");
         return;
     }
     let mut command = in_namespaces();

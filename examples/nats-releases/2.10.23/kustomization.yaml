@@ -1,0 +1,2 @@
+resources: [../../nats]
+images: [{name: example/nats, newTag: 2.10.23}]

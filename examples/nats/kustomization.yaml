@@ -1,0 +1,2 @@
+# The base of examples/nats-releases.
+resources: [nats.yaml]

@@ -1,0 +1,65 @@
+#!/usr/bin/env bash
+# Usage: setup/suite.sh [PART…]     runs these parts of `make e2e-full`, or all of them
+#        setup/suite.sh --list      prints the names of all parts
+#
+# Each result is added at once to target/suite/COMMIT.txt, as "ok|FAILED|needs-kvm SECONDS MODE NAME". What has passed at this commit
+# is skipped, so the same command continues a run that was stopped, and repeats what has failed. Delete that file to start again.
+set -euo pipefail
+# shellcheck source=setup/env.sh
+. "$(dirname "${BASH_SOURCE[0]}")/env.sh"
+cd "$root"
+
+# tests/e2e/parts.txt has the other parts.
+declare -A scripts=(
+  [make-up]="setup/e2e.sh make-up"
+  [etcd-processes]="setup/native.sh test"
+  [package]="make dist && setup/installed.sh"
+  [rebuild]="setup/rebuild.sh"
+)
+mapfile -t all < <(awk '/^[a-z]/ { print $1 }' tests/e2e/parts.txt && printf '%s\n' "${!scripts[@]}" | sort)
+if [ "${1:-}" = --list ]; then
+  printf '%s\n' "${all[@]}"
+  exit
+fi
+[ $# -gt 0 ] || set -- "${all[@]}"
+for part; do [[ " ${all[*]} " == *" $part "* ]] || die 2 "no part '$part'; the parts are: ${all[*]}"; done
+
+# Uncommitted changes get a file of their own.
+current_commit() {
+  local changes
+  changes=$(git diff HEAD && git ls-files --others --exclude-standard -z | xargs -0r sha256sum)
+  echo "$(git rev-parse --short=12 HEAD)${changes:+-changed-$(sha256sum <<<"$changes" | cut -c 1-8)}"
+}
+commit=$(current_commit)
+export KTCW_E2E_RESULTS=$target/suite/$commit.txt
+mkdir -p "$target/suite"
+touch "$KTCW_E2E_RESULTS"
+
+# Filters names. The last result of each counts.
+not_passed() { awk 'FILENAME != "-" { result[$4] = $1; next } result[$1] !~ /^(ok|needs-kvm)$/' "$KTCW_E2E_RESULTS" -; }
+
+run_script() {
+  local result=ok began=$SECONDS
+  bash -c "${scripts[$1]}" || result=FAILED
+  echo "$result $((SECONDS - began)) - $1" >>"$KTCW_E2E_RESULTS"
+}
+
+trap 'exit 130' INT
+tests=$(cargo test --quiet --locked --workspace --test e2e -- --list | group_by_part)
+unfinished=()
+for part; do
+  [ "$(current_commit)" = "$commit" ] || die 1 "the checkout has changed during the run; the same command starts a new one"
+  names=$part
+  [ -n "${scripts[$part]:-}" ] || names=$(awk -v part="$part" '$1 == part { for (i = 2; i <= NF; i++) print $i }' <<<"$tests")
+  [ -n "$names" ] || die 1 "part $part has no tests; correct tests/e2e/parts.txt"
+  mapfile -t pending < <(not_passed <<<"$names")
+  say "part $part: ${#pending[@]} of $(wc -l <<<"$names") left to run"
+  if [ ${#pending[@]} -eq 0 ]; then continue; fi
+  if [ -n "${scripts[$part]:-}" ]; then run_script "$part"; else setup/e2e.sh full "${pending[@]}" --exact || true; fi
+  mapfile -t -O ${#unfinished[@]} unfinished < <(not_passed <<<"$names")
+done
+
+say "the results are in $KTCW_E2E_RESULTS"
+if grep -q '^needs-kvm ' "$KTCW_E2E_RESULTS"; then say "NOT TESTED: kvm::, because KVM does not work here"; fi
+[ ${#unfinished[@]} -eq 0 ] || die 1 "these have not passed: ${unfinished[*]}"
+say "passed at $commit: $*"
