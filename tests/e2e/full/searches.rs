@@ -14,12 +14,12 @@ fn on_three_workers(test: impl FnOnce(&Rig, &Path)) {
     test(&rig, tempfile::tempdir().expect("a directory").path());
 }
 
-/// `checks`: the IDs of the checks that may notice the loss. Returns the file that repeats it.
-fn is_found(rig: &Rig, directory: &Path, [broken, twin]: [&str; 2], checks: &[&str], within: usize) -> String {
+/// `check`: the ID of the check that must fail. Returns the file that repeats it.
+fn is_found(rig: &Rig, directory: &Path, [broken, twin]: [&str; 2], check: &str, within: usize) -> String {
     let began = Instant::now();
     let (summary, schedules) = search_until_it_fails(rig, &example(broken), &directory.join(broken), &[], within);
     step(&format!("{broken}: found after {schedules} schedules and {} s", began.elapsed().as_secs()));
-    assert!(checks.iter().any(|check| summary["failures"][0]["check"]["id"] == *check), "{summary}");
+    assert_eq!(summary["failures"][0]["check"]["id"], check, "{summary}");
     let (silent, code) = search(rig, &example(twin), &directory.join(twin), &[], schedules);
     assert_eq!(code, 0, "{silent}");
     summary["failures"][0]["smallest"]["file"].as_str().expect("a file").to_owned()
@@ -35,16 +35,16 @@ fn shrink(rig: &Rig, file: &str) -> usize {
 #[test]
 fn the_stale_reads_of_etcd_and_the_lost_writes_of_valkey_are_found() {
     on_three_workers(|rig, directory| {
-        is_found(rig, directory, ["etcd/serializable", "etcd/default"], &["stale"], 20);
-        assert_eq!(shrink(rig, &is_found(rig, directory, ["valkey/valkey", "valkey/redis"], &["lost"], 10)), 1);
+        is_found(rig, directory, ["etcd/serializable", "etcd/default"], "stale", 20);
+        assert_eq!(shrink(rig, &is_found(rig, directory, ["valkey/valkey", "valkey/redis"], "lost", 10)), 1);
     });
 }
 
 #[test]
 fn the_losses_of_two_releases_of_nats_are_found() {
     on_three_workers(|rig, directory| {
-        is_found(rig, directory, ["nats-releases/2.10.22", "nats-releases/2.10.23"], &["lost"], 20);
-        let file = is_found(rig, directory, ["nats-releases/2.12.1", "nats-releases/2.12.1-always"], &["lost"], 40);
+        is_found(rig, directory, ["nats-releases/2.10.22", "nats-releases/2.10.23"], "client", 20);
+        let file = is_found(rig, directory, ["nats-releases/2.12.1", "nats-releases/2.12.1-always"], "lost", 40);
         assert!(shrink(rig, &file) <= 3);
     });
 }
