@@ -6,7 +6,7 @@
 #   setup/e2e.sh full cluster::power::top      runs the tests whose names start with this
 #
 # A suite is a selection of the modules that tests/e2e/main.rs lists. `make-up` is the first half of `e2e`. The tests run in the parts of
-# tests/e2e/parts.txt, and no cluster outlives its part.
+# tests/e2e/parts.txt, and the shared clusters are deleted after each part.
 #
 #   KTCW_E2E            the suite: `e2e`, `make-up`, `full`, `bench` or `soak`
 #   KTCW_E2E_MODE       `kvm`, `kvm-test-kernel` (the image's kernel does not boot with KVM, the test kernel does) or `tcg`
@@ -244,7 +244,7 @@ only_crashes_failed() {
 }
 
 # A shared cluster would take the processors from the tests that follow.
-remove_clusters() {
+remove_shared_clusters() {
   local cluster ktcw=(private exec env XDG_STATE_HOME="$work/state" "$program")
   for cluster in ha3 small apps verdicts; do
     [ ! -d "$work/state/ktcw-vm/$cluster" ] || "${ktcw[@]}" down -c "$cluster" --yes </dev/null
@@ -262,14 +262,14 @@ run_part() {
   if only_crashes_failed; then
     mapfile -t crashed < <(sort -u "$artefacts/crashed.txt")
     say "repeating once, because a guest's test kernel crashed: ${crashed[*]}"
-    remove_clusters
+    remove_shared_clusters
     run_tests --exact "${crashed[@]}"
     [ "$status" -ne 0 ] || say "${#crashed[@]} passed when repeated"
   fi
   rm -f "$artefacts/crashed.txt"
   [ "$status" -ne 124 ] || say "part $name timed out after $deadline s (KTCW_E2E_DEADLINE)"
   [ "$status" -eq 0 ] || failed+=" $name"
-  remove_clusters
+  remove_shared_clusters
 }
 
 mkfifo "$work/output"

@@ -9,10 +9,11 @@ use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
 
-fn on_a_new_cluster(test: impl FnOnce(&Rig, &Path)) {
+/// Gives the test a cluster with one controller, and an empty directory.
+pub(super) fn on_a_new_cluster(workers: u8, test: impl FnOnce(&Rig, &Path)) {
     let rig = Rig::native("apps");
     let _guard = Remove(&rig);
-    rig.up(&["--etcd", "1", "--workers", "2"]).exits(0);
+    rig.up(&["--etcd", "1", "--workers", &workers.to_string()]).exits(0);
     test(&rig, tempfile::tempdir().expect("a directory").path());
 }
 
@@ -35,7 +36,7 @@ fn count(cell: &Value, result: &str) -> usize {
 
 #[test]
 fn only_a_power_cut_tells_the_settings_of_redis_apart() {
-    on_a_new_cluster(|rig, out| {
+    on_a_new_cluster(2, |rig, out| {
         let words = [&example("redis/everysec"), &example("redis/always"), "--faults", "kill-pod,power-off", "--runs", "3"];
         for cell in sweep(rig, out, &words, 12) {
             if cell["drill"] == "redis-everysec" && cell["fault"] == "power-off" {
@@ -50,7 +51,7 @@ fn only_a_power_cut_tells_the_settings_of_redis_apart() {
 
 #[test]
 fn nats_and_postgresql_lose_writes_only_with_their_default_settings() {
-    on_a_new_cluster(|rig, _| {
+    on_a_new_cluster(2, |rig, _| {
         for (fast, durable) in [("nats/default", "nats/always"), ("postgresql/asynchronous", "postgresql/synchronous")] {
             assert!(has_lost_writes(&valid_run(rig, &example(fast), &[])));
             // A wrong FAIL is often a rare one. Emulated runs take too long for that.
@@ -63,7 +64,7 @@ fn nats_and_postgresql_lose_writes_only_with_their_default_settings() {
 
 #[test]
 fn every_fault_of_a_sweep_is_proven_and_repaired() {
-    on_a_new_cluster(|rig, out| {
+    on_a_new_cluster(2, |rig, out| {
         for cell in sweep(rig, out, &[&example("redis/always")], 12) {
             // A single replica has no peer.
             assert_eq!(
@@ -115,7 +116,7 @@ then = [
 
 #[test]
 fn a_web_service_is_set_up_once_and_judged_without_code() {
-    on_a_new_cluster(|rig, dir| {
+    on_a_new_cluster(2, |rig, dir| {
         let edited = |from: &str, to: &str| {
             std::fs::write(dir.join("web.toml"), DRILL.replace(from, to)).expect("written");
             dir.join("web.toml").display().to_string()

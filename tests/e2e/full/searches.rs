@@ -1,18 +1,11 @@
 //! Searches must find known losses in real programs, and stay silent about their healthy twins.
 
-use crate::evidence::Remove;
+use super::applications::on_a_new_cluster;
 use crate::examples::{example, search, search_until_it_fails};
 use crate::rig::{Rig, step};
 use serde_json::Value;
 use std::path::Path;
 use std::time::Instant;
-
-fn on_three_workers(test: impl FnOnce(&Rig, &Path)) {
-    let rig = Rig::native("search");
-    let _guard = Remove(&rig);
-    rig.up(&["--etcd", "1", "--workers", "3"]).exits(0);
-    test(&rig, tempfile::tempdir().expect("a directory").path());
-}
 
 /// `check`: the ID of the check that must fail. Returns the file that repeats it.
 fn is_found(rig: &Rig, directory: &Path, [broken, twin]: [&str; 2], check: &str, within: usize) -> String {
@@ -34,7 +27,7 @@ fn shrink(rig: &Rig, file: &str) -> usize {
 
 #[test]
 fn the_stale_reads_of_etcd_and_the_lost_writes_of_valkey_are_found() {
-    on_three_workers(|rig, directory| {
+    on_a_new_cluster(3, |rig, directory| {
         is_found(rig, directory, ["etcd/serializable", "etcd/default"], "stale", 20);
         assert_eq!(shrink(rig, &is_found(rig, directory, ["valkey/valkey", "valkey/redis"], "lost", 10)), 1);
     });
@@ -42,7 +35,7 @@ fn the_stale_reads_of_etcd_and_the_lost_writes_of_valkey_are_found() {
 
 #[test]
 fn the_losses_of_two_releases_of_nats_are_found() {
-    on_three_workers(|rig, directory| {
+    on_a_new_cluster(3, |rig, directory| {
         is_found(rig, directory, ["nats-releases/2.10.22", "nats-releases/2.10.23"], "client", 20);
         let file = is_found(rig, directory, ["nats-releases/2.12.1", "nats-releases/2.12.1-always"], "lost", 40);
         assert!(shrink(rig, &file) <= 3);
