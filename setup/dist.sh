@@ -7,7 +7,9 @@ set -euo pipefail
 cd "$root"
 umask 022
 
-program=$target/debug/ktcw-vm
+# Without --workspace or a test target, so that the feature `testing` and its failpoints stay off.
+cargo build --locked --release --bin ktcw-vm
+program=$target/release/ktcw-vm
 name=ktcw-vm-$("$program" --version | cut -d ' ' -f 2)
 share=dist/staging/share
 rm -rf dist

@@ -40,6 +40,7 @@ install_and_use() {
   else
     echo "to compare that with the source build, run make bench-build first"
   fi
+  if grep -q KTCW_FAIL_AT /usr/bin/ktcw-vm; then echo "the packaged program has failpoints" && return 1; fi
   ls /usr/share/man/man1/ktcw-vm-up.1.gz /usr/share/bash-completion/completions/ktcw-vm
 
   ktcw-vm up --etcd 1 --workers 1 --no-golden

@@ -110,7 +110,9 @@ fn the_book_has_every_page() {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
     let summary = docs.join("SUMMARY.md");
     let pages = linked_files(&summary);
-    for page in documents().into_iter().filter(|page| page.starts_with(&docs) && *page != summary) {
+    let written: Vec<_> = documents().into_iter().filter(|page| page.starts_with(&docs) && *page != summary).collect();
+    assert!(!written.is_empty());
+    for page in written {
         assert!(pages.contains(&page), "{} is not in docs/SUMMARY.md", page.display());
     }
 }

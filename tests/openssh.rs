@@ -117,6 +117,21 @@ fn cmd(line: &str) -> Cmd {
     Cmd::new(line, Duration::from_secs(60))
 }
 
+/// Starts a command and abandons it once it is running, as a timeout does. It keeps its session until `mark` is deleted.
+async fn occupy_a_session(guests: &SshGuests, mark: &str) {
+    let (name, line) = (node(), format!("touch {mark}; while [ -e {mark} ]; do sleep 1; done"));
+    let running = async {
+        while !Path::new(mark).exists() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let ended = tokio::select! {
+        result = guests.run(&name, cmd(&line)) => Some(result),
+        () = running => None,
+    };
+    assert!(ended.is_none(), "{ended:?}");
+}
+
 #[tokio::test]
 async fn commands_exits_and_large_streams() {
     let Some(sshd) = Sshd::start("") else { return };
@@ -170,9 +185,19 @@ async fn a_timed_out_command_is_killed_in_the_guest() {
     let guests = sshd.guests(Timing::default());
     let owner = sshd.path("mark");
     let line = format!("echo $$ > {owner}; exec sleep 300");
-    let error = guests.run(&node(), Cmd::new(line, Duration::from_secs(3))).await.expect_err("a timeout");
-    assert!(matches!(error, GuestError::Deadline { .. }), "{error}");
-    let pid = std::fs::read_to_string(&owner).expect("it ran");
+    // Log in first, so that the login does not count towards the timeout.
+    run_ok(&guests, &node(), cmd("true")).await.expect("ran");
+    let mut pid = String::new();
+    // On a busy host the command may time out before it has written its pid. It then gets more time.
+    for seconds in [2, 10, 60] {
+        let error = guests.run(&node(), Cmd::new(line.clone(), Duration::from_secs(seconds))).await.expect_err("a timeout");
+        assert!(matches!(error, GuestError::Deadline { .. }), "{error}");
+        pid = std::fs::read_to_string(&owner).unwrap_or_default();
+        if !pid.is_empty() {
+            break;
+        }
+    }
+    assert!(!pid.is_empty(), "the command never started");
     let wait_for_exit = format!("for i in $(seq 100); do kill -0 {} 2>/dev/null || exit 0; sleep 0.1; done; exit 1", pid.trim());
     run_ok(&guests, &node(), cmd(&wait_for_exit)).await.expect("its process has ended");
 }
@@ -182,11 +207,8 @@ async fn a_timed_out_command_is_killed_in_the_guest() {
 async fn stuck_sessions_do_not_block_new_commands() {
     let Some(sshd) = Sshd::start("MaxSessions 2\n") else { return };
     let guests = sshd.guests(Timing::default());
-    for _ in 0..3 {
-        // The timeout includes the login, so it must be long enough for that on a busy host.
-        let ignores_sigterm = Cmd::new("trap '' TERM; for i in 1 2 3 4 5 6 7 8; do sleep 1; done", Duration::from_secs(2));
-        let error = guests.run(&node(), ignores_sigterm).await.expect_err("a timeout");
-        assert!(matches!(error, GuestError::Deadline { .. }), "{error}");
+    for mark in ["first", "second", "third"] {
+        occupy_a_session(&guests, &sshd.path(mark)).await;
     }
     assert!(guests.run(&node(), cmd("true")).await.expect("ran").ok());
 }
@@ -196,8 +218,7 @@ async fn stuck_sessions_do_not_block_new_commands() {
 async fn a_shell_opens_and_reports_the_time_when_sessions_are_exhausted() {
     let Some(sshd) = Sshd::start("MaxSessions 1\n") else { return };
     let guests = sshd.guests(Timing::default());
-    let ignores_sigterm = Cmd::new("trap '' TERM; for i in 1 2 3 4 5 6 7 8; do sleep 1; done", Duration::from_secs(2));
-    guests.run(&node(), ignores_sigterm).await.expect_err("a timeout");
+    occupy_a_session(&guests, &sshd.path("mark")).await;
     let mut shell = guests.shell(&node(), Duration::from_secs(30)).await.expect("a shell");
     let seen = clock::read_from_shell(&mut shell, &jiff::Timestamp::now).await.expect("a time").expect("a time");
     assert!(seen.ahead_s.abs() <= seen.uncertain_s + clock::tolerance_s(), "{seen:?}");

@@ -190,6 +190,8 @@ fn other_build_failures_are_not_retried_as_root() {
 #[test]
 fn the_user_owns_the_files_root_built_even_after_a_failure() {
     if !is_root() {
+        // libtest would hide the output of `eprintln!`.
+        std::io::Write::write_all(&mut std::io::stderr(), b"skipped: changing the owner of files needs root\n").expect("written");
         return;
     }
     let place = Place::new();

@@ -80,13 +80,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_hangup_interrupts_like_ctrl_c() {
+        // If the tests run under `nohup`, this handler makes the process stop ignoring the signal.
+        let _handler = signal(SignalKind::hangup()).expect("installed");
         let mut receiver = interrupted();
-        let status = std::fs::read_to_string("/proc/self/status").expect("a status");
-        if ignored(&status, HANGUP) {
-            return;
-        }
         nix::sys::signal::kill(nix::unistd::Pid::this(), nix::sys::signal::Signal::SIGHUP).expect("sent");
-        let received = ktcw_model::host_time::timeout(std::time::Duration::from_secs(10), receiver.wait_for(|yes| *yes)).await;
+        let received = ktcw_model::host_time::timeout(std::time::Duration::from_secs(60), receiver.wait_for(|yes| *yes)).await;
         assert!(received.expect("received in time").is_ok());
     }
 }

@@ -8,6 +8,7 @@ use ktcw_drill::run::run;
 use ktcw_fault::etcd::await_healthy;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::injector::{FaultLog, Injector, MemoryLog};
+use ktcw_model::wait::{Readiness, until};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,9 +25,7 @@ fn ctrl_c_and_timers_undo_a_fault() {
         let mut long = drill("isolate-leader");
         long.hold = "60 s".parse().expect("a bound");
         let interrupter = async {
-            while native.leftovers().await.expect("leftovers").is_empty() {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
+            await_fault(&native, true).await;
             cancel.cancel();
         };
         let (result, ()) = tokio::join!(run(&long, &etcd_cluster, &native, &log, &options), interrupter);
@@ -36,7 +35,6 @@ fn ctrl_c_and_timers_undo_a_fault() {
 
         let node = etcd_cluster.members[0].node.clone();
         let undo = [Act::Uncut { node: node.clone() }];
-        native.arm(&undo, Duration::from_secs(1)).await.expect("armed");
         let rules = match ktcw_fault::kinds::script(
             &drill("isolate-leader").fault,
             std::slice::from_ref(&node),
@@ -52,7 +50,17 @@ fn ctrl_c_and_timers_undo_a_fault() {
         };
         native.perform(&Act::Cut { node, rules }).await.expect("cut");
         assert_eq!(native.leftovers().await.expect("leftovers").len(), 1);
-        tokio::time::sleep(Duration::from_millis(1800)).await;
-        assert_eq!(native.leftovers().await.expect("leftovers"), []);
+        native.arm(&undo, Duration::from_secs(1)).await.expect("armed");
+        await_fault(&native, false).await;
     });
+}
+
+/// Waits until a fault is active, or until none is.
+async fn await_fault(native: &Native, is_active: bool) {
+    let probe = || async {
+        let found = native.leftovers().await.expect("leftovers");
+        if found.is_empty() == is_active { Readiness::NotYet(format!("{found:?}")) } else { Readiness::Ready(()) }
+    };
+    let what = if is_active { "a fault" } else { "the end of the fault" };
+    until(what, Duration::from_secs(60), Duration::from_millis(50), |_| (), probe).await.expect("in time");
 }

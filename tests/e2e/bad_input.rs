@@ -74,7 +74,7 @@ fn invalid_input_is_refused_before_anything_is_created() {
         );
         std::fs::write(&path, xml).expect("write");
         virsh(&["define", &path.display().to_string()]).exits(0);
-        let defined = virsh(&["dumpxml", name]).out;
+        let defined = virsh(&["dumpxml", name]).exits(0).out;
         let cluster = name.trim_end_matches("-controller-0");
         let refused = ran(&["up", "-c", cluster, "--etcd", "1", "--workers", "0"]);
         let after = virsh(&["dumpxml", name]).out;

@@ -89,9 +89,11 @@ pub fn judged(name: &str, mut report: Value, figures: &[(&str, f64, f64, &str)])
     step(&format!("kept in {}", file.display()));
     let mut missed = Vec::new();
     for (what, value, target, unit) in figures {
-        let word = if value <= target { "met" } else { "MISSED" };
+        // A figure without any measurement is NaN, which misses its target.
+        let is_met = value <= target;
+        let word = if is_met { "met" } else { "MISSED" };
         step(&format!("{what:<44} {value:>8.2}{unit:<4}  target {target}{unit}: {word}"));
-        if value > target {
+        if !is_met {
             missed.push(what);
         }
     }

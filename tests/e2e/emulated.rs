@@ -80,7 +80,7 @@ fn a_pod_behind_a_service_keeps_its_volume_after_a_power_cut() {
 
     step(&format!("{server} loses power"));
     virsh(&["destroy", &format!("ktcw-{server}")]).exits(0);
-    assert_eq!(starts(), 0);
+    assert_eq!(rig.on(client, &format!("curl --silent --max-time 2 {address} || true")), "", "the server is off");
     rig.run(&["start"]).exits(0);
     eventually("the volume has both starts", Duration::from_secs(90), || starts() == 2);
     assert_eq!(rig.kubectl("-n kube-system get deployment/coredns -o jsonpath={.spec.replicas}"), "1", "the user's change stays");

@@ -2,19 +2,39 @@
 
 use crate::rig::{Rig, step};
 use ktcw_drill::report::{Report, text};
+use ktcw_drill::verdict::DrillOutcome;
 use serde_json::Value;
 use std::path::Path;
+
+/// How many power cuts Redis with `everysec` gets to lose a write. A cut right after a flush loses nothing, and a test cannot choose
+/// that moment. Most cuts lose writes, so a test usually needs only one.
+pub const MAX_POWER_CUTS: usize = 10;
 
 pub fn example(name: &str) -> String {
     format!("{}/examples/{name}.toml", env!("CARGO_MANIFEST_DIR"))
 }
 
+/// The report of a run that must have this verdict, after a control run that has passed.
+#[track_caller]
+pub fn run_expecting(verdict: DrillOutcome, rig: &Rig, file: &str, flags: &[&str]) -> Report {
+    let report = valid_run(rig, file, flags);
+    assert_eq!(report.judgement.result, verdict, "{}", text(&report, false));
+    report
+}
+
+/// Repeats a drill whose runs must all be valid. Returns the report of the first one that fails.
+pub fn run_until_it_fails(rig: &Rig, file: &str, within: usize) -> Report {
+    let failed = (0..within).map(|_| valid_run(rig, file, &[])).find(|report| report.judgement.result == DrillOutcome::Fail);
+    failed.unwrap_or_else(|| panic!("{file} has not failed in {within} runs"))
+}
+
 /// The report of a run that has passed or failed, after a control run that has passed.
-pub fn valid_run(rig: &Rig, file: &str, flags: &[&str]) -> Report {
+fn valid_run(rig: &Rig, file: &str, flags: &[&str]) -> Report {
     let run = rig.run_json(&[&["drill", "run", file, "--yes"], flags].concat());
     let report: Report = serde_json::from_str(&run.out).unwrap_or_else(|_| panic!("no report: {}{}", run.out, run.err));
     step(&text(&report, false));
     assert_eq!(run.code, if report.judgement.reasons.is_empty() { 0 } else { 3 }, "{}", text(&report, false));
+    assert!(!report.record.is_control, "the control run did not pass:\n{}", text(&report, false));
     report
 }
 

@@ -122,9 +122,9 @@ fn is_complete(asked: &[u8]) -> bool {
     }
 }
 
-/// An address on which nothing listens.
-pub async fn unused_address() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").await.expect("a port").local_addr().expect("an address")
+/// An address on which nothing listens. A freed port would not do: the kernel may give it to a member of another test.
+pub fn unused_address() -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], 1))
 }
 
 pub fn etcd_cluster(members: &[SocketAddr]) -> EtcdCluster {

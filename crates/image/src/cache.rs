@@ -207,7 +207,7 @@ impl Cache {
         let path = root.join("lock");
         let mut file =
             File::options().create(true).truncate(false).write(true).open(&path).map_err(ImageError::io("opening", &path))?;
-        let started = host_time::now();
+        let (started, mut is_first_attempt) = (host_time::now(), true);
         let lock = loop {
             match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
                 Ok(lock) => break lock,
@@ -219,7 +219,7 @@ impl Cache {
             if started.elapsed() >= deadline {
                 return Err(ImageError::Busy { path: root.to_owned(), minutes: deadline.as_secs() / 60 });
             }
-            if started.elapsed() < Duration::from_millis(1) {
+            if std::mem::take(&mut is_first_attempt) {
                 on(ImageEvent::Waiting { cache: root.to_owned() });
             }
             #[expect(clippy::disallowed_methods, reason = "flock has no timeout; not called on the async runtime")]

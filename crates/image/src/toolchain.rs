@@ -98,7 +98,9 @@ mod tests {
     #[test]
     fn no_module_requires_a_newer_go_than_the_required_version() {
         let required = parse_release(&required_version()).expect("a version");
-        for source in SOURCES.iter().filter(|source| source.path.ends_with("/go.mod")) {
+        let modules: Vec<_> = SOURCES.iter().filter(|source| source.path.ends_with("/go.mod")).collect();
+        assert!(!modules.is_empty());
+        for source in modules {
             let line = source.text.lines().find_map(|line| line.strip_prefix("go ")).expect("a go line");
             assert!(parse_release(line).expect("a version") <= required, "{}", source.path);
             assert!(!source.text.contains("\ntoolchain "), "{} has a toolchain line, which is not supported here", source.path);

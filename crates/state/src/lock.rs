@@ -173,6 +173,8 @@ fn is_same_process(holder: &Holder, process: Option<&str>, kernel: &str) -> bool
 #[cfg(test)]
 mod tests {
     use super::*;
+    use nix::sys::wait::{Id, WaitPidFlag, waitid};
+    use nix::unistd::Pid;
     use std::sync::atomic::{AtomicU32, Ordering};
 
     fn now() -> Timestamp {
@@ -251,8 +253,8 @@ mod tests {
         let entry = |pid, since| serde_json::to_vec(&Holder { pid, command: "killed".to_owned(), since }).expect("JSON");
         let (long_ago, own) = (Timestamp::from_second(1_000_000_000).expect("a time"), std::process::id());
         let gone = dead.id();
-        // The child is a zombie at first, because the test has not waited for it yet.
-        std::thread::sleep(Duration::from_millis(200));
+        // The child is a zombie at first, because `WNOWAIT` does not reap it.
+        waitid(Id::Pid(Pid::from_raw(gone.cast_signed())), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT).expect("ended");
         let held = take(dir.path(), "next", now()).expect("free");
         for (content, trusted) in
             [(entry(gone, now()), false), (entry(own, long_ago), false), (entry(own, now()), true), (entry(gone, now()), false)]
@@ -316,12 +318,15 @@ mod tests {
     #[test]
     fn a_lock_on_a_deleted_file_does_not_count() {
         let dir = tempfile::tempdir().expect("dir");
-        let inside = AtomicU32::new(0);
-        let end = std::time::Instant::now() + std::time::Duration::from_millis(500);
+        let (inside, turns) = (AtomicU32::new(0), AtomicU32::new(0));
+        let start = std::time::Instant::now();
+        // On a busy host, the threads may need longer to take the lock often enough.
+        let enough = || turns.load(Ordering::SeqCst) >= 8;
+        let duration = || if enough() { Duration::from_millis(500) } else { Duration::from_secs(60) };
         std::thread::scope(|scope| {
             for _ in 0..8 {
                 scope.spawn(|| {
-                    while std::time::Instant::now() < end {
+                    while start.elapsed() < duration() {
                         if let Ok(lock) = take(dir.path(), "thread", now()) {
                             assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "two threads have the lock");
                             std::thread::yield_now();
@@ -329,11 +334,13 @@ mod tests {
                             inside.fetch_sub(1, Ordering::SeqCst);
                             std::fs::remove_file(dir.path().join(NAME)).expect("the locked file");
                             drop(lock);
+                            turns.fetch_add(1, Ordering::SeqCst);
                         }
                     }
                 });
             }
         });
+        assert!(enough(), "the lock was taken only {turns:?} times");
     }
 
     #[test]

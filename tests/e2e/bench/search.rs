@@ -21,10 +21,14 @@ struct Contestant<'a> {
 }
 
 impl Contestant<'_> {
+    fn try_run(&self, words: &[&str]) -> Finished {
+        let (verb, rest) = words.split_first().expect("a verb");
+        command(self.program, &[&[*verb, "-c", self.rig.cluster, "--yes"], rest].concat())
+    }
+
     #[track_caller]
     fn run(&self, words: &[&str]) -> Finished {
-        let (verb, rest) = words.split_first().expect("a verb");
-        command(self.program, &[&[*verb, "-c", self.rig.cluster, "--yes"], rest].concat()).exits(0)
+        self.try_run(words).exits(0)
     }
 
     fn path(&self, name: &str) -> String {
@@ -41,7 +45,8 @@ impl Contestant<'_> {
     fn sweep(&self, fault: &str) -> f64 {
         let (file, out, runs) = (example("redis/always"), self.path(fault), (RUNS + 1).to_string());
         let words = ["drill", "sweep", &file, "--faults", fault, "--out", &out, "--runs", &runs, JSON[0], JSON[1], "--budget"];
-        assert_eq!(self.run(&[&words[..], &["0s"]].concat()).json()["runs_left"], RUNS);
+        // An unfinished sweep exits with 4.
+        assert_eq!(self.try_run(&[&words[..], &["0s"]].concat()).exits(4).json()["runs_left"], RUNS);
         self.run(&[&words[..], &["24h"]].concat()).took.as_secs_f64()
     }
 

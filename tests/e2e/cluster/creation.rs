@@ -93,8 +93,10 @@ fn identity(cluster: &Cluster) -> BTreeMap<String, String> {
         all.insert((*node).to_owned(), starts);
     }
     let certs = cluster.run(&["certs", "list", "--format", "json"]).exits(0).json();
-    for row in certs.as_array().expect("rows") {
-        all.insert(format!("{} serial", row["id"]), row["serial"].to_string());
+    let rows = certs.as_array().expect("rows");
+    assert!(!rows.is_empty(), "no certificate is listed");
+    for row in rows {
+        all.insert(format!("{} serial", row["id"]), row["serial"].as_str().expect("a serial number").to_owned());
     }
     all.insert("term".into(), term(cluster).to_string());
     all

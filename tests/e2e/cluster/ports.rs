@@ -96,7 +96,7 @@ fn certificates_of_another_authority_are_refused() {
     assert!(other == "000" && exit != "0" && !NO_CONNECTION.contains(&exit.as_str()), "etcd must refuse admin: {other} {exit}");
     assert_eq!(status(&etcd, "etcd-admin"), ("200".to_owned(), "0".to_owned()), "etcd must accept etcd-admin");
     let (other, _) = status(&kubelet, "etcd-admin");
-    assert_ne!(other, "200", "a kubelet must refuse etcd-admin");
+    assert_eq!(other, "401", "a kubelet must refuse etcd-admin");
     assert_eq!(status(&kubelet, "admin").0, "200", "a kubelet must accept admin");
     cluster.unchanged();
 }

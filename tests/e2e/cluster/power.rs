@@ -1,7 +1,8 @@
 //! Pausing and resuming VMs.
 
 use super::{NODES, ready};
-use crate::rig::{clocks_are_right, eventually, step};
+use crate::rig::{clocks_are_right, eventually, host_time, step};
+use ktcw_engine::observe::observer::TIMEOUT;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -51,10 +52,11 @@ fn top_shows_a_paused_vm_and_does_not_wait_for_it() {
     assert!(ran.out.lines().all(|line| line.chars().count() <= 80), "{}", ran.out);
     step(&ran.out);
     cluster.run(&["top"]).exits(2).mentions("--once");
-    cluster.run(&["pause", "--node", "controller-2"]).exits(0);
+    // A paused controller may have the virtual address or lead etcd, and then `top` would wait for the API.
+    cluster.run(&["pause", "--node", "worker-1"]).exits(0);
     let paused = cluster.run_json(&["top"]).exits(0);
-    assert_eq!(of_nodes(&paused.json(), "/vm"), ["running", "running", "paused", "running", "running"]);
-    assert!(paused.took < Duration::from_secs(20), "{:?}", paused.took);
-    cluster.run(&["resume", "--node", "controller-2", "--no-verify"]).exits(0);
+    assert_eq!(of_nodes(&paused.json(), "/vm"), ["running", "running", "running", "running", "paused"]);
+    assert!(paused.took < host_time(TIMEOUT), "top has waited for the paused VM: {:?}", paused.took);
+    cluster.run(&["resume", "--node", "worker-1", "--no-verify"]).exits(0);
     cluster.put_back();
 }

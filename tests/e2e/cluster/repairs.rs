@@ -113,10 +113,11 @@ fn answers_again(cluster: &Rig, begin: Instant, longest: Duration, done: impl Fn
     const STOPPING: Duration = Duration::from_secs(20);
     let ca = cluster.dir().join("pki/ca/kubernetes-ca.pem").display().to_string();
     let url = format!("https://{}:6443/readyz", cluster.vip());
+    let max_time = host_time(Duration::from_secs(1)).as_secs().to_string();
     let (mut in_a_row, mut back, mut last) = (0, Duration::ZERO, String::new());
     eventually("the API answers through the virtual address", longest + STOPPING, || {
         let done = done();
-        let answer = command("curl", &["--silent", "--show-error", "--max-time", "1", "--cacert", &ca, &url]);
+        let answer = command("curl", &["--silent", "--show-error", "--max-time", &max_time, "--cacert", &ca, &url]);
         in_a_row = if answer.out == "ok" { in_a_row + 1 } else { 0 };
         if in_a_row == 3 {
             back = begin.elapsed();

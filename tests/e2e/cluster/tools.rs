@@ -210,7 +210,7 @@ fn a_node_that_is_low_on_memory_is_reported() {
     let worker = top["nodes"].as_array().expect("nodes").iter().find(|node| node["name"] == "worker-1").expect("worker-1");
     let mib = |key: &str| worker["memory"][key].as_u64().expect("MiB");
     assert!(Memory { total_mib: mib("total_mib"), available_mib: mib("available_mib"), swap_mib: 0 }.is_low(), "{worker}");
-    cluster.run(&["doctor", "--running"]).mentions("--worker-mem 2048");
+    cluster.run(&["doctor", "--running"]).exits(0).mentions("--worker-mem 2048");
     cluster.on("worker-1", "umount /mnt");
     cluster.put_back();
 }

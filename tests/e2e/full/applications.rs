@@ -1,11 +1,13 @@
 //! Drills for applications: the table of the examples, every fault, the setup's snapshot, and the repair after a crash.
 
 use crate::evidence::Remove;
-use crate::examples::{example, has_lost_writes, valid_run};
+use crate::examples::{MAX_POWER_CUTS, example, has_lost_writes, run_expecting, run_until_it_fails};
 use crate::rig::{Rig, eventually, step};
+use ktcw_drill::file::search::FAULTS;
+use ktcw_drill::report::text;
 use ktcw_drill::run::options::HOLDING;
-use ktcw_drill::verdict::DrillOutcome;
-use serde_json::Value;
+use ktcw_drill::verdict::DrillOutcome::{Fail, Pass};
+use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
 
@@ -21,10 +23,17 @@ pub(super) fn on_a_new_cluster(workers: u8, test: impl FnOnce(&Rig, &Path)) {
 fn sweep(rig: &Rig, out: &Path, words: &[&str], runs: u64) -> Vec<Value> {
     let mut result = Value::Null;
     for left in (0..runs).rev() {
-        result = rig
-            .run_json(&[&["drill", "sweep", "--yes", "--budget", "0s", "--out", &out.to_string_lossy()], words].concat())
-            .json();
+        let ran =
+            rig.run_json(&[&["drill", "sweep", "--yes", "--budget", "0s", "--out", &out.to_string_lossy()], words].concat());
+        result = ran.json();
         assert_eq!(result["runs_left"], left, "{result}");
+        assert_eq!(result["untested"], json!([]), "{result}");
+        let has = |verdict: &str| result["cells"].as_array().expect("cells").iter().any(|cell| count(cell, verdict) > 0);
+        ran.exits(match (has("fail"), left > 0 || has("invalid")) {
+            (true, _) => 3,
+            (false, true) => 4,
+            (false, false) => 0,
+        });
     }
     step(&result.to_string());
     result["cells"].as_array().expect("cells").clone()
@@ -37,15 +46,25 @@ fn count(cell: &Value, result: &str) -> usize {
 #[test]
 fn only_a_power_cut_tells_the_settings_of_redis_apart() {
     on_a_new_cluster(2, |rig, out| {
-        let words = [&example("redis/everysec"), &example("redis/always"), "--faults", "kill-pod,power-off", "--runs", "3"];
-        for cell in sweep(rig, out, &words, 12) {
-            if cell["drill"] == "redis-everysec" && cell["fault"] == "power-off" {
-                assert!(count(&cell, "fail") >= 2, "{cell}");
-                valid_run(rig, cell["file"].as_str().expect("a drill file"), &[]);
-            } else {
-                assert_eq!(count(&cell, "pass"), 3, "{cell}");
+        let (everysec, always) = (example("redis/everysec"), example("redis/always"));
+        let cells = sweep(rig, out, &[&everysec, &always, "--faults", "kill-pod,power-off", "--runs", "3"], 12);
+        let (mut lossy, safe): (Vec<Value>, Vec<Value>) =
+            cells.into_iter().partition(|cell| cell["drill"] == "redis-everysec" && cell["fault"] == "power-off");
+        assert_eq!(safe.iter().map(|cell| count(cell, "pass")).collect::<Vec<_>>(), [3; 3], "{safe:?}");
+
+        let mut cell = lossy.pop().expect("the cell of the power cut");
+        for runs in 4..=MAX_POWER_CUTS {
+            if count(&cell, "fail") > 0 {
+                break;
             }
+            cell = sweep(rig, out, &[&everysec, "--faults", "power-off", "--runs", &runs.to_string()], 1).remove(0);
         }
+        assert!(count(&cell, "fail") > 0 && count(&cell, "invalid") == 0, "{cell}");
+
+        step("the file that the sweep has written repeats the loss");
+        let report = run_until_it_fails(rig, cell["file"].as_str().expect("a drill file"), MAX_POWER_CUTS);
+        // If its file ends in zeros, Redis does not start again.
+        assert!(has_lost_writes(&report) || text(&report, false).contains("Bad file format"));
     });
 }
 
@@ -53,10 +72,10 @@ fn only_a_power_cut_tells_the_settings_of_redis_apart() {
 fn nats_and_postgresql_lose_writes_only_with_their_default_settings() {
     on_a_new_cluster(2, |rig, _| {
         for (fast, durable) in [("nats/default", "nats/always"), ("postgresql/asynchronous", "postgresql/synchronous")] {
-            assert!(has_lost_writes(&valid_run(rig, &example(fast), &[])));
+            assert!(has_lost_writes(&run_expecting(Fail, rig, &example(fast), &[])));
             // A wrong FAIL is often a rare one. Emulated runs take too long for that.
             for _ in 0..if rig.dilation() == 1 { 5 } else { 1 } {
-                assert_eq!(valid_run(rig, &example(durable), &[]).judgement.result, DrillOutcome::Pass);
+                run_expecting(Pass, rig, &example(durable), &[]);
             }
         }
     });
@@ -65,7 +84,10 @@ fn nats_and_postgresql_lose_writes_only_with_their_default_settings() {
 #[test]
 fn every_fault_of_a_sweep_is_proven_and_repaired() {
     on_a_new_cluster(2, |rig, out| {
-        for cell in sweep(rig, out, &[&example("redis/always")], 12) {
+        let cells = sweep(rig, out, &[&example("redis/always")], 12);
+        let faults: Vec<&str> = cells.iter().map(|cell| cell["fault"].as_str().expect("a name")).collect();
+        assert_eq!(faults, FAULTS.map(|(name, _)| name));
+        for cell in cells {
             // A single replica has no peer.
             assert_eq!(
                 count(&cell, "pass"),
@@ -130,7 +152,7 @@ fn a_web_service_is_set_up_once_and_judged_without_code() {
 
         step("overlapping faults and a command");
         let (file, junit) = (edited("", ""), dir.join("junit.xml"));
-        let report = valid_run(rig, &file, &["--gate", "max_gap=5 s", "--junit", &junit.to_string_lossy()]);
+        let report = run_expecting(Fail, rig, &file, &["--gate", "max_gap=5 s", "--junit", &junit.to_string_lossy()]);
         assert_eq!(
             (report.record.steps.len(), report.judgement.reasons.len()),
             (4, 2),
@@ -168,10 +190,8 @@ fn a_web_service_is_set_up_once_and_judged_without_code() {
 
         step("a changed manifest, and a pod that does not come back");
         std::fs::write(dir.join("web.yaml"), WEB.replace("stale lock", "damaged file")).expect("written");
-        let report = valid_run(rig, &edited("pause-pod", "kill-pod"), &["--gate", "recover=10 s"]);
-        assert!(
-            report.judgement.result == DrillOutcome::Fail && ktcw_drill::report::text(&report, false).contains("damaged file")
-        );
+        let report = run_expecting(Fail, rig, &edited("pause-pod", "kill-pod"), &["--gate", "recover=10 s"]);
+        assert!(text(&report, false).contains("damaged file"));
         assert!(snapshots() != first && snapshots().len() == first.len());
     });
 }

@@ -5,6 +5,7 @@ use crate::evidence::Remove;
 use crate::lan::{Lan, host_command};
 use crate::rig::{FAILED_AS_IN_AN_OUTAGE, Rig, command, command_with, host_time, image_programs, step};
 use crate::shop;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::Ordering;
@@ -28,6 +29,9 @@ const STANDALONE: [(&str, &str); 3] = [("formats.md", "true"), ("forks.md", "tru
 
 /// The page that needs simulated hosts.
 const HOSTS: &str = "hosts.md";
+
+/// The page that `full::clients` runs, because it needs the image of Prometheus.
+const PROMETHEUS: &str = "prometheus.md";
 
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/");
 
@@ -82,12 +86,10 @@ impl Drop for Background {
 
 #[test]
 fn every_page_with_commands_is_tested() {
-    for page in command("grep", &["-rl", "--include=*.md", r"^\$ ", DOCS]).exits(0).out.lines() {
-        assert!(
-            GUIDE.iter().chain(&STANDALONE).map(|(name, _)| *name).chain([HOSTS]).any(|name| page == format!("{DOCS}{name}")),
-            "no test runs {page}"
-        );
-    }
+    let found = command("grep", &["-rl", "--include=*.md", r"^\$ ", DOCS]).exits(0).out;
+    let with_commands: BTreeSet<&str> = found.lines().map(|page| page.strip_prefix(DOCS).expect("a page")).collect();
+    let tested: BTreeSet<&str> = GUIDE.iter().chain(&STANDALONE).map(|(name, _)| *name).chain([HOSTS, PROMETHEUS]).collect();
+    assert_eq!(with_commands, tested);
 }
 
 #[test]
@@ -171,10 +173,14 @@ fn run_pages(rig: &Rig, pages: &[(&str, &str)], adapt: impl Fn(String) -> Vec<St
                 background.push(Background(proxy.expect("the proxy starts")));
                 line = "curl --silent --insecure --retry 10 --retry-connrefused https://127.0.0.1:6443/readyz".to_owned();
             }
-            let ran = shell(&line);
+            let mut ran = shell(&line);
+            // A busy host can make a run INVALID, which says nothing about the cluster. A FAIL is never repeated.
+            if line.contains("drill run") && ran.code == 4 {
+                step(&format!("{}{}", ran.out, ran.err));
+                ran = shell(&line);
+            }
             step(&format!("{name}: {line}: exit {} after {:.0} s", ran.code, ran.took.as_secs_f64()));
-            // A drill works if it reaches a verdict. `full::drills` tests whether drills meet their limits.
-            if ran.code != 0 && !(line.contains("drill run") && [3, 4].contains(&ran.code)) {
+            if ran.code != 0 {
                 step(&format!("{}{}", ran.out, ran.err));
                 failed.push(line);
             }

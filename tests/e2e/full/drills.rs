@@ -71,6 +71,7 @@ fn a_drill_killed_during_any_fault_is_fully_repaired() {
     let _guard = Remove(&rig);
     rig.up(&["--etcd", "3", "--workers", "2", ALL_ADDONS]).exits(0);
     let first = std::env::var("KTCW_E2E_ROW").map_or(1, |row| row.parse::<usize>().expect("KTCW_E2E_ROW is a row's number"));
+    assert!((1..=ALL.len()).contains(&first), "KTCW_E2E_ROW must be between 1 and {}", ALL.len());
     step(&format!("rows {first} to {} (KTCW_E2E_ROW sets the first row)", ALL.len()));
     ALL.iter().skip(first - 1).for_each(|row| killed_and_repaired(&rig, *row));
     rig.verifies();

@@ -119,7 +119,8 @@ fn many_forks_are_independent_and_leave_nothing() {
     for moment in ["copying snapshot", "resuming"] {
         class.killed_at(&["run", "--", "true"], moment);
         eventually("the fork of a killed run is deleted", Duration::from_secs(60), || {
-            !program(&["list"]).out.contains("run-") && libvirt_names() == before
+            let listed = program(&["list"]);
+            listed.code == 0 && !listed.out.contains("run-") && libvirt_names() == before
         });
     }
 

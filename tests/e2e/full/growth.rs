@@ -76,6 +76,7 @@ fn while_writing_to_the_api(rig: &Rig, config_map: &str, work: impl FnOnce()) {
 
 fn certificates_are_renewed_during_writes(rig: &Rig) {
     let before = serials(rig);
+    assert!(before.keys().any(|id| id.ends_with("-ca")) && before.keys().any(|id| !id.ends_with("-ca")), "{before:?}");
     let others = nodes(rig);
     let vms = boots(rig, &others);
     rig.run(&["certs", "renew", "--within", "30"]).exits(0);

@@ -15,7 +15,8 @@ fn a_running_cluster_gets_a_kubelet_on_its_controller_and_new_settings() {
         "apiVersion: v1\nkind: Pod\nmetadata: {{name: csi}}\nspec: {{nodeSelector: {{{CONTROL_PLANE_ROLE}: ''}}, \
          tolerations: [{{operator: Exists}}], containers: [{{name: csi, image: 'localhost/ktcw/pause:1.0'}}]}}"
     ));
-    rig.run(&["status"]).mentions("default/csi is Pending").mentions("--controller-kubelet");
+    eventually("status names the pod", SOON, || rig.run(&["status"]).exits(0).out.contains("default/csi is Pending"));
+    rig.run(&["status"]).exits(0).mentions("--controller-kubelet");
     let old_token = rig.kubectl("create token default");
     let place = tempfile::tempdir().expect("a directory");
     let webhook = place.path().join("webhook.yaml");

@@ -28,6 +28,7 @@ fn each_controller_loses_power_and_the_cluster_pauses_for_a_minute() {
         assert!(by.abs() < 1000 || (55_000..90_000).contains(&by), "{clock}");
         assert!(clock["left_ms"].as_i64().is_some_and(|left| left.abs() < 1000), "{clock}");
     }
+    assert_eq!(result["clocks"].as_array().map(Vec::len), Some(NODES.len()), "{result}");
     clocks_are_right(&rig, &NODES);
     healthy(&rig);
 

@@ -79,8 +79,18 @@ fn a_pod_is_isolated_from_its_first_packet() {
     assert!(!start("first", "egress=denied"));
     rig.on("controller-0", "systemctl restart containerd");
     assert!(!start("after-containerd", "egress=denied"));
+    let pods = ["free", "first", "after-containerd"];
+    let container = |pod: &str| rig.kubectl(&format!("get pod {pod} -o jsonpath={{.status.containerStatuses[0].containerID}}"));
+    let before = pods.map(container);
     rig.run(&["stop"]).exits(0);
     rig.run(&["start"]).exits(0);
+    // Until a pod has a new container, its log is that from before the reboot.
+    for (pod, old) in pods.into_iter().zip(before) {
+        eventually("the pod has a new container", SOON, || {
+            let new = container(pod);
+            !new.is_empty() && new != old
+        });
+    }
     eventually("the free pod connects again", SOON, || has_reached("free"));
     assert!(!has_reached("first") && !has_reached("after-containerd"));
 }

@@ -97,12 +97,12 @@ mod tests {
 
     #[tokio::test]
     async fn the_timeout_applies_to_each_call_and_not_to_the_whole_task() {
-        let short = Duration::from_millis(1500);
-        let call = move || tracked_call("observe", "u", short, || std::thread::sleep(Duration::from_secs(1)));
-        let several = move || {
-            call();
-            std::thread::sleep(Duration::from_secs(1));
-            call();
+        let several = || {
+            tracked_call("observe", "u", Duration::from_secs(1), || ());
+            // Longer than the timeout of either call.
+            std::thread::sleep(Duration::from_millis(2250));
+            // Only just long enough to be polled, so that a busy host does not make it time out.
+            tracked_call("observe", "u", Duration::from_secs(2), || std::thread::sleep(POLL_INTERVAL * 6 / 5));
             Ok(())
         };
         blocking(several).await.expect("no single call took too long");

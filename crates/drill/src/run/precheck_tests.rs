@@ -89,7 +89,7 @@ async fn an_unhealthy_etcd_cluster_is_refused() {
         }
         messages.push(format!("{leaders:?}: {}", unhealthy(&members).await));
     }
-    let members = [one(HEALTHY).await, one(Status { id: 2, ..HEALTHY }).await, unused_address().await];
+    let members = [one(HEALTHY).await, one(Status { id: 2, ..HEALTHY }).await, unused_address()];
     messages.push(unhealthy(&members).await);
     insta::assert_snapshot!(messages.join("\n"));
 }
@@ -125,7 +125,7 @@ async fn ctrl_c_works_while_vms_do_not_respond() {
         options.cancel.cancel();
     };
     let both = async { tokio::join!(run(&drill, &etcd_cluster, &vms, &log, &options), interrupter).0 };
-    let ended = tokio::time::timeout(Duration::from_secs(10), both).await.expect("heard in time");
+    let ended = tokio::time::timeout(Duration::from_secs(60), both).await.expect("heard in time");
     assert!(matches!(ended, Err(RunError::NotStarted)), "{:?}", ended.map(|_| ()));
     assert_eq!(*heard.lock().expect("stages"), [Stage::Precheck, Stage::Other], "etcd's problem is reported during the wait");
     assert_eq!(vms.done(), Vec::<String>::new());

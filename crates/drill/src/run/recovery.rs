@@ -55,8 +55,9 @@ impl Phases<'_> {
             last.from >= ended && pods.lacking(last).is_empty() && pods.restarted(last).is_empty()
         };
 
-        self.report_progress("waiting for the application");
-        let limit = self.drill.recovery_limit(timing) + STEADY;
+        let limit = self.drill.recovery_limit(timing);
+        self.report_progress(&format!("waiting up to {} of cluster time for the application", human(limit)));
+        let limit = limit + STEADY;
         let probes_wait = self.wait(load, ended, limit, probes_are_steady).await;
         load.history().probes_wait = probes_wait;
         let is_dead = |index| !load.history().usable(index, recently()).iter().any(|attempt| attempt.is_ok());
@@ -67,7 +68,7 @@ impl Phases<'_> {
         let now = Gap { from: self.clock.now(), to: self.clock.now() };
         let lacking = self.record.pod_history(&load.history().frames).lacking(now);
         if !lacking.is_empty() {
-            self.report_progress(&format!("waiting up to {}: {}", human(pods_limit), examples(&lacking)));
+            self.report_progress(&format!("waiting up to {} of cluster time: {}", human(pods_limit), examples(&lacking)));
         }
         let pods_wait = self.wait(load, self.clock.now(), pods_limit + STEADY, pods_are_steady).await;
         load.history().pods_wait = pods_wait;

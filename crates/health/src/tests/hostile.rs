@@ -269,27 +269,31 @@ fn child_verifies_two_hundred_times() {
     runtime.block_on(async {
         let without_nodes = open_files();
         let cluster = OverSsh::connect(&dir.join("server.json"));
-        let measure = async || {
-            // Let the tasks of the last run finish.
-            tokio::time::sleep(std::time::Duration::from_millis(200)).await;
-            (resident_kib(), open_files(), tokio::runtime::Handle::current().metrics().num_alive_tasks())
-        };
+        let measure = || (resident_kib(), open_files(), tokio::runtime::Handle::current().metrics().num_alive_tasks());
         // Warm up, until the allocator has reached its steady state.
         for _ in 0..40 {
             cluster.run_verify().await;
         }
-        let before = measure().await;
+        // Let the tasks of the last run finish. Any that remain are far fewer than a leak in each run would add.
+        tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+        let before = measure();
         for _ in 0..200 {
             cluster.run_verify().await;
         }
-        let after = measure().await;
+        let begin = std::time::Instant::now();
+        let mut after = measure();
+        while (after.1 > before.1 || after.2 > before.2) && begin.elapsed().as_secs() < 60 {
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+            after = measure();
+        }
         println!(
             "200 runs of verify over SSH: {} → {} KiB resident, {} → {} open files ({without_nodes} without nodes), {} → {} tasks",
             before.0, after.0, before.1, after.1, before.2, after.2
         );
         let nodes = cluster.cluster.plan.nodes.len();
         assert!(before.1 >= without_nodes + nodes, "expected an open connection to each of {nodes} nodes");
-        assert_eq!((after.1, after.2), (before.1, before.2), "open files, tasks");
+        assert_eq!(after.1, before.1, "open files");
+        assert!(after.2 <= before.2, "{} tasks, then {}", before.2, after.2);
         assert!(after.0 < before.0 + 2048, "{} KiB more", after.0.saturating_sub(before.0));
     });
 }

@@ -234,9 +234,13 @@ mod tests {
         let dir = tempfile::tempdir().expect("dir");
         let script = format!("#!/bin/sh\necho $$ > {}/pid\nexec sleep 300\n", dir.path().display());
         let script = crate::accel::tests::executable(dir.path(), script.as_bytes());
-        let stuck = attempt(&script, Duration::from_millis(500)).run(CpuModel::HostPassthrough);
-        assert!(matches!(stuck, Outcome::Failed { .. }), "{stuck:?}");
-        let pid = std::fs::read_to_string(dir.path().join("pid")).expect("it ran");
+        // On a busy host it may be killed before it has written its pid. It then gets more time.
+        let pid = [200, 2000, 20_000, 60_000].into_iter().find_map(|ms| {
+            let stuck = attempt(&script, Duration::from_millis(ms)).run(CpuModel::HostPassthrough);
+            assert!(matches!(&stuck, Outcome::Failed { why } if why.contains("no boot within")), "{stuck:?}");
+            std::fs::read_to_string(dir.path().join("pid")).ok().filter(|pid| pid.ends_with('\n'))
+        });
+        let pid = pid.expect("it ran");
         assert!(!Path::new("/proc").join(pid.trim()).exists(), "process {pid} is still running");
     }
 }

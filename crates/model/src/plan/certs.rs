@@ -263,7 +263,10 @@ mod tests {
             let node = cert.node.as_ref().expect("servers run on nodes");
             assert!(cert.ips.contains(&addresses.node(node)) && cert.ips.contains(&Ipv4Addr::LOCALHOST), "{}", cert.id);
         }
-        for cert in certs.iter().filter(|c| c.id.starts_with("kube-apiserver@")) {
+        let of_apiservers: Vec<_> = certs.iter().filter(|c| c.id.starts_with("kube-apiserver@")).collect();
+        assert_eq!(of_apiservers.len(), 3);
+        for cert in of_apiservers {
+            assert!(cert.usages.contains(&Usage::Server), "{}", cert.id);
             assert!(cert.ips.contains(&addresses.vip()) && cert.ips.contains(&addresses.kubernetes_service()));
         }
         for kubeconfig in &kubeconfigs {

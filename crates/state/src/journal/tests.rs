@@ -66,6 +66,7 @@ fn a_missing_journal_is_empty_and_its_lines_are_plain_json() {
     let dir = dir();
     assert_eq!(read(&dir.path().join("journal.jsonl")).expect("nothing yet"), History::default());
     let text = String::from_utf8(write_sample(dir.path())).expect("text");
+    assert_eq!(text.lines().count(), 8);
     for line in text.lines() {
         let value: Value = serde_json::from_str(line).expect("JSON");
         assert!(value["sum"].as_str().is_some_and(|sum| sum.len() == 8) && value["version"] == 1 && value["at"].is_string());

@@ -49,9 +49,10 @@ fn network_policies_are_enforced_and_pods_are_measured() {
     let pods = ["kubectl", "-n", "ktcw-system", "get", "pods", "-l", "app=witness", "-o"];
     let read = |path: &str| cluster.run(&[&pods[..], &[&format!("jsonpath={path}")]].concat()).exits(0).out;
     let (from, to) = (read("{.items[0].metadata.name}"), read("{.items[1].status.podIP}"));
-    let url = format!("http://{to}:8080/");
+    // A failure of `kubectl exec` itself must not count as a blocked request.
+    let script = format!("wget -q -T 2 -O - http://{to}:8080/ && echo reached || echo blocked");
     let asks = || {
-        cluster.run(&["kubectl", "-n", "ktcw-system", "exec", &from, "--", "wget", "-q", "-T", "2", "-O", "-", &url]).code == 0
+        cluster.run(&["kubectl", "-n", "ktcw-system", "exec", &from, "--", "sh", "-c", &script]).exits(0).out.contains("reached")
     };
     assert!(asks(), "there is no policy yet");
     let closed = json!({

@@ -3,8 +3,9 @@
 use super::{NODES, ready};
 use crate::evidence::Remove;
 use crate::identities::{all_differ, of_vms};
-use crate::rig::{Rig, clocks_are_right, command, libvirt_names, step};
+use crate::rig::{Rig, clocks_are_right, command, host_time, libvirt_names, step};
 use crate::writer::{get, put};
+use std::time::Duration;
 
 #[test]
 fn a_fork_continues_from_memory_with_its_own_identities() {
@@ -14,14 +15,17 @@ fn a_fork_continues_from_memory_with_its_own_identities() {
     step(&format!("forked and verified in {:.1} s", forked.took.as_secs_f64()));
     assert_eq!(forked.json()["from_memory"], true);
     let started = |rig: &Rig| rig.on("controller-0", "systemctl show --value --property InvocationID ktcw-memory");
-    assert_eq!(started(&fork), started(&cluster), "the fork did not boot");
+    let invocation = started(&cluster);
+    assert_ne!(invocation, "", "the unit has not run");
+    assert_eq!(started(&fork), invocation, "the fork did not boot");
 
     all_differ([of_vms(&cluster, &NODES), of_vms(&fork, &NODES)].concat());
     clocks_are_right(&fork, &NODES);
     step("podman accepts the new boot ID");
     fork.on("worker-0", "systemctl restart kube-proxy && podman exec kube-proxy true");
     step("the fork's addresses would lead to the original, so `open` forwards a port");
-    let open = ["5", env!("CARGO_BIN_EXE_ktcw-vm"), "open", "-c", "copy", "front", "--format", "json"];
+    let seconds = host_time(Duration::from_secs(5)).as_secs().to_string();
+    let open = [seconds.as_str(), env!("CARGO_BIN_EXE_ktcw-vm"), "open", "-c", "copy", "front", "--format", "json"];
     fork.run(&["kubectl", "create", "service", "nodeport", "front", "--tcp", "80"]).exits(0);
     assert_eq!(command("timeout", &open).first_event()["forwarded"], true);
     put(&fork, "owner", "fork");

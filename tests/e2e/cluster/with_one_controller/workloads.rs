@@ -1,7 +1,7 @@
 //! Basic features that users expect of any node: time zones, host ports, log collectors, host directories, a graceful shutdown.
 
 use super::ready;
-use crate::rig::{Rig, command, eventually};
+use crate::rig::{Rig, command, eventually, timeout_flag};
 use ktcw_engine::Reason;
 use std::time::Duration;
 
@@ -63,7 +63,10 @@ fn a_worker_stops_after_its_pods() {
     let before = uid();
     cluster.run(&["stop", "--node", "worker-1"]).exits(0).mentions("default/slow");
     cluster.run(&["start", "--node", "worker-1"]).exits(0);
-    assert_eq!(cluster.on("worker-1", "cat /var/slow/log"), "started\nhook\nclean\nstarted");
+    // `start` does not wait for the user's pods.
+    let log = || cluster.on("worker-1", "cat /var/slow/log");
+    eventually("the pod starts again", PATIENCE, || log().matches("started").count() > 1);
+    assert_eq!(log(), "started\nhook\nclean\nstarted");
     until_ready(&cluster, "slow");
     assert_eq!(uid(), before, "it is the same pod");
     cluster.run(&["kubectl", "delete", "pod/slow", "--grace-period=1"]).exits(0);
@@ -103,7 +106,7 @@ fn a_blocked_drain_names_the_budget_and_is_undone() {
 }
 
 fn until_ready(rig: &Rig, pod: &str) {
-    let timeout = format!("--timeout={}s", PATIENCE.as_secs());
+    let timeout = timeout_flag(PATIENCE.as_secs());
     rig.run(&["kubectl", "wait", "--for=condition=Ready", &format!("pod/{pod}"), &timeout]).exits(0);
 }
 

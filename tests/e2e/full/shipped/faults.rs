@@ -1,10 +1,10 @@
 //! `fault inject`, and faults that must respect a pod's own specification.
 
 use super::{Deployed, Running, busybox, cluster};
-use crate::rig::{Rig, command, command_with, eventually};
+use crate::rig::{Rig, command, command_with, eventually, host_time};
 use ktcw_engine::error::reason::Reason;
 use serde_json::json;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 #[track_caller]
 fn inject(rig: &Rig, line: &str) -> String {
@@ -72,7 +72,10 @@ fn a_deleted_pod_gets_its_whole_grace_period() {
     let Running(rig) = &cluster();
     let spec = json!({ "containers": [busybox("trap '' TERM; exec sleep 9999")], "terminationGracePeriodSeconds": 130 });
     let _pod = Deployed::new(rig, "lingering", 1, spec);
+    let began = Instant::now();
     inject(rig, "delete-pod --target pods=app=lingering");
+    // The pod ignores SIGTERM, and `fault inject` waits until it is gone. The margin is for the clocks of the VMs.
+    assert!(began.elapsed() >= host_time(Duration::from_secs(125)), "the pod was gone after {:?}", began.elapsed());
 }
 
 #[test]

@@ -1,10 +1,10 @@
 //! Setups from a project's own files, and how probes and commands reach what they install.
 
 use super::{Running, busybox, cluster, workload};
-use crate::examples::{example, has_lost_writes, valid_run};
+use crate::examples::{example, has_lost_writes, run_expecting};
 use crate::full::verdicts::{Application, report_of};
 use crate::rig::{Rig, command_with};
-use ktcw_drill::verdict::DrillOutcome::Pass;
+use ktcw_drill::verdict::DrillOutcome::{Fail, Pass};
 use serde_json::{Value, json};
 use std::path::Path;
 
@@ -101,6 +101,6 @@ fn commands_run_as_the_user_for_whom_we_became_root() {
 fn cloudnative_pg_loses_writes_only_with_its_default_replication() {
     let Running(rig) = &cluster();
     let _undo = Undo(rig);
-    assert!(has_lost_writes(&valid_run(rig, &example("cloudnative-pg/asynchronous"), &[])));
-    assert_eq!(valid_run(rig, &example("cloudnative-pg/synchronous"), &[]).judgement.result, Pass);
+    assert!(has_lost_writes(&run_expecting(Fail, rig, &example("cloudnative-pg/asynchronous"), &[])));
+    run_expecting(Pass, rig, &example("cloudnative-pg/synchronous"), &[]);
 }

@@ -6,9 +6,13 @@ mod server;
 use super::*;
 use crate::ssh::{Exit, run_ok};
 use server::Server;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::Ordering;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
+
+/// Nothing listens here. A port that a test has freed would not do: the kernel may give it to another test.
+const CLOSED: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
 
 fn node() -> NodeName {
     NodeName::controller(0)
@@ -83,8 +87,15 @@ async fn a_command_refused_by_the_server_is_an_error() {
     assert_eq!(server.commands().len(), 1);
 }
 
+/// Runs in a process of its own, so that the memory of other tests is not measured.
+#[test]
+fn excessive_output_is_truncated_without_buffering_it() {
+    ktcw_state::crash::passes("ssh::client::tests::child_receives_excessive_output", &[]);
+}
+
 #[tokio::test]
-async fn excessive_output_is_truncated_without_buffering_it() {
+#[ignore = "only as a child of the test above"]
+async fn child_receives_excessive_output() {
     let server = Server::start().await;
     let guests = server.guests();
     guests.run(&node(), cmd("echo warm up")).await.expect("ran");
@@ -142,7 +153,13 @@ async fn a_connection_lost_between_commands_is_reopened() {
         server.reset();
         if round == 2 {
             // Make sure that the client notices the loss before the next command. In the other rounds it may not have.
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            let link = guests.slots[&node()].current.lock().await.link.clone().expect("connected");
+            let noticed = async {
+                while !link.is_closed() {
+                    tokio::time::sleep(Duration::from_millis(5)).await;
+                }
+            };
+            tokio::time::timeout(Duration::from_secs(60), noticed).await.expect("the client notices the loss");
         }
     }
     guests.run(&node(), cmd("echo last")).await.expect("ran");
@@ -157,8 +174,19 @@ async fn a_hanging_command_times_out_and_frees_its_channel() {
     let server = Server::start().await;
     let guests = server.guests();
     assert!(guests.run(&node(), cmd("echo connect")).await.expect("ran").ok());
-    let error = guests.run(&node(), Cmd::new("hang", Duration::from_millis(300))).await.expect_err("a timeout");
-    assert!(matches!(&error, GuestError::Deadline { after, .. } if *after == Duration::from_millis(300)), "{error}");
+    // The clock jumps to the deadline once the command is running. The connection survives a silence of this length.
+    let (name, deadline) = (node(), Duration::from_secs(20));
+    let expire = async {
+        while server.commands().len() < 2 {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        tokio::time::pause();
+        tokio::time::advance(deadline).await;
+        tokio::time::resume();
+    };
+    let (result, ()) = tokio::join!(guests.run(&name, Cmd::new("hang", deadline)), expire);
+    let error = result.expect_err("a timeout");
+    assert!(matches!(&error, GuestError::Deadline { after, .. } if *after == deadline), "{error}");
     let closed = ktcw_model::wait::until(
         "the connection to close",
         Duration::from_secs(30),
@@ -175,7 +203,6 @@ async fn a_hanging_command_times_out_and_frees_its_channel() {
     );
     closed.await.expect("the channel is closed");
     // More commands than there are channels, so that they only succeed if each one frees its channel.
-    let name = node();
     let many = (0..CHANNELS * 2).map(|_| guests.run(&name, Cmd::new("hang", Duration::from_millis(200))));
     assert!(futures::future::join_all(many).await.iter().all(|r| matches!(r, Err(GuestError::Deadline { .. }))));
     assert!(guests.run(&node(), cmd("echo free")).await.expect("ran").ok());
@@ -201,7 +228,7 @@ async fn all_waiting_commands_time_out_if_the_ssh_server_does_not_respond() {
     let target = SshTarget { node: node(), addr: listener.local_addr().expect("bound"), host_key };
     let timing = Timing { connect: Duration::from_secs(1), ..Timing::default() };
     let guests = SshGuests::with_timing(vec![target], "root", &client_key, timing).expect("keys");
-    let (start, name) = (Instant::now(), node());
+    let name = node();
     let accept = async {
         let (mut socket, _) = listener.accept().await.expect("accepted");
         let mut all = Vec::new();
@@ -218,16 +245,15 @@ async fn all_waiting_commands_time_out_if_the_ssh_server_does_not_respond() {
         let GuestError::Connect { reason, .. } = &error else { panic!("{error}") };
         reasons.insert(reason.clone());
     }
-    // The commands share one connection attempt. Separate attempts would take 8 s.
-    assert!(start.elapsed() < Duration::from_secs(6), "{:?}", start.elapsed());
+    // The commands share one connection attempt, so no other connection is waiting to be accepted.
+    let another = listener.into_std().expect("a listener").accept();
+    assert_eq!(another.expect_err("only one attempt").kind(), std::io::ErrorKind::WouldBlock);
     insta::assert_snapshot!(Vec::from_iter(reasons).join("\n"));
 }
 
 #[tokio::test]
 async fn a_refused_connection_an_unknown_node_and_an_invalid_key_have_different_errors() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback");
-    let addr = listener.local_addr().expect("bound");
-    drop(listener);
+    let addr = CLOSED;
     let (client_key, host_key) = keys::generate("any").expect("made");
     let guests = SshGuests::new(vec![SshTarget { node: node(), addr, host_key }], "root", &client_key).expect("keys");
     let error = guests.run(&node(), cmd("true")).await.expect_err("refused");
@@ -304,9 +330,9 @@ async fn a_tunnel_supports_half_closing_and_reports_a_refused_connection() {
     drop(tunnel);
     let received = tokio::time::timeout(Duration::from_secs(30), echo).await.expect("closed").expect("no panic");
     assert_eq!(received, b"last words");
-    let error = guests.direct_tcpip(&node(), "127.0.0.1", port).await.expect_err("nobody listens");
+    let error = guests.direct_tcpip(&node(), "127.0.0.1", CLOSED.port()).await.expect_err("nobody listens");
     let GuestError::Connect { addr, .. } = &error else { panic!("{error}") };
-    assert!(addr.contains(&format!("127.0.0.1:{port}")) && addr.contains("controller-0"), "{error}");
+    assert!(addr.contains(&CLOSED.to_string()) && addr.contains("controller-0"), "{error}");
 }
 
 /// `verify` opens a dozen tunnels at once; a separate login for each would be expensive for the node.
@@ -331,13 +357,13 @@ async fn guest_tunnels_share_the_command_connection_and_report_the_unreachable_a
         assert_eq!(greeting, "hello");
     }
     greet.await.expect("no panic");
-    let error = guests.tunnel(&node(), to, within).await.expect_err("nobody listens any more");
-    assert!(matches!(&error, GuestError::TunnelFailed { to: address, .. } if *address == to.to_string()), "{error}");
+    let error = guests.tunnel(&node(), CLOSED, within).await.expect_err("nobody listens");
+    assert!(matches!(&error, GuestError::TunnelFailed { to: address, .. } if *address == CLOSED.to_string()), "{error}");
     assert!(guests.run(&node(), cmd("echo last")).await.expect("ran").ok());
     assert_eq!(server.seen.connections.load(Ordering::SeqCst), 1);
     // After the SSH connection was lost, the client reconnects and still reports the tunnel's destination as unreachable.
     server.reset();
-    let error = guests.tunnel(&node(), to, within).await.expect_err("nobody listens");
+    let error = guests.tunnel(&node(), CLOSED, within).await.expect_err("nobody listens");
     assert!(matches!(&error, GuestError::TunnelFailed { .. }), "{error}");
 }
 

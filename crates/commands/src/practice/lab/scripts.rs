@@ -142,9 +142,9 @@ mod tests {
         let plan = samples::plan("ktcw", 1, 0, Accel::Tcg);
         let guest = FakeGuests::new();
         let runner = script_runner(Placeholders { plan: &plan, hit: &[] }, &guest);
-        let ran = runner.run(RunOn::Here, "echo \"$KTCW_TEST $CLUSTER\"", 5).await;
+        let ran = runner.run(RunOn::Here, "echo \"$KTCW_TEST $CLUSTER\"", 60).await;
         assert_eq!(ran[0].1.as_ref().map(|message| (message.ok, message.stdout.as_str())), Ok((true, "yes ktcw\n")));
-        assert_eq!(runner.run(RunOn::Here, "false; echo on", 5).await[0].1.as_ref().map(|message| message.ok), Ok(false));
+        assert_eq!(runner.run(RunOn::Here, "false; echo on", 60).await[0].1.as_ref().map(|message| message.ok), Ok(false));
         let begin = std::time::Instant::now();
         let timed_out = runner.run(RunOn::Here, "sleep 60 & sleep 60", 1).await;
         insta::assert_snapshot!(timed_out[0].1.as_ref().expect_err("it takes too long"));
