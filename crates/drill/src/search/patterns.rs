@@ -47,7 +47,7 @@ const IS_AWAY: &[&str] = &["pause-pod", "partition-peers"];
 const IS_CUT_OFF: &[&str] = &["partition-peers"];
 
 /// The most productive ones first.
-pub const PATTERNS: [Pattern; 13] = [
+pub const PATTERNS: [Pattern; 14] = [
     Pattern { needs_young_data: true, ..pattern("all crash while the data is young", 1, &[Move(0, CRASHES, All, 1)]) },
     pattern("one forgets", 1, &[Move(0, FORGETS, Nth(0), 1)]),
     pattern("one is cut off", 2, &[Move(0, IS_CUT_OFF, Nth(0), 15)]),
@@ -56,6 +56,13 @@ pub const PATTERNS: [Pattern; 13] = [
         "one lags, one forgets, one is away",
         3,
         &[Move(0, IS_AWAY, Nth(0), 14), Move(10, FORGETS, Nth(1), 1), Move(10, IS_AWAY, Nth(2), 75)],
+    ),
+    // The kernel of a paused program still receives, so that replica may catch up from its sockets. This one cannot. The longer lag leaves
+    // time for an election, in case it was the leader.
+    pattern(
+        "one misses writes, one forgets, one is cut off",
+        3,
+        &[Move(0, IS_CUT_OFF, Nth(0), 22), Move(18, FORGETS, Nth(1), 1), Move(18, IS_CUT_OFF, Nth(2), 75)],
     ),
     pattern("all forget", 2, &[Move(0, FORGETS, All, 1)]),
     pattern("one lags, then the others crash", 2, &[Move(0, IS_AWAY, Nth(0), 10), Move(9, CRASHES, Others, 1)]),
