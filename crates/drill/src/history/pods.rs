@@ -157,8 +157,11 @@ impl<'a> PodHistory<'a> {
         let owners: BTreeSet<&str> = self.before.keys().copied().chain(frame.owners().map(String::as_str)).collect();
         let replicas = |owner: &str| {
             let (ready, others): (Vec<&PodState>, Vec<_>) = frame.pods_of(owner).partition(|pod| pod.ready && !is_dead(pod));
-            let state =
-                |pod: &&PodState| format!("{} is {}", pod.name, if pod.ready { "not restarted yet" } else { &pod.status });
+            let state = |pod: &&PodState| match pod.status.as_str() {
+                _ if pod.ready => format!("{} is not restarted yet", pod.name),
+                "Running" => format!("{} is running but not ready", pod.name),
+                status => format!("{} is {status}", pod.name),
+            };
             let not_ready = others.iter().map(state).collect();
             Replicas { owner: owner.to_owned(), ready: ready.len(), wanted: self.wanted(owner, frame), not_ready }
         };

@@ -103,6 +103,12 @@ impl<'a> Timeline<'a> {
         &self.phases.record.environment.timing
     }
 
+    /// How long the user waits for this much cluster time. Names both if they differ.
+    fn in_real_time(&self, length: Duration) -> String {
+        let real = self.phases.record.environment.time_dilation.to_host(length);
+        if real == length { human(real) } else { format!("{} ({} of cluster time)", human(real), human(length)) }
+    }
+
     /// Sets a time of a step to now.
     fn mark(&self, index: usize, time: fn(&mut StepRecord) -> &mut At) {
         *time(&mut self.steps.borrow_mut()[index]) = self.phases.clock.now();
@@ -112,8 +118,10 @@ impl<'a> Timeline<'a> {
     pub async fn run(&self) -> Result<(), Stop> {
         let Phases { drill, record, .. } = self.phases;
         if record.is_control {
-            self.phases.report_progress("control run: the same probes for the same time, but without a fault");
-            sleep(drill.length(self.timing())).await;
+            let length = drill.length(self.timing());
+            self.phases
+                .report_progress(&format!("control run: the same probes without a fault, for {}", self.in_real_time(length)));
+            sleep(length).await;
             return Ok(());
         }
         // Containers may have restarted during the baseline. Other targets have just been confirmed.
@@ -266,8 +274,9 @@ impl<'a> Timeline<'a> {
     async fn hold(&self, index: usize, hold: &Bound) -> Result<(), Stop> {
         let hold = hold.of(self.timing());
         let real = self.phases.record.environment.time_dilation.to_host(hold);
-        let in_cluster = if real == hold { String::new() } else { format!(" ({} of cluster time)", human(hold)) };
-        self.phases.report_stage(Stage::Hold(real), &format!("{HOLDING} {}{in_cluster}", human(real)));
+        let which =
+            if self.phases.drill.then.is_empty() { String::new() } else { format!(": {}", self.steps.borrow()[index].title) };
+        self.phases.report_stage(Stage::Hold(real), &format!("{HOLDING} {}{which}", self.in_real_time(hold)));
         sleep(hold).await;
         self.prove(index, true).await;
         self.mark(index, |step| &mut step.repair);

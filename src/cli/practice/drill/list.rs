@@ -6,7 +6,7 @@ use crate::cli::columns::{width, wrap};
 use crate::cli::{exit, render};
 use ktcw_commands::practice::drill::choose::drills;
 use ktcw_commands::practice::drill::setup::check_files;
-use ktcw_drill::file::application::Recovery;
+use ktcw_drill::file::application::{Consistency, Recovery};
 use ktcw_drill::file::catalogue::schema;
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::file::schedule::{Action, Step};
@@ -91,6 +91,7 @@ fn fault_words(fault: &Fault) -> String {
 fn word(value: &impl serde::Serialize) -> String {
     let value = serde_json::json!(value);
     match value.as_object().and_then(|table| table.iter().next()) {
+        Some((key, value)) if key == "replicas" => format!("{key} {} of {}", value["numbers"], value["of"]),
         Some((key, value)) => format!("{key} {value}"),
         None => value.as_str().unwrap_or_default().to_owned(),
     }
@@ -110,13 +111,20 @@ fn expectations(drill: &Drill) -> Vec<String> {
         Value::String(text) => Some(format!("{key} {text}")),
         other => Some(format!("{key} ≤ {other}")),
     };
-    let of_probes = drill.series().into_iter().map(|probe| {
-        let gap = probe.max_gap.as_ref().map(|gap| format!(", max_gap ≤ {gap}")).unwrap_or_default();
-        format!("{}: recover ≤ {}{gap}", probe.name, probe.recover)
+    // All clients have the same limits.
+    let (probes, clients) = (drill.probes.len(), drill.client.as_ref().map_or(0, |client| client.count));
+    let of_probes = drill.series().into_iter().take(probes + 1).enumerate().map(|(nth, limits)| {
+        let name = if nth == probes && clients > 1 { format!("the writes of each of {clients} clients") } else { limits.name };
+        let gap = limits.max_gap.map(|gap| format!(", max_gap ≤ {gap}")).unwrap_or_default();
+        format!("{name}: recover ≤ {}{gap}", limits.recover)
     });
+    let is_linearizable = drill.client.as_ref().is_some_and(|client| client.reads == Some(Consistency::Linearizable));
+    let of_data =
+        [(clients > 0, "no lost write"), (is_linearizable, "no stale read"), (drill.check.is_some(), "your check passes")];
+    let of_data = of_data.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned());
     let Recovery { pods, observe } = &drill.recovery;
     let of_pods = drill.watches_application().then(|| format!("all replicas ready ≤ {pods}, and steady for {observe}"));
-    expect.as_object().into_iter().flatten().filter_map(shown).chain(of_probes).chain(of_pods).collect()
+    expect.as_object().into_iter().flatten().filter_map(shown).chain(of_data).chain(of_probes).chain(of_pods).collect()
 }
 
 #[cfg(test)]
@@ -133,5 +141,11 @@ mod tests {
         }
         let one = |name: &str| text(&drills(name).expect("there")[0], 400);
         insta::assert_snapshot!(["leader-kill", "kubelet-stop", "blackout", "control-plane-power-off"].map(one).join("\n"));
+    }
+
+    #[test]
+    fn a_drill_with_clients_shows_what_it_expects_of_the_data() {
+        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/etcd/default.toml");
+        insta::assert_snapshot!(text(&drills(file).expect("the example")[0], 80));
     }
 }

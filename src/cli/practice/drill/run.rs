@@ -55,6 +55,8 @@ pub(super) struct Printer {
     is_brief: bool,
     /// Only the headline of the last run was printed.
     was_brief: bool,
+    /// The hint of the last run is about a state of the cluster that the next restore removes.
+    is_hint_outdated: bool,
     cluster: String,
     /// A control run that has passed is no result of its own.
     is_passing_control: bool,
@@ -71,6 +73,7 @@ impl Printer {
             alone: false,
             is_brief: false,
             was_brief: false,
+            is_hint_outdated: false,
             cluster,
             is_passing_control: false,
             cases: Vec::new(),
@@ -95,6 +98,7 @@ impl RunObserver for Printer {
         ));
         self.is_passing_control = report.is_passing_control();
         self.was_brief = self.is_brief && judgement.result == DrillOutcome::Pass;
+        self.is_hint_outdated = self.is_brief && judgement.result == DrillOutcome::Fail && !record.is_control;
         if self.format == Format::Text && self.was_brief {
             render::print_line(&format!("{name}: {}", headline(report)));
         } else if self.format == Format::Text {
@@ -110,6 +114,7 @@ impl RunObserver for Printer {
         if self.format == Format::Text && !self.was_brief {
             page.iter().for_each(|page| render::print_line(&format!("  timeline  file://{}", page.display())));
             render::print_line(&format!("  report    ktcw-vm drill report {run} -c {}", self.cluster));
+            let hint = hint.filter(|_| !self.is_hint_outdated);
             render::print_line(&hint.map_or_else(String::new, |hint| format!("hint: {hint}\n")));
         }
     }

@@ -106,7 +106,12 @@ impl Searcher {
             }
             let (attempt, drill) = search.next(&space).map_err(stuck)?;
             let has_enough = !attempt.is_repeat && self.request.schedules.is_some_and(|wanted| search.count() >= wanted);
-            if has_enough || !std::mem::take(&mut is_first) && time_left().is_zero() {
+            if has_enough {
+                runner.env.status("the schedules are done; the same command with a higher --schedules continues the search");
+                break;
+            }
+            if !std::mem::take(&mut is_first) && time_left().is_zero() {
+                runner.env.status("the budget is spent; the same command continues the search");
                 break;
             }
             let again = if attempt.is_repeat { ", again from the snapshot" } else { "" };

@@ -123,6 +123,10 @@ async fn fingerprint(api: &Api, scope: &Scope) -> Result<Value, ApiError> {
 
 /// `None`: there is no such file yet.
 pub(super) fn read_progress<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, OpError> {
+    // Otherwise the first write would fail, after the whole setup.
+    if let Some(file) = path.ancestors().skip(1).find(|parent| parent.is_file()) {
+        return Err(OpError::usage(format!("{} is not a directory", file.display())).hint("choose another --out"));
+    }
     let unreadable =
         |why: &dyn Display| OpError::usage(format!("{}: {why}", path.display())).hint("delete it, or choose another --out");
     let read = || {
@@ -165,6 +169,15 @@ fn relative(from: &Path, to: &Path) -> PathBuf {
 mod tests {
     use super::*;
     use ktcw_drill::file::catalogue::find;
+
+    #[test]
+    fn progress_may_be_missing_but_its_directory_must_not_be_a_file() {
+        let parent = tempfile::tempdir().expect("a directory");
+        let progress = parent.path().join("out/shard/search.json");
+        assert_eq!(read_progress::<u8>(&progress).expect("none yet"), None);
+        write(&parent.path().join("out"), "").expect("written");
+        assert_eq!(read_progress::<u8>(&progress).expect_err("a file").kind, Kind::Usage);
+    }
 
     #[test]
     fn the_file_of_a_failure_can_move_with_its_project() {
