@@ -365,9 +365,14 @@ pub fn host_time(cluster_time: Duration) -> Duration {
     cluster_time * clusters.filter_map(|cluster| dilation_of(&cluster.path())).max().unwrap_or(1) as u32
 }
 
+/// Like `host_time`, in seconds, for the options of other programs.
+pub fn host_seconds(cluster_seconds: u64) -> u64 {
+    host_time(Duration::from_secs(cluster_seconds)).as_secs()
+}
+
 /// kubectl's `--timeout`, for seconds of cluster time.
 pub fn timeout_flag(seconds: u64) -> String {
-    format!("--timeout={}s", host_time(Duration::from_secs(seconds)).as_secs())
+    format!("--timeout={}s", host_seconds(seconds))
 }
 
 /// Asserts that each node's clock is within a second of the host's, or within three under dilation.

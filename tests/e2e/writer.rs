@@ -2,7 +2,7 @@
 //! `soak` use it; every acknowledged write must be present afterwards. It writes through `ktcw-vm etcdctl` and `ktcw-vm kubectl`,
 //! as a user would, and counts only commands that exit with 0.
 
-use crate::rig::{Rig, host_time, step};
+use crate::rig::{Rig, host_seconds, step};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,7 +22,7 @@ pub fn written_while<T>(rig: &Rig, prefix: &str, first: usize, work: impl FnOnce
 
 /// The same, with a pause after each write.
 pub fn written_every<T>(rig: &Rig, prefix: &str, first: usize, rest: Duration, work: impl FnOnce() -> T) -> (T, Acknowledged) {
-    let timeout = format!("--command-timeout={}s", host_time(Duration::from_secs(2)).as_secs());
+    let timeout = format!("--command-timeout={}s", host_seconds(2));
     let put = |key: &str, value: &str| rig.run(&["etcdctl", "put", key, value, &timeout]).code == 0;
     let (done, written) = writing(put, (prefix, first), rest, work);
     (done, written.acknowledged)
@@ -32,7 +32,7 @@ pub fn written_every<T>(rig: &Rig, prefix: &str, first: usize, rest: Duration, w
 /// so that a later write cannot hide a lost one.
 pub fn api_written_while<T>(rig: &Rig, config_map: &str, work: impl FnOnce() -> T) -> (T, Written) {
     rig.run(&["kubectl", "create", "configmap", config_map]).exits(0);
-    let timeout = format!("--request-timeout={}s", host_time(Duration::from_secs(5)).as_secs());
+    let timeout = format!("--request-timeout={}s", host_seconds(5));
     let put = |key: &str, value: &str| {
         let patch = json!({ "data": { key: value } }).to_string();
         let words = ["kubectl", "patch", "configmap", config_map, "--type=merge", "--patch", &patch, &timeout];

@@ -1,7 +1,7 @@
 //! Failures outside of drills: `verify` reports them, the API stays reachable, and `up` repairs them.
 
 use super::{NODES, SIZE, ready};
-use crate::rig::{Rig, artefacts, command, eventually, host_time, step, virsh};
+use crate::rig::{Rig, artefacts, command, eventually, host_seconds, host_time, step, virsh};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -113,7 +113,7 @@ fn answers_again(cluster: &Rig, begin: Instant, longest: Duration, done: impl Fn
     const STOPPING: Duration = Duration::from_secs(20);
     let ca = cluster.dir().join("pki/ca/kubernetes-ca.pem").display().to_string();
     let url = format!("https://{}:6443/readyz", cluster.vip());
-    let max_time = host_time(Duration::from_secs(1)).as_secs().to_string();
+    let max_time = host_seconds(1).to_string();
     let (mut in_a_row, mut back, mut last) = (0, Duration::ZERO, String::new());
     eventually("the API answers through the virtual address", longest + STOPPING, || {
         let done = done();

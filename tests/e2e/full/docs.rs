@@ -3,13 +3,12 @@
 use crate::cluster::SIZE;
 use crate::evidence::Remove;
 use crate::lan::{Lan, host_command};
-use crate::rig::{FAILED_AS_IN_AN_OUTAGE, Rig, command, command_with, host_time, image_programs, step};
+use crate::rig::{FAILED_AS_IN_AN_OUTAGE, Rig, command, command_with, host_seconds, image_programs, step};
 use crate::shop;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 /// The pages, each with a command that prepares for it. They run in this order, so each can use what earlier pages left.
 const GUIDE: [(&str, &str); 9] = [
@@ -153,7 +152,7 @@ fn run_pages(rig: &Rig, pages: &[(&str, &str)], adapt: impl Fn(String) -> Vec<St
     let path = format!("{place}:{}:{}:{}", program.with_file_name("").display(), image_programs(), env!("PATH"));
     let environment = [("PATH", path), ("KUBECONFIG", format!("{place}/config")), ("ARCHIVE", shop::archive())];
     let shell = |line: &str| {
-        let limit = host_time(Duration::from_secs(1200)).as_secs().to_string();
+        let limit = host_seconds(1200).to_string();
         let script = format!("set -eo pipefail; cd {place}; {line}");
         let words = [limit.as_str(), "bash", "-c", &script, "bash"].into_iter().chain(rig.accel().iter().map(String::as_str));
         command_with("timeout", &words.collect::<Vec<_>>(), &environment)

@@ -8,7 +8,7 @@ use crate::history::host::overlap;
 use crate::run::phases::Phases;
 use crate::workload::application::ApplicationLoad;
 use ktcw_fault::model::clock::{At, Gap, human};
-use ktcw_model::cluster_time::sleep;
+use ktcw_model::cluster_time::{describe, sleep};
 use ktcw_model::plural::examples;
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ impl Phases<'_> {
         };
 
         let limit = self.drill.recovery_limit(timing);
-        self.report_progress(&format!("waiting up to {} of cluster time for the application", human(limit)));
+        self.report_progress(&format!("waiting up to {} for the application", describe(limit)));
         let limit = limit + STEADY;
         let probes_wait = self.wait(load, ended, limit, probes_are_steady).await;
         load.history().probes_wait = probes_wait;
@@ -68,7 +68,7 @@ impl Phases<'_> {
         let now = Gap { from: self.clock.now(), to: self.clock.now() };
         let lacking = self.record.pod_history(&load.history().frames).lacking(now);
         if !lacking.is_empty() {
-            self.report_progress(&format!("waiting up to {} of cluster time: {}", human(pods_limit), examples(&lacking)));
+            self.report_progress(&format!("waiting up to {}: {}", describe(pods_limit), examples(&lacking)));
         }
         let pods_wait = self.wait(load, self.clock.now(), pods_limit + STEADY, pods_are_steady).await;
         load.history().pods_wait = pods_wait;

@@ -3,9 +3,8 @@
 use super::{NODES, ready};
 use crate::evidence::Remove;
 use crate::identities::{all_differ, of_vms};
-use crate::rig::{Rig, clocks_are_right, command, host_time, libvirt_names, step};
+use crate::rig::{Rig, clocks_are_right, command, host_seconds, libvirt_names, step};
 use crate::writer::{get, put};
-use std::time::Duration;
 
 #[test]
 fn a_fork_continues_from_memory_with_its_own_identities() {
@@ -24,7 +23,7 @@ fn a_fork_continues_from_memory_with_its_own_identities() {
     step("podman accepts the new boot ID");
     fork.on("worker-0", "systemctl restart kube-proxy && podman exec kube-proxy true");
     step("the fork's addresses would lead to the original, so `open` forwards a port");
-    let seconds = host_time(Duration::from_secs(5)).as_secs().to_string();
+    let seconds = host_seconds(5).to_string();
     let open = [seconds.as_str(), env!("CARGO_BIN_EXE_ktcw-vm"), "open", "-c", "copy", "front", "--format", "json"];
     fork.run(&["kubectl", "create", "service", "nodeport", "front", "--tcp", "80"]).exits(0);
     assert_eq!(command("timeout", &open).first_event()["forwarded"], true);

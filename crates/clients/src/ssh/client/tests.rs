@@ -14,6 +14,11 @@ use tokio::net::TcpListener;
 /// Nothing listens here. A port that a test has freed would not do: the kernel may give it to another test.
 const CLOSED: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
 
+async fn wait_for(what: &str, deadline: Duration, holds: impl Fn() -> bool) {
+    let probe = || async { holds().then_some(()).ok_or("not yet") };
+    ktcw_model::wait::until(what, deadline, Duration::from_millis(5), |_| (), probe).await.expect("in time");
+}
+
 fn node() -> NodeName {
     NodeName::controller(0)
 }
@@ -133,9 +138,7 @@ async fn a_command_is_not_sent_again_after_the_connection_was_lost() {
     assert_eq!(server.commands(), ["drop"]);
     let task = async { guests.run(&node(), cmd("hang")).await };
     let reset = async {
-        while server.commands().len() < 2 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        wait_for("the command to start", Duration::from_secs(60), || server.commands().len() >= 2).await;
         server.reset();
     };
     let (result, ()) = tokio::join!(task, reset);
@@ -154,12 +157,7 @@ async fn a_connection_lost_between_commands_is_reopened() {
         if round == 2 {
             // Make sure that the client notices the loss before the next command. In the other rounds it may not have.
             let link = guests.slots[&node()].current.lock().await.link.clone().expect("connected");
-            let noticed = async {
-                while !link.is_closed() {
-                    tokio::time::sleep(Duration::from_millis(5)).await;
-                }
-            };
-            tokio::time::timeout(Duration::from_secs(60), noticed).await.expect("the client notices the loss");
+            wait_for("the client to notice the loss", Duration::from_secs(60), || link.is_closed()).await;
         }
     }
     guests.run(&node(), cmd("echo last")).await.expect("ran");
@@ -177,9 +175,7 @@ async fn a_hanging_command_times_out_and_frees_its_channel() {
     // The clock jumps to the deadline once the command is running. The connection survives a silence of this length.
     let (name, deadline) = (node(), Duration::from_secs(20));
     let expire = async {
-        while server.commands().len() < 2 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        wait_for("the command to start", deadline, || server.commands().len() >= 2).await;
         tokio::time::pause();
         tokio::time::advance(deadline).await;
         tokio::time::resume();
@@ -187,21 +183,7 @@ async fn a_hanging_command_times_out_and_frees_its_channel() {
     let (result, ()) = tokio::join!(guests.run(&name, Cmd::new("hang", deadline)), expire);
     let error = result.expect_err("a timeout");
     assert!(matches!(&error, GuestError::Deadline { after, .. } if *after == deadline), "{error}");
-    let closed = ktcw_model::wait::until(
-        "the connection to close",
-        Duration::from_secs(30),
-        Duration::from_millis(10),
-        |_| (),
-        || async {
-            let closed = server.seen.closed.load(Ordering::SeqCst);
-            if closed == 1 {
-                ktcw_model::wait::Readiness::Ready(())
-            } else {
-                ktcw_model::wait::Readiness::NotYet(closed.to_string())
-            }
-        },
-    );
-    closed.await.expect("the channel is closed");
+    wait_for("the channel to close", Duration::from_secs(30), || server.seen.closed.load(Ordering::SeqCst) == 1).await;
     // More commands than there are channels, so that they only succeed if each one frees its channel.
     let many = (0..CHANNELS * 2).map(|_| guests.run(&name, Cmd::new("hang", Duration::from_millis(200))));
     assert!(futures::future::join_all(many).await.iter().all(|r| matches!(r, Err(GuestError::Deadline { .. }))));
@@ -330,7 +312,7 @@ async fn a_tunnel_supports_half_closing_and_reports_a_refused_connection() {
     drop(tunnel);
     let received = tokio::time::timeout(Duration::from_secs(30), echo).await.expect("closed").expect("no panic");
     assert_eq!(received, b"last words");
-    let error = guests.direct_tcpip(&node(), "127.0.0.1", CLOSED.port()).await.expect_err("nobody listens");
+    let error = guests.direct_tcpip(&node(), "127.0.0.1", CLOSED.port()).await.expect_err("the port is closed");
     let GuestError::Connect { addr, .. } = &error else { panic!("{error}") };
     assert!(addr.contains(&CLOSED.to_string()) && addr.contains("controller-0"), "{error}");
 }
@@ -357,13 +339,13 @@ async fn guest_tunnels_share_the_command_connection_and_report_the_unreachable_a
         assert_eq!(greeting, "hello");
     }
     greet.await.expect("no panic");
-    let error = guests.tunnel(&node(), CLOSED, within).await.expect_err("nobody listens");
+    let error = guests.tunnel(&node(), CLOSED, within).await.expect_err("the port is closed");
     assert!(matches!(&error, GuestError::TunnelFailed { to: address, .. } if *address == CLOSED.to_string()), "{error}");
     assert!(guests.run(&node(), cmd("echo last")).await.expect("ran").ok());
     assert_eq!(server.seen.connections.load(Ordering::SeqCst), 1);
     // After the SSH connection was lost, the client reconnects and still reports the tunnel's destination as unreachable.
     server.reset();
-    let error = guests.tunnel(&node(), CLOSED, within).await.expect_err("nobody listens");
+    let error = guests.tunnel(&node(), CLOSED, within).await.expect_err("the port is closed");
     assert!(matches!(&error, GuestError::TunnelFailed { .. }), "{error}");
 }
 
