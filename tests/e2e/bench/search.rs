@@ -1,17 +1,16 @@
-//! A search and the boot of a worker, compared with the last commit that had only sweeps.
+//! A search and the boot of a worker, compared with the last commit that had only sweeps. Both figures come from the same runs.
 
 use super::{judged, median};
 use crate::evidence::Remove;
 use crate::examples::example;
-use crate::rig::{Finished, JSON, Rig, command, mode, step, virsh};
-use serde_json::json;
+use crate::rig::{Rig, command, mode, step};
+use serde::Serialize;
+use serde_json::{Value, json};
 use std::path::Path;
-use std::time::Instant;
+use std::time::SystemTime;
 
-const FAULTS: [&str; 2] = ["kill-pod", "power-off"];
-/// How many runs of each fault are timed: one whole chain of a search, with its restore.
-const RUNS: usize = 5;
-const POWER_CUTS: usize = 3;
+/// How many runs of each fault are timed. The first three schedules of seed 1 hold a power cut as briefly as the sweep does.
+const RUNS: usize = 3;
 
 /// One of the two programs, with Redis on a cluster of its own.
 struct Contestant<'a> {
@@ -20,15 +19,20 @@ struct Contestant<'a> {
     directory: &'a Path,
 }
 
-impl Contestant<'_> {
-    fn try_run(&self, words: &[&str]) -> Finished {
-        let (verb, rest) = words.split_first().expect("a verb");
-        command(self.program, &[&[*verb, "-c", self.rig.cluster, "--yes"], rest].concat())
-    }
+/// The runs of one fault.
+#[derive(Debug, Serialize)]
+struct Series {
+    /// Real time from the end of the control run to the end of the last run, with all restores.
+    seconds: f64,
+    /// For each run, how long Redis did not answer through its Service, in cluster time.
+    outages_s: Vec<f64>,
+}
 
+impl Contestant<'_> {
     #[track_caller]
-    fn run(&self, words: &[&str]) -> Finished {
-        self.try_run(words).exits(0)
+    fn run(&self, words: &[&str]) {
+        let (verb, rest) = words.split_first().expect("a verb");
+        command(self.program, &[&[*verb, "-c", self.rig.cluster, "--yes"], rest].concat()).exits(0);
     }
 
     fn path(&self, name: &str) -> String {
@@ -41,50 +45,81 @@ impl Contestant<'_> {
         self.run(&[&["up", "--etcd", "1", "--workers", "1", "--no-golden"], dilation, &accel].concat());
     }
 
-    /// The seconds of `RUNS` runs. The first call does the setup, the control run and one more run, which do not count.
-    fn sweep(&self, fault: &str) -> f64 {
-        let (file, out, runs) = (example("redis/always"), self.path(fault), (RUNS + 1).to_string());
-        let words = ["drill", "sweep", &file, "--faults", fault, "--out", &out, "--runs", &runs, JSON[0], JSON[1], "--budget"];
-        // An unfinished sweep exits with 4.
-        assert_eq!(self.try_run(&[&words[..], &["0s"]].concat()).exits(4).json()["runs_left"], RUNS);
-        self.run(&[&words[..], &["24h"]].concat()).took.as_secs_f64()
+    fn sweep(&self, fault: &str) {
+        let (file, out, runs) = (example("redis/always"), self.path(fault), RUNS.to_string());
+        self.run(&["drill", "sweep", &file, "--faults", fault, "--out", &out, "--budget", "24h", "--runs", &runs]);
     }
 
-    /// Like `sweep`. Each schedule has this fault once.
-    fn search(&self, fault: &str) -> f64 {
+    /// Each schedule has this fault once.
+    fn search(&self, fault: &str) {
         let (original, file, out) = (example("redis/always"), self.path("single.toml"), self.path(&format!("search-{fault}")));
         let (home, drill) = (Path::new(&original).with_file_name(""), std::fs::read_to_string(&original).expect("the example"));
         std::fs::write(&file, format!("directory = {home:?}\nsearch.at_most.{fault} = 1\n{drill}")).expect("written");
-        let words = ["drill", "search", &file, "--faults", fault, "--out", &out, "--seed", "1", "--budget", "24h", "--schedules"];
-        self.run(&[&words[..], &["1"]].concat());
-        self.run(&[&words[..], &[&(RUNS + 1).to_string()]].concat()).took.as_secs_f64()
+        let runs = RUNS.to_string();
+        self.run(&[
+            "drill",
+            "search",
+            &file,
+            "--faults",
+            fault,
+            "--out",
+            &out,
+            "--seed",
+            "1",
+            "--budget",
+            "24h",
+            "--schedules",
+            &runs,
+        ]);
     }
 
-    /// Real seconds from power-on until Redis answers through its Service.
-    fn recovery(&self) -> f64 {
-        let (worker, controller) = (format!("{}-worker-0", self.rig.cluster), ["ssh", "controller-0", "--"]);
-        let address = self.run(&["kubectl", "get", "service/redis", "-o", "jsonpath={.spec.clusterIP}"]).out;
-        let ping = format!("timeout 1 bash -c 'exec 3<>/dev/tcp/{address}/6379; echo PING >&3; head -n 1 <&3' | grep -q PONG");
-        let wait = format!("for _ in $(seq 300); do {ping} && exit; sleep 0.5; done; exit 1");
-        let wait_for_redis = || self.run(&[&controller[..], &[&wait]].concat());
-        wait_for_redis();
-        virsh(&["destroy", &worker]).exits(0);
-        let began = Instant::now();
-        virsh(&["start", &worker]).exits(0);
-        wait_for_redis();
-        let seconds = began.elapsed().as_secs_f64();
-        self.run(&["start"]);
-        seconds
+    /// Reads the reports of the last control run and the `RUNS` runs after it. Both programs save a report as soon as its run ends.
+    fn last_series(&self) -> Series {
+        let paths =
+            std::fs::read_dir(self.rig.dir().join("reports")).expect("reports").map(|entry| entry.expect("a file").path());
+        let mut reports: Vec<(SystemTime, Value)> = paths
+            .filter(|path| path.extension().is_some_and(|extension| extension == "json"))
+            .map(|path| {
+                let saved = path.metadata().and_then(|metadata| metadata.modified()).expect("a time");
+                (saved, serde_json::from_slice(&std::fs::read(&path).expect("a report")).expect("JSON"))
+            })
+            .collect();
+        reports.sort_by_key(|(saved, _)| *saved);
+        let control = reports.iter().rposition(|(_, report)| report["record"]["is_control"] == true).expect("a control run");
+        let runs = &reports[control + 1..];
+        assert_eq!(runs.len(), RUNS);
+        Series {
+            seconds: runs[RUNS - 1].0.duration_since(reports[control].0).expect("sorted").as_secs_f64(),
+            outages_s: runs.iter().map(|(_, report)| outage_s(report)).collect(),
+        }
     }
 
-    /// The seconds of the runs of each fault, and of each recovery.
-    fn measure(&self, runs: fn(&Self, &str) -> f64) -> ([f64; FAULTS.len()], [f64; POWER_CUTS]) {
+    /// The series of `kill-pod` and of `power-off`.
+    fn measure(&self, try_fault: fn(&Self, &str)) -> [Series; 2] {
         self.up();
-        let seconds = (FAULTS.map(|fault| runs(self, fault)), std::array::from_fn(|_| self.recovery()));
-        step(&format!("{}: {RUNS} runs of {FAULTS:?} took {:.0?} s, recoveries {:.0?} s", self.program, seconds.0, seconds.1));
+        let all = ["kill-pod", "power-off"].map(|fault| {
+            try_fault(self, fault);
+            let series = self.last_series();
+            step(&format!("{}, {fault}: {series:.1?}", self.program));
+            series
+        });
         self.run(&["down"]);
-        seconds
+        all
     }
+}
+
+/// The longest gap of the first probe. The formats of the two programs have only its text in common, such as `1 min 02 s`.
+fn outage_s(report: &Value) -> f64 {
+    let checks = report["judgement"]["checks"].as_array().expect("checks");
+    let text = checks.iter().find(|check| check["id"] == "gap").and_then(|check| check["seen"].as_str()).expect("a gap");
+    let words: Vec<&str> = text.split(' ').collect();
+    let seconds = words.chunks(2).map(|pair| match (pair[0].parse::<f64>(), pair.get(1).copied()) {
+        (Ok(number), Some("min")) => number * 60.0,
+        (Ok(number), Some("s")) => number,
+        (Ok(number), Some("ms")) => number / 1000.0,
+        _ => panic!("{text} is not a duration"),
+    });
+    seconds.sum()
 }
 
 #[test]
@@ -93,15 +128,15 @@ fn a_search_judges_more_runs_than_the_old_sweep_and_workers_boot_faster() {
     let (rig, directory) = (&Rig::native("bench"), tempfile::tempdir().expect("a directory"));
     let _guard = Remove(rig);
     let directory = directory.path();
-    let (sweep_s, old_recovery_s) = Contestant { program: &old_program, rig, directory }.measure(Contestant::sweep);
-    let (search_s, recovery_s) = Contestant { program: "ktcw-vm", rig, directory }.measure(Contestant::search);
-    let total = |seconds: &[f64]| seconds.iter().sum::<f64>();
+    let [old_kills, old_cuts] = Contestant { program: &old_program, rig, directory }.measure(Contestant::sweep);
+    let [kills, cuts] = Contestant { program: "ktcw-vm", rig, directory }.measure(Contestant::search);
+    let per_run = (kills.seconds + cuts.seconds) / (old_kills.seconds + old_cuts.seconds);
     judged(
         "search",
-        json!({ "faults": FAULTS, "sweep_s": sweep_s, "search_s": search_s, "old_recovery_s": old_recovery_s, "recovery_s": recovery_s }),
+        json!({ "sweep": { "kill-pod": old_kills, "power-off": old_cuts }, "search": { "kill-pod": kills, "power-off": cuts } }),
         &[
-            ("a run of a search / of the old sweep", total(&search_s) / total(&sweep_s), 1.0 / 1.5, ""),
-            ("recovery from a power cut / the old one", median(&recovery_s) / median(&old_recovery_s), 0.7, ""),
+            ("a run of a search / of the old sweep", per_run, 1.0 / 1.5, ""),
+            ("outage after a power cut / the old one", median(&cuts.outages_s) / median(&old_cuts.outages_s), 0.7, ""),
         ],
     );
 }

@@ -86,6 +86,13 @@ pub struct Client {
 
 const MAX_CLIENTS: u8 = 64;
 
+impl Client {
+    /// How long the first `read` may take. All copies of the program start meanwhile, so a short `settle` does not apply to it.
+    pub fn start_timeout(&self, timing: &Timing) -> Duration {
+        self.settle.of(timing).max(Duration::from_secs(15))
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Consistency {

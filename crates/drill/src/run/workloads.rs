@@ -79,7 +79,7 @@ impl Phases<'_> {
                 }
             }
         };
-        let waited = retry("a first write", client.settle.of(timing) * 2 + client.timeout.of(timing), has_written).await;
+        let waited = retry("a first write", client.start_timeout(timing) * 2 + client.timeout.of(timing), has_written).await;
         waited
             .unwrap_or_else(|late| Err(Failure::application(late)))
             .map_err(|failure| failure.during("the client, before any fault"))

@@ -11,6 +11,7 @@ use crate::verdict::DrillOutcome;
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::{Bound, Timing};
 use ktcw_model::plural::counted;
+use std::collections::BTreeSet;
 
 /// The accepted chance of rejecting a candidate that fails as often as the drills before it.
 const MISS: f64 = 0.05;
@@ -57,6 +58,8 @@ pub struct Shrinker {
     /// The check that must keep failing. `None`: the original has not failed yet.
     pub check: Option<FailedCheck>,
     check_id: Option<String>,
+    /// The IDs of all checks that have failed in any run.
+    failed_ids: BTreeSet<String>,
     phase: Phase,
     candidates: Vec<Candidate>,
     /// The failures and runs of the earlier best drills.
@@ -68,11 +71,12 @@ pub struct Shrinker {
 impl Shrinker {
     /// `check_id`: that of the check to keep failing; by default, the first that fails. `final_runs`: how often the result runs in all.
     pub fn new(drill: Drill, check_id: Option<String>, final_runs: usize) -> Shrinker {
-        let (check, candidates, earlier, invalid) = Default::default();
+        let (check, failed_ids, candidates, earlier, invalid) = Default::default();
         Shrinker {
             best: Candidate::new(drill),
             check,
             check_id,
+            failed_ids,
             phase: Phase::Reproduce,
             candidates,
             earlier,
@@ -88,15 +92,24 @@ impl Shrinker {
     pub fn next(&self) -> Result<Option<&Drill>, Stuck> {
         self.invalid.check()?;
         match self.phase {
-            Phase::Reproduce if self.best.runs >= MAX_TRIES => Err(Stuck::NoFailure(self.best.runs)),
+            Phase::Reproduce if self.best.runs >= MAX_TRIES => Err(self.why_not_reproduced()),
             Phase::Confirm if self.best.runs >= self.final_runs => Ok(None),
             _ => Ok(Some(&self.turn().map_or(&self.best, |index| &self.candidates[index]).drill)),
+        }
+    }
+
+    /// Why `check` is still `None`. The wanted ID may be misspelt.
+    pub fn why_not_reproduced(&self) -> Stuck {
+        match self.check_id.clone().filter(|_| !self.failed_ids.is_empty()) {
+            Some(wanted) => Stuck::OtherFailure { wanted, others: Vec::from_iter(self.failed_ids.iter().cloned()).join(", ") },
+            None => Stuck::NoFailure(self.best.runs),
         }
     }
 
     /// `trial`: the result of the drill from `next`. Returns whether `best` has changed, or has failed for the first time.
     pub fn record(&mut self, trial: &Trial) -> bool {
         self.invalid.record(trial);
+        self.failed_ids.extend(trial.failed.iter().map(|failed| failed.id.clone()));
         if self.check.is_none() {
             self.check = trial.failed.iter().find(|failed| self.check_id.as_ref().is_none_or(|id| *id == failed.id)).cloned();
         }

@@ -78,6 +78,8 @@ pub enum Stuck {
     NoSchedule,
     #[error("the drill failed in 0 of {0} runs, so there is nothing to shrink")]
     NoFailure(usize),
+    #[error("check {wanted} has not failed; the failed checks are: {others}")]
+    OtherFailure { wanted: String, others: String },
 }
 
 /// The reasons of the invalid runs since the last valid one.

@@ -236,6 +236,7 @@ async fn the_shrinker_keeps_the_three_faults_of_a_loss_even_if_only_every_second
     }
     let mut for_another_check = Shrinker::new(noisy.clone(), Some("stale".to_owned()), 6);
     assert!(!for_another_check.record(&Trial::of(&run(&Quorum::new(&[FlushesLate]), &noisy, false).await)));
+    assert_eq!(for_another_check.why_not_reproduced(), Stuck::OtherFailure { wanted: "stale".into(), others: "lost".into() });
     assert_eq!(shrink(drill("", ""), |_| Vec::new()).await.err(), Some(Stuck::NoFailure(8)));
 }
 

@@ -93,7 +93,8 @@ pub(super) async fn run(watch: Arc<Watch>, stop: CancellationToken) {
 
 /// Reads the existing values, adds and reads values until `stop`, then does the final reads. The error has the number of the copy.
 async fn converse(copies: &mut [Conversation<'_>], stop: &CancellationToken) -> Result<(), (u8, Failure)> {
-    let existing = copies[0].read("first").await.map_err(|failure| (0, failure))?;
+    let timeout = copies[0].client.start_timeout(&copies[0].watch.timing);
+    let existing = copies[0].read("first", timeout).await.map_err(|failure| (0, failure))?;
     copies[0].watch.history().writes = Writes::after(&existing);
     let mut working = Vec::new();
     for copy in copies.iter_mut() {
@@ -186,7 +187,7 @@ impl<'a> Conversation<'a> {
         let Watch { timing, clock, .. } = self.watch;
         let end = clock.now().plus(self.client.settle.of(timing));
         for count in 1..=FINAL_READS {
-            let replicas = self.read("final").await?;
+            let replicas = self.read("final", self.client.settle.of(timing)).await?;
             let read = Read { answered: clock.now(), is_settled, replicas };
             // A client that names the replicas has chosen them itself, so another read would show the same.
             let is_enough = !read.replicas.contains_key("") || count >= MIN_FINAL_READS && read.answered >= end;
@@ -200,19 +201,19 @@ impl<'a> Conversation<'a> {
         Ok(true)
     }
 
-    /// Repeats a `read` until it succeeds, for at most `settle`.
-    async fn read(&mut self, which: &str) -> Result<ReplicaValues, Failure> {
-        let Watch { timing, clock, .. } = self.watch;
-        let (began, settle) = (clock.now(), self.client.settle.of(timing));
+    /// Repeats a `read` until it succeeds, for at most `timeout`.
+    async fn read(&mut self, which: &str, timeout: Duration) -> Result<ReplicaValues, Failure> {
+        let clock = &self.watch.clock;
+        let began = clock.now();
         loop {
-            let reply = self.ask(Request::Read, READ, settle).await?;
+            let reply = self.ask(Request::Read, READ, timeout).await?;
             let failure = match reply {
                 Some(reply @ Reply { result: Outcome::Ok, .. }) => return reply.into_values(),
                 Some(reply) => Failure::application(format!("the {which} read kept failing: {}", self.reason(&reply))),
-                None => Failure::user(format!("it did not answer the {which} read within {} (settle)", human(settle))),
+                None => Failure::user(format!("it did not answer the {which} read within {} (settle)", human(timeout))),
             };
             let tried = Gap { from: began, to: clock.now() };
-            if tried.length() >= settle {
+            if tried.length() >= timeout {
                 let was_disconnected = !overlap(tried, &self.watch.history().disconnected).is_zero();
                 return Err(if was_disconnected {
                     Failure::ours(format!("{failure}, while our own connection was down"))

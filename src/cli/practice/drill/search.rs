@@ -72,9 +72,8 @@ pub async fn shrink(global: &Global, args: &DrillShrink) -> Result<u8, OpError> 
     let ended = Box::pin(shrink::run(&env, &mut shrinker, args.budget, &file, &mut Printer::brief(global.format, &env))).await;
     let (best, is_done) = (&shrinker.best, matches!(ended, Ok(true)));
     let Some(check) = &shrinker.check else {
-        return Err(ended
-            .err()
-            .unwrap_or_else(|| OpError::failed(format!("the budget is spent, and the drill {}", best.tally()))));
+        let spent = || OpError::failed(format!("the budget is spent, and {}", shrinker.why_not_reproduced()));
+        return Err(ended.err().unwrap_or_else(spent));
     };
     let steps: Vec<String> = best.drill.schedule().iter().map(describe).collect();
     render::print_line(&match global.format {

@@ -10,7 +10,7 @@ use ktcw_drill::search::summary::{Summary, describe, failure_file};
 use ktcw_drill::search::trial::{Stuck, Trial};
 use ktcw_drill::search::{Search, Shard};
 use ktcw_engine::env::Env;
-use ktcw_engine::error::OpError;
+use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::records::snapshot::Name;
 use ktcw_fault::model::clock::human;
 use ktcw_model::host_time;
@@ -78,7 +78,11 @@ impl Searcher {
         let time_left = || end.saturating_duration_since(host_time::now());
         let mut runner = Runner::open(env, "drill search", observer).await?;
         if let Some(start) = runner.set_up(&self.request.drill).await? {
-            return Box::pin(self.search_from(&mut runner, &start, time_left)).await;
+            let ended = Box::pin(self.search_from(&mut runner, &start, time_left)).await;
+            return ended.map_err(|error| match (error.kind, &error.hint) {
+                (Kind::Interrupted, None) => error.hint("the same command continues the search"),
+                _ => error,
+            });
         }
         let installed = runner.save_installation("search").await?;
         Box::pin(self.search_from(&mut runner, &installed, time_left)).await.inspect_err(|_| runner.show_way_back(&installed))?;

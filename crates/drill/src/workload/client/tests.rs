@@ -10,16 +10,17 @@ use ktcw_fault::model::clock::Clock;
 use ktcw_fault::model::time_bounds::Timing;
 use std::sync::Mutex;
 
-/// Answers the first read, and then prints one entry of `answers` for each further request. It gets one `add`, then the final read.
+/// Takes longer than `settle` to start, answers the first read, and then prints one entry of `answers` for each further request. It gets
+/// one `add`, then the final read.
 async fn talk_to(answers: &'static [&str]) -> Result<Writes, Failure> {
-    let text =
-        "name = 'db'\nfault = { type = 'kill-pod' }\ntarget = { pod = 'db-0' }\nhold = '1 s'\nclient = { command = 'client' }";
+    let text = "name = 'db'\nfault = { type = 'kill-pod' }\ntarget = { pod = 'db-0' }\nhold = '1 s'\nclient = { command = 'client', settle = '1 s' }";
     let (drill, history) = (parse(text).expect("valid"), ApplicationHistory { attempts: vec![Vec::new()], ..Default::default() });
     let (application, show) = (Arc::new(World::new(&[], 0)), Arc::new(|_: &str| ()));
     let watch = Watch { application, drill, timing: Timing::native(), clock: Clock::start(), show, history: Mutex::new(history) };
     let (stop, (ours, theirs)) = (CancellationToken::new(), tokio::io::duplex(4096));
     let stop_writing = stop.clone();
     tokio::spawn(async move {
+        sleep(Duration::from_secs(5)).await;
         let mut theirs = BufReader::new(theirs);
         for (nth, answer) in ["{\"id\": 0, \"result\": \"ok\", \"values\": []}\n"].iter().chain(answers).enumerate() {
             theirs.read_line(&mut String::new()).await.expect("a request");
