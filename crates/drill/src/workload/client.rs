@@ -27,6 +27,9 @@ const MAX_LINE_BYTES: u64 = 64 << 20;
 const FINAL_READS: usize = 24;
 /// Slow reads stop after `settle`, but not before there are this many.
 const MIN_FINAL_READS: usize = 8;
+/// After a failed write, a copy waits at least this long for each copy that there is. A client usually reconnects then, and thousands
+/// of connections a second starve the API server of the controller that carries them.
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
 const READ: &str = r#""op": "read""#;
 
 #[derive(Deserialize)]
@@ -136,8 +139,9 @@ impl<'a> Conversation<'a> {
     async fn keep_adding(&mut self, stop: &CancellationToken) -> Result<(), Failure> {
         let Watch { drill, timing, clock, .. } = self.watch;
         let (series, timeout) = (drill.probes.len() + usize::from(self.number), self.client.timeout.of(timing));
+        let interval = Duration::from_millis(drill.load.interval_ms.into());
         while !stop.is_cancelled() {
-            let (sent, next) = (clock.now(), cluster_time::Instant::now() + Duration::from_millis(drill.load.interval_ms.into()));
+            let (sent, began) = (clock.now(), cluster_time::Instant::now());
             let (index, value) = {
                 let writes = &mut self.watch.history().writes;
                 let index = writes.adds.len();
@@ -151,8 +155,9 @@ impl<'a> Conversation<'a> {
                 Some(reply) => Some(Failure::application(self.reason(&reply))),
                 None => Some(Failure::application(format!("no answer within {}", human(timeout)))),
             };
+            let pause = if failure.is_some() { interval.max(RETRY_PAUSE * self.client.count.into()) } else { interval };
             self.watch.history().attempts[series].push(Attempt { sent, ended: clock.now(), failure });
-            cluster_time::sleep_until(next).await;
+            cluster_time::sleep_until(began + pause).await;
         }
         Ok(())
     }

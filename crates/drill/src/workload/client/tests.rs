@@ -13,7 +13,7 @@ use std::sync::Mutex;
 /// Takes longer than `settle` to start, answers the first read, and then prints one entry of `answers` for each further request. It gets
 /// one `add`, then the final read.
 async fn talk_to(answers: &'static [&str]) -> Result<Writes, Failure> {
-    let text = "name = 'db'\nfault = { type = 'kill-pod' }\ntarget = { pod = 'db-0' }\nhold = '1 s'\nclient = { command = 'client', settle = '1 s' }";
+    let text = "name = 'db'\nfault = { type = 'kill-pod' }\ntarget = { pod = 'db-0' }\nhold = '1 s'\nclient = { command = 'client', settle = '1 s', count = 32 }";
     let (drill, history) = (parse(text).expect("valid"), ApplicationHistory { attempts: vec![Vec::new()], ..Default::default() });
     let (application, show) = (Arc::new(World::new(&[], 0)), Arc::new(|_: &str| ()));
     let watch = Watch { application, drill, timing: Timing::native(), clock: Clock::start(), show, history: Mutex::new(history) };
@@ -49,6 +49,15 @@ async fn no_answer_means_unknown_and_a_late_answer_counts() {
     for (answers, outcome) in [(silent, Outcome::Unknown), (late, Outcome::Ok)] {
         let writes = talk_to(answers).await.expect("a complete conversation");
         assert_eq!((writes.adds[0].outcome, writes.findings()), (outcome, Some(Findings::default())));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_clients_pause_longer_after_a_failed_write() {
+    const FINAL_READ: &str = "{\"id\": 2, \"result\": \"ok\", \"replicas\": {\"a\": [1]}}\n";
+    for (answers, pause_ms) in [(&[ADDED, FINAL_READ], 25), (&["{\"id\": 1, \"result\": \"unknown\"}\n", FINAL_READ], 320)] {
+        let writes = talk_to(answers).await.expect("a complete conversation");
+        assert_eq!(writes.reads[0].answered.since(writes.adds[0].sent), Duration::from_millis(pause_ms));
     }
 }
 
