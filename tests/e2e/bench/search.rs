@@ -2,8 +2,9 @@
 
 use super::{judged, median};
 use crate::evidence::Remove;
-use crate::examples::example;
+use crate::examples::{example, search};
 use crate::rig::{Rig, command, mode, step};
+use ktcw_fault::model::time_bounds::{Bound, Timing};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::path::Path;
@@ -55,22 +56,8 @@ impl Contestant<'_> {
         let (original, file, out) = (example("redis/always"), self.path("single.toml"), self.path(&format!("search-{fault}")));
         let (home, drill) = (Path::new(&original).with_file_name(""), std::fs::read_to_string(&original).expect("the example"));
         std::fs::write(&file, format!("directory = {home:?}\nsearch.at_most.{fault} = 1\n{drill}")).expect("written");
-        let runs = RUNS.to_string();
-        self.run(&[
-            "drill",
-            "search",
-            &file,
-            "--faults",
-            fault,
-            "--out",
-            &out,
-            "--seed",
-            "1",
-            "--budget",
-            "24h",
-            "--schedules",
-            &runs,
-        ]);
+        let (summary, code) = search(self.rig, &file, Path::new(&out), &["--faults", fault], RUNS);
+        assert_eq!(code, 0, "{summary}");
     }
 
     /// Reads the reports of the last control run and the `RUNS` runs after it. Both programs save a report as soon as its run ends.
@@ -112,14 +99,8 @@ impl Contestant<'_> {
 fn outage_s(report: &Value) -> f64 {
     let checks = report["judgement"]["checks"].as_array().expect("checks");
     let text = checks.iter().find(|check| check["id"] == "gap").and_then(|check| check["seen"].as_str()).expect("a gap");
-    let words: Vec<&str> = text.split(' ').collect();
-    let seconds = words.chunks(2).map(|pair| match (pair[0].parse::<f64>(), pair.get(1).copied()) {
-        (Ok(number), Some("min")) => number * 60.0,
-        (Ok(number), Some("s")) => number,
-        (Ok(number), Some("ms")) => number / 1000.0,
-        _ => panic!("{text} is not a duration"),
-    });
-    seconds.sum()
+    let gap: Bound = text.replace("min", "m +").parse().expect("a duration");
+    gap.of(&Timing::native()).as_secs_f64()
 }
 
 #[test]

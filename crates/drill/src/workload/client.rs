@@ -27,7 +27,7 @@ const MAX_LINE_BYTES: u64 = 64 << 20;
 const FINAL_READS: usize = 24;
 /// Slow reads stop after `settle`, but not before there are this many.
 const MIN_FINAL_READS: usize = 8;
-/// After a failed write, a copy waits at least this long for each copy that there is. A client usually reconnects then, and thousands
+/// After a failed write, a copy waits at least this long times the number of copies. A client usually reconnects then, and thousands
 /// of connections a second starve the API server of the controller that carries them.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 const READ: &str = r#""op": "read""#;

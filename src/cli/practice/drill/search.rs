@@ -8,6 +8,7 @@ use ktcw_commands::practice::drill::search::{PAGE, SearchRequest, Searcher};
 use ktcw_commands::practice::drill::shrink;
 use ktcw_drill::file::catalogue::find;
 use ktcw_drill::search::summary::{Run, Summary, describe};
+use ktcw_drill::search::trial::Stuck;
 use ktcw_drill::verdict::DrillOutcome;
 use ktcw_engine::OpError;
 use serde_json::json;
@@ -72,8 +73,12 @@ pub async fn shrink(global: &Global, args: &DrillShrink) -> Result<u8, OpError> 
     let ended = Box::pin(shrink::run(&env, &mut shrinker, args.budget, &file, &mut Printer::brief(global.format, &env))).await;
     let (best, is_done) = (&shrinker.best, matches!(ended, Ok(true)));
     let Some(check) = &shrinker.check else {
-        let spent = || OpError::failed(format!("the budget is spent, and {}", shrinker.why_not_reproduced()));
-        return Err(ended.err().unwrap_or_else(spent));
+        // More runs may still fail, so it is too early to say that there is nothing to shrink.
+        let so_far = match shrinker.why_not_reproduced() {
+            Stuck::NoFailure(_) => format!("the drill {}", best.tally()),
+            other => other.to_string(),
+        };
+        return Err(ended.err().unwrap_or_else(|| OpError::failed(format!("the budget is spent, and {so_far}"))));
     };
     let steps: Vec<String> = best.drill.schedule().iter().map(describe).collect();
     render::print_line(&match global.format {
