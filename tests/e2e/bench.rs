@@ -92,7 +92,7 @@ pub fn judged(name: &str, mut report: Value, figures: &[(&str, f64, f64, &str)])
         // A figure without any measurement is NaN, which misses its target.
         let is_met = value <= target;
         let word = if is_met { "met" } else { "MISSED" };
-        step(&format!("{what:<44} {value:>8.2}{unit:<4}  target {target}{unit}: {word}"));
+        step(&format!("{what:<44} {value:>8.2}{unit:<4}  target {target:.2}{unit}: {word}"));
         if !is_met {
             missed.push(what);
         }

@@ -218,9 +218,12 @@ fn verify_chain(cert: &Parsed, ca_pem: &str, plan: &CertPlan, now: Timestamp) ->
     let algorithms = [webpki::ring::ECDSA_P256_SHA256];
     let anchors = [anchor];
     let message = |error: webpki::Error| error.to_string();
-    leaf.verify_for_usage(&algorithms, &anchors, &[], at, AnyUsage, None, None).map_err(message)?;
     // A missing usage is reported separately, not as a broken chain.
-    for usage in plan.usages.iter().filter(|usage| cert.usages.contains(usage_name(**usage))) {
+    let usages: Vec<&Usage> = plan.usages.iter().filter(|usage| cert.usages.contains(usage_name(**usage))).collect();
+    if usages.is_empty() {
+        leaf.verify_for_usage(&algorithms, &anchors, &[], at, AnyUsage, None, None).map_err(message)?;
+    }
+    for usage in usages {
         let usage = match usage {
             Usage::Server => KeyUsage::server_auth(),
             Usage::Client => KeyUsage::client_auth(),

@@ -69,7 +69,10 @@ impl Keyring {
             keyring.ensure_leaves(ca, &plans, now, lifetimes.leaf, &mut done)?;
         }
         keyring.ensure_api_server_keys(&mut done)?;
-        keyring.render_kubeconfigs(kubeconfigs)?;
+        // `load` has rendered the kubeconfigs whose certificates existed.
+        if !done.made.is_empty() {
+            keyring.render_kubeconfigs(kubeconfigs)?;
+        }
         for plan in kubeconfigs.iter().filter(|plan| plan.node.is_none()) {
             keyring.ensure_host_kubeconfig(plan, &mut done)?;
         }

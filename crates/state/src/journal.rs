@@ -284,8 +284,10 @@ fn parse_line(line: &[u8]) -> Result<(u32, Option<Record>), Defect> {
     if end[..CHECKSUM_LENGTH] != *checksum(&body).as_bytes() || end[CHECKSUM_LENGTH..] != *b"\"}\n" {
         return Err(Defect::WrongChecksum);
     }
-    let version = serde_json::from_slice::<Versioned>(&body).map_err(|_| Defect::NoVersion)?.version;
-    Ok((version, serde_json::from_slice(&body).ok()))
+    match serde_json::from_slice::<Record>(&body) {
+        Ok(record) => Ok((record.version, Some(record))),
+        Err(_) => Ok((serde_json::from_slice::<Versioned>(&body).map_err(|_| Defect::NoVersion)?.version, None)),
+    }
 }
 
 fn checksum(body: &[u8]) -> String {

@@ -149,7 +149,8 @@ fn run_on_this_computer(size: &[&str], pages: &[(&str, &str)]) {
 fn run_pages(rig: &Rig, pages: &[(&str, &str)], adapt: impl Fn(String) -> Vec<String>) {
     let directory = tempfile::tempdir().expect("a directory");
     let (place, program) = (directory.path().display(), Path::new(env!("CARGO_BIN_EXE_ktcw-vm")));
-    let path = format!("{place}:{}:{}:{}", program.with_file_name("").display(), image_programs(), env!("PATH"));
+    let inherited = std::env::var("PATH").expect("set by setup/env.sh");
+    let path = format!("{place}:{}:{}:{inherited}", program.with_file_name("").display(), image_programs());
     let environment = [("PATH", path), ("KUBECONFIG", format!("{place}/config")), ("ARCHIVE", shop::archive())];
     let shell = |line: &str| {
         let limit = host_seconds(1200).to_string();

@@ -8,12 +8,17 @@ mod host_impl;
 pub use fleet::{entry, fleet};
 
 use super::{Console, HostFacts, check_owner};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use flate2::Compression;
+use flate2::read::{DeflateDecoder, DeflateEncoder};
 use ktcw_model::host::HostError;
 use ktcw_model::host::{DomainState, Done, ObservedNetwork, Owner};
 use ktcw_model::plan::{DomainPlan, NetworkPlan, StoragePlan};
 use ktcw_model::spec::NodeName;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::io::Read as _;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use uuid::Uuid;
 
@@ -69,39 +74,34 @@ enum FakeVolume {
         bytes: u64,
     },
     Content {
-        #[serde(with = "compressed")]
-        bytes: Vec<u8>,
+        bytes: u64,
+        /// Deflated, in Base64: crash tests save the host after every change, and seeds are mostly zeros.
+        packed: String,
     },
 }
 
 impl FakeVolume {
+    fn with_content(content: &[u8]) -> FakeVolume {
+        let mut deflated = Vec::new();
+        // Reading from a slice cannot fail.
+        let _ = DeflateEncoder::new(content, Compression::fast()).read_to_end(&mut deflated);
+        FakeVolume::Content { bytes: content.len() as u64, packed: STANDARD.encode(deflated) }
+    }
+
+    fn content(&self) -> Option<Vec<u8>> {
+        let FakeVolume::Content { packed, .. } = self else { return None };
+        let (deflated, mut content) = (STANDARD.decode(packed).ok()?, Vec::new());
+        DeflateDecoder::new(deflated.as_slice()).read_to_end(&mut content).ok()?;
+        Some(content)
+    }
+
     fn capacity(&self) -> u64 {
         match self {
-            FakeVolume::Image { bytes } | FakeVolume::Overlay { bytes, .. } | FakeVolume::Blank { bytes } => *bytes,
-            FakeVolume::Content { bytes } => bytes.len() as u64,
+            FakeVolume::Image { bytes }
+            | FakeVolume::Overlay { bytes, .. }
+            | FakeVolume::Blank { bytes }
+            | FakeVolume::Content { bytes, .. } => *bytes,
         }
-    }
-}
-
-/// Serializes bytes compressed, because crash tests save the host after every change. Seeds are mostly zeros.
-mod compressed {
-    use base64::Engine as _;
-    use base64::engine::general_purpose::STANDARD;
-    use flate2::Compression;
-    use flate2::read::{DeflateDecoder, DeflateEncoder};
-    use serde::de::Error as _;
-    use serde::{Deserialize, Deserializer, Serializer, ser};
-    use std::io::Read as _;
-
-    pub fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
-        let mut short = Vec::new();
-        DeflateEncoder::new(bytes, Compression::fast()).read_to_end(&mut short).map_err(ser::Error::custom)?;
-        to.serialize_str(&STANDARD.encode(short))
-    }
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
-        let (short, mut bytes) = (STANDARD.decode(String::deserialize(from)?).map_err(D::Error::custom)?, Vec::new());
-        DeflateDecoder::new(short.as_slice()).read_to_end(&mut bytes).map_err(D::Error::custom)?;
-        Ok(bytes)
     }
 }
 
@@ -258,10 +258,7 @@ impl FakeHost {
 
     /// Content of a volume made by `ensure_content`.
     pub fn content(&self, pool: &str, volume: &str) -> Option<Vec<u8>> {
-        match self.lock().pools.get(pool)?.volumes.get(volume)? {
-            FakeVolume::Content { bytes } => Some(bytes.clone()),
-            _ => None,
-        }
+        self.lock().pools.get(pool)?.volumes.get(volume)?.content()
     }
 
     fn lock(&self) -> MutexGuard<'_, World> {

@@ -218,7 +218,7 @@ impl Volumes for FakeHost {
 
     fn ensure_content(&self, plan: &StoragePlan, volume: &str, bytes: &[u8], owner: &Owner) -> Result<Done, HostError> {
         self.change("ensure_content", volume, |world| {
-            let wanted = FakeVolume::Content { bytes: bytes.to_vec() };
+            let wanted = FakeVolume::with_content(bytes);
             let before = world.own_pool(plan, owner)?.volumes.insert(volume.to_owned(), wanted.clone());
             Ok(if before == Some(wanted) { Done::Unchanged } else { Done::Changed })
         })

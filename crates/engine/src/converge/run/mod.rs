@@ -281,8 +281,9 @@ fn ensure_keys(dir: &ClusterDir, plan: &Plan, changes_settings: bool, now: jiff:
         keyring.renew(&renamed, now, Lifetimes::default().leaf)?;
     }
     let (keyring, ensured) = Keyring::ensure(&dir.pki(), &plan.certs, &plan.kubeconfigs, now, Lifetimes::default())?;
-    let findings: Vec<String> =
-        keyring.check(&plan.certs, now).iter().filter(|f| !f.problem.is_warning()).map(ToString::to_string).collect();
+    // `ensure` has checked the certificates that existed.
+    let findings = if ensured.made.is_empty() { Vec::new() } else { keyring.check(&plan.certs, now) };
+    let findings: Vec<String> = findings.iter().filter(|f| !f.problem.is_warning()).map(ToString::to_string).collect();
     if !findings.is_empty() {
         return Err(OpError::failed(format!("invalid certificates:\n{}", findings.join("\n"))).hint("ktcw-vm certs list"));
     }
