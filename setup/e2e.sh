@@ -3,7 +3,7 @@
 # Runs tests with VMs, in a private libvirt and state directory. Needs root or sudo. Sets these variables for `tests/e2e`:
 #
 #   setup/e2e.sh full cluster::power           runs the tests of one file
-#   setup/e2e.sh full cluster::power::top      runs the tests whose names start with this
+#   setup/e2e.sh full cluster::power::top      runs the tests whose names contain this
 #
 # A suite is a selection of the modules that tests/e2e/main.rs lists. `make-up` is the first half of `e2e`. The tests run in the parts of
 # tests/e2e/parts.txt, and the shared clusters are deleted after each part.
@@ -12,9 +12,9 @@
 #   KTCW_E2E_MODE       `kvm`, `kvm-test-kernel` (the image's kernel does not boot with KVM, the test kernel does) or `tcg`
 #   KTCW_E2E_KERNEL     the unpacked test kernel, in mode kvm-test-kernel only
 #   KTCW_E2E_ARTEFACTS  a directory that is kept if a test fails; results to keep in any case go to `bench` next to it
-#   KTCW_HELM           the program helm, in the suite `full`
-#   KTCW_CONFORMANCE, KTCW_PROMETHEUS, KTCW_SHOP   the directories of setup/test-images.sh, in the suite `full`
-#   KTCW_OLD_PROGRAM, KTCW_UNDILATED_PROGRAM, KTCW_SWEEPING_PROGRAM   programs of setup/baseline.sh, in the suite `bench`
+#   KTCW_HELM           the program helm; this and the next two lines only if tests/e2e/needs.txt asks for them
+#   KTCW_CONFORMANCE, KTCW_PROMETHEUS, KTCW_SHOP   the directories of setup/test-images.sh
+#   KTCW_OLD_PROGRAM, KTCW_UNDILATED_PROGRAM, KTCW_SWEEPING_PROGRAM   programs of setup/baseline.sh
 #   XDG_STATE_HOME      an empty directory
 #
 # Variables for the caller: KTCW_E2E_MODE (default: detected), KTCW_TEST_KERNEL (default: ../shared/kernel/vmlinux.zst, if it exists),
@@ -30,14 +30,14 @@ suite=${1:-}
 cargo_flags=(--locked --workspace)
 case $suite in
   e2e) deadline=3600 filter=(bad_input:: kernel_crashes:: kvm:: power_cuts::) ;;
-  make-up) deadline=3600 ;;
+  make-up) deadline=3600 filter=(emulated::) ;;
   full) deadline=28800 filter=(--skip bench:: --skip soak:: --skip emulated::) ;;
   bench) deadline=14400 filter=(bench::) ;;
   soak) deadline=$((${KTCW_SOAK_SECONDS:-3600} + 3600)) filter=(soak::) ;;
   *) die 2 "usage: setup/e2e.sh e2e|make-up|full|bench|soak [libtest arguments…]" ;;
 esac
-# A name from the caller replaces the selection.
-case ${1:--} in -*) ;; *) filter=() ;; esac
+# A name from the caller replaces the selection. `full hosts::` must not select bench::hosts:: too.
+case ${1:--} in -*) ;; *) if [ "$suite" = full ]; then filter=(--skip bench::); else filter=(); fi ;; esac
 deadline=${KTCW_E2E_DEADLINE:-$deadline}
 program=$target/debug/ktcw-vm
 # The same as in tests/e2e/rig.rs, which explains them.
@@ -50,29 +50,42 @@ case ${KTCW_E2E_MODE:-} in
   *) die 2 "invalid KTCW_E2E_MODE '$KTCW_E2E_MODE'; use kvm, kvm-test-kernel or tcg" ;;
 esac
 
+selected_tests() { cargo test --quiet "${cargo_flags[@]}" --offline --test e2e -- --list "${filter[@]}" "$@"; }
+
+# Reads a list of tests, and prints each of their needs once.
+needs() {
+  awk 'FILENAME == "-" { tests = tests " " $1; next }
+    /^[a-z]/ { for (i = 2; i <= NF; i++) if (index(tests, " " $i) && !seen[$1]++) print $1 }' - tests/e2e/needs.txt
+}
+
+# export_output VARIABLE COMMAND…
+export_output() {
+  local output
+  output=$("${@:2}")
+  export "$1=$output"
+}
+
+build_need() {
+  case $1 in
+    addons) setup/images.sh "$program" --addons metrics,network-policies,load-balancer,ingress ;;
+    old-versions) setup/images.sh "$program" --kubernetes 1.36 --etcd-version 3.6 ;;
+    helm) export_output KTCW_HELM setup/tool.sh helm ;;
+    conformance | prometheus | shop) export_output "KTCW_${1^^}" setup/test-images.sh "$1" ;;
+    old-program) export_output KTCW_OLD_PROGRAM setup/baseline.sh e3c7842 ;;
+    sweeping-program) export_output KTCW_SWEEPING_PROGRAM setup/baseline.sh 5dbc908a ;;
+    undilated-program) export_output KTCW_UNDILATED_PROGRAM setup/baseline.sh b74a4dd ;;
+    valkey) setup/test-images.sh valkey >/dev/null || say "without the images of examples/valkey, its search will fail" ;;
+    *) setup/test-images.sh "$1" >/dev/null ;;
+  esac
+}
+
 # Build as the calling user, and before entering the namespace, which has no internet access.
 if [ "${KTCW_E2E_BUILT:-}" != 1 ]; then
   # This builds the program too.
   cargo test "${cargo_flags[@]}" --test e2e --test libvirt_real --no-run
-  "$root/setup/images.sh" "$program"
-  # The versions that tests/e2e/upgrade.rs starts with, and the add-ons.
-  case $suite in full | bench) "$root/setup/images.sh" "$program" --kubernetes 1.36 --etcd-version 3.6 --addons metrics,network-policies,load-balancer,ingress ;; esac
-  case $suite in e2e | full | bench) "$root/setup/test-images.sh" redis >/dev/null ;; esac
-  if [ "$suite" = full ]; then
-    for example in nats nats-releases postgresql cloudnative-pg etcd; do "$root/setup/test-images.sh" "$example" >/dev/null; done
-    "$root/setup/test-images.sh" valkey >/dev/null || say "without the images of examples/valkey, searches:: will fail"
-    KTCW_CONFORMANCE=$("$root/setup/test-images.sh" conformance)
-    KTCW_SHOP=$("$root/setup/test-images.sh" shop)
-    KTCW_PROMETHEUS=$("$root/setup/test-images.sh" prometheus)
-    KTCW_HELM=$("$root/setup/tool.sh" helm)
-    export KTCW_CONFORMANCE KTCW_HELM KTCW_PROMETHEUS KTCW_SHOP
-  fi
-  if [ "$suite" = bench ]; then
-    KTCW_OLD_PROGRAM=$("$root/setup/baseline.sh" e3c7842)
-    KTCW_UNDILATED_PROGRAM=$("$root/setup/baseline.sh" b74a4dd)
-    KTCW_SWEEPING_PROGRAM=$("$root/setup/baseline.sh" 5dbc908a)
-    export KTCW_OLD_PROGRAM KTCW_UNDILATED_PROGRAM KTCW_SWEEPING_PROGRAM
-  fi
+  setup/images.sh "$program"
+  needed=$(selected_tests "$@" | needs)
+  for need in $needed; do build_need "$need"; done
   if [ "$EUID" -ne 0 ]; then
     KTCW_E2E_BUILT=1 as_root "$root/setup/e2e.sh" "$suite" "$@"
     exit
@@ -246,7 +259,7 @@ only_crashes_failed() {
 # A shared cluster would take the processors from the tests that follow.
 remove_shared_clusters() {
   local cluster ktcw=(private exec env XDG_STATE_HOME="$work/state" "$program")
-  for cluster in ha3 small apps verdicts; do
+  for cluster in ktcw ha3 small apps verdicts; do
     [ ! -d "$work/state/ktcw-vm/$cluster" ] || "${ktcw[@]}" down -c "$cluster" --yes </dev/null
   done
 }
@@ -274,7 +287,7 @@ run_part() {
 
 mkfifo "$work/output"
 if [ "$suite" != make-up ]; then
-  selection=$(cargo test --quiet "${cargo_flags[@]}" --offline --test e2e -- --list "${filter[@]}" "$@" 8>&- | group_by_part)
+  selection=$(selected_tests "$@" 8>&- | group_by_part)
   [ -n "$selection" ] || die 2 "no test matches: $*"
   while read -r -a words; do run_part "${words[@]}"; done <<<"$selection"
 fi

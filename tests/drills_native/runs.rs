@@ -41,7 +41,8 @@ pub fn options(cluster: &Cluster) -> Options {
         kube: None,
         application: None,
         is_control: false,
-        is_chained: false,
+        is_shared: false,
+        handover: None,
         control: Vec::new(),
         contention: ktcw_drill::workload::host::of_this_computer(),
         progress: Arc::new(|_, text| {

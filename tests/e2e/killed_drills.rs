@@ -22,12 +22,13 @@ pub enum Next {
     Drill(&'static str),
 }
 
-/// A drill, the step at which it is killed (name, occurrence, and seconds into it), and what runs next.
+/// A drill, the step at which it is killed (name, occurrence, and seconds into it), and what runs next. A fault on several
+/// nodes prints all its steps before the first takes effect, unless they are a sequence.
 pub type Row = (&'static str, &'static str, usize, u64, Next);
 
 pub const ALL: [Row; 30] = [
     ("leader-kill", "kill etcd", 1, 0, Repair),
-    ("quorum-loss", "kill etcd", 2, 0, Drill("move-leader")),
+    ("quorum-loss", "kill etcd", 2, 1, Drill("move-leader")),
     ("apiserver-kill", HOLDING, 1, 0, Repair),
     ("lease-holder-kill", HOLDING, 1, 0, Up),
     ("leader-stop", "stop etcd", 1, 0, Up),
@@ -36,13 +37,13 @@ pub const ALL: [Row; 30] = [
     ("leader-freeze", HOLDING, 1, 0, Repair),
     ("leader-freeze", "resume", 1, 0, Up),
     ("leader-power-off", HOLDING, 1, 0, Repair),
-    ("blackout", "power off", 2, 0, Up),
+    ("blackout", "power off", 1, 1, Up),
     ("worker-power-off", "power on", 1, 0, Repair),
     ("move-leader", "move leadership", 1, 0, Repair),
     ("rolling-restart", "wait until all members follow", 2, 0, Drill("move-leader")),
     ("leader-flap", "kill the leader", 1, 10, Repair),
     ("isolate-leader", HOLDING, 1, 0, Up),
-    ("split-all", "drop packets", 2, 0, KilledRepair(1)),
+    ("split-all", "drop packets", 2, 1, KilledRepair(1)),
     ("slow-link", HOLDING, 1, 0, Repair),
     ("stalled-disk", HOLDING, 1, 0, Up),
     ("full-quota", "with a quota of", 2, 0, Repair),

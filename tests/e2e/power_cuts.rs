@@ -1,16 +1,15 @@
 //! The README's first examples, in `make e2e`: the same power cut must pass one setting of Redis, and a search must fail the other.
-//! Most of its time is waiting in cluster time. So each of its two VMs has a core to itself, and the time dilation is small.
 
 use crate::evidence::Remove;
 use crate::examples::{MAX_POWER_CUTS, example, run_expecting, search_until_it_fails};
-use crate::rig::Rig;
+use crate::rig::{Rig, two_vms};
 use ktcw_drill::verdict::DrillOutcome;
 
 #[test]
 fn redis_loses_data_only_if_it_flushes_once_a_second() {
-    let (rig, directory) = (Rig::emulated("redis"), tempfile::tempdir().expect("a directory"));
+    let (rig, directory) = (Rig::native("redis"), tempfile::tempdir().expect("a directory"));
     let _guard = Remove(&rig);
-    rig.up(&["--etcd", "1", "--workers", "1", "--time-dilation", "4"]).exits(0);
+    rig.up(&two_vms()).exits(0);
     run_expecting(DrillOutcome::Pass, &rig, &example("redis/always"), &[]);
 
     // The snapshot of the setup is now older than the user's work.

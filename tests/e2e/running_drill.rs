@@ -18,7 +18,7 @@ nft list tables | grep ktcw_drill && echo 'packet rules'
 tc qdisc show dev eth0 | grep netem
 systemctl list-units --all --no-legend --plain 'ktcw-drill*'
 find /run/ktcw-drill /run/containers/systemd -type f 2>/dev/null
-ls /var/lib/etcd/ktcw-drill.db /var/lib/etcd/.ktcw-drill 2>/dev/null
+ls /var/lib/etcd/ktcw-drill.db /var/lib/etcd/.ktcw-drill /var/lib/ktcw-drill-filler 2>/dev/null
 for unit in etcd kube-apiserver kube-controller-manager kube-scheduler kubelet; do
   systemctl cat "$unit.service" >/dev/null 2>&1 || continue
   state=$(systemctl show -P ActiveState "$unit.service")

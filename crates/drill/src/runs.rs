@@ -38,7 +38,8 @@ pub fn options(context: &DrillContext, drill: &Drill, seed: u64, cancel: &Cancel
         kube: Some(context.kube.clone()),
         application: None,
         is_control: false,
-        is_chained: false,
+        is_shared: false,
+        handover: None,
         control: Vec::new(),
         contention: crate::workload::host::of_this_computer(),
         progress: {

@@ -84,13 +84,13 @@ pub fn judge(record: &Record) -> Judgement {
     }
     if let Some(application) = &record.application {
         if let Some(client) = &record.drill.client {
-            let (own, findings) = check::data::check(&application.writes, repaired.verdict == Verdict::Pass);
+            let (own, findings) = check::data::check(record, &application.writes, repaired.verdict == Verdict::Pass);
             checks.extend(own);
             let since = if record.is_control { At::ZERO } else { record.marks.inject };
             checks.extend(client.reads.map(|consistency| check::data::interim_reads(&application.writes, consistency, since)));
             data = findings;
         }
-        checks.extend(record.drill.check.as_ref().map(|_| check::data::final_check(application)));
+        checks.extend(record.drill.check.as_ref().map(|_| check::data::final_check(record, application)));
         let (own, figures) = check::availability::check(record, application);
         checks.extend(own.into_iter().chain(check::pods::check(record, application)));
         checks.extend(fault::missed_the_application(record, application).filter(|_| record.marks.inject != At::ZERO));

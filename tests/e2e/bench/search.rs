@@ -3,7 +3,7 @@
 use super::{judged, median};
 use crate::evidence::Remove;
 use crate::examples::{example, search};
-use crate::rig::{Rig, command, mode, step};
+use crate::rig::{Rig, command, step, two_vms};
 use ktcw_fault::model::time_bounds::{Bound, Timing};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -41,9 +41,8 @@ impl Contestant<'_> {
     }
 
     fn up(&self) {
-        let dilation: &[&str] = if mode() == "tcg" { &["--time-dilation", "4"] } else { &[] };
         let accel: Vec<&str> = self.rig.accel().iter().map(String::as_str).collect();
-        self.run(&[&["up", "--etcd", "1", "--workers", "1", "--no-golden"], dilation, &accel].concat());
+        self.run(&[vec!["up", "--no-golden"], two_vms(), accel].concat());
     }
 
     fn sweep(&self, fault: &str) {

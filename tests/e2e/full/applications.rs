@@ -68,16 +68,39 @@ fn only_a_power_cut_tells_the_settings_of_redis_apart() {
     });
 }
 
-#[test]
-fn nats_and_postgresql_lose_writes_only_with_their_default_settings() {
+fn loses_writes_only_if_fast(fast: &str, durable: &str) {
     on_a_new_cluster(2, |rig, _| {
-        for (fast, durable) in [("nats/default", "nats/always"), ("postgresql/asynchronous", "postgresql/synchronous")] {
-            assert!(has_lost_writes(&run_expecting(Fail, rig, &example(fast), &[])));
-            // A wrong FAIL is often a rare one. Emulated runs take too long for that.
-            for _ in 0..if rig.dilation() == 1 { 5 } else { 1 } {
-                run_expecting(Pass, rig, &example(durable), &[]);
-            }
+        assert!(has_lost_writes(&run_expecting(Fail, rig, &example(fast), &[])));
+        // A wrong FAIL is often a rare one. Emulated runs take too long for that.
+        for _ in 0..if rig.dilation() == 1 { 5 } else { 1 } {
+            run_expecting(Pass, rig, &example(durable), &[]);
         }
+    });
+}
+
+#[test]
+fn nats_loses_writes_only_with_its_default_settings() {
+    loses_writes_only_if_fast("nats/default", "nats/always");
+}
+
+#[test]
+fn postgresql_loses_writes_only_with_its_default_settings() {
+    loses_writes_only_if_fast("postgresql/asynchronous", "postgresql/synchronous");
+}
+
+#[test]
+fn postgresql_has_equal_replicas_unless_the_standby_stops_replaying() {
+    on_a_new_cluster(2, |rig, directory| {
+        let (healthy, broken) = (example("postgresql/standby"), directory.join("broken.toml"));
+        let report = run_expecting(Pass, rig, &healthy, &[]);
+        assert!(report.judgement.checks.iter().any(|check| check.id == "replicas"));
+
+        let (home, drill) = (Path::new(&healthy).with_file_name(""), std::fs::read_to_string(&healthy).expect("the example"));
+        let pause = "kubectl exec standby-0 -- psql --host 127.0.0.1 --command 'SELECT pg_wal_replay_pause()'";
+        std::fs::write(&broken, format!("directory = {home:?}\n{drill}[[then]]\nat = '1 s'\ncommand = {pause:?}"))
+            .expect("written");
+        let reasons = run_expecting(Fail, rig, &broken.to_string_lossy(), &[]).judgement.reasons;
+        assert!(matches!(&reasons[..], [only] if only.starts_with("replicas") && only.contains("standby-0")), "{reasons:?}");
     });
 }
 

@@ -26,17 +26,29 @@ fn shrink(rig: &Rig, file: &str) -> usize {
 }
 
 #[test]
-fn the_stale_reads_of_etcd_and_the_lost_writes_of_valkey_are_found() {
+fn the_stale_reads_of_etcd_are_found() {
     on_a_new_cluster(3, |rig, directory| {
         is_found(rig, directory, ["etcd/serializable", "etcd/default"], "stale", 20);
+    });
+}
+
+#[test]
+fn the_lost_writes_of_valkey_are_found() {
+    on_a_new_cluster(3, |rig, directory| {
         assert_eq!(shrink(rig, &is_found(rig, directory, ["valkey/valkey", "valkey/redis"], "lost", 10)), 1);
     });
 }
 
 #[test]
-fn the_losses_of_two_releases_of_nats_are_found() {
+fn the_young_stream_that_nats_loses_is_found() {
     on_a_new_cluster(3, |rig, directory| {
         is_found(rig, directory, ["nats-releases/2.10.22", "nats-releases/2.10.23"], "client", 20);
+    });
+}
+
+#[test]
+fn the_loss_of_nats_that_needs_three_faults_is_found() {
+    on_a_new_cluster(3, |rig, directory| {
         let file = is_found(rig, directory, ["nats-releases/2.12.1", "nats-releases/2.12.1-always"], "lost", 40);
         assert!(shrink(rig, &file) <= 3);
     });

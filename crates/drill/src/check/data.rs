@@ -1,5 +1,6 @@
 //! Whether the application still has what it has acknowledged to the user's client.
 
+use crate::check::host::starved;
 use crate::check::limit::DISCONNECTED;
 use crate::check::result::{Check, Weight};
 use crate::file::application::Consistency;
@@ -7,17 +8,22 @@ use crate::history::application::ApplicationHistory;
 use crate::history::failure::Blame;
 use crate::history::host::overlap;
 use crate::history::ops::Outcome;
-use crate::history::writes::{Findings, StaleRead, Writes};
+use crate::history::record::Record;
+use crate::history::writes::{Findings, Known, StaleRead, Writes};
 use ktcw_fault::model::clock::At;
 use ktcw_model::event::Verdict;
 use ktcw_model::plural::counted;
 use ktcw_model::sanitize::one_line;
 use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// A check that fails sooner has not run into a timeout of its own, so a slow host does not explain it.
+const SHORTEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The findings are `None` if no read has shown anything. `is_repaired`: no fault was active during the final reads.
-pub fn check(writes: &Writes, is_repaired: bool) -> (Vec<Check>, Option<Findings>) {
+pub fn check(record: &Record, writes: &Writes, is_repaired: bool) -> (Vec<Check>, Option<Findings>) {
     let findings = writes.findings();
-    let mut checks = vec![client(writes)];
+    let mut checks = vec![client(writes).unless_explained(writes.failed_read.and_then(|period| starved(record, period)))];
     checks.extend(findings.iter().flat_map(|findings| guarantees(writes, findings, is_repaired)));
     (checks, findings)
 }
@@ -25,7 +31,7 @@ pub fn check(writes: &Writes, is_repaired: bool) -> (Vec<Check>, Option<Findings
 /// The reads during the run. `since`: at least one must have begun after this time, or they say nothing about the faults.
 pub fn interim_reads(writes: &Writes, consistency: Consistency, since: At) -> Check {
     let stale = if consistency == Consistency::Linearizable { writes.stale_reads() } else { Vec::new() };
-    let Some(StaleRead { read, replica, value, acknowledged }) = stale.first() else {
+    let Some(StaleRead { read, replica, value, known }) = stale.first() else {
         let check = |verdict, seen: String| Check::new("reads", "reads during the run", verdict, seen);
         return match writes.interim_reads.iter().any(|read| read.sent >= since) {
             true => check(Verdict::Pass, format!("{} succeeded", writes.interim_reads.len())),
@@ -33,7 +39,11 @@ pub fn interim_reads(writes: &Writes, consistency: Consistency, since: At) -> Ch
         };
     };
     let source = if replica.is_empty() { String::new() } else { format!(" from {}", one_line(replica)) };
-    let write = acknowledged.map_or("the first read had".to_owned(), |at| format!("was acknowledged at {:.3} s", at.seconds()));
+    let write = match known {
+        Known::BeforeTheRun => "existed before the run".to_owned(),
+        Known::Acknowledged(at) => format!("was acknowledged at {:.3} s", at.seconds()),
+        Known::Read(at) => format!("another read returned at {:.3} s", at.seconds()),
+    };
     let answers: usize = writes.interim_reads.iter().map(|read| read.replicas.len()).sum();
     let seen =
         format!("{} of {answers}; the read{source} at {:.3} s lacks {value}, which {write}", stale.len(), read.sent.seconds());
@@ -41,13 +51,14 @@ pub fn interim_reads(writes: &Writes, consistency: Consistency, since: At) -> Ch
 }
 
 /// The user's own check. It is no guarantee, because a command that cannot reach the application may exit with 1 too.
-pub fn final_check(application: &ApplicationHistory) -> Check {
+pub fn final_check(record: &Record, application: &ApplicationHistory) -> Check {
     let check = |verdict, seen: &str| Check::new("check", "the application's own rules", verdict, seen);
     let Some(attempt) = &application.final_check else { return check(Verdict::Unknown, "the run ended before the check") };
     match &attempt.failure {
         None => check(Verdict::Pass, "they hold"),
         Some(failure) if failure.blame == Blame::Application => check(Verdict::Fail, &failure.message)
-            .unless_explained((!overlap(attempt.time(), &application.disconnected).is_zero()).then_some(DISCONNECTED)),
+            .unless_explained((!overlap(attempt.time(), &application.disconnected).is_zero()).then_some(DISCONNECTED))
+            .unless_explained(starved(record, attempt.time()).filter(|_| attempt.time().length() >= SHORTEST_TIMEOUT)),
         Some(failure) => check(Verdict::Unknown, &failure.message).blaming(failure.blame),
     }
 }

@@ -3,7 +3,7 @@
 
 use crate::history::failure::Failure;
 use crate::history::ops::Outcome;
-use ktcw_fault::model::clock::At;
+use ktcw_fault::model::clock::{At, Gap};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,22 +53,47 @@ impl InterimRead {
     }
 }
 
-/// A read that lacks a write, although the write was acknowledged before the read began. Jepsen's checker `set-full` calls it stale.
+/// `ranges`: those of one replica in an [`InterimRead`].
+fn contains(ranges: &[(u64, u64)], value: u64) -> bool {
+    ranges.get(ranges.partition_point(|(_, last)| *last < value)).is_some_and(|(first, _)| *first <= value)
+}
+
+/// How we know that the application has stored a value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Known {
+    BeforeTheRun,
+    Acknowledged(At),
+    /// Its write had no clear answer, but a read has returned it.
+    Read(At),
+}
+
+impl Known {
+    fn is_before(self, moment: At) -> bool {
+        match self {
+            Known::BeforeTheRun => true,
+            Known::Acknowledged(at) | Known::Read(at) => at < moment,
+        }
+    }
+}
+
+/// A read that lacks a value, although the value was known before the read began. Jepsen's checker `set-full` calls it stale.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StaleRead<'a> {
     pub read: &'a InterimRead,
     pub replica: &'a str,
-    /// The lowest value that it lacks.
+    /// One of the values that it lacks.
     pub value: u64,
-    /// `None`: the value existed before the run.
-    pub acknowledged: Option<At>,
+    pub known: Known,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Writes {
     /// Value → its number of copies before the run. These values must stay too.
     pub existing: BTreeMap<u64, u8>,
-    /// They add consecutive values, which start above the existing ones.
+    /// The values that earlier runs of a chain have added without a clear answer. Each may appear, at any time.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub undecided: BTreeSet<u64>,
+    /// They add consecutive values, which start above the existing and the undecided ones.
     pub adds: Vec<Add>,
     /// The reads during the run that succeeded.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -79,6 +104,9 @@ pub struct Writes {
     pub is_finished: bool,
     /// Why the client did not finish.
     pub failure: Option<Failure>,
+    /// When it tried in vain to read, if that is why.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_read: Option<Gap>,
 }
 
 /// Each list has values in ascending order.
@@ -111,9 +139,25 @@ impl Writes {
         Writes { existing, ..Writes::default() }
     }
 
+    /// The start of a run that follows this one without a restore.
+    pub fn for_next_run(&self) -> Writes {
+        let existing = self.added(Outcome::Ok).map(|value| (value, 1)).chain(self.existing.clone()).collect();
+        Writes { existing, undecided: self.unanswered().collect(), ..Writes::default() }
+    }
+
     /// The value of the first `add`.
     pub fn first_value(&self) -> u64 {
-        self.existing.last_key_value().map_or(1, |(last, _)| last.saturating_add(1))
+        self.existing.keys().next_back().max(self.undecided.last()).map_or(1, |last| last.saturating_add(1))
+    }
+
+    /// The values of this run's writes with this outcome, in ascending order.
+    fn added(&self, outcome: Outcome) -> impl Iterator<Item = u64> {
+        self.adds.iter().zip(self.first_value()..=u64::MAX).filter(move |(add, _)| add.outcome == outcome).map(|(_, value)| value)
+    }
+
+    /// The values of all writes without a clear answer.
+    fn unanswered(&self) -> impl Iterator<Item = u64> {
+        self.undecided.iter().copied().chain(self.added(Outcome::Unknown))
     }
 
     /// Whether the value was acknowledged in this run, or existed before it.
@@ -123,8 +167,7 @@ impl Writes {
 
     /// All such values, in ascending order.
     pub fn acknowledged(&self) -> impl Iterator<Item = u64> {
-        let added = self.adds.iter().zip(self.first_value()..=u64::MAX).filter(|(add, _)| add.outcome == Outcome::Ok);
-        self.existing.keys().copied().chain(added.map(|(_, value)| value))
+        self.existing.keys().copied().chain(self.added(Outcome::Ok))
     }
 
     pub fn add_of(&self, value: u64) -> Option<&Add> {
@@ -133,16 +176,19 @@ impl Writes {
 
     /// Each replica's answer counts as a read of its own.
     pub fn stale_reads(&self) -> Vec<StaleRead<'_>> {
-        let due: Vec<(u64, Option<At>)> =
-            self.acknowledged().map(|value| (value, self.add_of(value).and_then(|add| add.answered))).collect();
+        let answered = |value| self.add_of(value).and_then(|add| add.answered);
+        let acknowledged =
+            self.acknowledged().map(|value| (value, answered(value).map_or(Known::BeforeTheRun, Known::Acknowledged)));
+        let first_read = |value| {
+            let read = self.interim_reads.iter().find(|read| read.replicas.values().any(|ranges| contains(ranges, value)))?;
+            Some((value, Known::Read(read.answered)))
+        };
+        let due: Vec<(u64, Known)> = acknowledged.chain(self.unanswered().filter_map(first_read)).collect();
         let mut stale = Vec::new();
         for read in &self.interim_reads {
             for (replica, ranges) in &read.replicas {
-                let has = |value| {
-                    ranges.get(ranges.partition_point(|(_, last)| *last < value)).is_some_and(|(first, _)| *first <= value)
-                };
-                let missing = due.iter().find(|(value, acknowledged)| *acknowledged < Some(read.sent) && !has(*value));
-                stale.extend(missing.map(|&(value, acknowledged)| StaleRead { read, replica, value, acknowledged }));
+                let missing = due.iter().find(|(value, known)| known.is_before(read.sent) && !contains(ranges, *value));
+                stale.extend(missing.map(|&(value, known)| StaleRead { read, replica, value, known }));
             }
         }
         stale
@@ -184,17 +230,18 @@ impl Writes {
     /// How many writes without a clear answer are in the last read.
     pub fn unknown_but_stored(&self) -> usize {
         let stored: BTreeSet<&u64> = self.reads.last().into_iter().flat_map(|read| read.replicas.values().flatten()).collect();
-        let adds = self.adds.iter().zip(self.first_value()..=u64::MAX);
-        adds.filter(|(add, value)| add.outcome == Outcome::Unknown && stored.contains(value)).count()
+        self.added(Outcome::Unknown).filter(|value| stored.contains(value)).count()
     }
 
     /// Takes linear time for the values of this run.
     fn check_read(&self, read: &Read) -> Findings {
         let first = self.first_value();
-        let old: Vec<u64> = self.existing.keys().copied().collect();
+        let existing = self.existing.iter().map(|(&value, &allowed)| (value, Outcome::Ok, allowed));
+        let mut old: Vec<_> = existing.chain(self.undecided.iter().map(|&value| (value, Outcome::Unknown, 1))).collect();
+        old.sort_by_key(|(value, ..)| *value);
         let known = old.len() + self.adds.len();
         let position = |value: u64| match value.checked_sub(first) {
-            None => old.binary_search(&value).ok(),
+            None => old.binary_search_by_key(&value, |(value, ..)| *value).ok(),
             Some(nth) => usize::try_from(nth).ok()?.checked_add(old.len()).filter(|at| *at < known),
         };
         let mut findings = Findings::default();
@@ -208,11 +255,10 @@ impl Writes {
                 }
             }
         }
-        let existing = self.existing.iter().map(|(&value, &allowed)| (value, Outcome::Ok, allowed));
         // A late answer may have come after this read.
         let outcome = |add: &Add| if add.answered > Some(read.answered) { Outcome::Unknown } else { add.outcome };
         let added = self.adds.iter().zip(first..=u64::MAX).map(|(add, value)| (value, outcome(add), 1));
-        for (at, (value, outcome, allowed)) in existing.chain(added).enumerate() {
+        for (at, (value, outcome, allowed)) in old.into_iter().chain(added).enumerate() {
             let most = copies.iter().map(|copies| copies[at]).max().unwrap_or(0);
             match (outcome, most) {
                 (Outcome::Ok, 0) => findings.lost.push(value),
@@ -283,6 +329,26 @@ mod tests {
         assert_eq!(lacks(6, &[1, 2, 3]), (Some(4), None));
         assert_eq!(lacks(5, &[1, 2, 4]), (Some(3), None));
         assert_eq!(lacks(6, &[1, 2, 3, 3, 4, 7]), (None, Some((vec![3], vec![7]))));
+    }
+
+    #[test]
+    fn a_write_without_an_answer_is_due_once_a_read_has_returned_it() {
+        let mut history = writes(&[Outcome::Unknown], &[]);
+        let read = |sent, values: &[u64]| InterimRead::new(At(sent), At(sent + 2), [(String::new(), values.to_vec())].into());
+        history.interim_reads = vec![read(2, &[]), read(5, &[1]), read(6, &[])];
+        assert_eq!(history.stale_reads(), [], "the last two overlap");
+        history.interim_reads.push(read(8, &[]));
+        assert!(matches!(history.stale_reads()[..], [StaleRead { value: 1, known: Known::Read(At(7)), .. }]));
+    }
+
+    #[test]
+    fn the_next_run_of_a_chain_knows_the_outcomes_of_this_one() {
+        let next = writes(&[Outcome::Unknown, Outcome::Ok, Outcome::Failed, Outcome::Unknown], &[]).for_next_run().for_next_run();
+        assert_eq!(next.first_value(), 5);
+        let check = |values: &[u64]| Writes { reads: writes(&[], &[&[values]]).reads, ..next.clone() }.findings();
+        assert_eq!([check(&[2]), check(&[1, 2, 4])], [Some(Findings::default()), Some(Findings::default())]);
+        let wrong = Findings { lost: vec![2], duplicated: vec![4], unexpected: vec![3], ..Findings::default() };
+        assert_eq!(check(&[3, 4, 4]), Some(wrong));
     }
 
     #[test]

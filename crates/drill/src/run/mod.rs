@@ -4,6 +4,7 @@
 //! Ctrl-C) ends with a repair.
 
 mod baseline;
+pub mod chain;
 mod load_backoff;
 pub mod options;
 pub mod overlap;

@@ -3,6 +3,7 @@
 use crate::history::attempts::Tally;
 use crate::history::failure::Failure;
 use crate::history::record::Record;
+use crate::run::chain::Handover;
 use crate::workload::host::Contention;
 use crate::workload::world::Application;
 use ktcw_fault::kube::Kube;
@@ -30,8 +31,10 @@ pub struct Options {
     pub application: Option<Arc<dyn Application>>,
     /// Leave out all faults and commands.
     pub is_control: bool,
-    /// The run continues from the one before, without a restore.
-    pub is_chained: bool,
+    /// This control run also serves other faults, so it runs even if its own would have no effect.
+    pub is_shared: bool,
+    /// Set if the run continues from the one before, without a restore.
+    pub handover: Option<Handover>,
     /// What the control run has seen of each probe, and of the client.
     pub control: Vec<Tally>,
     pub contention: Contention,

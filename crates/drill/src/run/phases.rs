@@ -58,7 +58,9 @@ impl<'a> Phases<'a> {
         let Prechecked { view, first, no_effect, back_off_reset } = found;
         // If the fault cannot have an effect, there is nothing to compare a control run with.
         let is_control = options.is_control && no_effect.is_none();
-        let history = ApplicationHistory { control: options.control.clone(), back_off_reset, ..ApplicationHistory::default() };
+        let writes = options.handover.as_ref().map(|handover| handover.writes.clone()).unwrap_or_default();
+        let history =
+            ApplicationHistory { control: options.control.clone(), writes, back_off_reset, ..ApplicationHistory::default() };
         let record = Record {
             run: options.run.clone(),
             started: options.started.to_string(),

@@ -8,6 +8,7 @@ use crate::history::attempts::STEADY;
 use crate::history::failure::{Blame, Failure};
 use crate::history::pods::Frame;
 use crate::history::record::StepRecord;
+use crate::run::chain::nodes_in_back_off;
 use crate::run::options::{Options, RunError, Stage};
 use crate::workload::application::await_working;
 use crate::workload::world::Application;
@@ -28,7 +29,6 @@ use ktcw_model::cluster_time::sleep;
 use ktcw_model::spec::NodeName;
 use ktcw_model::wait;
 use ktcw_model::wait::Readiness;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How long Kubernetes may take to become healthy. A scheduler that lost its lease in the previous drill exits only some seconds later,
@@ -59,10 +59,12 @@ pub async fn precheck(
         async { injector.leftovers().await?.first().map_or(Ok(()), |left| Err(RunError::Leftovers(left.to_string()))) };
     let health = async { Ok(healthy_view(drill, etcd_cluster, options).await) };
     let mut view = ClusterView { hosts: injector.hosts(), ..tokio::try_join!(biased; no_leftovers, health)?.1? };
-    let mut back_off_reset = Vec::new();
+    let mut back_off_reset: Vec<NodeName> = Vec::new();
     if let Some(application) = &options.application {
         let frame = await_application(application.as_ref(), drill, etcd_cluster, options).await?;
-        back_off_reset = nodes_in_back_off(drill, &frame).filter(|_| !options.is_control).collect();
+        if !options.is_control {
+            back_off_reset.extend(nodes_in_back_off(drill, &frame, options.handover.as_ref()));
+        }
         if !back_off_reset.is_empty() {
             let acts: Vec<Act> = back_off_reset.iter().map(|node| Act::ResetBackOff { node: node.clone() }).collect();
             acts.iter().for_each(|act| (options.progress)(Stage::Act(act.clone()), &act.to_string()));
@@ -89,7 +91,7 @@ pub async fn precheck(
     if drill.watches_etcd() {
         injector.begin().await?;
     }
-    let no_effect = check_effect(&drill.fault, &first.chosen, &view, options).await.err();
+    let no_effect = check_effect(&drill.fault, &first.chosen, &view, options).await.err().filter(|_| !options.is_shared);
     Ok(Prechecked { view, first, no_effect, back_off_reset })
 }
 
@@ -139,14 +141,6 @@ pub(super) async fn check_effect(fault: &Fault, chosen: &Chosen, view: &ClusterV
         }
         _ => Ok(()),
     }
-}
-
-/// A kubelet waits longer after each restart of a container, and forgets that only after ten minutes. Without a reset, each run of a
-/// series would be slower than the one before. A power cut resets it anyway.
-fn nodes_in_back_off(drill: &Drill, frame: &Frame) -> impl Iterator<Item = NodeName> {
-    let matters = drill.faults().any(|(fault, _)| *fault != Fault::PowerOff {});
-    let restarted = frame.pods.iter().filter(|pod| matters && pod.ready && pod.restarts > 0);
-    restarted.filter_map(|pod| NodeName::parse(&pod.node).ok()).collect::<BTreeSet<_>>().into_iter()
 }
 
 /// After an earlier run, the application may need as long as it would after a fault.

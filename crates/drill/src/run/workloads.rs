@@ -29,7 +29,7 @@ impl Phases<'_> {
             self.report_act(act);
             perform(&self.etcd_cluster, self.injector, act).await.map_err(Failure::ours)?;
         }
-        if let Some(command) = self.drill.after_restore.as_ref().filter(|_| !self.options.is_chained) {
+        if let Some(command) = self.drill.after_restore.as_ref().filter(|_| self.options.handover.is_none()) {
             self.run_command("after_restore", command).await?;
         }
         self.record.marks.baseline = self.clock.now();

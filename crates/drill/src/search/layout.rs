@@ -18,6 +18,8 @@ pub struct Role {
     pub selector: String,
     pub replicas: usize,
     pub has_volumes: bool,
+    /// It has only some pods of their owner, so a failover may give it to others.
+    can_move: bool,
     /// In which the role's pods match.
     view: ClusterView,
 }
@@ -82,7 +84,8 @@ impl Layout {
         );
         let role = |selector: String, own: &[&Pod]| {
             let view = ClusterView { pods: pods.iter().filter_map(|pod| view_among(pod, own)).collect(), ..cluster.clone() };
-            Role { selector, replicas: own.len(), has_volumes: has_volumes(own), view }
+            let siblings = pods.iter().filter(|pod| own.iter().any(|it| owner(it) == owner(pod)));
+            Role { selector, replicas: own.len(), has_volumes: has_volumes(own), can_move: siblings.count() > own.len(), view }
         };
         let mut roles: Vec<Role> =
             selectors.into_iter().map(|terms| role(shorten(pods, terms.clone()).join(","), &select(pods, &terms))).collect();
@@ -96,19 +99,32 @@ impl Layout {
 
     /// Whether each fault has an effect where the pods run, and all of them together stay within `search.at_most`.
     pub fn admits(&self, drill: &Drill, steps: &[Step]) -> bool {
-        let (mut counts, mut all): (BTreeMap<&str, usize>, BTreeSet<&str>) = Default::default();
+        let (mut counts, mut fixed): (BTreeMap<&str, usize>, BTreeSet<&str>) = Default::default();
         for (fault, target) in steps.iter().filter_map(Step::fault) {
-            let Some(hit) = self.replicas_hit(drill, fault, target) else { return false };
+            let Some(role) = self.roles.iter().find(|role| Some(role.selector.as_str()) == target.selector()) else {
+                return false;
+            };
+            let Some(hit) = self.replicas_hit(drill, fault, target, role) else { return false };
             *counts.entry(name_of(fault).unwrap_or_default()).or_default() += hit.len();
-            all.extend(hit);
+            // Two faults on "the primary" may hit two pods.
+            if role.can_move {
+                *counts.entry(ANY_FAULT).or_default() += hit.len();
+            } else {
+                fixed.extend(hit);
+            }
         }
-        counts.insert(ANY_FAULT, all.len());
+        *counts.entry(ANY_FAULT).or_default() += fixed.len();
         drill.search.at_most.iter().all(|(name, most)| counts.get(name.as_str()).is_none_or(|count| count <= most))
     }
 
     /// The UIDs of the pods that the fault hits, in the role that suffers most. `None`: it would have no effect.
-    fn replicas_hit(&self, drill: &Drill, fault: &Fault, target: &FaultTarget) -> Option<Vec<&str>> {
-        let aimed_at = self.roles.iter().find(|role| Some(role.selector.as_str()) == target.selector())?;
+    fn replicas_hit<'a>(
+        &'a self,
+        drill: &Drill,
+        fault: &Fault,
+        target: &FaultTarget,
+        aimed_at: &'a Role,
+    ) -> Option<Vec<&'a str>> {
         let chosen = choose(&drill.request(fault, target), &aimed_at.view, 0).ok()?;
         fault.kind().applies(&chosen, &aimed_at.view).ok()?;
         let hits_nodes = fault.kind().accepts(&FaultTarget::AllWorkers).is_ok();

@@ -67,7 +67,7 @@ pub struct Attempt {
     pub schedule: Schedule,
     /// The runs since the last restore, as indices into [`Search::tried`]. Empty: restore the snapshot first.
     pub chain: Vec<usize>,
-    /// The schedule has just failed at the end of a chain.
+    /// The schedule has just failed, or been invalid, at the end of a chain.
     pub is_repeat: bool,
 }
 
@@ -126,7 +126,7 @@ impl Search {
     pub fn next(&self, space: &Space) -> Result<(Attempt, Drill), Stuck> {
         self.invalid.check()?;
         let attempt = match self.tried.last() {
-            Some(Tried { attempt, trial }) if trial.result == DrillOutcome::Fail && !attempt.chain.is_empty() => {
+            Some(Tried { attempt, trial }) if trial.result != DrillOutcome::Pass && !attempt.chain.is_empty() => {
                 Attempt { schedule: attempt.schedule.clone(), chain: Vec::new(), is_repeat: true }
             }
             last => {
@@ -144,7 +144,9 @@ impl Search {
         self.invalid.record(&trial);
         // The repair of a clock's step forward is a step back too. Pods that have moved may no longer fit the layout.
         let leaves_traces = |step: &Step| {
-            step.fault().is_none_or(|(fault, _)| matches!(fault, Fault::SkewClock { .. } | Fault::DeletePod {} | Fault::Drain {}))
+            step.fault().is_none_or(|(fault, _)| {
+                matches!(fault, Fault::SkewClock { .. } | Fault::DeletePod {} | Fault::Drain {} | Fault::FillDisk {})
+            })
         };
         self.chain = [&attempt.chain[..], &[self.tried.len()]].concat();
         if trial.result != DrillOutcome::Pass || attempt.schedule.steps.iter().any(leaves_traces) || self.chain.len() == MAX_CHAIN

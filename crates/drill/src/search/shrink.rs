@@ -17,6 +17,8 @@ use std::collections::BTreeSet;
 const MISS: f64 = 0.05;
 /// However rare the failure is, a candidate gets no more runs than this.
 const MAX_TRIES: usize = 8;
+/// One invalid run may be bad luck. This many reject a candidate, which may lack a step that another one needs.
+const MAX_INVALID: usize = 2;
 /// A schedule with more steps is a chain, of which a whole half may be unnecessary.
 const SHORT: usize = 4;
 
@@ -38,12 +40,12 @@ pub struct Candidate {
     pub failures: usize,
     /// Its valid runs.
     pub runs: usize,
-    is_invalid: bool,
+    invalid_runs: usize,
 }
 
 impl Candidate {
     fn new(drill: Drill) -> Candidate {
-        Candidate { drill, failures: 0, runs: 0, is_invalid: false }
+        Candidate { drill, failures: 0, runs: 0, invalid_runs: 0 }
     }
 
     /// Such as "failed in 4 of 5 runs".
@@ -108,7 +110,10 @@ impl Shrinker {
 
     /// `trial`: the result of the drill from `next`. Returns whether `best` has changed, or has failed for the first time.
     pub fn record(&mut self, trial: &Trial) -> bool {
-        self.invalid.record(trial);
+        // A candidate that cannot work must not count twice towards the end of the whole shrink.
+        if trial.result != DrillOutcome::Invalid || self.turn().is_none_or(|index| self.candidates[index].invalid_runs == 0) {
+            self.invalid.record(trial);
+        }
         self.failed_ids.extend(trial.failed.iter().map(|failed| failed.id.clone()));
         if self.check.is_none() {
             self.check = trial.failed.iter().find(|failed| self.check_id.as_ref().is_none_or(|id| *id == failed.id)).cloned();
@@ -116,8 +121,10 @@ impl Shrinker {
         let has_failed = trial.failed.iter().any(|failed| self.check.as_ref().is_some_and(|check| check.id == failed.id));
         let turn = self.turn();
         let candidate = turn.map_or(&mut self.best, |index| &mut self.candidates[index]);
-        candidate.is_invalid = trial.result == DrillOutcome::Invalid;
-        candidate.runs += usize::from(!candidate.is_invalid);
+        match trial.result {
+            DrillOutcome::Invalid => candidate.invalid_runs += 1,
+            DrillOutcome::Pass | DrillOutcome::Fail => candidate.runs += 1,
+        }
         candidate.failures += usize::from(has_failed);
         let is_progress = has_failed && self.phase != Phase::Confirm;
         if let Some(index) = turn.filter(|_| has_failed) {
@@ -147,8 +154,12 @@ impl Shrinker {
         // Laplace's rule of succession, because a few failures in a row do not prove that every run fails.
         let rate = (self.earlier.0 + self.best.failures + 1) as f64 / (self.earlier.1 + self.best.runs + 2) as f64;
         let tries = (MISS.ln() / (1.0 - rate).ln()).ceil().clamp(2.0, MAX_TRIES as f64) as usize;
-        let open = self.candidates.iter().enumerate().filter(|(_, candidate)| candidate.runs < tries && !candidate.is_invalid);
-        open.min_by_key(|(_, candidate)| candidate.runs).map(|(index, _)| index)
+        let open = self
+            .candidates
+            .iter()
+            .enumerate()
+            .filter(|(_, candidate)| candidate.runs < tries && candidate.invalid_runs < MAX_INVALID);
+        open.min_by_key(|(_, candidate)| candidate.runs + candidate.invalid_runs).map(|(index, _)| index)
     }
 
     fn enter(&mut self, phase: Phase) {

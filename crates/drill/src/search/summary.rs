@@ -115,6 +115,7 @@ impl Summary {
             // A repeat that passes takes nothing back.
             results.entry(run.schedule).or_insert(run.result);
             let Some(check) = tried.trial.failed.first() else { continue };
+            results.insert(run.schedule, DrillOutcome::Fail);
             match failures.iter_mut().find(|failure| failure.check.id == check.id) {
                 Some(failure) => {
                     failure.schedules.insert(run.schedule);

@@ -210,6 +210,15 @@ fn only_missing_evidence_is_invalid() {
     assert_right_verdicts(WITHOUT_EVIDENCE);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_fault_without_effect_does_not_stop_the_control_run_of_other_faults() {
+    let (world, drill) = (World::new(&[SameNode], 0), parse(&format!("name = 'db'\n{PARTITION}\n{SERVICE}")).expect("valid"));
+    for is_shared in [false, true] {
+        let report = run_on(&world, &drill, &Options { is_control: true, is_shared, ..options_for(&world) }).await;
+        assert_eq!(report.is_passing_control(), is_shared);
+    }
+}
+
 #[test]
 fn no_report_has_the_text_of_a_command() {
     for traits in [&[CommandFails, FailsOneInFive], &[ClientCrashes, Noisy], &[LosesItsStream, Redirects]] {

@@ -32,6 +32,10 @@ pub enum Defect {
     FlushesLate,
     /// A replica that is cut off still answers reads.
     ReadsLocally,
+    /// It takes three seconds for each read while a replica is cut off.
+    ReadsSlowly,
+    /// No read succeeds after a kill.
+    StopsReading,
     /// The second kill since the restore loses a value.
     WearsOut,
     /// A kill of all replicas loses everything, within ten seconds of `after_restore`.
@@ -102,6 +106,10 @@ impl Quorum {
         self.state.lock().expect("free")
     }
 
+    pub fn lose_last_value(&self) {
+        self.state().log.pop();
+    }
+
     pub fn all_pods(&self) -> Vec<Pod> {
         let (replicas, now) = (self.state().replicas.clone(), self.clock.now());
         let of = |(number, replica): (usize, &Replica)| {
@@ -120,7 +128,8 @@ impl Quorum {
         if let Some(replica) = cut_off.first().filter(|_| value.is_none() && self.has(Defect::ReadsLocally)) {
             return Some(format!(r#", "values": {:?}"#, &log[..replica.length.min(log.len())]));
         }
-        if connected.len() < 2 || self.has(Defect::ForgetsAClient) && client == 2 && *kills > 0 {
+        let is_refused = self.has(Defect::ForgetsAClient) && client == 2 || self.has(Defect::StopsReading) && value.is_none();
+        if connected.len() < 2 || is_refused && *kills > 0 {
             return None;
         }
         log.truncate(connected.iter().map(|replica| replica.length).max()?);
@@ -140,7 +149,9 @@ impl Quorum {
             let request: Value = serde_json::from_str(&line).expect("JSON");
             let result =
                 self.answer(client, request["value"].as_u64()).map_or(r#""unknown""#.to_owned(), |rest| format!(r#""ok"{rest}"#));
-            sleep(Duration::from_millis(5)).await;
+            let is_partitioned = self.state().replicas.iter().any(|replica| replica.is_cut_off);
+            let is_slow = self.has(Defect::ReadsSlowly) && request["op"] == "read" && is_partitioned;
+            sleep(Duration::from_millis(if is_slow { 3000 } else { 5 })).await;
             let _ = output.write_all(format!("{{\"id\": {}, \"result\": {result}}}\n", request["id"]).as_bytes()).await;
         }
     }
@@ -234,7 +245,7 @@ impl Application for Quorum {
             "compare" | "reject" => Err(Failure::application("exit status: 1")),
             _ => Err(Failure::user("signal: 11 (SIGSEGV)")),
         };
-        async { result }.boxed()
+        sleep(Duration::from_secs(2)).map(|()| result).boxed()
     }
     fn frame(&self) -> BoxFuture<'_, Result<Frame, Failure>> {
         let workloads = [("StatefulSet/db".to_owned(), Workload { replicas: 3, is_managed: false })].into();

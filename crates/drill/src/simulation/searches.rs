@@ -7,6 +7,7 @@ use crate::file::catalogue::parse;
 use crate::file::drill::Drill;
 use crate::file::schedule::Step;
 use crate::report::{Report, text};
+use crate::run::chain::Handover;
 use crate::run::options::Options;
 use crate::search::draw::Space;
 use crate::search::layout::Layout;
@@ -23,6 +24,7 @@ use ktcw_model::spec::NodeName;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::Arc;
 
 const ONE_POWER_CUT: &str =
     "search = { at_most = { power-off = 1 }, action = [{ name = 'switchover', command = 'switch sesame' }] }";
@@ -46,19 +48,21 @@ fn space(drill: &Drill, faults: &[&str]) -> Space {
     space_of(drill, &Quorum::new(&[]).all_pods(), faults)
 }
 
-async fn run(world: &Quorum, drill: &Drill, is_chained: bool) -> Report {
-    run_on(world, drill, &Options { is_chained, seed: drill.seed.unwrap_or(1), ..options_for(world) }).await
+/// `previous`: the run before it in a chain.
+async fn run(world: &Quorum, drill: &Drill, previous: Option<&Report>) -> Report {
+    let handover = previous.map(|report| Handover::after(&report.record));
+    run_on(world, drill, &Options { handover, seed: drill.seed.unwrap_or(1), ..options_for(world) }).await
 }
 
 /// The verdict and the IDs of the checks that decide it.
 async fn verdict(defects: &[Defect], drill: &Drill) -> (crate::verdict::DrillOutcome, String) {
-    let judgement = run(&Quorum::new(defects), drill, false).await.judgement;
+    let judgement = run(&Quorum::new(defects), drill, None).await.judgement;
     (judgement.result, judgement.reasons.iter().filter_map(|reason| reason.split(' ').next()).collect::<Vec<_>>().join(" "))
 }
 
 /// Goes on until `count` schedules have run, or with `until_found`, until a failure needs no repeat.
 async fn search_on(search: &mut Search, space: &Space, defects: &[Defect], count: usize, until_found: bool) -> Result<(), Stuck> {
-    let mut world = Quorum::new(defects);
+    let (mut world, mut previous) = (Quorum::new(defects), None);
     loop {
         let (attempt, drill) = search.next(space)?;
         let is_found = until_found && search.tried.iter().any(|tried| tried.trial.result == Fail);
@@ -66,10 +70,11 @@ async fn search_on(search: &mut Search, space: &Space, defects: &[Defect], count
             return Ok(());
         }
         if attempt.chain.is_empty() {
-            world = Quorum::new(defects);
+            (world, previous) = (Quorum::new(defects), None);
         }
-        let trial = Trial::of(&run(&world, &drill, !attempt.chain.is_empty()).await);
-        search.record(attempt, trial);
+        let report = run(&world, &drill, previous.as_ref()).await;
+        search.record(attempt, Trial::of(&report));
+        previous = Some(report);
     }
 }
 
@@ -88,7 +93,7 @@ async fn shrink(drill: Drill, defects: impl Fn(usize) -> Vec<Defect>) -> Result<
     let mut shrinker = Shrinker::new(drill, None, 6);
     for nth in 0..300 {
         let Some(drill) = shrinker.next()?.cloned() else { return Ok(shrinker) };
-        shrinker.record(&Trial::of(&run(&Quorum::new(&defects(nth)), &drill, false).await));
+        shrinker.record(&Trial::of(&run(&Quorum::new(&defects(nth)), &drill, None).await));
     }
     panic!("the shrinker does not end");
 }
@@ -103,7 +108,7 @@ async fn some_losses_need_many_clients_and_each_client_must_recover() {
     assert_eq!(verdict(&[RacesUnderLoad], &one).await, (Pass, String::new()));
     assert_eq!(verdict(&[RacesUnderLoad], &many).await, (Fail, "lost".into()));
     assert_eq!(verdict(&[], &many).await, (Pass, String::new()));
-    let report = run(&Quorum::new(&[ForgetsAClient]), &many, false).await;
+    let report = run(&Quorum::new(&[ForgetsAClient]), &many, None).await;
     assert!(
         matches!(&report.judgement.reasons[..], [only] if only.contains("the writes of client 2")),
         "{}",
@@ -118,7 +123,9 @@ async fn a_stale_read_fails_only_if_reads_must_be_linearizable() {
     let reads = |promise: &str| drill(&format!(", count = 3, reads = '{promise}'"), partition);
     assert_eq!(verdict(&[], &reads("linearizable")).await, (Pass, String::new()));
     assert_eq!(verdict(&[ReadsLocally], &reads("eventual")).await, (Pass, String::new()));
-    insta::assert_snapshot!(run(&Quorum::new(&[ReadsLocally]), &reads("linearizable"), false).await.judgement.reasons.concat());
+    insta::assert_snapshot!(run(&Quorum::new(&[ReadsLocally]), &reads("linearizable"), None).await.judgement.reasons.concat());
+    assert_eq!(verdict(&[ReadsSlowly], &reads("linearizable")).await, (Pass, String::new()));
+    assert_eq!(verdict(&[ReadsSlowly, ReadsLocally], &reads("linearizable")).await, (Fail, "stale".into()), "late answers count");
     let too_rare = drill(", reads = 'linearizable', read_interval = '10 m'", partition);
     assert_eq!(verdict(&[ReadsLocally], &too_rare).await, (Invalid, "reads".into()));
 }
@@ -132,13 +139,67 @@ async fn the_users_check_gets_the_acknowledged_values_and_only_its_own_verdict_i
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_starved_host_explains_a_failed_read_or_check_but_no_loss() {
+    let cases: [(&[Defect], _, _); 3] = [
+        (&[StopsReading], drill("", ""), Invalid),
+        (&[], drill("", "check = { command = 'reject' }"), Invalid),
+        (&[RacesUnderLoad], drill(", count = 8", ""), Fail),
+    ];
+    for (defects, drill, expected) in cases {
+        assert_eq!(verdict(defects, &drill).await.0, Fail);
+        let world = Quorum::new(defects);
+        let report = run_on(&world, &drill, &Options { contention: Arc::new(|| 95), ..options_for(&world) }).await;
+        assert_eq!(report.judgement.result, expected, "{}", text(&report, true));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_loss_between_two_runs_of_a_chain_fails_the_second() {
+    let (world, drill) = (Quorum::new(&[]), drill("", ""));
+    let first = run(&world, &drill, None).await;
+    let second = run(&world, &drill, Some(&first)).await;
+    world.lose_last_value();
+    let third = run(&world, &drill, Some(&second)).await;
+    assert_eq!([&first, &second, &third].map(|report| report.judgement.result), [Pass, Pass, Fail]);
+    assert_eq!(third.judgement.data.expect("findings").lost.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_chain_resets_the_back_off_only_after_new_restarts() {
+    let (world, mut previous, mut resets) = (Quorum::new(&[]), None, Vec::new());
+    let (pod, node) = ("pod = 'db-0'", "node = 'worker-1'");
+    for (fault, target) in [("kill-pod", pod), ("power-off", node), ("pause-pod", pod), ("kill-pod", pod), ("pause-pod", pod)] {
+        let drill = drill("", &format!("fault = {{ type = '{fault}' }}\ntarget = {{ {target} }}\nhold = '1 s'"));
+        let report = run(&world, &drill, previous.as_ref()).await;
+        resets.push(report.record.application.as_ref().expect("a history").back_off_reset.len());
+        previous = Some(report);
+    }
+    assert_eq!(resets, [0, 0, 2, 0, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_invalid_run_costs_neither_a_chained_schedule_nor_a_smaller_drill() {
+    let two_steps = drill("", "check = { command = 'reject' }\nthen = [{ at = '1 s', command = 'true' }]");
+    let (failed, invalid) = (Trial::of(&run(&Quorum::new(&[]), &two_steps, None).await), Trial::invalid("a stall"));
+    let mut shrinker = Shrinker::new(two_steps, None, 1);
+    assert_eq!([&failed, &invalid, &failed].map(|trial| shrinker.record(trial)), [true, false, true]);
+
+    let space = space(&drill("", ""), &[]);
+    let mut search = Search::new(&space, 1, Shard::ALL);
+    for trial in [Trial { result: Pass, ..Trial::invalid("") }, invalid, failed] {
+        search.record(search.next(&space).expect("a schedule").0, trial);
+    }
+    assert_eq!(Summary::of(&search, &space.drill, Path::new("")).headline, "2 schedules: 1 failed, 1 passed, 0 invalid");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_fault_that_a_power_cut_has_ended_does_not_block_a_later_one() {
     let pause = "fault = { type = 'pause-pod' }\ntarget = { pod = 'db-0' }\nhold = '4 s'";
     let power_cut = "{ at = '2 s', fault = { type = 'power-off' }, target = { node = 'worker-0' }, hold = '5 s' }";
     let kill =
         "fault = { type = 'kill-pod' }, target = { replicas = { of = 'app=db', numbers = [0] } }, hold = '1 s', optional = true";
     let report =
-        run(&Quorum::new(&[]), &drill("", &format!("{pause}\nthen = [{power_cut}, {{ at = '30 s', {kill} }}]")), false).await;
+        run(&Quorum::new(&[]), &drill("", &format!("{pause}\nthen = [{power_cut}, {{ at = '30 s', {kill} }}]")), None).await;
     assert_eq!((report.judgement.result, report.record.steps.len()), (Pass, 3));
 }
 
@@ -160,7 +221,7 @@ async fn only_an_optional_fault_may_miss_a_replica_whose_node_is_off() {
         drill("", &format!("{power_cut}\nthen = [{{ {kill}, optional = {optional} }}]"))
     };
     assert_eq!(verdict(&[], &after_a_power_cut(false)).await.0, Invalid);
-    let report = run(&Quorum::new(&[]), &after_a_power_cut(true), false).await;
+    let report = run(&Quorum::new(&[]), &after_a_power_cut(true), None).await;
     assert_eq!((report.judgement.result, report.record.steps[1].chosen.why.as_str()), (Pass, "with db-1"));
 }
 
@@ -235,7 +296,7 @@ async fn the_shrinker_keeps_the_three_faults_of_a_loss_even_if_only_every_second
         assert_eq!((result.then.len(), verdict(&[FlushesLate], &result).await), (2, (Fail, "lost".into())));
     }
     let mut for_another_check = Shrinker::new(noisy.clone(), Some("stale".to_owned()), 6);
-    assert!(!for_another_check.record(&Trial::of(&run(&Quorum::new(&[FlushesLate]), &noisy, false).await)));
+    assert!(!for_another_check.record(&Trial::of(&run(&Quorum::new(&[FlushesLate]), &noisy, None).await)));
     assert_eq!(for_another_check.why_not_reproduced(), Stuck::OtherFailure { wanted: "stale".into(), others: "lost".into() });
     assert_eq!(shrink(drill("", ""), |_| Vec::new()).await.err(), Some(Stuck::NoFailure(8)));
 }
@@ -298,6 +359,19 @@ fn a_promise_counts_the_replicas_that_share_a_node() {
     let on_worker_1 = [("cluster=db", 2), ("role=standby", 1)]
         .map(|(of, number)| json!({ "replicas": { "of": of, "numbers": [number] } }).to_string());
     assert_eq!(cuts.collect::<BTreeSet<_>>(), on_worker_1.into());
+}
+
+#[test]
+fn a_promise_allows_for_a_role_that_moves_to_another_replica() {
+    let pods = [(0, "primary"), (1, "standby")]
+        .map(|(nth, role)| pod(nth, nth, json!({ "cluster": "db", "role": role }), status("a", 0, true)));
+    let may_kill_twice = |role: &str| {
+        let target = format!("target = {{ replicas = {{ of = '{role}', numbers = [0] }} }}");
+        let kill = format!("fault = {{ type = 'kill-pod' }}\n{target}\nhold = '1 s'");
+        let drill = drill("", &format!("{kill}\nsearch.at_most.any = 1\n[[then]]\nat = '30 s'\n{kill}"));
+        space_of(&drill, &pods, &[]).layout.admits(&drill, &drill.schedule())
+    };
+    assert_eq!(["cluster=db", "role=primary"].map(may_kill_twice), [true, false]);
 }
 
 #[test]

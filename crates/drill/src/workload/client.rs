@@ -9,7 +9,7 @@ use crate::history::ops::Outcome;
 use crate::history::writes::{Add, InterimRead, Read, ReplicaValues, Writes};
 use crate::workload::world::{ClientPipes, keep_end};
 use futures::future::try_join_all;
-use ktcw_fault::model::clock::{Gap, human};
+use ktcw_fault::model::clock::{At, Gap, human};
 use ktcw_model::cluster_time;
 use ktcw_model::cluster_time::sleep;
 use ktcw_model::sanitize::one_line;
@@ -42,8 +42,8 @@ struct Reply {
 }
 
 impl Reply {
-    fn into_values(self) -> Result<ReplicaValues, Failure> {
-        match (self.values, self.replicas) {
+    fn take_values(&mut self) -> Result<ReplicaValues, Failure> {
+        match (self.values.take(), self.replicas.take()) {
             (Some(values), None) => Ok(ReplicaValues::from([(String::new(), values)])),
             (None, Some(replicas)) if !replicas.is_empty() => Ok(replicas),
             _ => Err(Failure::user("its answer to a read needs either values or replicas")),
@@ -55,6 +55,8 @@ impl Reply {
 enum Request {
     /// With its index in the history.
     Add(usize),
+    /// With the time at which it was sent.
+    InterimRead(At),
     Read,
     Answered,
 }
@@ -98,7 +100,10 @@ pub(super) async fn run(watch: Arc<Watch>, stop: CancellationToken) {
 async fn converse(copies: &mut [Conversation<'_>], stop: &CancellationToken) -> Result<(), (u8, Failure)> {
     let timeout = copies[0].client.start_timeout(&copies[0].watch.timing);
     let existing = copies[0].read("first", timeout).await.map_err(|failure| (0, failure))?;
-    copies[0].watch.history().writes = Writes::after(&existing);
+    // In a chain, the run before has handed over what must exist.
+    if copies[0].watch.history().writes.existing.is_empty() {
+        copies[0].watch.history().writes = Writes::after(&existing);
+    }
     let mut working = Vec::new();
     for copy in copies.iter_mut() {
         working.push(copy.work(stop));
@@ -166,13 +171,7 @@ impl<'a> Conversation<'a> {
     async fn keep_reading(&mut self) -> Result<(), Failure> {
         let Watch { timing, clock, .. } = self.watch;
         loop {
-            let sent = clock.now();
-            if let Some(reply @ Reply { result: Outcome::Ok, .. }) =
-                self.ask(Request::Read, READ, self.client.settle.of(timing)).await?
-            {
-                let read = InterimRead::new(sent, clock.now(), reply.into_values()?);
-                self.watch.history().writes.interim_reads.push(read);
-            }
+            self.ask(Request::InterimRead(clock.now()), READ, self.client.settle.of(timing)).await?;
             sleep(self.client.read_interval.of(timing)).await;
         }
     }
@@ -213,12 +212,13 @@ impl<'a> Conversation<'a> {
         loop {
             let reply = self.ask(Request::Read, READ, timeout).await?;
             let failure = match reply {
-                Some(reply @ Reply { result: Outcome::Ok, .. }) => return reply.into_values(),
+                Some(mut reply @ Reply { result: Outcome::Ok, .. }) => return reply.take_values(),
                 Some(reply) => Failure::application(format!("the {which} read kept failing: {}", self.reason(&reply))),
                 None => Failure::user(format!("it did not answer the {which} read within {} (settle)", human(timeout))),
             };
             let tried = Gap { from: began, to: clock.now() };
             if tried.length() >= timeout {
+                self.watch.history().writes.failed_read = Some(tried);
                 let was_disconnected = !overlap(tried, &self.watch.history().disconnected).is_zero();
                 return Err(if was_disconnected {
                     Failure::ours(format!("{failure}, while our own connection was down"))
@@ -266,13 +266,17 @@ impl<'a> Conversation<'a> {
         if line.is_empty() {
             return Err(Failure::user("it exited"));
         }
-        let reply: Reply = serde_json::from_slice(&line).map_err(|error| {
+        let mut reply: Reply = serde_json::from_slice(&line).map_err(|error| {
             let printed = format!("{}\n{error}", String::from_utf8_lossy(&line).trim_end());
             Failure::user("it printed a line that is no answer").with_output(printed.as_bytes())
         })?;
         match self.requests.get_mut(reply.id).map(|request| std::mem::replace(request, Request::Answered)) {
             None | Some(Request::Answered) => return Err(Failure::user(format!("no request with the id {} is open", reply.id))),
-            Some(Request::Read) => {}
+            Some(Request::InterimRead(sent)) if reply.result == Outcome::Ok => {
+                let read = InterimRead::new(sent, self.watch.clock.now(), reply.take_values()?);
+                self.watch.history().writes.interim_reads.push(read);
+            }
+            Some(Request::InterimRead(_) | Request::Read) => {}
             Some(Request::Add(index)) => {
                 let add = &mut self.watch.history().writes.adds[index];
                 (add.answered, add.outcome) = (Some(self.watch.clock.now()), reply.result);

@@ -168,7 +168,7 @@ pub(super) fn expand(spec: &ClusterSpec, addresses: &AddressPlan) -> (Vec<CertPl
 fn table() -> &'static Table {
     static PARSED: LazyLock<Table> =
         LazyLock::new(|| toml::from_str(TABLE).expect("certs/certificates.toml is checked by a test"));
-    debug_assert!(PARSED.ca.iter().all(|row| row.cn == row.id.common_name()));
+    assert!(PARSED.ca.iter().all(|row| row.cn == row.id.common_name()));
     &PARSED
 }
 

@@ -1,6 +1,7 @@
 //! The add-ons work: storage, load balancer, network policies and metrics.
 
 use super::{Cluster, ready};
+use crate::cluster::ports::{WORKER_PORTS, listening};
 use crate::rig::{Finished, command, eventually, step, virsh};
 use ktcw_engine::Reason;
 use serde_json::{Value, json};
@@ -69,6 +70,16 @@ fn network_policies_are_enforced_and_pods_are_measured() {
     let status = cluster.status();
     for addon in ["load-balancer", "metrics", "network-policies", "storage"] {
         assert_eq!(status["addons"][addon], true, "{addon}: {status}");
+    }
+    cluster.unchanged();
+}
+
+/// MetalLB's speakers use 7946 and encrypt their messages with a shared key.
+#[test]
+fn only_the_load_balancer_opens_a_port() {
+    let cluster = ready();
+    for node in ["worker-0", "worker-1"] {
+        assert_eq!(listening(&cluster, node), WORKER_PORTS.into_iter().chain([7946]).collect(), "the open ports of {node}");
     }
     cluster.unchanged();
 }

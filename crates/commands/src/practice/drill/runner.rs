@@ -7,6 +7,7 @@ use ktcw_drill::file::drill::Drill;
 use ktcw_drill::history::attempts::Tally;
 use ktcw_drill::history::record::Record;
 use ktcw_drill::report::{Report, RunSummary};
+use ktcw_drill::run::chain::Handover;
 use ktcw_drill::run::options::{Options, RunError};
 use ktcw_drill::runs::{RunObserver, cancel_on_interrupt, explain, judged, options};
 use ktcw_drill::search::trial::Trial;
@@ -34,6 +35,8 @@ pub(super) struct Runner<'a> {
     pub runs: Vec<RunSummary>,
     /// The verdict of the current run, which an error of its repair would hide.
     pub last_trial: Option<Trial>,
+    /// From the last run that was judged.
+    handover: Option<Handover>,
     /// The last run may have left the cluster in the middle of its recovery.
     must_settle: bool,
     pub snapshots: Snapshots,
@@ -55,6 +58,8 @@ pub(super) struct Snapshots {
 /// What a run is for.
 pub(super) enum Purpose<'a> {
     Control,
+    /// One control run for all faults of a sweep or a search.
+    SharedControl,
     /// With what the control run has seen. Empty for a drill that needs none.
     Fault(&'a [Tally]),
     /// The same, right after a run of the same application.
@@ -76,6 +81,7 @@ impl<'a> Runner<'a> {
             for_real: false,
             runs: Vec::new(),
             last_trial: None,
+            handover: None,
             must_settle: false,
             snapshots,
         };
@@ -121,10 +127,13 @@ impl<'a> Runner<'a> {
         if let Some(connection) = &connection {
             options.application = Some(Arc::new(self.interruptible(connection.access()).await?));
         }
+        options.is_shared = matches!(purpose, Purpose::SharedControl);
         match purpose {
-            Purpose::Control => (options.run, options.is_control) = (format!("{}-control", options.run), true),
+            Purpose::Control | Purpose::SharedControl => {
+                (options.run, options.is_control) = (format!("{}-control", options.run), true)
+            }
             Purpose::Fault(control) => options.control = control.to_vec(),
-            Purpose::NextInChain(control) => (options.control, options.is_chained) = (control.to_vec(), true),
+            Purpose::NextInChain(control) => (options.control, options.handover) = (control.to_vec(), self.handover.take()),
         }
         let ended = Box::pin(self.run_watched(&context, drill, options)).await;
         // Report the result before returning an error of the cleanup.
@@ -175,6 +184,7 @@ impl<'a> Runner<'a> {
     }
 
     fn judge(&mut self, context: &DrillContext, record: Record) -> Report {
+        self.handover = Some(Handover::after(&record));
         let report = Report::new(record);
         let summary = judged(self.env, self.observer, &context.dir, &report);
         self.runs.extend((!report.is_passing_control()).then_some(summary));

@@ -101,7 +101,7 @@ impl Searcher {
         while let Some(Progress { search, .. }) = &mut self.progress {
             if search.control.is_empty() {
                 let drill = search.control_drill(&space).ok_or_else(|| stuck(Stuck::NoSchedule))?;
-                let report = runner.run_one(&drill, start, search.seed, Purpose::Control).await?;
+                let report = runner.run_one(&drill, start, search.seed, Purpose::SharedControl).await?;
                 if !report.is_passing_control() {
                     self.failed_control = Some(Trial::of(&report));
                     break;

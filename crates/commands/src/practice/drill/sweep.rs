@@ -141,7 +141,7 @@ impl Sweep {
         let mut control = Vec::new();
         if let Some(longest) = to_run.max_by_key(|cell| cell.drill.hold.of(&Timing::native())) {
             let same_length = Drill { name: drill.name.clone(), ..longest.drill.clone() };
-            let report = runner.run_one(&same_length, start, seed, Purpose::Control).await?;
+            let report = runner.run_one(&same_length, start, seed, Purpose::SharedControl).await?;
             if !report.is_passing_control() {
                 self.failed_controls.insert(drill.name.clone(), report.judgement.result);
                 return Ok(());
