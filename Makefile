@@ -91,7 +91,7 @@ examples: ## build the container images of examples/ (only some: APPS=redis)
 .PHONY: test
 test: ## run the quick tests, which need no VM image
 	@setup/install.sh build run test $(if $(CI),ci)
-	cargo test --locked --workspace --no-fail-fast -- --test-threads=$$(($$(nproc) * 2)) # many tests only wait
+	@setup/test.sh
 	@setup/go.sh test
 
 .PHONY: e2e

@@ -5,10 +5,11 @@ use super::ready;
 use crate::drill_runs::drilled;
 use crate::kernel_crashes::healthy;
 use crate::killed_drills::{Next, killed_and_repaired};
-use crate::rig::{keep, step};
+use crate::rig::{eventually, keep, step};
 use crate::running_drill::{RunningDrill, residue};
 use ktcw_drill::run::options::HOLDING;
 use ktcw_engine::Reason;
+use std::time::Duration;
 
 #[test]
 fn refused_drills_inject_nothing() {
@@ -63,5 +64,43 @@ fn another_leader_is_elected_and_no_write_is_lost() {
 fn a_killed_drill_is_repaired_and_leaves_nothing() {
     let cluster = ready();
     killed_and_repaired(&cluster, ("isolate-leader", HOLDING, 1, 0, Next::Repair));
+    cluster.unchanged();
+}
+
+/// A worker keeps the kernel's default, and so shows what would happen to the probes of a drill.
+#[test]
+fn a_port_of_a_controller_does_not_stay_bound_to_a_dead_pod() {
+    let (cluster, nodes) = (ready(), ["controller-0", "worker-1"]);
+    cluster.apply("apiVersion: v1\nkind: Service\nmetadata: {name: moving}\nspec: {ports: [{port: 80}]}");
+    let service = cluster.kubectl("get service/moving -o jsonpath={.spec.clusterIP}");
+    let route_to = |address: &str| {
+        cluster.apply(&format!(
+            "apiVersion: discovery.k8s.io/v1
+kind: EndpointSlice
+metadata: {{name: moving, labels: {{kubernetes.io/service-name: moving}}}}
+addressType: IPv4
+ports: [{{port: 10250}}]
+endpoints: [{{addresses: [{address}]}}]"
+        ));
+        eventually("kube-proxy has the endpoint", Duration::from_secs(30), || {
+            let rules = cluster.on_each(&nodes, "nft list table ip kube-proxy");
+            rules.iter().all(|rules| rules.contains(&format!("{address}:10250")) || rules.contains(&format!("{address} . 10250")))
+        });
+    };
+    let answers = |port: u16| {
+        let request =
+            format!("curl --silent --output /dev/null --max-time 2 --local-port {port} {service} && echo yes || echo no");
+        cluster.on_each(&nodes, &request)
+    };
+    route_to("10.244.101.250");
+    assert_eq!(answers(20001), ["no", "no"]);
+    // The kubelet answers plain HTTP with an error page.
+    route_to(&cluster.kubectl("get node/worker-0 -o jsonpath={.status.addresses[0].address}"));
+    assert_eq!(answers(20002), ["yes", "yes"]);
+    eventually("the controller forgets the connection", Duration::from_secs(15), || {
+        cluster.on(nodes[0], "conntrack --dump --proto tcp --sport 20001").is_empty()
+    });
+    assert_eq!(answers(20001), ["yes", "no"]);
+    cluster.kubectl("delete service/moving endpointslice/moving --ignore-not-found");
     cluster.unchanged();
 }

@@ -88,8 +88,7 @@ fn guarantees(writes: &Writes, findings: &Findings, is_repaired: bool) -> Vec<Ch
         check(id, title, values.is_empty(), format!("{}{of}{}", values.len(), ranges(values)))
     };
     let of_all = format!(" of {}", writes.count(Outcome::Ok) + writes.existing.len());
-    let of_all =
-        if writes.existing.is_empty() { of_all } else { format!("{of_all} ({} from before the run)", writes.existing.len()) };
+    let of_all = if writes.existing.is_empty() { of_all } else { format!("{of_all} in this and earlier runs") };
     let mut checks = vec![none_of("lost", "acknowledged writes lost", &findings.lost, &of_all)];
     if !findings.intermittent.is_empty() {
         let settled = || writes.reads.iter().filter(|read| read.is_settled);

@@ -53,10 +53,15 @@ pub async fn precheck(
     injector: &dyn Injector,
     options: &Options,
 ) -> Result<Prechecked, RunError> {
-    (options.progress)(Stage::Precheck, "checking for leftovers of earlier drills");
     // The search waits up to a boot timeout for VMs that do not respond, so the health is checked and reported meanwhile.
-    let no_leftovers =
-        async { injector.leftovers().await?.first().map_or(Ok(()), |left| Err(RunError::Leftovers(left.to_string()))) };
+    let no_leftovers = async {
+        // The run before has passed, which includes this check.
+        if options.handover.is_some() {
+            return Ok(());
+        }
+        (options.progress)(Stage::Precheck, "checking for leftovers of earlier drills");
+        injector.leftovers().await?.first().map_or(Ok(()), |left| Err(RunError::Leftovers(left.to_string())))
+    };
     let health = async { Ok(healthy_view(drill, etcd_cluster, options).await) };
     let mut view = ClusterView { hosts: injector.hosts(), ..tokio::try_join!(biased; no_leftovers, health)?.1? };
     let mut back_off_reset: Vec<NodeName> = Vec::new();

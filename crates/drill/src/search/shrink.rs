@@ -12,6 +12,7 @@ use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::{Bound, Timing};
 use ktcw_model::plural::counted;
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 /// The accepted chance of rejecting a candidate that fails as often as the drills before it.
 const MISS: f64 = 0.05;
@@ -24,7 +25,8 @@ const SHORT: usize = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// Runs the original until it fails.
+    /// Runs the original until it fails. If the check is known, a chain takes turns with its second half, which runs faster: a search
+    /// also keeps the chain if the repeat of its last schedule has only passed by chance.
     Reproduce,
     DropSteps,
     ShortenFaults,
@@ -74,7 +76,7 @@ impl Shrinker {
     /// `check_id`: that of the check to keep failing; by default, the first that fails. `final_runs`: how often the result runs in all.
     pub fn new(drill: Drill, check_id: Option<String>, final_runs: usize) -> Shrinker {
         let (check, failed_ids, candidates, earlier, invalid) = Default::default();
-        Shrinker {
+        let mut shrinker = Shrinker {
             best: Candidate::new(drill),
             check,
             check_id,
@@ -84,7 +86,9 @@ impl Shrinker {
             earlier,
             final_runs,
             invalid,
-        }
+        };
+        shrinker.enter(Phase::Reproduce);
+        shrinker
     }
 
     /// The drill to run from the snapshot. `None`: the shrinker is done.
@@ -110,8 +114,9 @@ impl Shrinker {
 
     /// `trial`: the result of the drill from `next`. Returns whether `best` has changed, or has failed for the first time.
     pub fn record(&mut self, trial: &Trial) -> bool {
+        let turn = self.turn();
         // A candidate that cannot work must not count twice towards the end of the whole shrink.
-        if trial.result != DrillOutcome::Invalid || self.turn().is_none_or(|index| self.candidates[index].invalid_runs == 0) {
+        if trial.result != DrillOutcome::Invalid || turn.is_none_or(|index| self.candidates[index].invalid_runs == 0) {
             self.invalid.record(trial);
         }
         self.failed_ids.extend(trial.failed.iter().map(|failed| failed.id.clone()));
@@ -119,7 +124,6 @@ impl Shrinker {
             self.check = trial.failed.iter().find(|failed| self.check_id.as_ref().is_none_or(|id| *id == failed.id)).cloned();
         }
         let has_failed = trial.failed.iter().any(|failed| self.check.as_ref().is_some_and(|check| check.id == failed.id));
-        let turn = self.turn();
         let candidate = turn.map_or(&mut self.best, |index| &mut self.candidates[index]);
         match trial.result {
             DrillOutcome::Invalid => candidate.invalid_runs += 1,
@@ -153,7 +157,12 @@ impl Shrinker {
     fn turn(&self) -> Option<usize> {
         // Laplace's rule of succession, because a few failures in a row do not prove that every run fails.
         let rate = (self.earlier.0 + self.best.failures + 1) as f64 / (self.earlier.1 + self.best.runs + 2) as f64;
-        let tries = (MISS.ln() / (1.0 - rate).ln()).ceil().clamp(2.0, MAX_TRIES as f64) as usize;
+        let tries = match self.phase {
+            Phase::Reproduce if self.check.is_some() => return None,
+            // The half gets as much time as the whole.
+            Phase::Reproduce => 2 * (self.best.runs + 1),
+            _ => (MISS.ln() / (1.0 - rate).ln()).ceil().clamp(2.0, MAX_TRIES as f64) as usize,
+        };
         let open = self
             .candidates
             .iter()
@@ -164,9 +173,11 @@ impl Shrinker {
 
     fn enter(&mut self, phase: Phase) {
         let (drill, steps) = (&self.best.drill, self.best.drill.schedule());
+        // `expect` describes the first fault.
+        let kept = usize::from(drill.expect != Expect::default());
         let schedules = match phase {
-            // `expect` describes the first fault.
-            Phase::DropSteps => fewer_steps(&steps, usize::from(drill.expect != Expect::default())),
+            Phase::Reproduce if self.check_id.is_some() && steps.len() > SHORT => vec![without(&steps, kept..steps.len() / 2)],
+            Phase::DropSteps => fewer_steps(&steps, kept),
             Phase::ShortenFaults => each_changed(&steps, shorter),
             Phase::DropTargets => each_changed(&steps, narrower),
             Phase::Reproduce | Phase::Confirm => Vec::new(),
@@ -181,7 +192,11 @@ fn fewer_steps(steps: &[Step], kept: usize) -> Vec<Vec<Step>> {
     let (count, middle) = (steps.len(), steps.len() / 2);
     let halves = [kept..middle, middle..count].into_iter().filter(|_| count > SHORT);
     let dropped = halves.chain((kept..count).map(|index| index..index + 1));
-    dropped.map(|range| [&steps[..range.start], &steps[range.end..]].concat()).collect()
+    dropped.map(|range| without(steps, range)).collect()
+}
+
+fn without(steps: &[Step], dropped: Range<usize>) -> Vec<Step> {
+    [&steps[..dropped.start], &steps[dropped.end..]].concat()
 }
 
 /// The schedules in which one step has one of the actions that `variants` offers for it.

@@ -50,11 +50,23 @@ pub struct Run {
     pub origin: String,
     /// As planned; the report of the run shows what was left out. For a failed run, all steps since the restore.
     pub steps: Vec<String>,
+    /// The numbers of the schedules that ran before it since the restore.
+    pub chain: Vec<u64>,
+    pub is_repeat: bool,
     pub run: String,
     pub result: DrillOutcome,
     pub reasons: Vec<String>,
     /// The drill file that repeats a failed run.
     pub file: Option<String>,
+}
+
+impl Run {
+    /// Explains why a failure has more steps than one schedule may have.
+    fn chain_note(&self) -> Option<String> {
+        let (earlier, last) = (self.chain.iter().map(u64::to_string).collect::<Vec<_>>().join(", "), self.schedule);
+        let note = format!("These are schedules {earlier} and {last} in a row. Schedule {last} has not failed alone so far.");
+        (!self.chain.is_empty()).then_some(note)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -103,6 +115,8 @@ impl Summary {
                     if attempt.is_repeat { ", again from the snapshot" } else { "" }
                 ),
                 steps: repetition.as_ref().map_or(attempt.schedule.steps.clone(), Drill::schedule).iter().map(describe).collect(),
+                chain: attempt.chain.iter().filter_map(|index| Some(search.tried.get(*index)?.attempt.schedule.number)).collect(),
+                is_repeat: attempt.is_repeat,
                 run: trial.run.clone(),
                 result: trial.result,
                 reasons: trial.reasons.clone(),
@@ -155,7 +169,7 @@ impl Summary {
         for Failure { check, schedules, found_after, smallest, .. } in &self.failures {
             let (count, after) = (counted(schedules.len(), "schedule"), counted(*found_after, "schedule"));
             let _ = writeln!(out, "\nFAIL in {count}, first after {after}: {}", smallest.reasons.join("; "));
-            out.extend(smallest.steps.iter().map(|step| format!("  {step}\n")));
+            out.extend(smallest.steps.iter().chain(&smallest.chain_note()).map(|line| format!("  {line}\n")));
             out.extend(
                 smallest
                     .file

@@ -270,6 +270,7 @@ async fn a_failure_that_needs_the_runs_before_it_keeps_them_as_its_schedule() {
     let space = space(&drill("", "search = { at_most = { any = 1 } }"), &["kill-pod"]);
     let (search, repetition) = first_failure(&space, &[WearsOut], 1, 10).await;
     assert_eq!(search.tried.iter().map(|tried| tried.trial.result).collect::<Vec<_>>(), [Pass, Fail, Pass]);
+    assert_eq!(Summary::of(&search, &space.drill, Path::new("")).failures[0].smallest.chain.len(), 1);
     assert_eq!((repetition.then.len(), verdict(&[WearsOut], &repetition).await), (1, (Fail, "lost".into())));
 }
 
@@ -299,6 +300,24 @@ async fn the_shrinker_keeps_the_three_faults_of_a_loss_even_if_only_every_second
     assert!(!for_another_check.record(&Trial::of(&run(&Quorum::new(&[FlushesLate]), &noisy, None).await)));
     assert_eq!(for_another_check.why_not_reproduced(), Stuck::OtherFailure { wanted: "stale".into(), others: "lost".into() });
     assert_eq!(shrink(drill("", ""), |_| Vec::new()).await.err(), Some(Stuck::NoFailure(8)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_chain_takes_turns_with_its_second_half_until_one_of_them_fails() {
+    let kill = |at| format!("{{ at = '{at} s', fault = {{ type = 'kill-pod' }}, target = {{ pod = 'db-0' }}, hold = '1 s' }}");
+    let chain = drill("", &format!("then = [{}]", [10, 20, 30, 40, 50].map(kill).join(", ")));
+    let failed = Trial::of(&run(&Quorum::new(&[WearsOut]), &chain, None).await);
+    let lengths = |passes: usize| {
+        let mut shrinker = Shrinker::new(chain.clone(), Some("lost".to_owned()), 1);
+        let attempt = |nth| {
+            let length = shrinker.next().expect("it goes on").expect("a drill").schedule().len();
+            shrinker.record(&if nth == passes { failed.clone() } else { Trial { result: Pass, ..Trial::invalid("") } });
+            length
+        };
+        (0..6).map(attempt).collect::<Vec<_>>()
+    };
+    assert_eq!(lengths(2), [3, 3, 6, 3, 3, 5]);
+    assert_eq!(lengths(3), [3, 3, 6, 3, 2, 2]);
 }
 
 #[tokio::test(start_paused = true)]

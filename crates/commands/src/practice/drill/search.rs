@@ -80,7 +80,9 @@ impl Searcher {
         if let Some(start) = runner.set_up(&self.request.drill).await? {
             let ended = Box::pin(self.search_from(&mut runner, &start, time_left)).await;
             return ended.map_err(|error| match (error.kind, &error.hint) {
-                (Kind::Interrupted, None) => error.hint("the same command continues the search"),
+                // The error of the last run alone may say that no fault was injected.
+                (Kind::Interrupted, None) => OpError { message: "interrupted; no fault is active".to_owned(), ..error }
+                    .hint("the same command continues the search"),
                 _ => error,
             });
         }
