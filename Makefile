@@ -10,7 +10,7 @@ MAKEFLAGS += --no-print-directory
 SIZE ?=
 ARGS ?=
 # Debian mirror for the VM image. Needed if apt has no Debian mirror configured, as on Ubuntu. See www.debian.org/mirror/list
-MIRROR ?=
+export MIRROR ?=
 # Other versions than the default ones: make up VERSIONS="--kubernetes 1.36 --etcd-version 3.6"
 VERSIONS ?=
 
@@ -73,12 +73,12 @@ build: ## build the program (bin/ktcw-vm)
 images: build ## build the VM image
 	$(progress)
 	@$(if $(temporary_go_cache),GOCACHE="$$(realpath -m "$(temporary_go_cache)")") \
-	  setup/images.sh $(program) $(VERSIONS) $(if $(MIRROR),--mirror "$(MIRROR)")
+	  setup/images.sh $(program) $(VERSIONS)
 	$(if $(temporary_go_cache),@rm -rf -- "$(temporary_go_cache)")
 
 .PHONY: dist
-dist: setup images ## create the files of a release in dist/
-	@setup/install.sh dist
+dist: ## create the files of a release in dist/
+	@setup/install.sh build run dist
 	@setup/dist.sh $(VERSIONS)
 
 ##@ Checks

@@ -67,7 +67,8 @@ export_output() {
 
 build_need() {
   case $1 in
-    addons) setup/images.sh "$program" --addons metrics,network-policies,load-balancer,ingress ;;
+    addons) setup/images.sh "$program" --addons metrics,network-policies,load-balancer ;;
+    ingress) setup/images.sh "$program" --addons ingress ;;
     old-versions) setup/images.sh "$program" --kubernetes 1.36 --etcd-version 3.6 ;;
     helm) export_output KTCW_HELM setup/tool.sh helm ;;
     conformance | prometheus | shop) export_output "KTCW_${1^^}" setup/test-images.sh "$1" ;;

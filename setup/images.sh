@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
 # Usage: setup/images.sh PROGRAM [OPTIONS of `ktcw-vm image build`]
 # Builds the VM image with the given ktcw-vm program. If ordinary users may not create user namespaces (Ubuntu since 23.10), builds it
-# as root.
+# as root. MIRROR selects the Debian mirror if apt has none.
 set -euo pipefail
 # shellcheck source=setup/env.sh
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
 program=$(realpath -- "${1:?usage: setup/images.sh PROGRAM [OPTIONS]}")
 shift
+[ -z "${MIRROR:-}" ] || set -- "$@" --mirror "$MIRROR"
 
 [ "$EUID" -ne 0 ] || exec "$program" image build "$@"
 

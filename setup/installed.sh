@@ -8,7 +8,7 @@ set -euo pipefail
 cd "$root"
 
 if [ "$EUID" -ne 0 ]; then
-  as_root env MIRROR="${MIRROR:-}" "$root/setup/installed.sh"
+  as_root "$root/setup/installed.sh"
   exit
 fi
 [ -e dist/SHA256SUMS ] || die 2 "dist/ is missing or incomplete; run: make dist"

@@ -44,9 +44,33 @@ run_script() {
   echo "$result $((SECONDS - began)) - $1" >>"$KTCW_E2E_RESULTS"
 }
 
+# run_part PART TEST…
+run_part() {
+  local artefacts=$target/e2e-artefacts kept=$target/suite/$commit-$1
+  if [ -n "${scripts[$1]:-}" ]; then run_script "$1"; else setup/e2e.sh full "${@:2}" --exact || true; fi
+  # The next part would delete them.
+  if [ -d "$artefacts" ]; then
+    rm -rf -- "$kept"
+    mv "$artefacts" "$kept"
+    say "moved the logs of part $1 to $kept"
+  fi
+}
+
+# summarize PART: reads the names of its tests, and prints how many have passed and how long they took.
+summarize() {
+  awk -v part="$1" 'FILENAME != "-" { result[$4] = $1; seconds[$4] = $2; next }
+    { passed += result[$1] == "ok"; total += seconds[$1] }
+    END { printf "%-16s %2d of %2d passed %4.0f min\n", part, passed, FNR, total / 60 }' "$KTCW_E2E_RESULTS" -
+}
+
 trap 'exit 130' INT
 tests=$(cargo test --quiet --locked --workspace --test e2e -- --list | group_by_part)
-unfinished=()
+# After a test is renamed, it would otherwise move to another part or lose what it needs.
+while read -r prefix; do
+  [[ $tests == *" $prefix"* ]] || die 1 "no test begins with '$prefix'; correct parts.txt or needs.txt in tests/e2e"
+done < <(awk '/^[a-z]/ { for (i = 2; i <= NF; i++) print $i }' tests/e2e/{parts,needs}.txt)
+
+unfinished=() summary=()
 for part; do
   [ "$(current_commit)" = "$commit" ] || die 1 "the checkout has changed during the run; the same command starts a new one"
   names=$part
@@ -54,11 +78,12 @@ for part; do
   [ -n "$names" ] || die 1 "part $part has no tests; correct tests/e2e/parts.txt"
   mapfile -t pending < <(not_passed <<<"$names")
   say "part $part: ${#pending[@]} of $(wc -l <<<"$names") left to run"
-  if [ ${#pending[@]} -eq 0 ]; then continue; fi
-  if [ -n "${scripts[$part]:-}" ]; then run_script "$part"; else setup/e2e.sh full "${pending[@]}" --exact || true; fi
+  [ ${#pending[@]} -eq 0 ] || run_part "$part" "${pending[@]}"
+  summary+=("$(summarize "$part" <<<"$names")")
   mapfile -t -O ${#unfinished[@]} unfinished < <(not_passed <<<"$names")
 done
 
+printf '%s\n' "${summary[@]}"
 say "the results are in $KTCW_E2E_RESULTS"
 if grep -q '^needs-kvm ' "$KTCW_E2E_RESULTS"; then say "NOT TESTED: kvm::, because KVM does not work here"; fi
 [ ${#unfinished[@]} -eq 0 ] || die 1 "these have not passed: ${unfinished[*]}"

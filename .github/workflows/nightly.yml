@@ -24,6 +24,9 @@ jobs:
     needs: list
     runs-on: ubuntu-24.04
     timeout-minutes: 180
+    env:
+      # A test that hangs must fail before the job is cancelled, or its evidence would be lost.
+      KTCW_E2E_DEADLINE: 6000
     strategy:
       fail-fast: false
       matrix:
@@ -41,6 +44,7 @@ jobs:
         with:
           name: evidence-${{ strategy.job-index }}
           path: |
+            target/bench
             target/e2e-artefacts
             target/suite
   checks:

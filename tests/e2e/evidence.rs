@@ -11,19 +11,20 @@ pub struct Remove<'a>(pub &'a Rig);
 impl Drop for Remove<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            save_evidence(self.0, self.0.cluster, 0);
+            save_evidence(self.0, 0);
         }
         self.0.run(&["down", "--yes"]);
     }
 }
 
-/// Prints what `verify` finds in the cluster of a failed test, and saves a support bundle under a name. `earlier_crashes`: how many
-/// crashes of the test kernel the consoles showed before the test.
-pub fn save_evidence(rig: &Rig, name: &str, earlier_crashes: usize) {
+/// Prints what `verify` finds in the cluster of a failed test, and saves a support bundle under the names of both.
+/// `earlier_crashes`: how many crashes of the test kernel the consoles showed before the test.
+pub fn save_evidence(rig: &Rig, earlier_crashes: usize) {
+    let test = std::thread::current().name().unwrap_or_default().to_owned();
     let looks_like_an_outage = FAILED_AS_IN_AN_OUTAGE.swap(false, Ordering::Relaxed);
     let ran = rig.run(&["verify"]);
     step(&format!("at the end of the failed test:\n{}{}", ran.out, ran.err));
-    let bundle = artefacts().join(format!("{name}.tar.gz")).display().to_string();
+    let bundle = artefacts().join(format!("{}.{}.tar.gz", test.replace("::", "."), rig.cluster)).display().to_string();
     let ran = rig.run(&["support", "bundle", &bundle]);
     step(&format!("{}{}", ran.out, ran.err));
 
@@ -33,6 +34,6 @@ pub fn save_evidence(rig: &Rig, name: &str, earlier_crashes: usize) {
         step("a guest's test kernel crashed during this test");
         // This runs during a panic, where a second one would abort all tests. Without the line, the test is not repeated.
         let list = std::fs::File::options().create(true).append(true).open(artefacts().join("crashed.txt"));
-        let _ = list.and_then(|mut list| writeln!(list, "{}", std::thread::current().name().unwrap_or_default()));
+        let _ = list.and_then(|mut list| writeln!(list, "{test}"));
     }
 }

@@ -14,6 +14,13 @@ pub fn example(name: &str) -> String {
     format!("{}/examples/{name}.toml", env!("CARGO_MANIFEST_DIR"))
 }
 
+/// Writes an example to `copy`, changed by `edit`. The copy still finds the example's manifests and images.
+pub fn copy_example(name: &str, copy: &Path, edit: impl FnOnce(&str) -> String) {
+    let original = example(name);
+    let (home, drill) = (Path::new(&original).with_file_name(""), std::fs::read_to_string(&original).expect("the example"));
+    std::fs::write(copy, format!("directory = {home:?}\n{}", edit(&drill))).expect("written");
+}
+
 /// The report of a run that must have this verdict, after a control run that has passed.
 #[track_caller]
 pub fn run_expecting(verdict: DrillOutcome, rig: &Rig, file: &str, flags: &[&str]) -> Report {

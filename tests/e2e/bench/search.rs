@@ -2,7 +2,7 @@
 
 use super::{judged, median};
 use crate::evidence::Remove;
-use crate::examples::{example, search};
+use crate::examples::{copy_example, example, search};
 use crate::rig::{Rig, command, step, two_vms};
 use ktcw_fault::model::time_bounds::{Bound, Timing};
 use serde::Serialize;
@@ -52,9 +52,8 @@ impl Contestant<'_> {
 
     /// Each schedule has this fault once.
     fn search(&self, fault: &str) {
-        let (original, file, out) = (example("redis/always"), self.path("single.toml"), self.path(&format!("search-{fault}")));
-        let (home, drill) = (Path::new(&original).with_file_name(""), std::fs::read_to_string(&original).expect("the example"));
-        std::fs::write(&file, format!("directory = {home:?}\nsearch.at_most.{fault} = 1\n{drill}")).expect("written");
+        let (file, out) = (self.path("single.toml"), self.path(&format!("search-{fault}")));
+        copy_example("redis/always", Path::new(&file), |drill| format!("search.at_most.{fault} = 1\n{drill}"));
         let (summary, code) = search(self.rig, &file, Path::new(&out), &["--faults", fault], RUNS);
         assert_eq!(code, 0, "{summary}");
     }

@@ -1,10 +1,9 @@
-//! Drills on VMs: refusals, Ctrl-C, an election, and a drill that is killed. Every other drill and fault runs on real etcd
+//! Drills on VMs: refusals, Ctrl-C and an election. Every other drill and fault runs on real etcd
 //! processes in `tests/drills_native`, and on VMs in `full`.
 
 use super::ready;
 use crate::drill_runs::drilled;
 use crate::kernel_crashes::healthy;
-use crate::killed_drills::{Next, killed_and_repaired};
 use crate::rig::{eventually, keep, step};
 use crate::running_drill::{RunningDrill, residue};
 use ktcw_drill::run::options::HOLDING;
@@ -58,13 +57,6 @@ fn another_leader_is_elected_and_no_write_is_lost() {
     let wrong: Vec<String> = validator.iter_errors(&report).take(5).map(|error| error.to_string()).collect();
     assert_eq!(wrong, Vec::<String>::new());
     cluster.put_back();
-}
-
-#[test]
-fn a_killed_drill_is_repaired_and_leaves_nothing() {
-    let cluster = ready();
-    killed_and_repaired(&cluster, ("isolate-leader", HOLDING, 1, 0, Next::Repair));
-    cluster.unchanged();
 }
 
 /// A worker keeps the kernel's default, and so shows what would happen to the probes of a drill.

@@ -11,6 +11,7 @@
 mod creation;
 mod drills;
 mod full;
+mod killed_drills;
 mod labs;
 mod ports;
 mod power;
@@ -29,8 +30,6 @@ use crate::rig::{Rig, command, libvirt_names, step, virsh};
 use secrets::arguments_while;
 use std::collections::BTreeSet;
 use std::ops::Deref;
-use std::panic::Location;
-use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -88,7 +87,6 @@ pub struct Creation {
 /// The running cluster, for one case.
 pub struct Cluster {
     rig: Rig,
-    case: &'static Location<'static>,
     shared: MutexGuard<'static, Shared>,
     /// Crashes of the test kernel that the consoles showed before the case.
     earlier_crashes: usize,
@@ -125,7 +123,7 @@ impl Cluster {
             shared.remove();
             (shared.shape, shared.attempts) = (shape, 0);
         }
-        let mut cluster = Cluster { rig: Rig::native(shape.name), case: Location::caller(), shared, earlier_crashes: 0 };
+        let mut cluster = Cluster { rig: Rig::native(shape.name), shared, earlier_crashes: 0 };
         cluster.earlier_crashes = Consoles::of(&cluster).crashes();
         if cluster.shared.state == State::Changed {
             cluster.restore();
@@ -218,8 +216,7 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let file = Path::new(self.case.file()).file_stem().unwrap_or_default().to_string_lossy();
-            save_evidence(&self.rig, &format!("{file}-{}", self.case.line()), self.earlier_crashes);
+            save_evidence(&self.rig, self.earlier_crashes);
         }
     }
 }

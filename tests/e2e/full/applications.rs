@@ -1,7 +1,7 @@
 //! Drills for applications: the table of the examples, every fault, the setup's snapshot, and the repair after a crash.
 
 use crate::evidence::Remove;
-use crate::examples::{MAX_POWER_CUTS, example, has_lost_writes, run_expecting, run_until_it_fails};
+use crate::examples::{MAX_POWER_CUTS, copy_example, example, has_lost_writes, run_expecting, run_until_it_fails};
 use crate::rig::{Rig, eventually, step};
 use ktcw_drill::file::search::FAULTS;
 use ktcw_drill::report::text;
@@ -95,10 +95,8 @@ fn postgresql_has_equal_replicas_unless_the_standby_stops_replaying() {
         let report = run_expecting(Pass, rig, &healthy, &[]);
         assert!(report.judgement.checks.iter().any(|check| check.id == "replicas"));
 
-        let (home, drill) = (Path::new(&healthy).with_file_name(""), std::fs::read_to_string(&healthy).expect("the example"));
         let pause = "kubectl exec standby-0 -- psql --host 127.0.0.1 --command 'SELECT pg_wal_replay_pause()'";
-        std::fs::write(&broken, format!("directory = {home:?}\n{drill}[[then]]\nat = '1 s'\ncommand = {pause:?}"))
-            .expect("written");
+        copy_example("postgresql/standby", &broken, |drill| format!("{drill}[[then]]\nat = '1 s'\ncommand = {pause:?}"));
         let reasons = run_expecting(Fail, rig, &broken.to_string_lossy(), &[]).judgement.reasons;
         assert!(matches!(&reasons[..], [only] if only.starts_with("replicas") && only.contains("standby-0")), "{reasons:?}");
     });

@@ -1,10 +1,9 @@
-//! Runs every drill in the catalogue, kills the program during every kind of fault, and checks that faults end even after the
-//! program was killed. The tables are saved in `target/bench`.
+//! Runs every drill in the catalogue, and checks that faults end even after the program was killed. The tables are saved in
+//! `target/bench`.
 
 use crate::drill_runs::{drilled, in_figures};
 use crate::evidence::Remove;
 use crate::kernel_crashes::{crashed_in, crashes_during, excuse, healthy};
-use crate::killed_drills::{ALL, killed_and_repaired, kinds_without_a_row};
 use crate::rig::{ALL_ADDONS, Rig, eventually, keep, libvirt_names, step, virsh};
 use crate::running_drill::{CONTROLLERS, RunningDrill, on, residue};
 use ktcw_drill::run::options::HOLDING;
@@ -61,19 +60,6 @@ fn every_drill_of_the_catalogue_passes() {
     again.iter().for_each(|name| step(&format!("retried: {}", drilled(&rig, name))));
     assert_eq!(rig.repair(), Vec::<String>::new());
     assert_eq!(residue(&rig), Vec::<String>::new());
-    rig.verifies();
-}
-
-#[test]
-fn a_drill_killed_during_any_fault_is_fully_repaired() {
-    assert_eq!(kinds_without_a_row().into_iter().collect::<Vec<_>>(), Vec::<String>::new(), "fault kinds without a row");
-    let rig = Rig::native("crashes");
-    let _guard = Remove(&rig);
-    rig.up(&["--etcd", "3", "--workers", "2", ALL_ADDONS]).exits(0);
-    let first = std::env::var("KTCW_E2E_ROW").map_or(1, |row| row.parse::<usize>().expect("KTCW_E2E_ROW is a row's number"));
-    assert!((1..=ALL.len()).contains(&first), "KTCW_E2E_ROW must be between 1 and {}", ALL.len());
-    step(&format!("rows {first} to {} (KTCW_E2E_ROW sets the first row)", ALL.len()));
-    ALL.iter().skip(first - 1).for_each(|row| killed_and_repaired(&rig, *row));
     rig.verifies();
 }
 

@@ -1,34 +1,12 @@
-//! Starts, solves and resets every lab, and checks that the next command completes a killed `lab start` or `lab reset`.
+//! The next command completes a killed `lab start` or `lab reset`.
 
 use crate::evidence::Remove;
 use crate::kernel_crashes::healthy;
-use crate::lab_runs::solved;
-use crate::rig::{Rig, eventually, keep, step};
+use crate::rig::{Rig, eventually, step};
 use ktcw_engine::Reason;
 use ktcw_model::step::{ClusterStep, NamedStep};
 use serde_json::Value;
 use std::time::Duration;
-
-#[test]
-fn every_lab_is_solved_by_its_solution() {
-    let rig = Rig::native("labs");
-    let _guard = Remove(&rig);
-    rig.up(&["--etcd", "3", "--workers", "1"]).exits(0);
-    let listed = rig.run(&["lab", "list", "--format", "json"]).exits(0).json();
-    let names: Vec<&str> = listed.as_array().expect("labs").iter().map(|lab| lab["name"].as_str().expect("a name")).collect();
-    // A comma-separated list of labs to run, for someone who is working on a lab.
-    let wanted = std::env::var("KTCW_E2E_LABS").unwrap_or_default();
-    let chosen: Vec<&&str> =
-        names.iter().filter(|name| wanted.is_empty() || wanted.split(',').any(|one| one == **name)).collect();
-    assert!(!chosen.is_empty(), "KTCW_E2E_LABS names none of {names:?}");
-    let mut rows = Vec::new();
-    for name in chosen {
-        let row = solved(&rig, name);
-        step(&row);
-        rows.push(row);
-    }
-    keep("labs.txt", &rows.join("\n"));
-}
 
 #[test]
 fn a_killed_lab_start_or_reset_can_be_repeated() {

@@ -102,11 +102,15 @@ fn three_controllers_are_a_complete_cluster() {
 fn a_node_gets_debian_packages_and_kernel_modules() {
     let rig = Rig::emulated("debian");
     let _guard = Remove(&rig);
-    rig.configure(&format!("{SINGLE_VM}debian.packages = ['no-such-package']")).exits(1).mentions("no-such-package");
+    // Only Debian's own apt knows a mirror.
+    let mirror = std::env::var("MIRROR").ok().filter(|url| !url.is_empty());
+    let base = mirror.map_or(SINGLE_VM.to_owned(), |url| format!("{SINGLE_VM}debian.mirror = {url:?}\n"));
+    rig.configure(&format!("{base}debian.packages = ['no-such-package']")).exits(1).mentions("no-such-package");
     assert!(!rig.dir().exists());
-    let config =
-        "debian = { packages = ['tcpdump'], modules = ['dm_crypt', 'iscsi_tcp'] }\nkube-proxy.args.proxy-mode = 'iptables'";
-    rig.configure(&format!("{SINGLE_VM}{config}")).exits(0);
+    let config = "debian.packages = ['tcpdump']
+        debian.modules = ['dm_crypt', 'iscsi_tcp']
+        kube-proxy.args.proxy-mode = 'iptables'";
+    rig.configure(&format!("{base}{config}")).exits(0);
     rig.on(
         "controller-0",
         "tcpdump --version && grep dm_crypt /proc/modules && grep dm_crypt /etc/modules-load.d/* && systemctl start iscsid",
