@@ -27,6 +27,8 @@ for name in "${names[@]}"; do
   # New inputs go into a temporary directory, so that the corpus in the repository stays small.
   found=$(mktemp -d)
   trap 'rm -rf -- "$found"' EXIT
+  # The examples have the keys for applications, which the drills of the corpus lack.
+  if [ "$name" = drill ]; then cp --backup=numbered ../examples/*/*.toml "$found"; fi
   echo "$name: $each s"
   "$bin/$name" "$found" "corpus/$name" -max_total_time="$each" -timeout=10 -rss_limit_mb=2048 -max_len=65536 \
     -artifact_prefix=artifacts/"$name"- -print_final_stats=1 2>&1 | grep -E '^stat::number|^SUMMARY|panicked|ERROR|^Test unit|DONE' \
