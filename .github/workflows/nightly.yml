@@ -34,7 +34,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - uses: ./.github/actions/prepare
-      - if: matrix.goal == 'e2e-full PARTS=search'
+      - if: matrix.goal == 'e2e-full PARTS=search-valkey'
         uses: mamba-org/setup-micromamba@v2
       - run: sudo --preserve-env env "PATH=$PATH" make setup images ${{ matrix.goal }}
       - if: failure()
