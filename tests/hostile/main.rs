@@ -124,7 +124,7 @@ fn the_fuzz_lock_file_matches_the_main_lock_file() {
         all
     };
     let (program, fuzz) = (packages("Cargo.lock"), packages("fuzz/Cargo.lock"));
-    assert!(fuzz.contains_key("ktcw-commands"), "the fuzz targets must depend on the program's crates");
+    assert!(fuzz.contains_key("ktcw-drill"), "the fuzz targets must depend on the program's crates");
     for (name, versions) in &fuzz {
         // Some packages, such as libFuzzer, are only in the fuzz targets' lock file.
         let Some(known) = program.get(name) else { continue };
