@@ -79,7 +79,7 @@ fn a_drained_host_is_empty(lan: &Lan, rig: &Rig) {
 }
 
 /// Both drills end the leader's VM under load. The second also ends its libvirt and its SSH server. The simulated hosts share this
-/// computer's processors, so workers would make the runs INVALID on two cores.
+/// computer's processors, so workers can make the runs INVALID on two cores.
 #[test]
 fn a_power_cut_of_a_host_costs_no_more_than_that_of_the_leader() {
     let (lan, rig) = (Lan::of(3), &Rig::native("cut"));
@@ -102,22 +102,16 @@ fn a_power_cut_of_a_host_costs_no_more_than_that_of_the_leader() {
         let host = passing_report(rig, "host-power-off", &["--for-real", "--yes"]);
         assert!(libvirts() != before, "no host has rebooted");
         table += &row("host-power-off", &host);
-        gap_before_the_repair(&host) <= gap_before_the_repair(&vm) + election
+        write_gap(&host) <= write_gap(&vm) + election
     });
     step(&table);
     keep("host-power-off.txt", &table);
     assert!(is_as_fast, "{table}");
 }
 
-/// The longest time without an acknowledged write. A later gap, while the member catches up, depends on how long it was away; the
-/// drill itself limits that one.
-fn gap_before_the_repair(report: &Value) -> Duration {
-    let repair = report["record"]["marks"]["repair"].as_u64().expect("a time");
-    let operations = report["record"]["ops"].as_array().expect("operations").iter();
-    let acknowledged = operations.filter(|operation| operation["kind"] == "write" && operation["outcome"] == "ok");
-    let mut times: Vec<u64> = acknowledged.map(|write| write["ret"].as_u64().expect("a time").min(repair)).collect();
-    times.sort_unstable();
-    Duration::from_micros(times.windows(2).map(|pair| pair[1] - pair[0]).max().expect("acknowledged writes"))
+fn write_gap(report: &Value) -> Duration {
+    let at = |end: &str| report["judgement"]["figures"]["longest_write_gap"][end].as_u64().expect("a time");
+    Duration::from_micros(at("to") - at("from"))
 }
 
 #[test]

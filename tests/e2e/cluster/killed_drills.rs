@@ -49,6 +49,7 @@ const ELECTIONS: &[Row] = &[
     ("move-leader", "move leadership", 1, 0, Repair),
     ("rolling-restart", "wait until all members follow", 2, 0, Drill("move-leader")),
     ("leader-flap", "kill the leader", 1, 10, Repair),
+    ("isolate-leader", HOLDING, 1, 0, Repair),
     ("isolate-leader", HOLDING, 1, 0, Up),
     ("split-all", "drop packets", 2, 1, KilledRepair(1)),
     ("slow-link", HOLDING, 1, 0, Repair),

@@ -100,7 +100,6 @@ impl Deref for Cluster {
 }
 
 /// Returns the cluster in the state of its golden snapshot, creating or restoring it if necessary.
-#[track_caller]
 pub fn ready() -> Cluster {
     Cluster::ready(HA)
 }
@@ -116,7 +115,6 @@ impl Drop for LoadedImages<'_> {
 }
 
 impl Cluster {
-    #[track_caller]
     fn ready(shape: Shape) -> Cluster {
         let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
         if shared.shape != shape {

@@ -16,7 +16,6 @@ const SMALL: Shape = Shape { name: "small", size: &["--etcd", "1", "--workers", 
 const NODES: [&str; 3] = ["controller-0", "worker-0", "worker-1"];
 
 /// Like `cluster::ready`, for the small cluster.
-#[track_caller]
 pub fn ready() -> Cluster {
     Cluster::ready(SMALL)
 }
