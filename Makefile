@@ -44,10 +44,11 @@ status: ## show the cluster's nodes
 verify: ## check the health of the cluster
 	@$(ktcw) verify $(ARGS)
 
+# A shell exits with the code of its last command, which make would report as an error of its own. Only a script needs that code.
 .PHONY: shell
 shell: ## open a shell with ktcw-vm and access to the cluster
 	@echo "You can use ktcw-vm in this shell. To leave it, type exit."
-	@PATH="$(CURDIR)/bin:$$PATH" no_proxy="$${no_proxy:-$${NO_PROXY:-}},127.0.0.1" $(ktcw) libvirt exec -- "$${SHELL:-bash}"
+	@PATH="$(CURDIR)/bin:$$PATH" no_proxy="$${no_proxy:-$${NO_PROXY:-}},127.0.0.1" $(ktcw) libvirt exec -- sh -c '"$${SHELL:-bash}" || [ -t 0 ]'
 
 .PHONY: down
 down: ## delete the cluster

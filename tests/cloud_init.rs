@@ -332,3 +332,12 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn commands_over_ssh_cannot_starve_etcd() {
+    let weight = |unit: &str| -> u32 {
+        unit.lines().find_map(|line| line.strip_prefix("CPUWeight=")?.parse().ok()).expect("a CPU weight")
+    };
+    let ssh = weight(include_str!("../images/base/overlay/etc/systemd/system/ssh.service.d/ktcw.conf"));
+    assert!(ssh < weight(include_str!("../cloud-init/etcd.container")));
+}

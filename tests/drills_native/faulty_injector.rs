@@ -4,7 +4,7 @@ use crate::injector::Native;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use ktcw_fault::model::act::{Act, Claim};
-use ktcw_fault::model::injector::{InjectError, Injector, Leftover, Proof};
+use ktcw_fault::model::injector::{InjectError, Injector, Leftover, Proof, Scope};
 use ktcw_model::spec::NodeName;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -74,11 +74,11 @@ impl Injector for Flawed {
     fn arm<'a>(&'a self, undo: &'a [Act], after: Duration) -> BoxFuture<'a, Result<(), InjectError>> {
         self.native.arm(undo, after)
     }
-    fn disarm(&self) -> BoxFuture<'_, Result<(), InjectError>> {
-        self.native.disarm()
+    fn disarm<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<(), InjectError>> {
+        self.native.disarm(scope)
     }
-    fn leftovers(&self) -> BoxFuture<'_, Result<Vec<Leftover>, InjectError>> {
-        self.native.leftovers()
+    fn leftovers<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, InjectError>> {
+        self.native.leftovers(scope)
     }
     fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, InjectError>> {
         self.native.alarming_logs()

@@ -7,7 +7,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use ktcw_fault::model::act::{Act, Claim};
 use ktcw_fault::model::fault::Process;
-use ktcw_fault::model::injector::{InjectError, Injector, Leftover, Proof};
+use ktcw_fault::model::injector::{InjectError, Injector, Leftover, Proof, Scope};
 use ktcw_fault::model::packets::{TABLE, dropped, ruleset};
 use ktcw_model::spec::NodeName;
 use nix::sys::signal::Signal;
@@ -226,7 +226,7 @@ impl Injector for Native {
         .boxed()
     }
 
-    fn disarm(&self) -> BoxFuture<'_, Result<(), InjectError>> {
+    fn disarm<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<(), InjectError>> {
         async move {
             self.cluster.stop_timers();
             Ok(())
@@ -234,10 +234,10 @@ impl Injector for Native {
         .boxed()
     }
 
-    fn leftovers(&self) -> BoxFuture<'_, Result<Vec<Leftover>, InjectError>> {
+    fn leftovers<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, InjectError>> {
         async move {
             let mut all = Vec::new();
-            for (i, member) in self.cluster.members.iter().enumerate() {
+            for (i, member) in self.cluster.members.iter().enumerate().filter(|(_, member)| scope.includes(&member.node)) {
                 let node = member.node.clone();
                 let mut push = |what: &str, undo| all.push(Leftover { node: node.clone(), what: what.to_owned(), undo });
                 let process = tokio::task::block_in_place(|| self.cluster.process(i).filter(|_| !self.cluster.stopping(i)));

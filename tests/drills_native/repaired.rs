@@ -7,7 +7,7 @@ use ktcw_drill::run::options::RunError;
 use ktcw_drill::run::run;
 use ktcw_fault::etcd::await_healthy;
 use ktcw_fault::model::act::Act;
-use ktcw_fault::model::injector::{FaultLog, Injector, MemoryLog};
+use ktcw_fault::model::injector::{FaultLog, Injector, MemoryLog, Scope};
 use ktcw_model::wait::{Readiness, until};
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,7 @@ fn ctrl_c_and_timers_undo_a_fault() {
         };
         let (result, ()) = tokio::join!(run(&long, &etcd_cluster, &native, &log, &options), interrupter);
         assert!(matches!(result, Err(RunError::Interrupted)), "{:?}", result.map(|_| ()));
-        assert_eq!(native.leftovers().await.expect("leftovers"), []);
+        assert_eq!(native.leftovers(&Scope::AllNodes).await.expect("leftovers"), []);
         assert!(log.pending().expect("pending faults").is_empty());
 
         let node = etcd_cluster.members[0].node.clone();
@@ -49,7 +49,7 @@ fn ctrl_c_and_timers_undo_a_fault() {
             other => panic!("{other}"),
         };
         native.perform(&Act::Cut { node, rules }).await.expect("cut");
-        assert_eq!(native.leftovers().await.expect("leftovers").len(), 1);
+        assert_eq!(native.leftovers(&Scope::AllNodes).await.expect("leftovers").len(), 1);
         native.arm(&undo, Duration::from_secs(1)).await.expect("armed");
         await_fault(&native, false).await;
     });
@@ -58,7 +58,7 @@ fn ctrl_c_and_timers_undo_a_fault() {
 /// Waits until a fault is active, or until none is.
 async fn await_fault(native: &Native, is_active: bool) {
     let probe = || async {
-        let found = native.leftovers().await.expect("leftovers");
+        let found = native.leftovers(&Scope::AllNodes).await.expect("leftovers");
         if found.is_empty() == is_active { Readiness::NotYet(format!("{found:?}")) } else { Readiness::Ready(()) }
     };
     let what = if is_active { "a fault" } else { "the end of the fault" };

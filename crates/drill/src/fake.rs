@@ -11,7 +11,7 @@ use http::{HeaderMap, Request, Response};
 use ktcw_fault::etcd::{Endpoint, EtcdCluster};
 use ktcw_fault::kube::{ApiEndpoint, Kube, KubeSample, KubeView, ObservedPod};
 use ktcw_fault::model::act::{Act, Claim};
-use ktcw_fault::model::injector::{Environment, InjectError, Injector, Leftover, Proof};
+use ktcw_fault::model::injector::{Environment, InjectError, Injector, Leftover, Proof, Scope};
 use ktcw_fault::model::time_bounds::Timing;
 use ktcw_model::cluster_time;
 use ktcw_model::cluster_time::sleep;
@@ -211,11 +211,11 @@ impl Injector for Vms {
         *self.armed.lock().expect("free") = Some(after);
         async { Ok(()) }.boxed()
     }
-    fn disarm(&self) -> BoxFuture<'_, Result<(), InjectError>> {
+    fn disarm<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<(), InjectError>> {
         self.note("disarm".to_owned());
         async { Ok(()) }.boxed()
     }
-    fn leftovers(&self) -> BoxFuture<'_, Result<Vec<Leftover>, InjectError>> {
+    fn leftovers<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, InjectError>> {
         if self.silent { futures::future::pending().boxed() } else { async { Ok(vec![]) }.boxed() }
     }
     fn restore_space<'a>(&'a self, _: &'a [NodeName]) -> BoxFuture<'a, Result<Option<u64>, InjectError>> {

@@ -1,7 +1,7 @@
 //! Searches must find known losses in real programs, and stay silent about their healthy twins.
 
 use super::applications::on_a_new_cluster;
-use crate::examples::{example, search, search_until_it_fails};
+use crate::examples::{copy_example, example, search, search_until_it_fails};
 use crate::rig::{Rig, step};
 use serde_json::Value;
 use std::path::Path;
@@ -49,7 +49,23 @@ fn the_young_stream_that_nats_loses_is_found() {
 #[test]
 fn the_loss_of_nats_that_needs_three_faults_is_found() {
     on_a_new_cluster(3, |rig, directory| {
-        let file = is_found(rig, directory, ["nats-releases/2.12.1", "nats-releases/2.12.1-always"], "lost", 40);
-        assert!(shrink(rig, &file) <= 3);
+        is_found(rig, directory, ["nats-releases/2.12.1", "nats-releases/2.12.1-always"], "lost", 40);
+    });
+}
+
+/// The first schedule that fails in a search may be one that rarely does, and a shrink would repeat it only by luck. This one forces the loss.
+#[test]
+fn a_harmless_fault_is_dropped_from_the_loss_of_nats() {
+    const HARMLESS: &str = r#"
+[[then]]
+at = "95 s"
+fault = { type = "kill-pod" }
+target = { replicas = { of = "app=nats", numbers = [0] } }
+hold = "1 s"
+"#;
+    on_a_new_cluster(3, |rig, directory| {
+        let file = directory.join("four-faults.toml");
+        copy_example("nats-releases/2.12.1-found", &file, |drill| format!("{drill}{HARMLESS}"));
+        assert!(shrink(rig, &file.to_string_lossy()) <= 3);
     });
 }

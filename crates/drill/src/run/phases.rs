@@ -13,7 +13,7 @@ use crate::workload::host::HostMeter;
 use crate::workload::telemetry::Telemetry;
 use ktcw_fault::etcd::{EtcdCluster, PROBE_KEYS, WARM_KEYS};
 use ktcw_fault::model::act::Act;
-use ktcw_fault::model::clock::Clock;
+use ktcw_fault::model::clock::{Clock, human};
 use ktcw_fault::model::injector::{FaultLog, Injector, Pending};
 use std::sync::Mutex;
 use std::time::Duration;
@@ -91,6 +91,12 @@ impl<'a> Phases<'a> {
             median: Duration::ZERO,
             notes: Mutex::default(),
         }
+    }
+
+    /// How long the user waits for this much cluster time. Names both if they differ.
+    pub fn in_real_time(&self, length: Duration) -> String {
+        let real = self.record.environment.time_dilation.to_host(length);
+        if real == length { human(real) } else { format!("{} ({} of cluster time)", human(real), human(length)) }
     }
 
     /// Reports progress that belongs to no particular stage.

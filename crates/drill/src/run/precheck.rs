@@ -20,12 +20,11 @@ use ktcw_fault::kinds::fill_quota::ensure_fill_fits;
 use ktcw_fault::kinds::restore::{SNAPSHOT, ensure_restorable};
 use ktcw_fault::kube::{Kube, KubeView};
 use ktcw_fault::model::act::Act;
-use ktcw_fault::model::clock::human;
 use ktcw_fault::model::fault::Fault;
-use ktcw_fault::model::injector::Injector;
+use ktcw_fault::model::injector::{Injector, Scope};
 use ktcw_fault::model::target::{Chosen, FaultTarget, NoTarget};
 use ktcw_fault::model::view::{ClusterView, MemberView, etcd_problem};
-use ktcw_model::cluster_time::sleep;
+use ktcw_model::cluster_time::{describe, sleep};
 use ktcw_model::spec::NodeName;
 use ktcw_model::wait;
 use ktcw_model::wait::Readiness;
@@ -60,7 +59,7 @@ pub async fn precheck(
             return Ok(());
         }
         (options.progress)(Stage::Precheck, "checking for leftovers of earlier drills");
-        injector.leftovers().await?.first().map_or(Ok(()), |left| Err(RunError::Leftovers(left.to_string())))
+        injector.leftovers(&Scope::AllNodes).await?.first().map_or(Ok(()), |left| Err(RunError::Leftovers(left.to_string())))
     };
     let health = async { Ok(healthy_view(drill, etcd_cluster, options).await) };
     let mut view = ClusterView { hosts: injector.hosts(), ..tokio::try_join!(biased; no_leftovers, health)?.1? };
@@ -158,7 +157,7 @@ async fn await_application(
     let timing = &etcd_cluster.environment.timing;
     let deadline = drill.recovery_limit(timing);
     let say = |problem: &Failure| {
-        let line = format!("the application does not work; waiting up to {}: {}", human(deadline), problem.with_its_output());
+        let line = format!("the application does not work; waiting up to {}: {}", describe(deadline), problem.with_its_output());
         (options.progress)(Stage::Other, &line);
     };
     match await_working(application, drill, timing, deadline, say).await {

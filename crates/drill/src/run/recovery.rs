@@ -7,7 +7,7 @@ use crate::history::attempts::{STEADY, Tally, is_conclusive, is_steady};
 use crate::history::host::overlap;
 use crate::run::phases::Phases;
 use crate::workload::application::ApplicationLoad;
-use ktcw_fault::model::clock::{At, Gap, human};
+use ktcw_fault::model::clock::{At, Gap};
 use ktcw_model::cluster_time::{describe, sleep};
 use ktcw_model::plural::examples;
 use std::time::Duration;
@@ -24,7 +24,7 @@ impl Phases<'_> {
             self.await_recovery(load).await;
         }
         let length = self.drill.recovery.observe.of(&self.record.environment.timing);
-        self.report_progress(&format!("observing the application for {}", human(length)));
+        self.report_progress(&format!("observing the application for {}", self.in_real_time(length)));
         let observation = Gap { from: self.clock.now(), to: At(u64::MAX) };
         load.history().observation = Some(observation);
         sleep(length).await;

@@ -15,7 +15,7 @@ use ktcw_fault::inject::repair::{RepairError, repair};
 use ktcw_fault::kinds::script;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::clock::At;
-use ktcw_fault::model::injector::{Environment, InjectError, Leftover, MemoryLog, Pending, Proof};
+use ktcw_fault::model::injector::{Environment, InjectError, Leftover, MemoryLog, Pending, Proof, Scope};
 use ktcw_fault::model::script::Script;
 use ktcw_fault::model::target::Chosen;
 use ktcw_fault::model::time_bounds::Timing;
@@ -59,14 +59,14 @@ impl Injector for Node {
         async { Ok(()) }.boxed()
     }
     /// The node responds again at this point, so disarming after a failed repair would remove the timer.
-    fn disarm(&self) -> BoxFuture<'_, Result<(), InjectError>> {
+    fn disarm<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<(), InjectError>> {
         async move {
             self.armed.store(false, Ordering::SeqCst);
             Ok(())
         }
         .boxed()
     }
-    fn leftovers(&self) -> BoxFuture<'_, Result<Vec<Leftover>, InjectError>> {
+    fn leftovers<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, InjectError>> {
         let rules = Leftover { node: node(), what: "packet rules".to_owned(), undo: Act::Uncut { node: node() } };
         async move { Ok(if is(&self.cut) { vec![rules] } else { vec![] }) }.boxed()
     }

@@ -16,9 +16,9 @@ use ktcw_fault::inject::repair::{disarm_if_repaired, leftovers, undo};
 use ktcw_fault::inject::{PROOF_TIMEOUT, await_proof, perform};
 use ktcw_fault::injected::is_needless_after_power_cut;
 use ktcw_fault::model::act::{Act, Claim};
-use ktcw_fault::model::clock::{At, Clock, human};
+use ktcw_fault::model::clock::{At, Clock};
 use ktcw_fault::model::fault::Fault;
-use ktcw_fault::model::injector::{InjectError, Injector, Leftover};
+use ktcw_fault::model::injector::{InjectError, Injector, Leftover, Scope};
 use ktcw_fault::model::script::Script;
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::{Bound, Timing};
@@ -103,12 +103,6 @@ impl<'a> Timeline<'a> {
         &self.phases.record.environment.timing
     }
 
-    /// How long the user waits for this much cluster time. Names both if they differ.
-    fn in_real_time(&self, length: Duration) -> String {
-        let real = self.phases.record.environment.time_dilation.to_host(length);
-        if real == length { human(real) } else { format!("{} ({} of cluster time)", human(real), human(length)) }
-    }
-
     /// Sets a time of a step to now.
     fn mark(&self, index: usize, time: fn(&mut StepRecord) -> &mut At) {
         *time(&mut self.steps.borrow_mut()[index]) = self.phases.clock.now();
@@ -119,8 +113,8 @@ impl<'a> Timeline<'a> {
         let Phases { drill, record, .. } = self.phases;
         if record.is_control {
             let length = drill.length(self.timing());
-            self.phases
-                .report_progress(&format!("control run: the same probes without a fault, for {}", self.in_real_time(length)));
+            let wait = self.phases.in_real_time(length);
+            self.phases.report_progress(&format!("control run: the same probes without a fault, for {wait}"));
             sleep(length).await;
             return Ok(());
         }
@@ -276,7 +270,7 @@ impl<'a> Timeline<'a> {
         let real = self.phases.record.environment.time_dilation.to_host(hold);
         let which =
             if self.phases.drill.then.is_empty() { String::new() } else { format!(": {}", self.steps.borrow()[index].title) };
-        self.phases.report_stage(Stage::Hold(real), &format!("{HOLDING} {}{which}", self.in_real_time(hold)));
+        self.phases.report_stage(Stage::Hold(real), &format!("{HOLDING} {}{which}", self.phases.in_real_time(hold)));
         sleep(hold).await;
         self.prove(index, true).await;
         self.mark(index, |step| &mut step.repair);
@@ -313,7 +307,7 @@ impl<'a> Timeline<'a> {
         }
     }
 
-    /// Undoes whatever is left, waits until all nodes have booted, and lists what is still there.
+    /// Undoes whatever is left, waits until the targets have booted, and lists what is still there.
     pub async fn repair(self) -> (Result<(), String>, Done) {
         let Phases { etcd_cluster, injector, record, clock, .. } = self.phases;
         let (mut repaired, mut left) = (Ok(()), Ok(Vec::new()));
@@ -325,13 +319,16 @@ impl<'a> Timeline<'a> {
             self.phases.report_progress("checking that nothing is left of the fault");
             let (acts, tidy, phases) = (self.outstanding_acts(), &record.first_step().script.tidy, self.phases);
             let (report_act, mut undone) = (|act: &Act| phases.report_act(act), Vec::new());
-            let undone = phases.with_load_backoff(undo(etcd_cluster, *injector, &acts, tidy, &mut undone, &report_act)).await;
+            // The run is still measuring, so the other nodes must be left alone.
+            let scope = Scope::of(self.steps.borrow().iter().map(|step| &step.script));
+            let undoing = undo(etcd_cluster, *injector, &scope, &acts, tidy, &mut undone, &report_act);
+            let undone = phases.with_load_backoff(undoing).await;
             let count = self.steps.borrow().len();
             (0..count).for_each(|index| self.end(index));
             if undone.is_err() {
-                left = leftovers(*injector, tidy).await.map_err(|error| error.to_string());
+                left = leftovers(*injector, &scope, tidy).await.map_err(|error| error.to_string());
             }
-            repaired = disarm_if_repaired(*injector, undone).await;
+            repaired = disarm_if_repaired(*injector, &scope, undone).await;
         }
         let snapshot_revision = self.snapshot_revision.get();
         (repaired, Done { steps: self.steps.take(), snapshot_revision, leftovers: left, ended: clock.now() })

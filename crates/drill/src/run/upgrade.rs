@@ -12,7 +12,7 @@ use ktcw_fault::etcd::EtcdCluster;
 use ktcw_fault::inject::repair::leftovers;
 use ktcw_fault::kube::Kube;
 use ktcw_fault::model::clock::{At, Clock, Gap};
-use ktcw_fault::model::injector::{Injector, MemoryLog};
+use ktcw_fault::model::injector::{Injector, MemoryLog, Scope};
 use ktcw_model::cluster_time::sleep;
 use std::fmt::Display;
 use std::sync::Arc;
@@ -63,7 +63,7 @@ pub async fn measure<S: Display>(
         (step.injected, step.proven, step.repair, step.repaired) = (now, now, now, now);
         phases.record.aborted = result.clone().err();
         phases.settle(result.is_err()).await;
-        phases.record.after.leftovers = leftovers(injector, &[]).await.map_err(|error| error.to_string());
+        phases.record.after.leftovers = leftovers(injector, &Scope::AllNodes, &[]).await.map_err(|error| error.to_string());
     }
     drop(watcher);
     phases.record.upgrade =

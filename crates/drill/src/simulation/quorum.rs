@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::Pod;
 use ktcw_fault::model::act::{Act, Claim};
 use ktcw_fault::model::clock::{At, Clock};
 use ktcw_fault::model::fault::Side;
-use ktcw_fault::model::injector::{InjectError, Injector, Leftover, Proof};
+use ktcw_fault::model::injector::{InjectError, Injector, Leftover, Proof, Scope};
 use ktcw_fault::model::view::PodView;
 use ktcw_model::cluster_time::sleep;
 use ktcw_model::spec::NodeName;
@@ -201,11 +201,11 @@ impl Injector for Quorum {
     fn arm<'a>(&'a self, _: &'a [Act], _: Duration) -> BoxFuture<'a, Result<(), InjectError>> {
         async { Ok(()) }.boxed()
     }
-    fn disarm(&self) -> BoxFuture<'_, Result<(), InjectError>> {
+    fn disarm<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<(), InjectError>> {
         async { Ok(()) }.boxed()
     }
     /// Like the real one, it waits for nodes that boot.
-    fn leftovers(&self) -> BoxFuture<'_, Result<Vec<Leftover>, InjectError>> {
+    fn leftovers<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, InjectError>> {
         let last_start = self.state().replicas.iter().map(|replica| replica.runs_from).max().unwrap_or_default();
         sleep(last_start.since(self.clock.now()).min(BOOT)).map(|()| Ok(Vec::new())).boxed()
     }

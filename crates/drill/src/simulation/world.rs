@@ -9,7 +9,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use ktcw_fault::model::act::{Act, Claim};
 use ktcw_fault::model::clock::{At, Clock, Gap};
-use ktcw_fault::model::injector::{InjectError, Injector, Leftover, Proof};
+use ktcw_fault::model::injector::{InjectError, Injector, Leftover, Proof, Scope};
 use ktcw_fault::model::target::TargetPod;
 use ktcw_fault::model::view::PodView;
 use ktcw_model::cluster_time::sleep;
@@ -347,10 +347,10 @@ impl Injector for World {
     fn arm<'a>(&'a self, _: &'a [Act], _: Duration) -> BoxFuture<'a, Result<(), InjectError>> {
         async { Ok(()) }.boxed()
     }
-    fn disarm(&self) -> BoxFuture<'_, Result<(), InjectError>> {
+    fn disarm<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<(), InjectError>> {
         async { Ok(()) }.boxed()
     }
-    fn leftovers(&self) -> BoxFuture<'_, Result<Vec<Leftover>, InjectError>> {
+    fn leftovers<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, InjectError>> {
         let node = self.node_of_replica();
         let off = self.state().is_off.then(|| Leftover {
             node: node.clone(),

@@ -8,7 +8,7 @@ use crate::kinds::slow::IS_SLOWED;
 use crate::kinds::stall_disk::FROZEN;
 use crate::model::act::Act;
 use crate::model::fault::Process;
-use crate::model::injector::Leftover;
+use crate::model::injector::{Leftover, Scope};
 use crate::model::packets::TABLE;
 use crate::vms::{JOINING, OVERRIDE, PROCESSES, Vms};
 use futures::future::join_all;
@@ -178,12 +178,16 @@ fn clock_problem(seen: ClockOffset, booted: bool) -> Option<ClockProblem> {
 }
 
 impl Vms {
+    pub(super) fn nodes_in(&self, scope: &Scope) -> impl Iterator<Item = &NodePlan> {
+        self.plan.nodes.iter().filter(|node| scope.includes(&node.name))
+    }
+
     /// Checks the VM states first, because guests that are not running cannot respond.
-    pub(super) async fn all_leftovers(&self) -> Result<Vec<Leftover>, String> {
+    pub(super) async fn leftovers_in(&self, scope: &Scope) -> Result<Vec<Leftover>, String> {
         let states = self.states().await?;
         let mut all = Vec::new();
         let mut running = Vec::new();
-        for node in &self.plan.nodes {
+        for node in self.nodes_in(scope) {
             match vm_leftover(&node.name, states.get(&node.name).copied()) {
                 None => running.push(node),
                 Some(left) => all.push(left),

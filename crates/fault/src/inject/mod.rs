@@ -9,7 +9,7 @@ pub use dispatch::perform;
 
 use crate::model::act::{Act, Claim};
 use crate::model::fault::Process;
-use crate::model::injector::{InjectError, Injector, Leftover, ObservedProcess, Proof};
+use crate::model::injector::{InjectError, Injector, Leftover, ObservedProcess, Proof, Scope};
 use crate::model::view::HostView;
 use crate::vms::Vms;
 use futures::FutureExt;
@@ -63,18 +63,18 @@ impl Injector for Vms {
         .boxed()
     }
 
-    fn disarm(&self) -> BoxFuture<'_, Result<(), InjectError>> {
+    fn disarm<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<(), InjectError>> {
         async move {
-            let all = self.plan.nodes.iter().map(|node| self.on(&node.name, shell::disarm()));
+            let all = self.nodes_in(scope).map(|node| self.on(&node.name, shell::disarm()));
             let failed = |reason: String| InjectError::Act { act: "remove the timers that undo the fault".to_owned(), reason };
             join_all(all).await.into_iter().collect::<Result<Vec<Output>, String>>().map(|_| ()).map_err(failed)
         }
         .boxed()
     }
 
-    fn leftovers(&self) -> BoxFuture<'_, Result<Vec<Leftover>, InjectError>> {
+    fn leftovers<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, InjectError>> {
         let failed = |reason: String| InjectError::Look { what: "earlier faults left anything behind".to_owned(), reason };
-        async move { self.all_leftovers().await.map_err(failed) }.boxed()
+        async move { self.leftovers_in(scope).await.map_err(failed) }.boxed()
     }
 
     fn begin(&self) -> BoxFuture<'_, Result<(), InjectError>> {

@@ -5,7 +5,7 @@
 use crate::etcd::{EtcdCluster, FILL_KEYS, PROBE_KEYS, WARM_KEYS, await_healthy, delete_keys, recovery_timeout};
 use crate::inject::perform;
 use crate::model::act::Act;
-use crate::model::injector::{FaultLog, FaultLogError, InjectError, Injector, Leftover, Pending};
+use crate::model::injector::{FaultLog, FaultLogError, InjectError, Injector, Leftover, Pending, Scope};
 use ktcw_model::cluster_time::sleep;
 use std::time::Duration;
 
@@ -39,7 +39,8 @@ pub async fn repair(etcd_cluster: &EtcdCluster, injector: &dyn Injector, log: &d
     // Leave these to their scripts, which undo things in the right order.
     let known: Vec<Act> = pending.iter().flat_map(|fault| fault.repair.iter().chain(&fault.tidy)).cloned().collect();
     let mut done = Vec::new();
-    let mut failed = undo_leftovers(etcd_cluster, injector, &known, &mut done).await.err().map(|error| error.to_string());
+    let mut failed =
+        undo_leftovers(etcd_cluster, injector, &Scope::AllNodes, &known, &mut done).await.err().map(|error| error.to_string());
     if pending.is_empty() {
         finish(injector, failed).await?;
         delete_keys_of_drills(etcd_cluster, &mut done).await;
@@ -60,7 +61,7 @@ pub async fn repair(etcd_cluster: &EtcdCluster, injector: &dyn Injector, log: &d
             }
         }
     }
-    if let Err(error) = undo_leftovers(etcd_cluster, injector, &[], &mut done).await {
+    if let Err(error) = undo_leftovers(etcd_cluster, injector, &Scope::AllNodes, &[], &mut done).await {
         failed.get_or_insert(error.to_string());
     }
     let ended = finish(injector, failed).await;
@@ -95,15 +96,15 @@ async fn delete_keys_of_drills(etcd_cluster: &EtcdCluster, done: &mut Vec<String
 }
 
 async fn finish(injector: &dyn Injector, failed: Option<String>) -> Result<(), RepairError> {
-    let ended = disarm_if_repaired(injector, failed.map_or(Ok(()), Err)).await;
+    let ended = disarm_if_repaired(injector, &Scope::AllNodes, failed.map_or(Ok(()), Err)).await;
     ended.map_err(RepairError::NotRepaired)
 }
 
 /// Removes the timers inside the targets after a successful repair. After a failed one they stay, because they may still undo the
 /// fault on a node that cannot be reached.
-pub async fn disarm_if_repaired(injector: &dyn Injector, undone: Result<(), String>) -> Result<(), String> {
+pub async fn disarm_if_repaired(injector: &dyn Injector, scope: &Scope, undone: Result<(), String>) -> Result<(), String> {
     undone?;
-    injector.disarm().await.map_err(|error| error.to_string())
+    injector.disarm(scope).await.map_err(|error| error.to_string())
 }
 
 /// Repairs one fault from the journal, however far it got.
@@ -113,27 +114,28 @@ async fn finish_one(
     fault: &Pending,
     done: &mut Vec<String>,
 ) -> Result<(), String> {
-    undo(etcd_cluster, injector, &fault.repair, &fault.tidy, done, &|_| ()).await?;
+    undo(etcd_cluster, injector, &Scope::AllNodes, &fault.repair, &fault.tidy, done, &|_| ()).await?;
     await_healthy(etcd_cluster, recovery_timeout(etcd_cluster)).await?;
     perform_each(etcd_cluster, injector, &fault.tidy, &|_| ()).await.map_err(|(_, error)| error.to_string())?;
     delete_keys_of_drills(etcd_cluster, done).await;
     Ok(())
 }
 
-/// Performs `acts`, undoes all leftovers except those that `tidy` undoes later, then retries the acts that failed.
+/// Performs `acts`, undoes the leftovers in `scope` except those that `tidy` undoes later, then retries the acts that failed.
 pub async fn undo(
     etcd_cluster: &EtcdCluster,
     injector: &dyn Injector,
+    scope: &Scope,
     acts: &[Act],
     tidy: &[Act],
     done: &mut Vec<String>,
     begin: BeforeAct<'_>,
 ) -> Result<(), String> {
     let first = perform_each(etcd_cluster, injector, acts, begin).await;
-    let seen = undo_leftovers(etcd_cluster, injector, tidy, done).await;
+    let seen = undo_leftovers(etcd_cluster, injector, scope, tidy, done).await;
     let Err((again, _)) = first else { return seen.map_err(|error| error.to_string()) };
     perform_each(etcd_cluster, injector, &again, begin).await.map_err(|(_, error)| error.to_string())?;
-    undo_leftovers(etcd_cluster, injector, tidy, done).await.map_err(|error| error.to_string())
+    undo_leftovers(etcd_cluster, injector, scope, tidy, done).await.map_err(|error| error.to_string())
 }
 
 /// Performs all acts in order, even after a failure. The error has the failed acts and the first error.
@@ -154,8 +156,8 @@ pub async fn perform_each(
 }
 
 /// Lists what faults have left behind, except what `later` undoes.
-pub async fn leftovers(injector: &dyn Injector, later: &[Act]) -> Result<Vec<Leftover>, InjectError> {
-    let mut all = injector.leftovers().await?;
+pub async fn leftovers(injector: &dyn Injector, scope: &Scope, later: &[Act]) -> Result<Vec<Leftover>, InjectError> {
+    let mut all = injector.leftovers(scope).await?;
     all.retain(|left| !later.contains(&left.undo));
     Ok(all)
 }
@@ -164,13 +166,14 @@ pub async fn leftovers(injector: &dyn Injector, later: &[Act]) -> Result<Vec<Lef
 pub async fn undo_leftovers(
     etcd_cluster: &EtcdCluster,
     injector: &dyn Injector,
+    scope: &Scope,
     later: &[Act],
     done: &mut Vec<String>,
 ) -> Result<(), InjectError> {
     let mut last: Option<InjectError> = None;
     // Undoing one leftover can reveal another: the clock of a VM is only visible when it is on.
     for _ in 0..ROUNDS {
-        let found = leftovers(injector, later).await?;
+        let found = leftovers(injector, scope, later).await?;
         if found.is_empty() {
             return Ok(());
         }
@@ -186,7 +189,7 @@ pub async fn undo_leftovers(
             }
         }
     }
-    match leftovers(injector, later).await?.first() {
+    match leftovers(injector, scope, later).await?.first() {
         None => Ok(()),
         Some(left) => {
             Err(last

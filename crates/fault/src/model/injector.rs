@@ -2,6 +2,7 @@
 //! Implementations must observe whether a fault is active. They must not rely on remembering what they did.
 
 use crate::model::act::{Act, Claim};
+use crate::model::script::Script;
 use crate::model::time_bounds::Timing;
 use crate::model::view::HostView;
 use futures::FutureExt;
@@ -10,6 +11,7 @@ use ktcw_model::dilation::Dilation;
 use ktcw_model::spec::NodeName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
@@ -58,6 +60,32 @@ pub struct ObservedProcess {
     pub incarnation: String,
 }
 
+/// The nodes on which a repair runs its scripts. Run on all nodes at once, they can stall etcd for longer than a drill's limits allow.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Scope {
+    AllNodes,
+    Only(BTreeSet<NodeName>),
+}
+
+impl Scope {
+    /// The nodes that these scripts can have changed. A step that names no node, such as a user's command, can have changed any.
+    pub fn of<'a>(scripts: impl IntoIterator<Item = &'a Script>) -> Scope {
+        let touched: Vec<_> = scripts.into_iter().map(Script::touches).collect();
+        if touched.iter().any(BTreeSet::is_empty) {
+            Scope::AllNodes
+        } else {
+            Scope::Only(touched.into_iter().flatten().collect())
+        }
+    }
+
+    pub fn includes(&self, node: &NodeName) -> bool {
+        match self {
+            Scope::AllNodes => true,
+            Scope::Only(nodes) => nodes.contains(node),
+        }
+    }
+}
+
 /// Injects faults into a cluster and observes their effects.
 pub trait Injector: Send + Sync {
     /// Performs an act on a VM or process. Acts that are requests to etcd are not passed to it.
@@ -75,9 +103,9 @@ pub trait Injector: Send + Sync {
     /// Starts timers on the targets that perform `undo` after a while, in case ktcw-vm dies. Acts that need the host are skipped.
     fn arm<'a>(&'a self, undo: &'a [Act], after: Duration) -> BoxFuture<'a, Result<(), InjectError>>;
     /// Removes those timers.
-    fn disarm(&self) -> BoxFuture<'_, Result<(), InjectError>>;
-    /// All observed effects of faults that are still present, from any drill.
-    fn leftovers(&self) -> BoxFuture<'_, Result<Vec<Leftover>, InjectError>>;
+    fn disarm<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<(), InjectError>>;
+    /// All observed effects of faults that are still present in `scope`, from any drill.
+    fn leftovers<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, InjectError>>;
     /// Marks the start of a run, from which on `alarming_logs` reads the logs.
     fn begin(&self) -> BoxFuture<'_, Result<(), InjectError>> {
         async { Ok(()) }.boxed()

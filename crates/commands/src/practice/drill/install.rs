@@ -11,8 +11,7 @@ use ktcw_drill::history::failure::{Blame, Failure};
 use ktcw_drill::report::quote_logs;
 use ktcw_drill::workload::application::await_working;
 use ktcw_engine::error::OpError;
-use ktcw_fault::model::clock::human;
-use ktcw_model::cluster_time::{Instant, sleep};
+use ktcw_model::cluster_time::{Instant, describe, sleep};
 use ktcw_model::sanitize::one_line;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -80,7 +79,7 @@ impl Installer<'_> {
             }
             let Some(failure) = first_failure else { return Ok(()) };
             if Instant::now() >= end {
-                return Err(failure.during(format!("it still failed after {}", human(self.timeout))));
+                return Err(failure.during(format!("it still failed after {}", describe(self.timeout))));
             }
             self.show(&one_line(failure.output.lines().find(|line| is_transient(line)).unwrap_or_default()));
             sources = failed;
@@ -136,7 +135,7 @@ impl Installer<'_> {
                 None if Instant::now() >= end + QUIET * 2 => {
                     return Err(Failure::application("pods are still being created or deleted"));
                 }
-                None => self.show(&format!("everything works; it must stay so for {}", human(QUIET))),
+                None => self.show(&format!("everything works; it must stay so for {}", describe(QUIET))),
             }
             sleep(PAUSE).await;
         }

@@ -31,7 +31,7 @@ use ktcw_engine::snapshot::lookup;
 use ktcw_engine::snapshot::restore::{may_restore, restore_record};
 use ktcw_engine::snapshot::save::{SaveRequest, save_opened};
 use ktcw_fault::choose::check_size;
-use ktcw_fault::model::injector::Injector as _;
+use ktcw_fault::model::injector::{Injector as _, Scope};
 use serde::Serialize;
 use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
@@ -220,7 +220,9 @@ impl Runner<'_> {
         let session = &self.cluster.session;
         // A snapshot of a broken cluster would spoil every run.
         let context = self.context()?;
-        if let Some(left) = context.vms.leftovers().await.map_err(|error| explain(&context.plan, error.into()))?.first() {
+        if let Some(left) =
+            context.vms.leftovers(&Scope::AllNodes).await.map_err(|error| explain(&context.plan, error.into()))?.first()
+        {
             return Err(explain(&context.plan, RunError::Leftovers(left.to_string())));
         }
         // A power cut must test the writes of the run, not those of the installation.

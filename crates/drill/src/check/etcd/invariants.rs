@@ -180,12 +180,12 @@ pub fn i6_same_members(record: &Record) -> Check {
         }
     }
     if list.len() != record.members.len() {
-        wrong.push(format!("the list has {} members instead of {}", list.len(), record.members.len()));
+        wrong.push(format!("the list has {} instead of {}", counted(list.len(), "member"), record.members.len()));
     }
     match (wrong.is_empty(), unknown.is_empty()) {
         (false, _) => Check::new("I6", title, Verdict::Fail, wrong.join("; ")),
         (true, false) => Check::new("I6", title, Verdict::Unknown, unknown.join("; ")),
-        (true, true) => Check::new("I6", title, Verdict::Pass, format!("{} members, no learner", list.len())),
+        (true, true) => Check::new("I6", title, Verdict::Pass, format!("{}, no learner", counted(list.len(), "member"))),
     }
 }
 
@@ -215,7 +215,7 @@ pub fn i8_alive(record: &Record) -> Check {
         .map(|member| record.member_name(member))
         .collect();
     if dead.is_empty() {
-        Check::new("I8", title, Verdict::Pass, format!("all {} members do", record.members.len()))
+        Check::new("I8", title, Verdict::Pass, format!("writes succeeded on {}", counted(record.members.len(), "member")))
     } else {
         Check::new("I8", title, Verdict::Fail, format!("no write succeeded on {}", dead.join(", ")))
     }
@@ -331,7 +331,7 @@ pub fn i10_watches(record: &Record) -> Check {
         (false, _) => Check::new("I10", title, Verdict::Fail, examples(&wrong)),
         (true, false) => Check::new("I10", title, Verdict::Unknown, examples(&behind)),
         (true, true) => {
-            let shown = format!("{delivered} changes delivered on {} watches", record.watches.len());
+            let shown = format!("{delivered} changes delivered to {}", counted(record.watches.len(), "watcher"));
             Check::new("I10", title, Verdict::Pass, shown)
         }
     };

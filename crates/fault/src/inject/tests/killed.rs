@@ -8,7 +8,7 @@ use crate::catalogue::built_in;
 use crate::inject::repair::{perform_each, undo};
 use crate::journal::JournalLog;
 use crate::kinds::script;
-use crate::model::injector::{InjectError, Leftover, Proof};
+use crate::model::injector::{InjectError, Leftover, Proof, Scope};
 use crate::model::script::Script;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -107,7 +107,7 @@ impl Injector for FakeProcess {
         }
         .boxed()
     }
-    fn disarm(&self) -> BoxFuture<'_, Result<(), InjectError>> {
+    fn disarm<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<(), InjectError>> {
         async move {
             self.point().await;
             self.armed.lock().expect("free").clear();
@@ -117,7 +117,7 @@ impl Injector for FakeProcess {
         .boxed()
     }
     /// A VM that is off or suspended hides all other leftovers.
-    fn leftovers(&self) -> BoxFuture<'_, Result<Vec<Leftover>, InjectError>> {
+    fn leftovers<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, InjectError>> {
         let faults = self.faults.lock().expect("free").clone();
         let silent = |node: &NodeName| ["suspended", "off"].map(|state| (node.clone(), state.to_owned()));
         let seen = |((node, what), undo): (&(NodeName, String), &Act)| {
@@ -146,8 +146,10 @@ async fn run(etcd_cluster: &EtcdCluster, process: &FakeProcess, log: &JournalLog
     for act in &script.inject {
         crate::inject::perform(etcd_cluster, process, act).await.expect("done");
     }
-    undo(etcd_cluster, process, &script.repair, &script.tidy, &mut Vec::new(), &|_| ()).await.expect("repaired");
-    process.disarm().await.expect("disarmed");
+    undo(etcd_cluster, process, &Scope::AllNodes, &script.repair, &script.tidy, &mut Vec::new(), &|_| ())
+        .await
+        .expect("repaired");
+    process.disarm(&Scope::AllNodes).await.expect("disarmed");
     perform_each(etcd_cluster, process, &script.tidy, &|_| ()).await.map_err(|(_, error)| error).expect("tidied");
     log.clear("r").expect("cleared");
 }
