@@ -78,13 +78,12 @@ fn a_drained_host_is_empty(lan: &Lan, rig: &Rig) {
     assert!(!lan.contents("nuc3").contains(rig.cluster), "{}", lan.contents("nuc3"));
 }
 
-/// Both drills end the leader's VM under load. The second also ends its libvirt and its SSH server. The simulated hosts share this
-/// computer's processors, so workers can make the runs INVALID on two cores.
+/// Both drills end the leader's VM under load. The second also ends its libvirt and its SSH server.
 #[test]
 fn a_power_cut_of_a_host_costs_no_more_than_that_of_the_leader() {
     let (lan, rig) = (Lan::of(3), &Rig::native("cut"));
     let _guard = Remove(rig);
-    rig.up(&[&THREE[..], &["--etcd", "3", "--workers", "0"]].concat()).exits(0);
+    rig.up(&[&THREE[..], &["--etcd", "3", "--workers", "3", "--addons", "none"]].concat()).exits(0);
     let libvirts = || {
         lan.hosts
             .iter()

@@ -176,6 +176,8 @@ pub struct Vms {
     done: Mutex<Vec<String>>,
     /// The delay of the timers, if armed.
     armed: Mutex<Option<Duration>>,
+    /// The scope of each search for leftovers.
+    pub searched: Mutex<Vec<Scope>>,
 }
 
 impl Vms {
@@ -215,7 +217,8 @@ impl Injector for Vms {
         self.note("disarm".to_owned());
         async { Ok(()) }.boxed()
     }
-    fn leftovers<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, InjectError>> {
+    fn leftovers<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, InjectError>> {
+        self.searched.lock().expect("free").push(scope.clone());
         if self.silent { futures::future::pending().boxed() } else { async { Ok(vec![]) }.boxed() }
     }
     fn restore_space<'a>(&'a self, _: &'a [NodeName]) -> BoxFuture<'a, Result<Option<u64>, InjectError>> {

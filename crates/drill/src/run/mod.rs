@@ -31,7 +31,8 @@ use crate::run::phases::Phases;
 use crate::run::timeline::{Stop, Timeline};
 use futures::FutureExt as _;
 use ktcw_fault::etcd::EtcdCluster;
-use ktcw_fault::model::injector::{FaultLog, Injector};
+use ktcw_fault::inject::repair::undo_leftovers;
+use ktcw_fault::model::injector::{FaultLog, Injector, Scope};
 use std::panic::AssertUnwindSafe;
 
 /// Runs one drill. Also returns a record if the run ended early; see `RunError` for when there is none.
@@ -77,7 +78,13 @@ pub async fn run(
     let is_unwanted = was_interrupted && repaired.is_ok();
     let (mut record, tidied) = Box::pin(phases.finish(is_unwanted)).await;
     // A preparation that could not be undone counts as a fault that is still active.
-    if let Err(why) = repaired.and(tidied) {
+    let mut repaired = repaired.and(tidied);
+    if repaired.is_ok() && !record.is_control {
+        // A node that hangs for another reason must not be blamed on the application, nor be passed on to the next run of a chain.
+        let checked = undo_leftovers(etcd_cluster, injector, &Scope::AllNodes, &[], &mut Vec::new()).await;
+        repaired = checked.map_err(|error| error.to_string());
+    }
+    if let Err(why) = repaired {
         // The leftovers were listed before the cleanup that failed.
         if record.after.leftovers.as_ref().is_ok_and(Vec::is_empty) {
             record.after.leftovers = Err(why.clone());

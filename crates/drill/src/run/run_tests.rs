@@ -12,7 +12,7 @@ use ktcw_fault::etcd::EtcdCluster;
 use ktcw_fault::model::act::{Act, Claim};
 use ktcw_fault::model::clock::At;
 use ktcw_fault::model::fault::Process;
-use ktcw_fault::model::injector::{FaultLog, FaultLogError, MemoryLog, Pending};
+use ktcw_fault::model::injector::{FaultLog, FaultLogError, MemoryLog, Pending, Scope};
 use ktcw_model::spec::NodeName;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -98,6 +98,14 @@ fn start(controller: u8) -> Act {
 /// The message that leadership has moved between two controllers.
 fn not_leader(node: u8, leader: u8) -> String {
     TargetChange::NotLeader { node: NodeName::controller(node), leader: NodeName::controller(leader) }.to_string()
+}
+
+#[tokio::test]
+async fn healthy_members_are_searched_for_leftovers_only_before_and_after_the_measurement() {
+    let (etcd_cluster, vms) = (Cluster::new(Some(PUT)).etcd_cluster().await, Vms::default());
+    run(&leader_kill(), &etcd_cluster, &vms, &MemoryLog::default(), &options(|_| ())).await.expect("a record");
+    let target = Scope::Only([NodeName::controller(0)].into());
+    assert_eq!(*vms.searched.lock().expect("free"), [Scope::AllNodes, target, Scope::AllNodes]);
 }
 
 /// On a busy host, leadership can move between the choice of the target and the fault.

@@ -319,7 +319,7 @@ impl<'a> Timeline<'a> {
             self.phases.report_progress("checking that nothing is left of the fault");
             let (acts, tidy, phases) = (self.outstanding_acts(), &record.first_step().script.tidy, self.phases);
             let (report_act, mut undone) = (|act: &Act| phases.report_act(act), Vec::new());
-            // The run is still measuring, so the other nodes must be left alone.
+            // The run is still measuring, so it checks the other nodes only when it has finished.
             let scope = Scope::of(self.steps.borrow().iter().map(|step| &step.script));
             let undoing = undo(etcd_cluster, *injector, &scope, &acts, tidy, &mut undone, &report_act);
             let undone = phases.with_load_backoff(undoing).await;

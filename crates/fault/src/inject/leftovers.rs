@@ -178,18 +178,16 @@ fn clock_problem(seen: ClockOffset, booted: bool) -> Option<ClockProblem> {
 }
 
 impl Vms {
-    pub(super) fn nodes_in(&self, scope: &Scope) -> impl Iterator<Item = &NodePlan> {
-        self.plan.nodes.iter().filter(|node| scope.includes(&node.name))
-    }
-
     /// Checks the VM states first, because guests that are not running cannot respond.
     pub(super) async fn leftovers_in(&self, scope: &Scope) -> Result<Vec<Leftover>, String> {
         let states = self.states().await?;
         let mut all = Vec::new();
         let mut running = Vec::new();
-        for node in self.nodes_in(scope) {
+        for node in &self.plan.nodes {
             match vm_leftover(&node.name, states.get(&node.name).copied()) {
-                None => running.push(node),
+                // A VM that we have started needs its clock set.
+                None if scope.includes(&node.name) || self.switched_on().contains(&node.name) => running.push(node),
+                None => (),
                 Some(left) => all.push(left),
             }
         }

@@ -65,7 +65,8 @@ impl Injector for Vms {
 
     fn disarm<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<(), InjectError>> {
         async move {
-            let all = self.nodes_in(scope).map(|node| self.on(&node.name, shell::disarm()));
+            let nodes = self.plan.nodes.iter().filter(|node| scope.includes(&node.name));
+            let all = nodes.map(|node| self.on(&node.name, shell::disarm()));
             let failed = |reason: String| InjectError::Act { act: "remove the timers that undo the fault".to_owned(), reason };
             join_all(all).await.into_iter().collect::<Result<Vec<Output>, String>>().map(|_| ()).map_err(failed)
         }

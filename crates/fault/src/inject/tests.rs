@@ -112,18 +112,22 @@ fn broken_guests(node: NodeName) -> (FakeGuests, Arc<Mutex<Vec<String>>>) {
 }
 
 #[tokio::test]
-async fn only_nodes_that_a_step_can_have_changed_run_the_scripts_of_a_repair() {
+async fn nodes_outside_the_scope_run_no_script_but_must_be_on() {
     let target = NodeName::controller(1);
     let fault = Script::new(Vec::new(), Vec::new(), vec![Act::Uncut { node: target.clone() }]);
     assert_eq!(Scope::of([&fault, &Script::default()]), Scope::AllNodes, "a command has an empty script");
 
-    let (vms, _) = vms(FakeGuests::new().with("systemctl", move |node, _| {
+    let (vms, host) = vms(FakeGuests::new().with("systemctl", move |node, _| {
         assert_eq!(*node, target);
         Reply::ok("rules\nend\n")
     }));
     let scope = Scope::of([&fault]);
     assert_eq!(undos(&vms.leftovers(&scope).await.expect("a look")), fault.repair);
     vms.disarm(&scope).await.expect("disarmed");
+
+    let other = &vms.plan.nodes[0];
+    host.set_state(&other.domain.name, DomainState::ShutOff).expect("off");
+    assert_eq!(vms.leftovers(&scope).await.expect("a look")[0].undo, Act::PowerOn { node: other.name.clone() });
 }
 
 #[tokio::test]

@@ -60,7 +60,7 @@ pub struct ObservedProcess {
     pub incarnation: String,
 }
 
-/// The nodes on which a repair runs its scripts. Run on all nodes at once, they can stall etcd for longer than a drill's limits allow.
+/// The nodes on which a repair runs its scripts. If they run on all nodes at once, they can stall etcd for longer than a drill's limits allow.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Scope {
     AllNodes,
@@ -68,14 +68,16 @@ pub enum Scope {
 }
 
 impl Scope {
-    /// The nodes that these scripts can have changed. A step that names no node, such as a user's command, can have changed any.
+    /// The nodes on which these scripts have something to repair. A step that names no node, such as a user's command, can have changed any.
     pub fn of<'a>(scripts: impl IntoIterator<Item = &'a Script>) -> Scope {
-        let touched: Vec<_> = scripts.into_iter().map(Script::touches).collect();
-        if touched.iter().any(BTreeSet::is_empty) {
-            Scope::AllNodes
-        } else {
-            Scope::Only(touched.into_iter().flatten().collect())
+        let mut nodes = BTreeSet::new();
+        for script in scripts {
+            if script.touches().is_empty() {
+                return Scope::AllNodes;
+            }
+            nodes.extend(script.repair.iter().flat_map(Act::nodes).cloned());
         }
+        Scope::Only(nodes)
     }
 
     pub fn includes(&self, node: &NodeName) -> bool {
@@ -104,7 +106,7 @@ pub trait Injector: Send + Sync {
     fn arm<'a>(&'a self, undo: &'a [Act], after: Duration) -> BoxFuture<'a, Result<(), InjectError>>;
     /// Removes those timers.
     fn disarm<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<(), InjectError>>;
-    /// All observed effects of faults that are still present in `scope`, from any drill.
+    /// All observed effects of faults that are still present, from any drill. Outside of `scope`, only VMs that do not run.
     fn leftovers<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, InjectError>>;
     /// Marks the start of a run, from which on `alarming_logs` reads the logs.
     fn begin(&self) -> BoxFuture<'_, Result<(), InjectError>> {
