@@ -100,7 +100,6 @@ e2e: ## test an emulated cluster, KVM, and drills on etcd processes
 	@setup/install.sh build run test $(if $(KTCW_NO_BROWSER),,browser) $(if $(CI),ci)
 	@setup/e2e.sh e2e
 	@setup/native.sh test
-	@setup/go.sh vet
 
 .PHONY: e2e-full
 e2e-full: ## run all tests with VMs, or continue that (hours; only some: PARTS=labs)
@@ -144,6 +143,11 @@ lint: ## check formatting, layers, lints and licences
 	shellcheck -x $(scripts)
 	"$$(setup/tool.sh actionlint)" .github/workflows/*.yml
 	"$$(setup/tool.sh cargo-deny)" --locked --log-level error check --hide-inclusion-graph licenses bans sources
+
+# Not part of `lint`: without Go's cache, which `make up` does not keep, this compiles Kubernetes again.
+.PHONY: vet
+vet: ## run go vet on the programs of the VM image
+	@setup/go.sh vet
 
 .PHONY: audit
 audit: ## check dependencies for known vulnerabilities

@@ -16,11 +16,11 @@ case ${1:-} in
       go vet -trimpath -mod=readonly ./... || die 1 "go vet: ${module%/go.mod}"
       say "go vet ${PWD#"$root"/}: ok"
     done
-    go -C "$root/tests/conformance" test -trimpath .
     ;;
   test)
     use_image_go_settings
     go -C "$root/images/clock" test -trimpath .
+    go -C "$root/tests/conformance" test -trimpath .
     ;;
   fmt)
     unformatted=$(gofmt -l "$root/images" "$root/tests/conformance")

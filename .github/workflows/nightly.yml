@@ -53,7 +53,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        goal: [fuzz, audit]
+        goal: [fuzz, audit, vet]
     steps:
       - uses: actions/checkout@v5
       - uses: ./.github/actions/prepare
