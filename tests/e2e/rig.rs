@@ -381,6 +381,11 @@ pub fn timeout_flag(seconds: u64) -> String {
     format!("--timeout={}s", host_seconds(seconds))
 }
 
+/// Runs curl on the host, for at most this many seconds of cluster time.
+pub fn curl(seconds: u64, words: &[&str]) -> Finished {
+    command("curl", &[&["--silent", "--show-error", "--max-time", &host_seconds(seconds).to_string()], words].concat())
+}
+
 /// Asserts that each node's clock is within a second of the host's, or within three under dilation.
 #[track_caller]
 pub fn clocks_are_right(rig: &Rig, nodes: &[&str]) {

@@ -1,6 +1,6 @@
 //! A client of the application in `tests/shop`: a web front end and a replicated PostgreSQL database.
 
-use crate::rig::{Rig, command, eventually, step, test_images, timeout_flag};
+use crate::rig::{Rig, curl, eventually, host_seconds, step, test_images, timeout_flag};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ impl Shop {
 
     fn request(&mut self, method: &str, query: &str) -> Option<String> {
         let url = format!("{}cgi-bin/orders?{query}", self.url);
-        let ran = command("curl", &["-sS", "--fail-with-body", "--connect-timeout", "1", "--max-time", "10", "-X", method, &url]);
+        let ran = curl(10, &["--fail-with-body", "--connect-timeout", &host_seconds(1).to_string(), "-X", method, &url]);
         if ran.code != 0 {
             let error = format!("{} {}", ran.err.trim(), ran.out.trim());
             // Times differ between errors that are otherwise the same.

@@ -6,7 +6,7 @@
 use crate::drill_runs::drilled;
 use crate::evidence::Remove;
 use crate::kernel_crashes::healthy;
-use crate::rig::{Rig, command, keep, libvirt_names, mode, step, virsh};
+use crate::rig::{Rig, command, host_time, keep, libvirt_names, mode, step, virsh};
 use crate::running_drill::{CONTROLLERS, residue};
 use crate::writer::{Acknowledged, lost, there, up_to_a_moment, written_every};
 use rand::rngs::StdRng;
@@ -144,7 +144,7 @@ fn an_hour_of_everything_loses_and_leaks_nothing() {
 
 /// Performs and checks one action; returns its name for the totals.
 fn perform(rig: &Rig, act: Act, model: &mut Model, draw: &mut StdRng) -> String {
-    model.write(rig, || std::thread::sleep(QUIET));
+    model.write(rig, || std::thread::sleep(host_time(QUIET)));
     match act {
         Act::Drill => {
             let name = DRILLS.choose(draw).expect("not empty");
@@ -198,7 +198,7 @@ fn perform(rig: &Rig, act: Act, model: &mut Model, draw: &mut StdRng) -> String 
         }
         Act::PowerCut => {
             model.write(rig, || {
-                std::thread::sleep(QUIET);
+                std::thread::sleep(host_time(QUIET));
                 for domain in CONTROLLERS.iter().chain(&["worker-0"]).map(|node| format!("{}-{node}", rig.cluster)) {
                     virsh(&["destroy", &domain]).exits(0);
                 }

@@ -2,7 +2,7 @@
 
 use crate::evidence::Remove;
 use crate::kernel_crashes::{Consoles, crashes_during, excuse, healthy};
-use crate::rig::{ALL_ADDONS, Finished, Rig, command, eventually, host_seconds, step, timeout_flag};
+use crate::rig::{ALL_ADDONS, Finished, Rig, curl, eventually, step, timeout_flag};
 use jiff::Timestamp;
 use ktcw_engine::Reason;
 use ktcw_model::step::ClusterStep;
@@ -56,8 +56,7 @@ pub fn there_and_back(size: [&str; 4]) {
     create(&rig, WEB);
     rig.run(&["kubectl", "rollout", "status", "deployment/web", &timeout_flag(120)]).exits(0);
     let url = rig.run(&["open", "web"]).exits(0).out;
-    let max_time = host_seconds(10).to_string();
-    let answers = || command("curl", &["--silent", "--fail", "--max-time", &max_time, url.trim()]).code == 0;
+    let answers = || curl(10, &["--fail", url.trim()]).code == 0;
     eventually("the web server answers", Duration::from_secs(60), answers);
     runs(&rig, "1.36", "3.6");
 

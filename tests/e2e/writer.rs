@@ -2,7 +2,7 @@
 //! `soak` use it; every acknowledged write must be present afterwards. It writes through `ktcw-vm etcdctl` and `ktcw-vm kubectl`,
 //! as a user would, and counts only commands that exit with 0.
 
-use crate::rig::{Rig, host_seconds, step};
+use crate::rig::{Rig, host_seconds, host_time, step};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +20,7 @@ pub fn written_while<T>(rig: &Rig, prefix: &str, first: usize, work: impl FnOnce
     written_every(rig, prefix, first, Duration::ZERO, work)
 }
 
-/// The same, with a pause after each write.
+/// The same, with a pause after each write, in cluster time.
 pub fn written_every<T>(rig: &Rig, prefix: &str, first: usize, rest: Duration, work: impl FnOnce() -> T) -> (T, Acknowledged) {
     let timeout = format!("--command-timeout={}s", host_seconds(2));
     let put = |key: &str, value: &str| rig.run(&["etcdctl", "put", key, value, &timeout]).code == 0;
@@ -54,6 +54,7 @@ fn writing<T>(
     rest: Duration,
     work: impl FnOnce() -> T,
 ) -> (T, Written) {
+    let pause = host_time(rest);
     let (over, begun) = (AtomicBool::new(false), Instant::now());
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
@@ -67,7 +68,7 @@ fn writing<T>(
                     acknowledged.insert(key, value);
                     moments.push(begun.elapsed());
                 }
-                std::thread::sleep(rest);
+                std::thread::sleep(pause);
             }
             Written { acknowledged, silence: silence(&moments, begun.elapsed()) }
         });

@@ -245,6 +245,9 @@ impl Kube for Kubernetes {
     fn view(&self) -> BoxFuture<'_, Result<KubeView, String>> {
         cluster_time::sleep(self.late).map(|()| Ok(self.view.clone())).boxed()
     }
+    fn unready(&self) -> BoxFuture<'_, Result<Vec<String>, String>> {
+        self.view().map(|view| Ok(view?.unready)).boxed()
+    }
     fn endpoints(&self) -> Vec<ApiEndpoint> {
         vec![]
     }

@@ -1,7 +1,7 @@
 //! Failures outside of drills: `verify` reports them, the API stays reachable, and `up` repairs them.
 
 use super::{NODES, SIZE, ready};
-use crate::rig::{Rig, artefacts, command, eventually, host_seconds, host_time, step, virsh};
+use crate::rig::{Rig, artefacts, curl, eventually, host_time, step, virsh};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -113,11 +113,10 @@ fn answers_again(cluster: &Rig, begin: Instant, longest: Duration, done: impl Fn
     const STOPPING: Duration = Duration::from_secs(20);
     let ca = cluster.dir().join("pki/ca/kubernetes-ca.pem").display().to_string();
     let url = format!("https://{}:6443/readyz", cluster.vip());
-    let max_time = host_seconds(1).to_string();
     let (mut in_a_row, mut back, mut last) = (0, Duration::ZERO, String::new());
     eventually("the API answers through the virtual address", longest + STOPPING, || {
         let done = done();
-        let answer = command("curl", &["--silent", "--show-error", "--max-time", &max_time, "--cacert", &ca, &url]);
+        let answer = curl(1, &["--cacert", &ca, &url]);
         in_a_row = if answer.out == "ok" { in_a_row + 1 } else { 0 };
         if in_a_row == 3 {
             back = begin.elapsed();

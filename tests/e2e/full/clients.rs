@@ -3,7 +3,7 @@
 use super::docs::write_files;
 use super::software::{SINGLE_VM, SOON};
 use crate::evidence::Remove;
-use crate::rig::{Rig, command, eventually, step, test_images, timeout_flag};
+use crate::rig::{Rig, command, curl, eventually, step, test_images, timeout_flag};
 use serde_json::Value;
 
 #[test]
@@ -53,7 +53,7 @@ fn prometheus_scrapes_every_component_as_the_documentation_describes() {
     let expected = "apiserver cadvisor controller-manager coredns coredns etcd kube-proxy kube-proxy kubelet scheduler";
     let mut last = String::new();
     eventually("all targets are up", SOON, || {
-        let answer = command("curl", &["--max-time", "10", &format!("{}api/v1/targets", url.trim())]).out;
+        let answer = curl(10, &[&format!("{}api/v1/targets", url.trim())]).out;
         let answer: Value = serde_json::from_str(&answer).unwrap_or_default();
         let targets = answer["data"]["activeTargets"].as_array().into_iter().flatten();
         let mut jobs: Vec<_> = targets

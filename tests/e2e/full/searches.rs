@@ -18,11 +18,11 @@ fn is_found(rig: &Rig, directory: &Path, [broken, twin]: [&str; 2], check: &str,
     summary["failures"][0]["smallest"]["file"].as_str().expect("a file").to_owned()
 }
 
-/// Returns the number of steps that are left.
-fn shrink(rig: &Rig, file: &str) -> usize {
+/// Returns the descriptions of the steps that are left.
+fn shrink(rig: &Rig, file: &str) -> Vec<String> {
     let shrunk: Value = rig.run_json(&["drill", "shrink", file, "--yes", "--runs", "2", "--budget", "24h"]).exits(0).json();
     assert_eq!(shrunk["done"], true, "{shrunk}");
-    shrunk["steps"].as_array().expect("steps").len()
+    serde_json::from_value(shrunk["steps"].clone()).expect("steps")
 }
 
 #[test]
@@ -35,7 +35,7 @@ fn the_stale_reads_of_etcd_are_found() {
 #[test]
 fn the_lost_writes_of_valkey_are_found() {
     on_a_new_cluster(3, |rig, directory| {
-        assert_eq!(shrink(rig, &is_found(rig, directory, ["valkey/valkey", "valkey/redis"], "lost", 10)), 1);
+        assert_eq!(shrink(rig, &is_found(rig, directory, ["valkey/valkey", "valkey/redis"], "lost", 10)).len(), 1);
     });
 }
 
@@ -66,6 +66,8 @@ hold = "1 s"
     on_a_new_cluster(3, |rig, directory| {
         let file = directory.join("four-faults.toml");
         copy_example("nats-releases/2.12.1-found", &file, |drill| format!("{drill}{HARMLESS}"));
-        assert!(shrink(rig, &file.to_string_lossy()) <= 3);
+        let steps = shrink(rig, &file.to_string_lossy());
+        let has = |fault: &str| steps.iter().any(|step| step.contains(fault));
+        assert!(has("power-off") && !has("kill-pod"), "{steps:?}");
     });
 }

@@ -107,9 +107,9 @@ impl Phases<'_> {
             if !silent.is_empty() {
                 return Readiness::NotYet(format!("no response from {}", silent.join(", ")));
             }
-            match kube.view().await {
-                Ok(view) if view.unready.is_empty() => (),
-                Ok(view) => return Readiness::NotYet(view.unready.join("; ")),
+            match kube.unready().await {
+                Ok(unready) if unready.is_empty() => (),
+                Ok(unready) => return Readiness::NotYet(unready.join("; ")),
                 Err(error) => return Readiness::NotYet(error),
             }
             let now = if killed_pods.is_empty() { vec![] } else { kube.pods().await.unwrap_or_default() };

@@ -78,6 +78,8 @@ pub struct KubeView {
 /// Access to Kubernetes from the host.
 pub trait Kube: Send + Sync {
     fn view(&self) -> BoxFuture<'_, Result<KubeView, String>>;
+    /// Only [`KubeView::unready`]. Unlike `view`, it runs nothing on the nodes, so a drill can poll it while it measures.
+    fn unready(&self) -> BoxFuture<'_, Result<Vec<String>, String>>;
     /// Addresses of the API to probe.
     fn endpoints(&self) -> Vec<ApiEndpoint>;
     /// Sends one probe. The implementation must limit its duration.

@@ -96,6 +96,23 @@ impl ApiProbes {
         Ok(leases)
     }
 
+    /// Asks each API server whether it is ready, and describes the servers, nodes and leases that are not.
+    async fn unready_parts(
+        &self,
+        nodes: &BTreeMap<String, String>,
+        leases: &BTreeMap<String, Lease>,
+        timeout: Duration,
+    ) -> Vec<String> {
+        let api = &self.fresh.within(timeout);
+        let queries = self
+            .plan
+            .control_planes()
+            .map(|node| async move { (node.name.clone(), api.ready(node.ip).await.map_err(|error| error.to_string())) });
+        let servers = join_all(queries).await;
+        let kubelets: Vec<NodeName> = self.plan.kubelets().map(|node| node.name.clone()).collect();
+        unready(&servers, &kubelets, nodes, leases)
+    }
+
     pub async fn vip_holder(&self) -> Option<NodeName> {
         let vip = self.plan.network.vip;
         let timeout = self.plan.timers.probe_deadline();
@@ -113,7 +130,6 @@ impl Kube for ApiProbes {
             let timeout = self.timeout() * 2;
             let nodes = self.nodes(timeout).await?;
             let pods = self.pods().await?;
-            let api = self.fresh.within(timeout);
             let worker = |node: &ktcw_model::plan::NodePlan| {
                 let name = node.name.to_string();
                 WorkerView {
@@ -123,12 +139,7 @@ impl Kube for ApiProbes {
                 }
             };
             let leases = self.leases(timeout).await?;
-            let servers: Vec<_> = self.plan.control_planes().collect();
-            let asked = join_all(servers.iter().map(|node| api.ready(node.ip))).await;
-            let servers: Vec<(NodeName, Result<(), String>)> =
-                servers.iter().zip(asked).map(|(node, asked)| (node.name.clone(), asked.map_err(|e| e.to_string()))).collect();
-            let workers: Vec<NodeName> = self.plan.kubelets().map(|node| node.name.clone()).collect();
-            let unready = unready(&servers, &workers, &nodes, &leases);
+            let unready = self.unready_parts(&nodes, &leases, timeout).await;
             let holder = |(name, lease): (String, Lease)| Some((name, NodeName::parse(lease_holder(&lease.holder)).ok()?));
             Ok(KubeView {
                 control_planes: self.plan.control_planes().map(|node| node.name.clone()).collect(),
@@ -138,6 +149,15 @@ impl Kube for ApiProbes {
                 controller_kubelets: self.plan.kubelets().count() > self.plan.workers().count(),
                 unready,
             })
+        }
+        .boxed()
+    }
+
+    fn unready(&self) -> BoxFuture<'_, Result<Vec<String>, String>> {
+        async move {
+            let timeout = self.timeout() * 2;
+            let (nodes, leases) = (self.nodes(timeout).await?, self.leases(timeout).await?);
+            Ok(self.unready_parts(&nodes, &leases, timeout).await)
         }
         .boxed()
     }

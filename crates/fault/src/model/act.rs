@@ -4,6 +4,7 @@
 use crate::model::fault::{Ports, Process, Side};
 use crate::model::target::TargetPod;
 use crate::model::time_bounds::Timing;
+use ktcw_model::plural::counted;
 use ktcw_model::spec::{HostName, NodeName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -349,7 +350,7 @@ impl fmt::Display for Act {
             Act::RenewCert { node } => write!(f, "restore the etcd certificate of {node}"),
             Act::Wipe { node } => write!(f, "delete etcd's data on {node}"),
             Act::StartJoining { node } => write!(f, "start etcd on {node} to join the cluster"),
-            Act::RestoreData { nodes, .. } => write!(f, "restore the snapshot on {} members", nodes.len()),
+            Act::RestoreData { nodes, .. } => write!(f, "restore the snapshot on {}", counted(nodes.len(), "member")),
             Act::MoveLeader { from, to } => write!(f, "move leadership from {from} to {to}"),
             Act::RemoveMember { node } => write!(f, "remove {node} from the etcd cluster"),
             Act::Rejoin { node } => write!(f, "add {node} to the etcd cluster again"),
@@ -556,6 +557,7 @@ impl fmt::Display for Claim {
             Claim::Alarm { name } => write!(f, "etcd raised the alarm {name}"),
             Claim::NewIdentity { node } => write!(f, "{node} has a new etcd member ID"),
             Claim::Booted { node } => write!(f, "{node} was rebooted"),
+            Claim::Restarted { nodes } if nodes.len() == 1 => f.write_str("1 member was restarted"),
             Claim::Restarted { nodes } => write!(f, "{} members were restarted", nodes.len()),
             Claim::Elections { times } => write!(f, "etcd elected a leader at least {times} times"),
         }

@@ -2,7 +2,7 @@
 
 use super::{Cluster, ready};
 use crate::cluster::ports::{WORKER_PORTS, listening};
-use crate::rig::{Finished, command, eventually, step, virsh};
+use crate::rig::{Finished, command, curl, eventually, step, virsh};
 use ktcw_engine::Reason;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -15,7 +15,7 @@ fn apply(cluster: &Cluster, object: &Value) -> Finished {
 
 /// The node whose smoke-test pod answers.
 fn answer(url: &str) -> Option<String> {
-    let ran = command("curl", &["--silent", "--fail", "--max-time", "2", url]);
+    let ran = curl(2, &["--fail", url]);
     (ran.code == 0).then(|| ran.out.trim().to_owned())
 }
 

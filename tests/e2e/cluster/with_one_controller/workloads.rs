@@ -1,7 +1,7 @@
 //! Basic features that users expect of any node: time zones, host ports, log collectors, host directories, a graceful shutdown.
 
 use super::ready;
-use crate::rig::{Rig, command, eventually, timeout_flag};
+use crate::rig::{Rig, curl, eventually, timeout_flag};
 use ktcw_engine::Reason;
 use std::time::Duration;
 
@@ -28,9 +28,7 @@ fn pods_have_host_ports_and_directories_and_log_collectors_find_them() {
         cluster.run(&["kubectl", "get", "node", "worker-0", "-o", "jsonpath={.status.addresses[0].address}"]).exits(0).out;
     let page = format!("http://{address}:8088/");
     // The rules of a host port exist once the pod has its address; its server listens a moment later.
-    eventually("the host port answers", Duration::from_secs(20), || {
-        command("curl", &["--silent", "--max-time", "5", &page]).out == "of the node\n"
-    });
+    eventually("the host port answers", Duration::from_secs(20), || curl(5, &[&page]).out == "of the node\n");
     let log = "cat /var/log/containers/web_default_c-*.log";
     assert!(cluster.on("worker-0", log).contains("web is up"), "a log collector finds the pod's log");
     cluster.on("worker-0", "systemctl restart kubelet");

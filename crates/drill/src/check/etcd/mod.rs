@@ -18,6 +18,8 @@ pub mod targets;
 #[cfg(test)]
 mod tests;
 pub mod upgrade;
+#[cfg(test)]
+mod validity_tests;
 pub mod windows;
 
 use crate::check::etcd::checker::{Checked, Violation};
