@@ -93,7 +93,7 @@ spec:
       tolerations: {{ tolerations }}
       containers:
         - name: metrics-server
-          image: "localhost/ktcw/metrics-server:v0.8.1"
+          image: "localhost/ktcw/metrics-server:v0.9.0"
           imagePullPolicy: Never
           args:
             - --cert-dir=/tmp

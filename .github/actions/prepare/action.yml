@@ -7,7 +7,9 @@ runs:
       shell: bash
     - uses: actions/setup-go@v6
       with:
-        go-version-file: images/hyperkube/go.mod
+        # A go.mod names the oldest Go that works. The audit and a release need the fixes of the newest patch release.
+        go-version: "1.26"
+        check-latest: true
         cache-dependency-path: images/*/go.sum
     - run: rustup default 1.95 && rustup component add clippy rustfmt
       shell: bash
