@@ -3,7 +3,7 @@
 use super::docs::write_files;
 use super::software::{SINGLE_VM, SOON};
 use crate::evidence::Remove;
-use crate::rig::{Rig, command, curl, eventually, step, test_images, timeout_flag};
+use crate::rig::{Rig, command, curl, eventually, host_seconds, step, test_images, timeout_flag};
 use serde_json::Value;
 
 #[test]
@@ -23,7 +23,7 @@ fn helm_installs_upgrades_and_removes_a_chart_with_a_claim_and_routes() {
         routes
             .lines()
             .filter_map(|line| line.split_once(": curl"))
-            .map(|(_, args)| command("sh", &["-c", &format!("curl --noproxy '*' -m 5{args}")]).out)
+            .map(|(_, args)| command("sh", &["-c", &format!("curl --noproxy '*' -m {}{args}", host_seconds(5))]).out)
             .collect()
     };
     let chart = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/chart");
