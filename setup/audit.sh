@@ -33,6 +33,8 @@ review_findings() {
   fi
 }
 
+# The offline check needs the crates, and would otherwise fail as if it had found something.
+cargo fetch --quiet --locked || die "$EX_HOST" "could not download the Rust crates"
 deny=$(setup/tool.sh cargo-deny)
 if ! timeout 120 "$deny" --locked fetch db >"$log" 2>&1 </dev/null; then
   unchecked=yes

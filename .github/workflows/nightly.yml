@@ -27,6 +27,8 @@ jobs:
     env:
       # A test that hangs must fail before the job is cancelled, or its evidence would be lost.
       KTCW_E2E_DEADLINE: 6000
+      # Without this, a change that breaks KVM would make the tests fall back to emulation.
+      KTCW_E2E_MODE: kvm
     strategy:
       fail-fast: false
       matrix:

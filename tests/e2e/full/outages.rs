@@ -85,6 +85,7 @@ fn a_packet_filter_that_separates_the_vms_is_found_with_real_connections() {
     rig.run(&["stop", "--node", "worker-0"]).exits(0);
     let rules = "chain forward { type filter hook forward priority 0; policy drop; }; \
                  chain input { type filter hook input priority 0; tcp dport 53 drop; };";
+    command("sh", &["-c", "test -e /proc/sys/net/bridge || modprobe br_netfilter"]).exits(0);
     command("sysctl", &["net.bridge.bridge-nf-call-iptables=1"]).exits(0);
     command("nft", &[&format!("table ip wall {{ {rules} }}")]).exits(0);
     let (start, doctor) = (rig.run(&["start"]), rig.run(&["doctor", "--running"]));
