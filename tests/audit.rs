@@ -32,6 +32,12 @@ fn vulncheck(reachable: bool, clean: bool) -> String {
     }
 }
 
+fn write_stub(directory: &Path, name: &str, body: &str) {
+    std::fs::create_dir_all(directory).expect("created");
+    std::fs::write(directory.join(name), format!("#!/bin/sh\n{body}")).expect("written");
+    std::fs::set_permissions(directory.join(name), std::fs::Permissions::from_mode(0o755)).expect("made executable");
+}
+
 fn audit(deny: &str, vulncheck: &str) -> (i32, String) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let cache = tempfile::tempdir().expect("a directory");
@@ -41,13 +47,13 @@ fn audit(deny: &str, vulncheck: &str) -> (i32, String) {
         let line =
             versions.lines().find(|line| line.trim_start().starts_with(&format!("{name}) version="))).expect("a pinned version");
         let version = line.split("version=").nth(1).and_then(|rest| rest.split(' ').next()).expect("a version");
-        let bin = cache.path().join(format!("tools/{name}-{version}/bin"));
-        std::fs::create_dir_all(&bin).expect("created");
-        std::fs::write(bin.join(name), format!("#!/bin/sh\n{body}")).expect("written");
-        std::fs::set_permissions(bin.join(name), std::fs::Permissions::from_mode(0o755)).expect("made executable");
+        write_stub(&cache.path().join(format!("tools/{name}-{version}/bin")), name, body);
     }
-    let output =
-        Command::new(root.join("setup/audit.sh")).env("KTCW_CACHE_DIR", cache.path()).output().expect("the script starts");
+    // The real cargo would download crates.
+    write_stub(cache.path(), "cargo", "");
+    let path = format!("{}:{}", cache.path().display(), std::env::var("PATH").expect("a PATH"));
+    let mut script = Command::new(root.join("setup/audit.sh"));
+    let output = script.env("KTCW_CACHE_DIR", cache.path()).env("PATH", path).output().expect("the script starts");
     let message = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     (output.status.code().expect("an exit code"), message)
 }
@@ -78,4 +84,18 @@ fn a_known_advisory_outweighs_a_failed_query() {
     assert_eq!(code, CLEAN, "{message}");
     messages.push(message);
     insta::assert_snapshot!(messages.join("\n"));
+}
+
+#[test]
+fn an_accepted_advisory_excuses_only_itself_and_only_in_its_modules() {
+    let accepted = "Vulnerability #1: GO-2025-3521";
+    for (module, output, expected) in [
+        ("hyperkube", accepted, CLEAN),
+        ("etcd", accepted, VULNERABLE),
+        ("hyperkube", &format!("{accepted}\nVulnerability #2: GO-1"), VULNERABLE),
+        ("hyperkube", "a finding in another format", VULNERABLE),
+    ] {
+        let (code, message) = audit(&deny(true, true), &format!("case $PWD in */{module}) echo '{output}'; exit 3;; esac\n"));
+        assert_eq!(code, expected, "{module}: {output}\n{message}");
+    }
 }
