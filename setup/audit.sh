@@ -33,10 +33,12 @@ review_findings() {
   fi
 }
 
-# The offline check needs the crates, and would otherwise fail as if it had found something.
-cargo fetch --quiet --locked || die "$EX_HOST" "could not download the Rust crates"
 deny=$(setup/tool.sh cargo-deny)
-if ! timeout 120 "$deny" --locked fetch db >"$log" 2>&1 </dev/null; then
+# The offline check needs the crates, and would otherwise fail as if it had found something.
+if ! cargo fetch --quiet --locked; then
+  unchecked=yes
+  report "Rust crates" "not checked" "the crates cannot be downloaded"
+elif ! timeout 120 "$deny" --locked fetch db >"$log" 2>&1 </dev/null; then
   unchecked=yes
   report "Rust crates" "not checked" "the RustSec database cannot be reached"
 elif "$deny" --locked --offline check --hide-inclusion-graph advisories; then
