@@ -223,7 +223,7 @@ esac
 record() { [ -z "${KTCW_E2E_RESULTS:-}" ] || echo "$1 $2 $mode $3" >>"$KTCW_E2E_RESULTS"; }
 
 # Copies the output of the tests and records how long each test took. They run one after the other. A result follows its test's name, or
-# has a line of its own if the test printed something.
+# has a line of its own if the test printed something. If the test itself prints "ok", its real result follows and replaces that one.
 measure() {
   local line name='' began=$SECONDS
   while IFS= read -r line; do
@@ -232,7 +232,7 @@ measure() {
     if [ -n "$name" ] && [[ $line =~ ^(test .* \.\.\. )?(ok|FAILED)$ ]]; then
       echo "$((SECONDS - began)) $name" >>"$work/times"
       record "${BASH_REMATCH[2]}" "$((SECONDS - began))" "$name"
-      name='' began=$SECONDS
+      began=$SECONDS
     fi
   done
 }

@@ -4,6 +4,7 @@
 #
 # Each result is added at once to target/suite/COMMIT.txt, as "ok|FAILED|needs-kvm SECONDS MODE NAME". What has passed at this commit
 # is skipped, so the same command continues a run that was stopped, and repeats what has failed. Delete that file to start again.
+# If KTCW_E2E_MODE is set, results of the other modes do not count.
 set -euo pipefail
 # shellcheck source=setup/env.sh
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
@@ -35,8 +36,21 @@ export KTCW_E2E_RESULTS=$target/suite/$commit.txt
 mkdir -p "$target/suite"
 touch "$KTCW_E2E_RESULTS"
 
-# Filters names. The last result of each counts.
-not_passed() { awk 'FILENAME != "-" { result[$4] = $1; next } result[$1] !~ /^(ok|needs-kvm)$/' "$KTCW_E2E_RESULTS" -; }
+# Reads names, and prints "RESULT SECONDS NAME" for each. The last result counts. Scripts have no mode.
+results() {
+  awk -v mode="${KTCW_E2E_MODE:-}" 'FILENAME != "-" { if (mode == "" || $3 == mode || $3 == "-") last[$4] = $1 " " $2; next }
+    { print ($1 in last ? last[$1] : "not-run 0"), $1 }' "$KTCW_E2E_RESULTS" -
+}
+
+# names_unless PATTERN: reads names, and prints those whose result does not match.
+names_unless() { results | awk -v pattern="^($1)\$" '$1 !~ pattern { print $3 }'; }
+
+# The tests read the checkout while they run, so after an edit nobody knows what they have tested.
+require_same_checkout() {
+  [ "$(current_commit)" != "$commit" ] || return 0
+  truncate --size="$size_before_part" "$KTCW_E2E_RESULTS"
+  die 1 "the checkout has changed, so the results of part $part do not count; the same command starts a new run"
+}
 
 run_script() {
   local result=ok began=$SECONDS
@@ -44,10 +58,17 @@ run_script() {
   echo "$result $((SECONDS - began)) - $1" >>"$KTCW_E2E_RESULTS"
 }
 
+# run_tests TEST…
+run_tests() {
+  setup/e2e.sh full "$@" --exact && return
+  # A failure that no test explains, such as a cluster that cannot be deleted, counts for all of them.
+  if [ -z "$(printf '%s\n' "$@" | names_unless 'ok|needs-kvm')" ]; then printf 'FAILED 0 - %s\n' "$@" >>"$KTCW_E2E_RESULTS"; fi
+}
+
 # run_part PART TEST…
 run_part() {
   local artefacts=$target/e2e-artefacts kept=$target/suite/$commit-$1
-  if [ -n "${scripts[$1]:-}" ]; then run_script "$1"; else setup/e2e.sh full "${@:2}" --exact || true; fi
+  if [ -n "${scripts[$1]:-}" ]; then run_script "$1"; else run_tests "${@:2}"; fi
   # The next part would delete them.
   if [ -d "$artefacts" ]; then
     rm -rf -- "$kept"
@@ -58,33 +79,36 @@ run_part() {
 
 # summarize PART: reads the names of its tests, and prints how many have passed and how long they took.
 summarize() {
-  awk -v part="$1" 'FILENAME != "-" { result[$4] = $1; seconds[$4] = $2; next }
-    { passed += result[$1] == "ok"; total += seconds[$1] }
-    END { printf "%-16s %2d of %2d passed %4.0f min\n", part, passed, FNR, total / 60 }' "$KTCW_E2E_RESULTS" -
+  results | awk -v part="$1" '{ passed += $1 == "ok"; seconds += $2 }
+    END { printf "%-16s %2d of %2d passed %4.0f min\n", part, passed, NR, seconds / 60 }'
 }
 
-trap 'exit 130' INT
 tests=$(cargo test --quiet --locked --workspace --test e2e -- --list | group_by_part)
 # After a test is renamed, it would otherwise move to another part or lose what it needs.
 while read -r prefix; do
   [[ $tests == *" $prefix"* ]] || die 1 "no test begins with '$prefix'; correct parts.txt or needs.txt in tests/e2e"
 done < <(awk '/^[a-z]/ { for (i = 2; i <= NF; i++) print $i }' tests/e2e/{parts,needs}.txt)
 
-unfinished=() summary=()
+unfinished=() untested=() summary=()
 for part; do
-  [ "$(current_commit)" = "$commit" ] || die 1 "the checkout has changed during the run; the same command starts a new one"
+  size_before_part=$(stat --format=%s "$KTCW_E2E_RESULTS")
+  trap 'require_same_checkout; exit 130' INT
+  trap 'require_same_checkout; exit 143' TERM
+  require_same_checkout
   names=$part
   [ -n "${scripts[$part]:-}" ] || names=$(awk -v part="$part" '$1 == part { for (i = 2; i <= NF; i++) print $i }' <<<"$tests")
   [ -n "$names" ] || die 1 "part $part has no tests; correct tests/e2e/parts.txt"
-  mapfile -t pending < <(not_passed <<<"$names")
+  mapfile -t pending < <(names_unless ok <<<"$names")
   say "part $part: ${#pending[@]} of $(wc -l <<<"$names") left to run"
   [ ${#pending[@]} -eq 0 ] || run_part "$part" "${pending[@]}"
+  require_same_checkout
   summary+=("$(summarize "$part" <<<"$names")")
-  mapfile -t -O ${#unfinished[@]} unfinished < <(not_passed <<<"$names")
+  mapfile -t -O ${#unfinished[@]} unfinished < <(names_unless 'ok|needs-kvm' <<<"$names")
+  mapfile -t -O ${#untested[@]} untested < <(results <<<"$names" | awk '$1 == "needs-kvm" { print $3 }')
 done
 
 printf '%s\n' "${summary[@]}"
 say "the results are in $KTCW_E2E_RESULTS"
-if grep -q '^needs-kvm ' "$KTCW_E2E_RESULTS"; then say "NOT TESTED: kvm::, because KVM does not work here"; fi
+[ ${#untested[@]} -eq 0 ] || say "NOT TESTED, because KVM does not work here: ${untested[*]}"
 [ ${#unfinished[@]} -eq 0 ] || die 1 "these have not passed: ${unfinished[*]}"
 say "passed at $commit: $*"

@@ -17,6 +17,8 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - id: list
+        # Naming the shell turns on pipefail. Without it, an error would leave only the soak test in the matrix.
+        shell: bash
         run: |
           goals=$(setup/suite.sh --list | jq --null-input --raw-input --compact-output '[inputs | "e2e-full PARTS=" + .] + ["soak"]')
           echo "goals=$goals" >>"$GITHUB_OUTPUT"

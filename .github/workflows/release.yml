@@ -6,12 +6,16 @@ on:
 permissions:
   contents: write
 jobs:
-  tests:
+  ci:
+    permissions:
+      contents: read
+    uses: ./.github/workflows/ci.yml
+  nightly:
     permissions:
       contents: read
     uses: ./.github/workflows/nightly.yml
   release:
-    needs: tests
+    needs: [ci, nightly]
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     env:
