@@ -18,6 +18,11 @@ pub const ALL_ADDONS: &str = "--addons=storage,metrics,network-policies,load-bal
 /// such as a lost write or a missing refusal, leaves it unset.
 pub static FAILED_AS_IN_AN_OUTAGE: AtomicBool = AtomicBool::new(false);
 
+/// Whether this command line also fails for a violated invariant, such as a lost write. Only `kernel_crashes` may excuse its failure.
+pub fn checks_invariants(line: &str) -> bool {
+    ["ktcw-vm drill", "ktcw-vm upgrade"].iter().any(|command| line.contains(command))
+}
+
 /// One cluster's name and the flags every `up` of it gets.
 pub struct Rig {
     pub cluster: &'static str,
@@ -36,8 +41,7 @@ impl Finished {
     /// The run must have ended with `code`.
     #[track_caller]
     pub fn exits(self, code: i32) -> Finished {
-        // A drill also fails for a violated invariant; `kernel_crashes` decides about drills.
-        if code == 0 && self.code != 0 && !self.what.starts_with("ktcw-vm drill ") {
+        if code == 0 && self.code != 0 && !checks_invariants(&self.what) {
             FAILED_AS_IN_AN_OUTAGE.store(true, Ordering::Relaxed);
         }
         assert_eq!(self.code, code, "{} took {:?}\nstdout:\n{}\nstderr:\n{}", self.what, self.took, self.out, self.err);
@@ -427,6 +431,32 @@ pub fn virsh(words: &[&str]) -> Finished {
     let mut all = vec!["-q", "-c", "qemu:///system"];
     all.extend(words);
     command("virsh", &all)
+}
+
+/// Lets the host's packet filter see bridged packets, as on a host with Docker, until this is dropped. The setting belongs to the
+/// network namespace of the tests.
+pub struct BridgeNetfilter {
+    before: String,
+}
+
+impl BridgeNetfilter {
+    const SETTING: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
+
+    pub fn enable() -> BridgeNetfilter {
+        if !Path::new(Self::SETTING).exists() {
+            command("modprobe", &["br_netfilter"]).exits(0);
+        }
+        let before = std::fs::read_to_string(Self::SETTING).expect("read");
+        std::fs::write(Self::SETTING, "1").expect("written");
+        BridgeNetfilter { before }
+    }
+}
+
+impl Drop for BridgeNetfilter {
+    fn drop(&mut self) {
+        // A second panic would abort all tests.
+        let _ = std::fs::write(Self::SETTING, &self.before);
+    }
 }
 
 /// Lists libvirt's domains, networks and pools, its disk and dnsmasq files, and the host's network interfaces and namespaces.

@@ -3,7 +3,7 @@
 use crate::cluster::SIZE;
 use crate::evidence::Remove;
 use crate::lan::{Lan, host_command};
-use crate::rig::{FAILED_AS_IN_AN_OUTAGE, Rig, command, command_with, host_seconds, image_programs, step};
+use crate::rig::{FAILED_AS_IN_AN_OUTAGE, Rig, checks_invariants, command, command_with, host_seconds, image_programs, step};
 use crate::shop;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -122,7 +122,8 @@ fn on_simulated_hosts(lan: &Lan, line: String) -> Vec<String> {
         ["plan" | "up", "--hosts", ..] => vec![format!("{line} --addons none \"$@\"")],
         ["up", .., "whole"] => vec![format!("{line} --etcd 1 --workers 0 \"$@\"")],
         ["drill", "run", "host-power-off"] => {
-            lines(&[&line, "plug nuc3 off", "timeout 120 sh -c 'until ktcw-vm kubectl get nodes; do sleep 5; done'"])
+            let wait = format!("timeout {} sh -c 'until ktcw-vm kubectl get nodes; do sleep 5; done'", host_seconds(120));
+            lines(&[&line, "plug nuc3 off", &wait])
         }
         ["start"] => lines(&["plug nuc3 on", &line]),
         // The page has removed nuc2 by now, so nuc2 replaces another host. Then the reader loses the computer.
@@ -186,6 +187,6 @@ fn run_pages(rig: &Rig, pages: &[(&str, &str)], adapt: impl Fn(String) -> Vec<St
             }
         }
     }
-    FAILED_AS_IN_AN_OUTAGE.store(!failed.is_empty(), Ordering::Relaxed);
+    FAILED_AS_IN_AN_OUTAGE.store(!failed.is_empty() && !failed.iter().any(|line| checks_invariants(line)), Ordering::Relaxed);
     assert_eq!(failed, Vec::<String>::new());
 }

@@ -83,8 +83,8 @@ fn three_controllers_are_a_complete_cluster() {
     rig.on("controller-2", "pgrep --list-full --exact etcd | grep heartbeat-interval=150");
 
     step("a stopped cluster gets such a setting on all members at once");
-    let stopped = rig.run(&["stop"]).exits(0);
-    assert!(!stopped.err.contains("cutting its power"), "{}", stopped.err);
+    let stopped = rig.run_json(&["stop"]).exits(0).json();
+    assert!(stopped["nodes"].as_array().expect("nodes").iter().all(|node| node["how"] == "clean"), "{stopped}");
     rig.configure("etcd.args.tls-min-version = 'none'").exits(1);
     rig.configure("[etcd]").exits(0);
 

@@ -3,8 +3,7 @@
 use crate::cluster::{NODES, SIZE, any_controller_may_lose_power};
 use crate::evidence::Remove;
 use crate::kernel_crashes::healthy;
-use crate::rig::command;
-use crate::rig::{Finished, Rig, clocks_are_right, eventually, step, virsh};
+use crate::rig::{BridgeNetfilter, Finished, Rig, clocks_are_right, command, step, virsh};
 use crate::writer::{get, put};
 use ktcw_engine::Reason;
 use std::time::{Duration, Instant};
@@ -19,13 +18,14 @@ fn each_controller_loses_power_and_the_cluster_pauses_for_a_minute() {
     healthy(&rig);
 
     step("paused for longer than Kubernetes waits for a node");
-    rig.run(&["pause"]).exits(0);
     let begin = Instant::now();
-    eventually("a minute", Duration::from_secs(90), || begin.elapsed() >= Duration::from_secs(60));
+    rig.run(&["pause"]).exits(0);
+    std::thread::sleep(Duration::from_secs(60));
     let result = rig.run(&["resume", "--format", "json"]).exits(0).json();
+    let longest = begin.elapsed().as_millis() as i64 + 1000;
     for clock in result["clocks"].as_array().expect("clocks") {
         let by = clock["by_ms"].as_i64().expect("milliseconds");
-        assert!(by.abs() < 1000 || (55_000..90_000).contains(&by), "{clock}");
+        assert!(by.abs() < 1000 || (55_000..longest).contains(&by), "{clock}");
         assert!(clock["left_ms"].as_i64().is_some_and(|left| left.abs() < 1000), "{clock}");
     }
     assert_eq!(result["clocks"].as_array().map(Vec::len), Some(NODES.len()), "{result}");
@@ -85,8 +85,7 @@ fn a_packet_filter_that_separates_the_vms_is_found_with_real_connections() {
     rig.run(&["stop", "--node", "worker-0"]).exits(0);
     let rules = "chain forward { type filter hook forward priority 0; policy drop; }; \
                  chain input { type filter hook input priority 0; tcp dport 53 drop; };";
-    command("sh", &["-c", "test -e /proc/sys/net/bridge || modprobe br_netfilter"]).exits(0);
-    command("sysctl", &["net.bridge.bridge-nf-call-iptables=1"]).exits(0);
+    let _filter = BridgeNetfilter::enable();
     command("nft", &[&format!("table ip wall {{ {rules} }}")]).exits(0);
     let (start, doctor) = (rig.run(&["start"]), rig.run(&["doctor", "--running"]));
     command("nft", &["delete table ip wall"]).exits(0);

@@ -2,7 +2,7 @@
 
 use super::{Deployed, Running, busybox, cluster};
 use crate::evidence::Remove;
-use crate::rig::{Rig, command};
+use crate::rig::{BridgeNetfilter, Rig, command};
 use serde_json::{Value, json};
 
 #[test]
@@ -77,15 +77,11 @@ fn a_loaded_image_is_used_until_a_setting_says_otherwise_and_labels_reach_existi
     rig.run(&["image", "unload", "example/redis:1"]).exits(0);
 }
 
-/// The setting belongs to the network namespace of the test's own libvirt.
 #[test]
 fn a_fork_reaches_its_pods_behind_bridge_netfilter_and_verify_would_notice_otherwise() {
-    const FILTER: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
     let (original, fork) = (cluster(), Rig::native("apps-fork"));
     let rig = &original.0;
-    command("sh", &["-c", &format!("test -e {FILTER} || modprobe br_netfilter")]).exits(0);
-    let before = std::fs::read_to_string(FILTER).expect("br_netfilter");
-    std::fs::write(FILTER, "1").expect("written");
+    let _filter = BridgeNetfilter::enable();
     rig.run(&["snapshot", "save", "forked"]).exits(0);
     rig.run(&["pause"]).exits(0);
     let guard = Remove(&fork);
@@ -96,7 +92,6 @@ fn a_fork_reaches_its_pods_behind_bridge_netfilter_and_verify_would_notice_other
     assert_eq!(fork.not_passing().1, ["pods.from-apiserver worker-0 fail"]);
     drop(guard);
     assert!(!command("nft", &["list", "tables"]).exits(0).out.contains("ktcw_fork"));
-    std::fs::write(FILTER, before).expect("written");
 
     // While there is a snapshot: the command of `run` does not inherit root's rights either.
     let script = "test $(id -u):$USER = 65534:nobody && test -r $KUBECONFIG && test -r $ETCDCTL_KEY";

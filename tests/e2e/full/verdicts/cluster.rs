@@ -37,8 +37,9 @@ fn another_controller_takes_over_our_connections() {
     assert_eq!(virsh(&["domstate", &format!("{}-controller-0", rig.cluster)]).out.trim(), "running");
 }
 
+/// That a starved host excuses no election is tested without VMs, in `the_host_excuses_only_what_it_can_explain`.
 #[test]
-fn a_starved_host_excuses_a_slow_recovery_but_no_election() {
+fn a_forbidden_election_fails_and_a_slow_recovery_on_a_starved_host_is_invalid() {
     let Running(rig) = &cluster();
     let run = |words: &[&str]| rig.run_json(&[&["drill", "run"], words].concat());
     report_of(&run(&["follower-kill"]), Pass);

@@ -1,9 +1,10 @@
 //! Verdicts on real VMs: each known way to a wrong one, beside its healthy twin. `ktcw_drill::simulation` tries far more seeds.
-//! The tests of each file share a cluster, which is paused between them and removed by the last one.
+//! The tests of each file share a cluster, which is paused between them and removed at the end of their part.
 
 mod applications;
 mod cluster;
 
+use crate::evidence::Remove;
 use crate::rig::{Finished, Rig, step, timeout_flag};
 use ktcw_drill::report::{Report, text};
 use ktcw_drill::verdict::DrillOutcome;
@@ -39,7 +40,7 @@ for line in sys.stdin:
     print(json.dumps({"id": request["id"], **reply}), flush=True)
 "#;
 
-/// A shared cluster that runs until this is dropped.
+/// A shared cluster that runs until this is dropped. A failed test may leave a fault behind, so the next one gets a new cluster.
 pub(super) struct Running(pub Rig);
 
 impl Running {
@@ -52,7 +53,11 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        self.0.run(&["pause"]);
+        if std::thread::panicking() {
+            drop(Remove(&self.0));
+        } else {
+            self.0.run(&["pause"]);
+        }
     }
 }
 
