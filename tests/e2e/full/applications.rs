@@ -43,23 +43,30 @@ fn count(cell: &Value, result: &str) -> usize {
     cell["runs"].as_array().expect("runs").iter().filter(|run| run["result"] == result).count()
 }
 
+/// Writes a drill for Redis with `appendfsync no`, and returns its path. Unlike `everysec`, which delays its writes to the file while a
+/// flush is running, this setting hands each write to the kernel before it answers. Killing the process therefore never loses one.
+fn redis_without_flushes(directory: &Path) -> String {
+    let (manifest, file) = (directory.join("no.yaml"), directory.join("no.toml"));
+    let settings = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: redis}\ndata: {APPENDFSYNC: 'no'}";
+    std::fs::write(&manifest, settings).expect("written");
+    copy_example("redis/everysec", &file, |drill| {
+        drill.replace("redis-everysec", "redis-no").replace("everysec.yaml", &manifest.to_string_lossy())
+    });
+    file.display().to_string()
+}
+
 #[test]
 fn only_a_power_cut_tells_the_settings_of_redis_apart() {
-    on_a_new_cluster(2, |rig, out| {
-        let (everysec, always) = (example("redis/everysec"), example("redis/always"));
-        let cells = sweep(rig, out, &[&everysec, &always, "--faults", "kill-pod,power-off", "--runs", "3"], 12);
-        let (mut lossy, safe): (Vec<Value>, Vec<Value>) =
-            cells.into_iter().partition(|cell| cell["drill"] == "redis-everysec" && cell["fault"] == "power-off");
+    on_a_new_cluster(2, |rig, directory| {
+        let (never, always, out) = (redis_without_flushes(directory), example("redis/always"), &directory.join("sweep"));
+        let cells = sweep(rig, out, &[&never, &always, "--faults", "kill-pod,power-off", "--runs", "3"], 12);
+        let (lossy, safe): (Vec<Value>, Vec<Value>) =
+            cells.into_iter().partition(|cell| cell["drill"] == "redis-no" && cell["fault"] == "power-off");
         assert_eq!(safe.iter().map(|cell| count(cell, "pass")).collect::<Vec<_>>(), [3; 3], "{safe:?}");
 
-        let mut cell = lossy.pop().expect("the cell of the power cut");
-        for runs in 4..=MAX_POWER_CUTS {
-            if count(&cell, "fail") > 0 {
-                break;
-            }
-            cell = sweep(rig, out, &[&everysec, "--faults", "power-off", "--runs", &runs.to_string()], 1).remove(0);
-        }
-        assert!(count(&cell, "fail") > 0 && count(&cell, "invalid") == 0, "{cell}");
+        // The kernel writes the file back only every half minute, so nearly every cut loses writes.
+        let cell = &lossy[0];
+        assert!(count(cell, "fail") > 0 && count(cell, "invalid") == 0, "{cell}");
 
         step("the file that the sweep has written repeats the loss");
         let report = run_until_it_fails(rig, cell["file"].as_str().expect("a drill file"), MAX_POWER_CUTS);

@@ -1,19 +1,19 @@
 //! Searches must find known losses in real programs, and stay silent about their healthy twins.
 
 use super::applications::on_a_new_cluster;
-use crate::examples::{copy_example, example, search, search_until_it_fails};
+use crate::examples::{MAX_POWER_CUTS, copy_example, example, search, search_until_it_fails};
 use crate::rig::{Rig, step};
 use serde_json::Value;
 use std::path::Path;
 use std::time::Instant;
 
 /// `check`: the ID of the check that must fail. Returns the file that repeats it.
-fn is_found(rig: &Rig, directory: &Path, [broken, twin]: [&str; 2], check: &str, within: usize) -> String {
+fn is_found(rig: &Rig, directory: &Path, [broken, twin]: [&str; 2], flags: &[&str], check: &str, within: usize) -> String {
     let began = Instant::now();
-    let (summary, schedules) = search_until_it_fails(rig, &example(broken), &directory.join(broken), &[], within);
+    let (summary, schedules) = search_until_it_fails(rig, &example(broken), &directory.join(broken), flags, within);
     step(&format!("{broken}: found after {schedules} schedules and {} s", began.elapsed().as_secs()));
     assert_eq!(summary["failures"][0]["check"]["id"], check, "{summary}");
-    let (silent, code) = search(rig, &example(twin), &directory.join(twin), &[], schedules);
+    let (silent, code) = search(rig, &example(twin), &directory.join(twin), flags, schedules);
     assert_eq!(code, 0, "{silent}");
     summary["failures"][0]["smallest"]["file"].as_str().expect("a file").to_owned()
 }
@@ -28,28 +28,31 @@ fn shrink(rig: &Rig, file: &str) -> Vec<String> {
 #[test]
 fn the_stale_reads_of_etcd_are_found() {
     on_a_new_cluster(3, |rig, directory| {
-        is_found(rig, directory, ["etcd/serializable", "etcd/default"], "stale", 20);
+        is_found(rig, directory, ["etcd/serializable", "etcd/default"], &[], "stale", 20);
     });
 }
 
+/// Only with power cuts: one of them may lose nothing, and a kill during a flush may lose a write too rarely for a shrink to repeat it.
 #[test]
 fn the_lost_writes_of_valkey_are_found() {
     on_a_new_cluster(3, |rig, directory| {
-        assert_eq!(shrink(rig, &is_found(rig, directory, ["valkey/valkey", "valkey/redis"], "lost", 10)).len(), 1);
+        let file =
+            is_found(rig, directory, ["valkey/valkey", "valkey/redis"], &["--faults", "power-off"], "lost", MAX_POWER_CUTS);
+        assert_eq!(shrink(rig, &file).len(), 1);
     });
 }
 
 #[test]
 fn the_young_stream_that_nats_loses_is_found() {
     on_a_new_cluster(3, |rig, directory| {
-        is_found(rig, directory, ["nats-releases/2.10.22", "nats-releases/2.10.23"], "client", 20);
+        is_found(rig, directory, ["nats-releases/2.10.22", "nats-releases/2.10.23"], &[], "client", 20);
     });
 }
 
 #[test]
 fn the_loss_of_nats_that_needs_three_faults_is_found() {
     on_a_new_cluster(3, |rig, directory| {
-        is_found(rig, directory, ["nats-releases/2.12.1", "nats-releases/2.12.1-always"], "lost", 40);
+        is_found(rig, directory, ["nats-releases/2.12.1", "nats-releases/2.12.1-always"], &[], "lost", 40);
     });
 }
 
