@@ -1,9 +1,10 @@
 //! What every user without KVM gets: three controllers and two workers under time dilation, with the image's own kernel.
 //! In `make e2e`, `setup/front-door.sh` creates the cluster with `make up`. Each test starts from its golden snapshot.
 
+use crate::clocks::clocks_are_right;
 use crate::cluster::{NODES, SIZE};
 use crate::drill_runs::{in_figures, passing_report};
-use crate::rig::{Rig, clocks_are_right, eventually, step, timeout_flag, virsh};
+use crate::rig::{Rig, eventually, step, timeout_flag, virsh};
 use crate::writer::{get, put};
 use std::time::Duration;
 

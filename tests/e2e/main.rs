@@ -19,6 +19,7 @@
 
 mod bad_input;
 mod bench;
+mod clocks;
 mod cluster;
 mod down;
 mod drill_runs;

@@ -271,7 +271,7 @@ impl Rig {
     /// Starts a command and kills it with SIGKILL as soon as its standard error contains `moment`.
     #[track_caller]
     pub fn killed_at(&self, words: &[&str], moment: &str) {
-        let (mut child, _stderr) = self.run_until(words, moment);
+        let (mut child, _stderr) = self.run_until(words, moment, |printed| printed.contains(moment));
         child.kill().expect("kill it");
         child.wait().expect("it ends");
     }
@@ -279,7 +279,13 @@ impl Rig {
     /// Like `killed_at`, with Ctrl-C. Returns the rest of its standard error.
     #[track_caller]
     pub fn interrupted_at(&self, words: &[&str], moment: &str) -> String {
-        let (mut child, stderr) = self.run_until(words, moment);
+        self.interrupted_when(words, moment, |printed| printed.contains(moment))
+    }
+
+    /// Like `interrupted_at`, for any condition. After each line, `holds` gets the standard error so far.
+    #[track_caller]
+    pub fn interrupted_when(&self, words: &[&str], what: &str, holds: impl Fn(&str) -> bool) -> String {
+        let (mut child, stderr) = self.run_until(words, what, holds);
         command("kill", &["-INT", &child.id().to_string()]).exits(0);
         let rest = std::io::read_to_string(stderr).expect("text");
         assert_eq!(child.wait().expect("it ends").code(), Some(130), "{rest}");
@@ -299,11 +305,11 @@ impl Rig {
     }
 
     #[track_caller]
-    fn run_until(&self, words: &[&str], moment: &str) -> (Child, BufReader<ChildStderr>) {
+    fn run_until(&self, words: &[&str], what: &str, holds: impl Fn(&str) -> bool) -> (Child, BufReader<ChildStderr>) {
         let mut child = self.spawn(words, Stdio::piped());
         let (mut stderr, mut printed) = (BufReader::new(child.stderr.take().expect("piped")), String::new());
-        while !printed.contains(moment) && stderr.read_line(&mut printed).expect("text") > 0 {}
-        assert!(printed.contains(moment), "{words:?} ended with {:?} and did not print {moment:?}:\n{printed}", child.wait());
+        while !holds(&printed) && stderr.read_line(&mut printed).expect("text") > 0 {}
+        assert!(holds(&printed), "{words:?} ended with {:?} before {what:?}:\n{printed}", child.wait());
         (child, stderr)
     }
 
@@ -388,18 +394,6 @@ pub fn timeout_flag(seconds: u64) -> String {
 /// Runs curl on the host, for at most this many seconds of cluster time.
 pub fn curl(seconds: u64, words: &[&str]) -> Finished {
     command("curl", &[&["--silent", "--show-error", "--max-time", &host_seconds(seconds).to_string()], words].concat())
-}
-
-/// Asserts that each node's clock is within a second of the host's, or within three under dilation.
-#[track_caller]
-pub fn clocks_are_right(rig: &Rig, nodes: &[&str]) {
-    let now = || std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970").as_secs_f64();
-    let limit = if rig.dilation() == 1 { 1.0 } else { 3.0 };
-    for node in nodes {
-        let before = now();
-        let there: f64 = rig.on(node, "date +%s.%N").parse().expect("a time");
-        assert!(before - limit < there && there < now() + limit, "{node}: {there} is not within {limit} s of {before}");
-    }
 }
 
 pub fn program(words: &[&str]) -> Finished {

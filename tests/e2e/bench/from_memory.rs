@@ -2,8 +2,9 @@
 
 use super::bare_qemu::floor;
 use super::{ROUNDS, UP_TIMEOUT, judged, measured_up, measured_up_of, median, qemu_memory_gib};
+use crate::clocks::clocks_are_right;
 use crate::evidence::Remove;
-use crate::rig::{Rig, clocks_are_right, command, program, step};
+use crate::rig::{Rig, command, program, step};
 use crate::running_drill::CONTROLLERS;
 use serde_json::json;
 use std::time::Duration;

@@ -1,8 +1,9 @@
 //! What `up` creates, and that a second `up` changes nothing.
 
 use super::{Cluster, NODES, SIZE, ready};
+use crate::clocks::clocks_are_right;
 use crate::identities::{all_differ, lease_holders, of_vms};
-use crate::rig::{Rig, clocks_are_right, program, step};
+use crate::rig::{Rig, program, step};
 use ktcw_engine::Reason;
 use serde_json::Value;
 use std::collections::BTreeMap;

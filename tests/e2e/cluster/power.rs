@@ -1,7 +1,8 @@
 //! Pausing and resuming VMs.
 
 use super::{NODES, ready};
-use crate::rig::{clocks_are_right, eventually, host_time, step};
+use crate::clocks::resume_has_corrected;
+use crate::rig::{eventually, host_time, step};
 use ktcw_engine::observe::observer::TIMEOUT;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -25,17 +26,9 @@ fn resumed_vms_have_the_right_time() {
     // Longer than the leases of Kubernetes' control loops.
     eventually("20 seconds", Duration::from_secs(30), || begin.elapsed() >= Duration::from_secs(20));
     let resumed = cluster.run(&["resume", "--format", "json"]).exits(0);
-    let longest = begin.elapsed().as_millis() as i64 + 1000;
     let result = resumed.json();
     step(&format!("resumed and verified in {:.1} s; clocks: {}", resumed.took.as_secs_f64(), result["clocks"]));
-    // Whether a paused VM's clock stops depends on the hypervisor. `resume` must check every clock either way.
-    for clock in result["clocks"].as_array().expect("clocks") {
-        let by = clock["by_ms"].as_i64().expect("milliseconds");
-        assert!(by.abs() < 1000 || (15_000..longest).contains(&by), "{clock}");
-        assert!(clock["left_ms"].as_i64().is_some_and(|left| left.abs() < 1000), "{clock}");
-    }
-    assert_eq!(result["clocks"].as_array().map(Vec::len), Some(5), "{result}");
-    clocks_are_right(&cluster, &NODES);
+    resume_has_corrected(&cluster, &NODES, &result, Duration::from_secs(15)..begin.elapsed());
     cluster.put_back();
 }
 

@@ -1,9 +1,10 @@
 //! Snapshots of all VMs: a restore discards what was written after the save.
 
 use super::{Cluster, NODES, SIZE, ready};
+use crate::clocks::clocks_are_right;
 use crate::kernel_crashes::healthy;
 use crate::random::{drawn_since_restore, have_nothing_in_common, start_drawing};
-use crate::rig::{JSON, clocks_are_right, command, step, virsh};
+use crate::rig::{JSON, command, step, virsh};
 use crate::writer::{get, put};
 use ktcw_engine::Reason;
 use serde_json::Value;

@@ -1,9 +1,10 @@
 //! Longer versions of the cases in `cluster::power` and `cluster::repairs`.
 
+use crate::clocks::resume_has_corrected;
 use crate::cluster::{NODES, SIZE, any_controller_may_lose_power};
 use crate::evidence::Remove;
 use crate::kernel_crashes::healthy;
-use crate::rig::{BridgeNetfilter, Finished, Rig, clocks_are_right, command, step, virsh};
+use crate::rig::{BridgeNetfilter, Finished, Rig, command, step, virsh};
 use crate::writer::{get, put};
 use ktcw_engine::Reason;
 use std::time::{Duration, Instant};
@@ -22,14 +23,7 @@ fn each_controller_loses_power_and_the_cluster_pauses_for_a_minute() {
     rig.run(&["pause"]).exits(0);
     std::thread::sleep(Duration::from_secs(60));
     let result = rig.run(&["resume", "--format", "json"]).exits(0).json();
-    let longest = begin.elapsed().as_millis() as i64 + 1000;
-    for clock in result["clocks"].as_array().expect("clocks") {
-        let by = clock["by_ms"].as_i64().expect("milliseconds");
-        assert!(by.abs() < 1000 || (55_000..longest).contains(&by), "{clock}");
-        assert!(clock["left_ms"].as_i64().is_some_and(|left| left.abs() < 1000), "{clock}");
-    }
-    assert_eq!(result["clocks"].as_array().map(Vec::len), Some(NODES.len()), "{result}");
-    clocks_are_right(&rig, &NODES);
+    resume_has_corrected(&rig, &NODES, &result, Duration::from_secs(55)..begin.elapsed());
     healthy(&rig);
 
     rig.run(&["down", "--yes"]).exits(0);

@@ -57,6 +57,7 @@ fn the_loss_of_nats_that_needs_three_faults_is_found() {
 }
 
 /// The first schedule that fails in a search may be one that rarely does, and a shrink would repeat it only by luck. This one forces the loss.
+/// The test does not wait for the end of the shrink, which needs at least 15 more runs of two minutes to reject all smaller drills.
 #[test]
 fn a_harmless_fault_is_dropped_from_the_loss_of_nats() {
     const HARMLESS: &str = r#"
@@ -67,10 +68,12 @@ target = { replicas = { of = "app=nats", numbers = [0] } }
 hold = "1 s"
 "#;
     on_a_new_cluster(3, |rig, directory| {
-        let file = directory.join("four-faults.toml");
-        copy_example("nats-releases/2.12.1-found", &file, |drill| format!("{drill}{HARMLESS}"));
-        let steps = shrink(rig, &file.to_string_lossy());
-        let has = |fault: &str| steps.iter().any(|step| step.contains(fault));
-        assert!(has("power-off") && !has("kill-pod"), "{steps:?}");
+        let [file, out] = ["four-faults.toml", "shrunk.toml"].map(|name| directory.join(name).display().to_string());
+        copy_example("nats-releases/2.12.1-found", Path::new(&file), |drill| format!("{drill}{HARMLESS}"));
+        let smallest = || std::fs::read_to_string(&out);
+        let words = ["drill", "shrink", &file, "--yes", "--budget", "24h", "--out", &out];
+        rig.interrupted_when(&words, "the kill is dropped", |_| smallest().is_ok_and(|drill| !drill.contains("kill-pod")));
+        let drill = smallest().expect("Ctrl-C keeps the result");
+        assert!(drill.contains("power-off"), "{drill}");
     });
 }

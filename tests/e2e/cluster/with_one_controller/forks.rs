@@ -1,9 +1,10 @@
 //! A fork of the shared cluster. `full::forks` has the longer cases.
 
 use super::{NODES, ready};
+use crate::clocks::clocks_are_right;
 use crate::evidence::Remove;
 use crate::identities::{all_differ, of_vms};
-use crate::rig::{Rig, clocks_are_right, command, host_seconds, libvirt_names, step};
+use crate::rig::{Rig, command, host_seconds, libvirt_names, step};
 use crate::writer::{get, put};
 
 #[test]

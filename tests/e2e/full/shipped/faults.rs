@@ -1,6 +1,6 @@
 //! `fault inject`, and faults that must respect a pod's own specification.
 
-use super::{Deployed, Running, busybox, cluster};
+use super::{Deployed, busybox, cluster};
 use crate::rig::{Rig, command, command_with, eventually, host_time};
 use ktcw_engine::error::reason::Reason;
 use serde_json::json;
@@ -18,7 +18,7 @@ fn active(rig: &Rig) -> Vec<String> {
 
 #[test]
 fn several_faults_are_active_and_each_ends_by_itself_or_on_request() {
-    let Running(rig) = &cluster();
+    let rig = &cluster();
     let is_slow = |node| rig.on(node, "tc qdisc show").contains("netem");
     let is_cut_off = || rig.on("worker-0", "nft list ruleset").contains("dport 6443 counter");
     let (isolated, slow) = (
@@ -51,7 +51,7 @@ fn several_faults_are_active_and_each_ends_by_itself_or_on_request() {
 
 #[test]
 fn a_drain_evicts_a_pod_once_even_if_its_successor_returns() {
-    let Running(rig) = &cluster();
+    let rig = &cluster();
     let (only, everything) = (json!({ "kubernetes.io/hostname": "worker-0" }), json!([{ "operator": "Exists" }]));
     let stubborn = Deployed::new(
         rig,
@@ -69,7 +69,7 @@ fn a_drain_evicts_a_pod_once_even_if_its_successor_returns() {
 
 #[test]
 fn a_deleted_pod_gets_its_whole_grace_period() {
-    let Running(rig) = &cluster();
+    let rig = &cluster();
     let spec = json!({ "containers": [busybox("trap '' TERM; exec sleep 9999")], "terminationGracePeriodSeconds": 130 });
     let _pod = Deployed::new(rig, "lingering", 1, spec);
     let began = Instant::now();
@@ -80,7 +80,7 @@ fn a_deleted_pod_gets_its_whole_grace_period() {
 
 #[test]
 fn the_example_runs_in_pytest() {
-    let Running(rig) = &cluster();
+    let rig = &cluster();
     let programs = std::path::Path::new(env!("CARGO_BIN_EXE_ktcw-vm")).with_file_name("");
     let path = format!("{}:{}", programs.display(), std::env::var("PATH").expect("a PATH"));
     let example = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/pytest");

@@ -1,13 +1,13 @@
 //! Pod specifications from production, loaded images, settings, and the network of a fork.
 
-use super::{Deployed, Running, busybox, cluster};
+use super::{Deployed, busybox, cluster};
 use crate::evidence::Remove;
 use crate::rig::{BridgeNetfilter, Rig, command};
 use serde_json::{Value, json};
 
 #[test]
 fn a_pod_gets_apparmor_zones_and_a_modern_processor_but_no_shared_claim() {
-    let Running(rig) = &cluster();
+    let rig = &cluster();
     let zones = json!([{ "maxSkew": 1, "topologyKey": "topology.kubernetes.io/zone", "whenUnsatisfiable": "DoNotSchedule", "labelSelector": { "matchLabels": { "app": "strict" } } }]);
     let mut spec = json!({ "containers": [busybox("exec sleep 9999")], "topologySpreadConstraints": zones });
     // The test kernel has no AppArmor.
@@ -40,7 +40,7 @@ fn a_pod_gets_apparmor_zones_and_a_modern_processor_but_no_shared_claim() {
 
 #[test]
 fn a_loaded_image_is_used_until_a_setting_says_otherwise_and_labels_reach_existing_nodes() {
-    let Running(rig) = &cluster();
+    let rig = &cluster();
     let archive = |example: &str| format!("{}/examples/{example}/image.tar", env!("CARGO_MANIFEST_DIR"));
     rig.run(&["image", "load", &archive("redis"), &archive("nats")]).exits(0).mentions("imagePullPolicy: Always");
     let always = |name: &str, image: &str| json!({ "name": name, "image": image, "imagePullPolicy": "Always" });
@@ -79,9 +79,8 @@ fn a_loaded_image_is_used_until_a_setting_says_otherwise_and_labels_reach_existi
 
 #[test]
 fn a_fork_reaches_its_pods_behind_bridge_netfilter_and_verify_would_notice_otherwise() {
-    let (original, fork) = (cluster(), Rig::native("apps-fork"));
-    let rig = &original.0;
-    let _filter = BridgeNetfilter::enable();
+    let (rig, fork) = (cluster(), Rig::native("apps-fork"));
+    let filter = BridgeNetfilter::enable();
     rig.run(&["snapshot", "save", "forked"]).exits(0);
     rig.run(&["pause"]).exits(0);
     let guard = Remove(&fork);
@@ -90,7 +89,7 @@ fn a_fork_reaches_its_pods_behind_bridge_netfilter_and_verify_would_notice_other
     let controller = fork.plan()["nodes"][0]["ip"].as_str().expect("an address").to_owned();
     fork.on("worker-0", &format!("nft add rule ip test in ip saddr {controller} tcp dport 8080 drop"));
     assert_eq!(fork.not_passing().1, ["pods.from-apiserver worker-0 fail"]);
-    drop(guard);
+    drop((guard, filter));
     assert!(!command("nft", &["list", "tables"]).exits(0).out.contains("ktcw_fork"));
 
     // While there is a snapshot: the command of `run` does not inherit root's rights either.

@@ -1,6 +1,6 @@
 //! Setups from a project's own files, and how probes and commands reach what they install.
 
-use super::{Running, busybox, cluster, workload};
+use super::{busybox, cluster, workload};
 use crate::examples::{example, has_lost_writes, run_expecting};
 use crate::full::verdicts::{Application, report_of};
 use crate::rig::{Rig, command_with};
@@ -49,7 +49,7 @@ fn a_project_is_installed_from_its_own_directories_and_its_replicas_are_reached_
             until curl --silent --fail $MY_DB_0_POD_HOST:$MY_DB_0_POD_PORT; do sleep 1; done
             curl --silent --fail 127.0.0.1:$(jq '."my-db-0".ports."8080"' $KTCW_REPLICAS)""" }]
     "#;
-    let (Running(rig), directory) = (&cluster(), tempfile::tempdir().expect("a directory"));
+    let (rig, directory) = (&cluster(), tempfile::tempdir().expect("a directory"));
     let (_undo, file) = (Undo(rig), |name: &str, content: Value| write(directory.path(), name, content));
     let schema = json!({ "openAPIV3Schema": { "type": "object", "x-kubernetes-preserve-unknown-fields": true, "description": "x".repeat(300_000) } });
     let versions = json!([{ "name": "v1", "served": true, "storage": true, "schema": schema }]);
@@ -87,7 +87,7 @@ fn a_project_is_installed_from_its_own_directories_and_its_replicas_are_reached_
 
 #[test]
 fn commands_run_as_the_user_for_whom_we_became_root() {
-    let Running(rig) = &cluster();
+    let rig = &cluster();
     let application = Application::new(rig, "unprivileged", 1, "serve");
     let drill = application.file(
         "fault = { type = 'pause-pod' }\ntarget = { pod = 'db-0' }\nhold = '1 s'\nprobe = [{ http = 'http://db/' }]
@@ -99,7 +99,7 @@ fn commands_run_as_the_user_for_whom_we_became_root() {
 
 #[test]
 fn cloudnative_pg_loses_writes_only_with_its_default_replication() {
-    let Running(rig) = &cluster();
+    let rig = &cluster();
     let _undo = Undo(rig);
     assert!(has_lost_writes(&run_expecting(Fail, rig, &example("cloudnative-pg/asynchronous"), &[])));
     run_expecting(Pass, rig, &example("cloudnative-pg/synchronous"), &[]);

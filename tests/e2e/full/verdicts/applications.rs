@@ -14,7 +14,7 @@ const CLIENT: &str = "load = { interval_ms = 100 }\n[client]\ncommand = 'python3
 
 #[test]
 fn a_replica_in_a_crash_loop_fails() {
-    let (Running(rig), drill) = (&cluster(), format!("{KILL_REPLICA}\n{PROBE_PRIMARY}\nrecovery = {{}}"));
+    let (rig, drill) = (&cluster(), format!("{KILL_REPLICA}\n{PROBE_PRIMARY}\nrecovery = {{}}"));
     let broken = Application::new(rig, "crash-loop", 2, "again || serve; httpd -p 8080 -h /tmp/www; sleep 5; exit 1");
     assert_eq!(reasons(&broken.gets(Fail, &drill)), ["pods"]);
     Application::new(rig, "no-crash-loop", 2, "serve").gets(Pass, &drill);
@@ -22,7 +22,7 @@ fn a_replica_in_a_crash_loop_fails() {
 
 #[test]
 fn a_replica_that_is_never_replaced_fails() {
-    let Running(rig) = &cluster();
+    let rig = &cluster();
     let drill =
         format!("{}\n{PROBE_PRIMARY}\nrecovery = {{ observe = '4 s', pods = '15 s' }}", KILL_REPLICA.replace("kill", "delete"));
     let application = Application::new(rig, "quota", 2, "serve");
@@ -33,7 +33,7 @@ fn a_replica_that_is_never_replaced_fails() {
 
 #[test]
 fn a_replica_that_returns_empty_fails() {
-    let (Running(rig), drill) = (&cluster(), format!("{KILL_REPLICA}\n{CLIENT}"));
+    let (rig, drill) = (&cluster(), format!("{KILL_REPLICA}\n{CLIENT}"));
     let script = |replicates: &str| {
         let copy = "wget -qO /data/new $DB_0_SERVICE_HOST/values && busybox mv /data/new /data/values";
         format!(
@@ -51,7 +51,7 @@ fn a_new_redirect_a_broken_destination_and_a_slow_start_each_fail() {
         { name = 'install', http = 'http://db/shop', recover = '16 s' },
         { name = 'login', http = 'http://db/app', recover = '16 s' },
         { name = 'slow', http = 'http://db/', recover = '4 s' }]";
-    let (Running(rig), healthy) = (&cluster(), "mkdir app; echo goods >shop; echo login >app/index.html; serve");
+    let (rig, healthy) = (&cluster(), "mkdir app; echo goods >shop; echo login >app/index.html; serve");
     let broken = format!("if again; then sleep 8; mkdir app shop; echo install >shop/index.html; serve; fi; {healthy}");
     let report = Application::new(rig, "redirects", 1, &broken).gets(Fail, DRILL);
     let seen = &report.judgement.reasons;
@@ -62,7 +62,7 @@ fn a_new_redirect_a_broken_destination_and_a_slow_start_each_fail() {
 #[test]
 fn a_partition_must_come_between_the_replicas() {
     const DRILL: &str = "fault = { type = 'partition', from = 'peers' }\ntarget = { node-of = 'app=db' }\nhold = '2 s'\nprobe = [{ http = 'http://db/' }]";
-    let Running(rig) = &cluster();
+    let rig = &cluster();
     let terms = json!([{ "matchExpressions": [{ "key": "kubernetes.io/hostname", "operator": "In", "values": ["worker-0"] }] }]);
     let affinity =
         json!({ "nodeAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": terms } } });
@@ -74,7 +74,7 @@ fn a_partition_must_come_between_the_replicas() {
 /// As NATS 2.10.22 does when it loses its stream.
 #[test]
 fn an_application_that_can_neither_be_written_nor_read_fails() {
-    let Running(rig) = &cluster();
+    let rig = &cluster();
     let drill = format!("{}\n{CLIENT}\nrecover = '8 s'", KILL_REPLICA.replace("db-1", "db-0"));
     let report = Application::new(rig, "no-stream", 1, "again && rm cgi-bin/values; serve").gets(Fail, &drill);
     assert_eq!(reasons(&report), ["client", "recovery"]);
@@ -84,7 +84,7 @@ fn an_application_that_can_neither_be_written_nor_read_fails() {
 /// As with a database whose operator is slow to promote a standby.
 #[test]
 fn an_outage_of_writes_can_be_limited() {
-    let Running(rig) = &cluster();
+    let rig = &cluster();
     let application = Application::new(rig, "outage", 2, "serve");
     // The replicas share nothing, so all reads must go to the first.
     application.kubectl("set selector service db statefulset.kubernetes.io/pod-name=db-0");
@@ -104,7 +104,7 @@ fn an_outage_of_writes_can_be_limited() {
 
 #[test]
 fn repeated_kills_do_not_meet_the_back_off() {
-    let Running(rig) = &cluster();
+    let rig = &cluster();
     let application = Application::new(rig, "repeat", 1, "serve");
     let drill = "fault = { type = 'kill-pod' }\ntarget = { pods = 'app=db' }\nhold = '1 s'\nprobe = [{ http = 'http://db/', max_gap = '7 s' }]";
     let runs = rig.run_json(&["drill", "run", &application.file(drill), "--repeat", "3"]).exits(0).json();
@@ -115,7 +115,7 @@ fn repeated_kills_do_not_meet_the_back_off() {
 
 #[test]
 fn the_port_of_the_api_a_finished_job_and_a_set_in_a_selector_do_no_harm() {
-    let Running(rig) = &cluster();
+    let rig = &cluster();
     let application = Application::new(rig, "harmless", 1, "httpd -p 6443 -h /tmp/www; serve");
     let pod = json!({ "restartPolicy": "Never", "containers": [{ "name": "job", "image": "localhost/ktcw/pause:1.0", "command": ["sh", "-c", ":"] }] });
     let (metadata, template) = (
@@ -135,7 +135,7 @@ fn the_port_of_the_api_a_finished_job_and_a_set_in_a_selector_do_no_harm() {
 
 #[test]
 fn a_sweep_without_a_setup_tests_what_is_installed_now() {
-    let Running(rig) = &cluster();
+    let rig = &cluster();
     let application = Application::new(rig, "sweep", 1, "again && [ -e /data/broken ] && rm index.html; serve");
     let file = application.file(&format!(
         "{KILL_REPLICA}\nprobe = [{{ command = 'curl -fs $DB_SERVICE_HOST:$DB_SERVICE_PORT # sesame', recover = '6 s' }}]"

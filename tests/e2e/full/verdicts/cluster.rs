@@ -13,7 +13,7 @@ fn cluster() -> Running {
 
 #[test]
 fn a_service_is_watched_while_the_leader_dies_and_a_follower_is_slow() {
-    let Running(rig) = &cluster();
+    let rig = &cluster();
     let drill = "fault = { type = 'kill', process = 'etcd' }\ntarget = 'leader'\nhold = '6 s'\nexpect = { leader = 'changes' }
         then = [{ at = '3 s', fault = { type = 'slow', delay_ms = 20 }, target = 'follower', hold = '2 s' }]
         probe = [{ http = 'http://db/', max_gap = '3 s' }]";
@@ -25,7 +25,7 @@ fn a_service_is_watched_while_the_leader_dies_and_a_follower_is_slow() {
 
 #[test]
 fn another_controller_takes_over_our_connections() {
-    let Running(rig) = &cluster();
+    let rig = &cluster();
     let application = Application::new(rig, "gateway", 2, "serve");
     let drill = format!(
         "fault = {{ type = 'pause-pod' }}\ntarget = {{ pod = 'db-1' }}\nhold = '6 s'\nprobe = [{{ http = 'http://db-0/', recover = '2 s' }}]
@@ -40,7 +40,7 @@ fn another_controller_takes_over_our_connections() {
 /// That a starved host excuses no election is tested without VMs, in `the_host_excuses_only_what_it_can_explain`.
 #[test]
 fn a_forbidden_election_fails_and_a_slow_recovery_on_a_starved_host_is_invalid() {
-    let Running(rig) = &cluster();
+    let rig = &cluster();
     let run = |words: &[&str]| rig.run_json(&[&["drill", "run"], words].concat());
     report_of(&run(&["follower-kill"]), Pass);
     let election = report_of(&run(&["leader-kill", "--gate", "leader=stays"]), Fail);

@@ -4,11 +4,13 @@
 mod applications;
 mod cluster;
 
-use crate::evidence::Remove;
+use crate::evidence::save_evidence;
+use crate::kernel_crashes::Consoles;
 use crate::rig::{Finished, Rig, step, timeout_flag};
 use ktcw_drill::report::{Report, text};
 use ktcw_drill::verdict::DrillOutcome;
 use serde_json::{Value, json};
+use std::ops::Deref;
 use tempfile::TempDir;
 
 /// `again` is true after a restart of the container. `serve` serves the current directory, whose `cgi-bin/values` keeps numbers.
@@ -41,22 +43,35 @@ for line in sys.stdin:
 "#;
 
 /// A shared cluster that runs until this is dropped. A failed test may leave a fault behind, so the next one gets a new cluster.
-pub(super) struct Running(pub Rig);
+pub(super) struct Running {
+    rig: Rig,
+    /// Crashes of the test kernel that the consoles showed before the test.
+    earlier_crashes: usize,
+}
 
 impl Running {
     pub fn new(name: &'static str, etcd: &str) -> Running {
         let rig = Rig::native(name);
+        let earlier_crashes = Consoles::of(&rig).crashes();
         if rig.dir().exists() { rig.run(&["resume"]) } else { rig.up(&["--etcd", etcd, "--workers", "2"]) }.exits(0);
-        Running(rig)
+        Running { rig, earlier_crashes }
+    }
+}
+
+impl Deref for Running {
+    type Target = Rig;
+    fn deref(&self) -> &Rig {
+        &self.rig
     }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            drop(Remove(&self.0));
+            save_evidence(self, self.earlier_crashes);
+            self.run(&["down", "--yes"]);
         } else {
-            self.0.run(&["pause"]);
+            self.run(&["pause"]);
         }
     }
 }
