@@ -71,7 +71,7 @@ hold = "1 s"
         let [file, out] = ["four-faults.toml", "shrunk.toml"].map(|name| directory.join(name).display().to_string());
         copy_example("nats-releases/2.12.1-found", Path::new(&file), |drill| format!("{drill}{HARMLESS}"));
         let smallest = || std::fs::read_to_string(&out);
-        let words = ["drill", "shrink", &file, "--yes", "--budget", "24h", "--out", &out];
+        let words = ["drill", "shrink", &file, "--yes", "--check", "lost", "--budget", "24h", "--out", &out];
         rig.interrupted_when(&words, "the kill is dropped", |_| smallest().is_ok_and(|drill| !drill.contains("kill-pod")));
         let drill = smallest().expect("Ctrl-C keeps the result");
         assert!(drill.contains("power-off"), "{drill}");
