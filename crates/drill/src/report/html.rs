@@ -3,9 +3,7 @@
 
 use super::data::{Report, ReportError};
 use super::svg;
-use super::text::{
-    api_rows, availability_rows, back_off_note, describe_baseline, headline, key_figures, latency, title, upgrade_tables,
-};
+use super::text::{api_rows, availability_rows, describe_baseline, headline, key_figures, latency, notes, title, upgrade_tables};
 use crate::check::result::Check;
 use crate::file::application::SeriesLimits;
 use crate::history::application::ApplicationHistory;
@@ -75,7 +73,7 @@ pub fn html(report: &Report) -> Result<String, ReportError> {
     ];
     facts.extend(judgement.etcd.iter().map(|_| ("baseline", describe_baseline(&record.baseline))));
     facts.push(("host", format!("load {:.1} on {} CPUs", environment.host_load, environment.host_cpus)));
-    facts.extend(back_off_note(record).map(|note| ("note", note)));
+    facts.extend(notes(report).map(|note| ("note", note)));
     facts.extend(latency(report).map(|what| ("latency", format!("in the limits: {what}"))));
     let check = |check: &Check| CheckRow {
         verdict: if check.waived { "waived".to_owned() } else { check.verdict.to_string() },

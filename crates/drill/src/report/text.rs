@@ -10,6 +10,7 @@ use crate::history::record::{Baseline, Record};
 use crate::verdict::DrillOutcome;
 use ktcw_fault::kube::ApiEndpoint;
 use ktcw_fault::model::clock::{At, human};
+use ktcw_fault::model::fault::Fault;
 use ktcw_model::event::Verdict;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -47,7 +48,7 @@ pub fn text(report: &Report, all: bool) -> String {
     if judgement.etcd.is_some() {
         let _ = writeln!(out, "  baseline  {}", describe_baseline(baseline));
     }
-    if let Some(note) = back_off_note(record) {
+    for note in notes(report) {
         let _ = writeln!(out, "  note      {note}");
     }
     out.push('\n');
@@ -135,7 +136,22 @@ pub fn describe_baseline(baseline: &Baseline) -> String {
     format!("{acked} of {writes} writes succeeded, median {p50}, 99 % within {p99}; each client writes every {interval}")
 }
 
-pub fn back_off_note(record: &Record) -> Option<String> {
+/// The circumstances of a run that affect what its result means, one sentence each.
+pub fn notes(report: &Report) -> impl Iterator<Item = String> {
+    back_off_note(&report.record).into_iter().chain(flush_note(report))
+}
+
+/// Time dilation does not slow the wall clock, so a power cut can miss a loss that it would cause with KVM (docs/without-kvm.md).
+fn flush_note(Report { record, judgement, .. }: &Report) -> Option<String> {
+    let factor = record.environment.time_dilation.factor();
+    let lost_power = record.steps.iter().any(|step| step.fault == Some(Fault::PowerOff {}));
+    let kept_its_data = judgement.result == DrillOutcome::Pass && judgement.data.is_some();
+    (factor > 1 && lost_power && kept_its_data).then(|| {
+        format!("a program that flushes by the wall clock does so {factor} times as often here; confirm a PASS with --repeat")
+    })
+}
+
+fn back_off_note(record: &Record) -> Option<String> {
     let nodes: Vec<String> = record.application.as_ref()?.back_off_reset.iter().map(ToString::to_string).collect();
     (!nodes.is_empty()).then(|| {
         format!("the kubelet of {} was restarted first, to reset its back-off from earlier restarts", nodes.join(" and "))

@@ -19,6 +19,7 @@ use ktcw_fault::kube::KubeView;
 use ktcw_fault::model::clock::Clock;
 use ktcw_fault::model::injector::{FaultLog as _, Injector, MemoryLog};
 use ktcw_fault::model::view::WorkerView;
+use ktcw_model::dilation::Dilation;
 use ktcw_model::spec::NodeName;
 use std::sync::{Arc, Mutex};
 use world::Trait::*;
@@ -193,6 +194,21 @@ fn assert_right_verdicts(scenarios: &[Scenario]) {
     };
     let wrong: Vec<String> = scenarios.iter().filter_map(first_wrong_run).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn only_data_that_survives_a_power_cut_under_time_dilation_gets_a_warning() {
+    let warns = |scenario: Scenario, time_dilation| {
+        let mut report = simulate(&scenario, 0);
+        assert_eq!(report.judgement.result, scenario.3);
+        report.record.environment.time_dilation = time_dilation;
+        [text(&report, false), html(&report).expect("a page")].map(|output| output.contains("--repeat"))
+    };
+    assert_eq!(warns(Scenario(&[], &[POWER], CLIENT, Pass, ""), Dilation::MAX), [true; 2]);
+    assert_eq!(warns(Scenario(&[], &[POWER], CLIENT, Pass, ""), Dilation::NONE), [false; 2]);
+    assert_eq!(warns(Scenario(&[], &[KILL], CLIENT, Pass, ""), Dilation::MAX), [false; 2]);
+    assert_eq!(warns(Scenario(&[], &[POWER], SERVICE, Pass, ""), Dilation::MAX), [false; 2]);
+    assert_eq!(warns(Scenario(&[LosesWrites], &[POWER], CLIENT, Fail, ""), Dilation::MAX), [false; 2]);
 }
 
 #[test]
