@@ -3,7 +3,6 @@
 use super::applications::on_a_new_cluster;
 use crate::examples::{MAX_POWER_CUTS, copy_example, example, search, search_until_it_fails};
 use crate::rig::{Rig, step};
-use serde_json::Value;
 use std::path::Path;
 use std::time::Instant;
 
@@ -16,13 +15,6 @@ fn is_found(rig: &Rig, directory: &Path, [broken, twin]: [&str; 2], flags: &[&st
     let (silent, code) = search(rig, &example(twin), &directory.join(twin), flags, schedules);
     assert_eq!(code, 0, "{silent}");
     summary["failures"][0]["smallest"]["file"].as_str().expect("a file").to_owned()
-}
-
-/// Returns the descriptions of the steps that are left.
-fn shrink(rig: &Rig, file: &str) -> Vec<String> {
-    let shrunk: Value = rig.run_json(&["drill", "shrink", file, "--yes", "--runs", "2", "--budget", "24h"]).exits(0).json();
-    assert_eq!(shrunk["done"], true, "{shrunk}");
-    serde_json::from_value(shrunk["steps"].clone()).expect("steps")
 }
 
 #[test]
@@ -38,7 +30,9 @@ fn the_lost_writes_of_valkey_are_found() {
     on_a_new_cluster(3, |rig, directory| {
         let file =
             is_found(rig, directory, ["valkey/valkey", "valkey/redis"], &["--faults", "power-off"], "lost", MAX_POWER_CUTS);
-        assert_eq!(shrink(rig, &file).len(), 1);
+        let shrunk = rig.run_json(&["drill", "shrink", &file, "--yes", "--runs", "2", "--budget", "24h"]).exits(0).json();
+        assert_eq!(shrunk["done"], true, "{shrunk}");
+        assert_eq!(shrunk["steps"].as_array().expect("steps").len(), 1, "{shrunk}");
     });
 }
 
