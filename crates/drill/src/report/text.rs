@@ -147,7 +147,7 @@ fn flush_note(Report { record, judgement, .. }: &Report) -> Option<String> {
     let lost_power = record.steps.iter().any(|step| step.fault == Some(Fault::PowerOff {}));
     let kept_its_data = judgement.result == DrillOutcome::Pass && judgement.data.is_some();
     (factor > 1 && lost_power && kept_its_data).then(|| {
-        format!("a program that flushes by the wall clock does so {factor} times as often here; confirm a PASS with --repeat")
+        format!("time dilation can hide a loss, because programs like Redis flush {factor} times as often; try --repeat 5")
     })
 }
 
