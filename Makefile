@@ -15,7 +15,7 @@ export MIRROR ?=
 VERSIONS ?=
 
 ktcw := bin/ktcw-vm
-scripts := $(wildcard setup/*.sh images/*/*.sh tests/shop/*.sh) $(shell find crates -name '*.sh') .ci/run bin/ktcw-vm
+scripts := $(wildcard setup/*.sh images/*/*.sh tests/shop/*.sh) cloud-init/disk.sh $(shell find crates -name '*.sh') .ci/run bin/ktcw-vm
 # Tests set KTCW_PROGRAM to a program that is already built.
 program := $(or $(KTCW_PROGRAM),$(or $(CARGO_TARGET_DIR),target)/debug/ktcw-vm)
 progress = $(if $(filter up,$(MAKECMDGOALS)),@setup/progress.sh $@ $(program))

@@ -75,7 +75,7 @@ build_need() {
     old-program) export_output KTCW_OLD_PROGRAM setup/baseline.sh e3c7842 ;;
     sweeping-program) export_output KTCW_SWEEPING_PROGRAM setup/baseline.sh 5dbc908a ;;
     undilated-program) export_output KTCW_UNDILATED_PROGRAM setup/baseline.sh b74a4dd ;;
-    valkey) setup/test-images.sh valkey >/dev/null || say "without the images of examples/valkey, its search will fail" ;;
+    valkey | mongodb) setup/test-images.sh "$1" >/dev/null || say "without the images of examples/$1, its test will fail" ;;
     *) setup/test-images.sh "$1" >/dev/null ;;
   esac
 }

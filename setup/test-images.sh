@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Usage: setup/test-images.sh conformance|prometheus|shop|redis|valkey|nats|nats-releases|etcd|postgresql|cloudnative-pg
+# Usage: setup/test-images.sh conformance|prometheus|shop|redis|valkey|mongodb|nats|nats-releases|etcd|postgresql|cloudnative-pg
 # Builds container images for tests from Debian packages, pinned Go modules and conda-forge, and prints the cache directory that has them:
 #
 #   conformance   images.tar with the images of the conformance suite, and the programs e2e.test, ginkgo and runner
 #   prometheus    images.tar with Debian's Prometheus, under the name that docs/prometheus.md uses
 #   shop          images.tar with the application in tests/shop
-#   the others    images.tar with that application in examples/, where it is also linked as image.tar; for cloudnative-pg also operator.yaml
+#   the others    images.tar with that application in examples/, where it is also linked as image.tar; for cloudnative-pg also operator.yaml,
+#                 and for mongodb the Python packages of its client
 #
 # Needs the VM image (`make images`). MIRROR selects the Debian mirror if apt has none.
 set -euo pipefail
@@ -144,21 +145,30 @@ redis() {
   image example/redis:1 '{"Entrypoint": ["redis-server"]}' redis
 }
 
+# conda_image NAME VERSION PACKAGE PROGRAM: an image with one program from conda-forge, and its libraries.
+conda_image() {
+  local name=$1 version=$2 package=$3 program=$4 library
+  command -v micromamba >/dev/null || die "$EX_HOST" "this example needs micromamba, which installs $package from conda-forge"
+  micromamba create --yes --quiet --root-prefix "$PWD/conda" --prefix "$PWD/conda/$name" --override-channels --channel conda-forge \
+    "$package=$version"
+  install -D --strip "conda/$name/bin/$program" "$name/$program"
+  for library in $(ldd "conda/$name/bin/$program" | grep -o '/[^ ]*'); do
+    case $library in */ld-linux*) install -D "$library" "$name$library" ;; *) install -D -t "$name/usr/lib" "$library" ;; esac
+  done
+  layer "$name"
+  image "example/$name:$version" "{\"Entrypoint\": [\"/$program\"]}" "$name"
+}
+
 # Debian has neither of these versions.
 valkey() {
-  local release name version library
-  command -v micromamba >/dev/null || die "$EX_HOST" "this example needs micromamba, which installs Valkey and Redis from conda-forge"
-  for release in valkey:9.1.0 redis:8.8.0; do
-    name=${release%:*} version=${release#*:}
-    micromamba create --yes --quiet --root-prefix "$PWD/conda" --prefix "$PWD/conda/$name" --override-channels --channel conda-forge \
-      "$name-server=$version"
-    install -D "conda/$name/bin/$name-server" "$name/$name-server"
-    for library in $(ldd "conda/$name/bin/$name-server" | grep -o '/[^ ]*'); do
-      case $library in */ld-linux*) install -D "$library" "$name$library" ;; *) install -D -t "$name/usr/lib" "$library" ;; esac
-    done
-    layer "$name"
-    image "example/$release" "{\"Entrypoint\": [\"/$name-server\"]}" "$name"
-  done
+  conda_image valkey 9.1.0 valkey-server valkey-server
+  conda_image redis 8.8.0 redis-server redis-server
+}
+
+mongodb() {
+  python3 -m pip install --quiet --target "$fresh/packages" pymongo==4.15.3 dnspython==2.8.0 ||
+    die "$EX_HOST" "could not install PyMongo; this example needs pip (Debian: python3-pip)"
+  conda_image mongodb 8.3.7 mongodb mongod
 }
 
 etcd() {
@@ -188,8 +198,8 @@ nats-releases() {
 what=${1:-}
 case $what in
   conformance | prometheus | shop) sources=$root/tests/$what ;;
-  redis | valkey | nats | nats-releases | etcd | postgresql | cloudnative-pg) sources=$root/examples/$what ;;
-  *) die 2 "usage: setup/test-images.sh conformance|prometheus|shop|redis|valkey|nats|nats-releases|etcd|postgresql|cloudnative-pg" ;;
+  redis | valkey | mongodb | nats | nats-releases | etcd | postgresql | cloudnative-pg) sources=$root/examples/$what ;;
+  *) die 2 "usage: setup/test-images.sh conformance|prometheus|shop|redis|valkey|mongodb|nats|nats-releases|etcd|postgresql|cloudnative-pg" ;;
 esac
 shopt -s nullglob
 key=$(cat "$root/setup/test-images.sh" "$sources"/{go.*,*.go,*.sh} | sha256sum | cut -c 1-16)
@@ -210,5 +220,7 @@ if [ ! -d "$result" ]; then
   mv "$fresh" "$result"
 fi
 if [ "$sources" = "$root/examples/$what" ]; then ln -sf "$result/images.tar" "$sources/image.tar"; fi
-if [ -e "$result/operator.yaml" ]; then ln -sf "$result/operator.yaml" "$sources"; fi
+for extra in operator.yaml packages; do
+  if [ -e "$result/$extra" ]; then ln -sfn "$result/$extra" "$sources/$extra"; fi
+done
 echo "$result"

@@ -38,7 +38,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - uses: ./.github/actions/prepare
-      - if: matrix.goal == 'e2e-full PARTS=search-valkey'
+      - if: matrix.goal == 'e2e-full PARTS=search-valkey' || matrix.goal == 'e2e-full PARTS=mongodb'
         uses: mamba-org/setup-micromamba@v2
       - run: sudo --preserve-env env "PATH=$PATH" make setup images ${{ matrix.goal }}
       - if: failure()

@@ -26,8 +26,8 @@ spec:
   matchConditions:
     - {name: local, expression: "object.spec.?storageClassName.orValue('') == 'standard'"}
   validations:
-    - expression: "!quantity(dyn(object.spec.resources).requests.storage).isGreaterThan(quantity('{{ root_disk_gib }}Gi'))"
-      message: "the claim is larger than a worker's disk ({{ root_disk_gib }} GiB); request less, or run: ktcw-vm up --root-disk GIB"
+    - expression: "!quantity(dyn(object.spec.resources).requests.storage).isGreaterThan(quantity('{{ volume_disk_gib }}Gi'))"
+      message: "the claim is larger than a worker's volume disk ({{ volume_disk_gib }} GiB); request less, or run: ktcw-vm up --volume-disk GIB"
     - expression: "object.spec.?volumeName.orValue('') != '' || object.spec.?accessModes.orValue([]).all(mode, !mode.endsWith('Many'))"
       message: >-
         the class standard has no ReadWriteMany or ReadOnlyMany, because a volume is a directory on one worker. Use ReadWriteOnce: all pods

@@ -106,9 +106,10 @@ fn needs_vms(fault: &Fault) -> bool {
     match fault {
         Fault::Kill { process } | Fault::Stop { process } | Fault::Pause { process } => *process != Process::Etcd,
         Fault::Freeze {}
-        | Fault::PowerOff {}
+        | Fault::PowerOff { .. }
         | Fault::Slow { .. }
         | Fault::StallDisk {}
+        | Fault::SlowDisk { .. }
         | Fault::SkewClock { .. }
         | Fault::ExpireCert { .. } => true,
         _ => false,

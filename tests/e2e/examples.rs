@@ -6,10 +6,6 @@ use ktcw_drill::verdict::DrillOutcome;
 use serde_json::Value;
 use std::path::Path;
 
-/// How many power cuts Redis with `everysec` gets to lose a write. A cut right after a flush loses nothing, and a test cannot choose
-/// that moment. Most cuts lose writes, so a test usually needs only one.
-pub const MAX_POWER_CUTS: usize = 10;
-
 pub fn example(name: &str) -> String {
     format!("{}/examples/{name}.toml", env!("CARGO_MANIFEST_DIR"))
 }
@@ -27,12 +23,6 @@ pub fn run_expecting(verdict: DrillOutcome, rig: &Rig, file: &str, flags: &[&str
     let report = valid_run(rig, file, flags);
     assert_eq!(report.judgement.result, verdict, "{}", text(&report, false));
     report
-}
-
-/// Repeats a drill whose runs must all be valid. Returns the report of the first one that fails.
-pub fn run_until_it_fails(rig: &Rig, file: &str, within: usize) -> Report {
-    let failed = (0..within).map(|_| valid_run(rig, file, &[])).find(|report| report.judgement.result == DrillOutcome::Fail);
-    failed.unwrap_or_else(|| panic!("{file} has not failed in {within} runs"))
 }
 
 /// The report of a run that has passed or failed, after a control run that has passed.

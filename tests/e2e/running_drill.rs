@@ -32,7 +32,7 @@ if [ "$(systemctl show -P ActiveState systemd-timesyncd.service)" = inactive ] &
   echo 'a stopped time daemon'
 fi
 if mountpoint -q /var/lib/etcd; then
-  timeout 3 touch /var/lib/etcd/.ktcw-look </dev/null && rm -f /var/lib/etcd/.ktcw-look || echo 'a frozen disk'
+  dmsetup info etcd | grep -q 'State: *ACTIVE' && dmsetup table etcd | grep -q linear || echo 'a faulty disk'
 fi
 true
 "#;

@@ -1,7 +1,8 @@
 //! Tells the roles of an application's pods from their labels.
 
-use crate::access::pods::view;
+use crate::access::pods::{view, volumes};
 use k8s_openapi::api::core::v1::Pod;
+use ktcw_fault::model::disk::Volume;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Labels that controllers add to tell replicas or revisions apart.
@@ -47,6 +48,5 @@ pub fn roles(pods: &[Pod]) -> BTreeMap<String, Vec<&Pod>> {
 
 /// Whether one of the pods has a claim or a host path.
 pub fn has_volumes(pods: &[&Pod]) -> bool {
-    let mut volumes = pods.iter().flat_map(|pod| &pod.spec).flat_map(|spec| spec.volumes.iter().flatten());
-    volumes.any(|volume| volume.persistent_volume_claim.is_some() || volume.host_path.is_some())
+    pods.iter().flat_map(|pod| volumes(pod)).any(|volume| matches!(volume, Volume::Claim(_) | Volume::HostPath(_)))
 }

@@ -2,14 +2,14 @@
 
 use crate::access::pods::view;
 use crate::file::drill::{Drill, Expect};
-use crate::file::search::FAULTS;
 use crate::history::attempts::Tally;
 use crate::report::{Report, RunSummary};
-use crate::roles::{has_volumes, roles};
+use crate::roles::roles;
 use crate::verdict::DrillOutcome;
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_fault::choose::choose;
-use ktcw_fault::model::fault::{Fault, Sides};
+use ktcw_fault::kinds::{POWER_OFF, PRESETS};
+use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::{Chosen, FaultTarget};
 use ktcw_fault::model::time_bounds::{Bound, Timing};
 use ktcw_fault::model::view::ClusterView;
@@ -64,7 +64,7 @@ impl RunResult {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Cell {
     pub role: String,
-    /// One of [`FAULTS`].
+    /// One of [`PRESETS`].
     pub fault: String,
     pub drill: Drill,
     /// Why the fault cannot affect this role. Such a cell is listed, but never run.
@@ -114,18 +114,17 @@ pub fn cells(drill: &Drill, pods: &[Pod], cluster: &ClusterView) -> Vec<Cell> {
     let roles = roles(pods);
     let nodes: BTreeSet<NodeName> = pods.iter().filter_map(|pod| view(pod, false)).map(|pod| pod.pod.node).collect();
     let mut cells = Vec::new();
-    for (name, fault) in FAULTS {
+    for (name, fault) in PRESETS {
         let target =
             if fault.kind().accepts(&FaultTarget::AllWorkers).is_ok() { FaultTarget::NodeOf } else { FaultTarget::OnePod };
         let of_roles = roles.iter().map(|(role, own)| (role.as_str(), target(role.clone()), own.as_slice()));
-        let of_all =
-            (fault == Fault::PowerOff {} && nodes.len() > 1).then_some(("all workers", FaultTarget::AllWorkers, &[][..]));
+        let of_all = (name == POWER_OFF && nodes.len() > 1).then_some(("all workers", FaultTarget::AllWorkers, &[][..]));
         for (nth, (role, target, own)) in of_roles.chain(of_all).enumerate() {
             let drill = Drill {
                 name: format!("{:.42}-{name}-{}", drill.name, nth + 1),
                 title: format!("{name}: {role}"),
                 story: String::new(),
-                fault: fault.clone(),
+                fault: fault.or_stall(drill.derived_stall_ms()),
                 target,
                 hold: hold(&fault, &drill.hold),
                 then: Vec::new(),
@@ -134,31 +133,21 @@ pub fn cells(drill: &Drill, pods: &[Pod], cluster: &ClusterView) -> Vec<Cell> {
                 ..drill.clone()
             };
             let pods = pods.iter().filter_map(|pod| view(pod, own.contains(&pod))).collect();
-            let not_applicable = check_applies(&drill, own, &ClusterView { pods, ..cluster.clone() }).err();
+            let not_applicable = check_applies(&drill, &ClusterView { pods, ..cluster.clone() }).err();
             cells.push(Cell { role: role.to_owned(), fault: name.to_owned(), drill, not_applicable, runs: Vec::new() });
         }
     }
     cells
 }
 
-fn check_applies(cell: &Drill, role: &[&Pod], cluster: &ClusterView) -> Result<(), String> {
-    if matches!(cell.fault, Fault::StallDisk {} | Fault::FillDisk {}) && !has_volumes(role) {
-        return Err("its pods have no claim and no host path".to_owned());
-    }
+fn check_applies(cell: &Drill, cluster: &ClusterView) -> Result<(), String> {
     let chosen = choose(&cell.request(&cell.fault, &cell.target), cluster, 0).map_err(|why| why.to_string())?;
     cell.fault.kind().applies(&chosen, cluster)
 }
 
 /// The drill's own time, but at least long enough for someone to notice the fault.
 fn hold(fault: &Fault, own: &Bound) -> Bound {
-    let least = match fault {
-        Fault::KillPod {} | Fault::DeletePod {} | Fault::PowerOff {} | Fault::Drain {} => 0.0,
-        // By default, Kubernetes waits 50 seconds for a silent node.
-        Fault::Partition { from: Sides::Api } => 60.0,
-        // Only then does an operator begin its failover.
-        Fault::Partition { from: Sides::PeersAndApi } => 90.0,
-        _ => 10.0,
-    };
+    let least = fault.kind().profile().map_or(0.0, |profile| profile.min_hold_s.into());
     std::cmp::max_by_key(own.clone(), Bound::seconds(least), |bound| bound.of(&Timing::native()))
 }
 
@@ -189,7 +178,7 @@ pub struct Column {
 #[derive(Debug, Clone)]
 pub struct Selection {
     pub drills: Vec<String>,
-    /// Names from [`FAULTS`]. Empty: all.
+    /// Names from [`PRESETS`]. Empty: all.
     pub faults: Vec<String>,
     /// For each cell.
     pub runs: usize,
@@ -221,7 +210,7 @@ impl Matrix {
     pub fn table(&self, selection: &Selection) -> String {
         let mut rows = BTreeMap::new();
         for (name, _, cell) in self.selected(selection) {
-            let key = (&cell.role, FAULTS.iter().position(|(fault, _)| *fault == cell.fault), &cell.fault);
+            let key = (&cell.role, PRESETS.iter().position(|(fault, _)| *fault == cell.fault), &cell.fault);
             rows.entry(key).or_insert_with(BTreeMap::new).insert(name, cell.tally());
         }
         let mut lines =

@@ -65,13 +65,16 @@ fn has_stopped(fault: &Pending, node: &NodeName) -> bool {
 }
 
 /// Whether one repair would also end the fault of the other.
-fn share_a_repair(a: &Act, b: &Act) -> bool {
+pub fn share_a_repair(a: &Act, b: &Act) -> bool {
     match (a, b) {
         // `Uncut` deletes all packet rules of its node.
         (Act::Uncut { node }, Act::Reconnect { node: other, .. }) | (Act::Reconnect { node, .. }, Act::Uncut { node: other }) => {
             node == other
         }
         (Act::ContinuePod { pod }, Act::ContinuePod { pod: other }) => pod.uid == other.uid,
+        // A disk has only one mapping.
+        (Act::ReleaseDisk { node, disk }, Act::RecoverDisk { node: other, disk: its })
+        | (Act::RecoverDisk { node, disk }, Act::ReleaseDisk { node: other, disk: its }) => (node, disk) == (other, its),
         _ => a == b,
     }
 }
@@ -87,15 +90,15 @@ pub fn conflict(active: &[Pending], script: &Script) -> Option<String> {
     })
 }
 
-/// The active faults of which nothing is left after this script has cut the power of their nodes.
-pub fn ended_by<'a>(active: &'a [Pending], script: &Script) -> Vec<&'a Pending> {
-    let off: Vec<&NodeName> = script.inject.iter().flat_map(Act::powers_off).collect();
+/// The active faults of which nothing is left after these acts have cut the power of their nodes.
+pub fn ended_by<'a>(active: &'a [Pending], acts: &[Act]) -> Vec<&'a Pending> {
+    let off: Vec<&NodeName> = acts.iter().flat_map(Act::powers_off).collect();
     active.iter().filter(|fault| fault.repair.iter().all(|act| is_needless_after_power_cut(act, &off))).collect()
 }
 
 /// Whether the fault that this act repairs has ended with the power of these nodes.
 pub fn is_needless_after_power_cut(repair: &Act, off: &[&NodeName]) -> bool {
-    let survives = repair.starts_vms() || matches!(repair, Act::FreeVolumes { .. } | Act::Uncordon { .. });
+    let survives = repair.starts_vms() || matches!(repair, Act::FreeDisk { .. } | Act::Uncordon { .. });
     !survives && !repair.nodes().is_empty() && repair.nodes().iter().all(|node| off.contains(node))
 }
 
@@ -161,10 +164,19 @@ mod tests {
     }
 
     #[test]
+    fn a_disk_has_one_fault_at_a_time() {
+        let faults = ["stall-disk", "slow-disk delay_ms=5", "fail-disk"];
+        for (first, second) in faults.into_iter().flat_map(|first| faults.map(|second| (first, second))) {
+            assert_eq!([0, 1].map(|worker| conflict(&[active(0, first)], &on(worker, second)).is_some()), [true, false]);
+        }
+    }
+
+    #[test]
     fn a_power_cut_ends_the_faults_in_the_memory_of_its_node() {
         let active = [active(0, "slow delay_ms=5"), active(1, "slow delay_ms=5"), active(0, "fill-disk"), active(0, "drain")];
-        assert_eq!(ended_by(&active, &on(0, "power-off")), [&active[0]]);
-        assert!(ended_by(&active, &on(0, "freeze")).is_empty());
+        assert_eq!(ended_by(&active, &on(0, "power-off").inject), [&active[0]]);
+        assert_eq!(ended_by(&active, &on(0, "fail-disk").repair), [&active[0]]);
+        assert!(ended_by(&active, &on(0, "freeze").inject).is_empty());
     }
 
     #[test]

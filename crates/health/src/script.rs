@@ -2,7 +2,7 @@
 //! It starts few processes, because each costs a node with one CPU 5–10 ms, and ten times that under emulation.
 
 use ktcw_clients::ssh::{quote, reseed};
-use ktcw_model::plan::{Ca, Content, FilePlan, NodePlan, PkiItem, Plan};
+use ktcw_model::plan::{Ca, Content, FilePlan, NodePlan, PkiItem, Plan, VOLUMES_DIR};
 use ktcw_model::spec::Role;
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -53,12 +53,14 @@ pub fn probe(node: &NodePlan, token: &str) -> String {
     let kubeconfigs = quoted(kubeconfig_files(node));
     let (reseeded, has_generation_id) = (reseed::RECORD, quote(reseed::HAS_GENERATION_ID));
     let etcd_disk = if node.role == Role::Controller { "/var/lib/etcd" } else { "" };
+    let volume_disk = if node.has_kubelet() { VOLUMES_DIR } else { "" };
     let mut body = format!(
         "s state lines '*' /proc/uptime /proc/sys/kernel/hostname /run/cloud-init/result.json {reseeded}\n\
          s files stat -c '%f %u %g %s %n' -- {files} /etc/etcd/pki/*-key.pem /etc/kubernetes/pki/*-key.pem /etc/kubernetes/*.kubeconfig\n\
          s addresses lines '*' /proc/net/fib_trie\n\
          s memory lines '*' /proc/meminfo\n\
-         s disks stat -f -c '%n %S %b %f' / {etcd_disk}\n\
+         s disks stat -f -c '%n %S %b %f' / {etcd_disk} {volume_disk}\n\
+         s volume-disk lines '* {VOLUMES_DIR} *' /proc/self/mounts\n\
          s generation-id eval {has_generation_id}\n\
          s certs lines '*' {certs}\n"
     );

@@ -352,7 +352,8 @@ fn healthy_probe(plan: &Plan, node: &NodePlan) -> impl Iterator<Item = (&'static
             let _ = writeln!(kubeconfigs, "{at}:    {key}-data: {}", super::requests::base64(&pem(name)));
         }
     }
-    [("state", state), ("files", files), ("certs", certs), ("kubeconfigs", kubeconfigs)].into_iter()
+    let mounts = "/proc/self/mounts:/dev/mapper/volumes /var/lib/volumes ext4 rw,noatime 0 0\n".to_owned();
+    [("state", state), ("volume-disk", mounts), ("files", files), ("certs", certs), ("kubeconfigs", kubeconfigs)].into_iter()
 }
 
 #[tokio::test(start_paused = true)]

@@ -10,7 +10,7 @@ use ktcw_clients::ssh::reseed::{self, Reseeded};
 use ktcw_clients::ssh::systemd::{Service, Unit, Units};
 use ktcw_model::event::Verdict;
 use ktcw_model::host::DomainState;
-use ktcw_model::plan::{NodePlan, Plan};
+use ktcw_model::plan::{NodePlan, Plan, VOLUMES_DIR};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
 use std::collections::BTreeMap;
@@ -51,6 +51,10 @@ pub fn judge(plan: &Plan, seen: &Observed) -> Vec<Check> {
         };
         checks.push(present.into_check(Group::Vms, "files.seed", name));
         checks.push(private.into_check(Group::Vms, "files.secret", name));
+        if node.has_kubelet() && plan.spec.vms.volume_disk_gib.is_some() {
+            let finding = probe.clone().and_then(|probe| Ok(volume_disk(plan, node, &probe.get("volume-disk")?.body)));
+            checks.push(finding.unwrap_or_else(unknown).into_check(Group::Vms, "disk.volumes", name));
+        }
         let units = units.and_then(|units| Ok((units, uptime(probe?)?)));
         for wanted in &node.units {
             let logs = hint(plan, &format!("logs {} {}", node.name, short_name(wanted)));
@@ -207,6 +211,15 @@ fn boot(plan: &Plan, node: &NodePlan, probe: &Sections, units: &Units) -> Result
     let source = v1.get("datasource").and_then(|source| source.as_str()).unwrap_or("an unknown datasource");
     Ok(Finding::pass(format!("up for {up:.0} s; cloud-init finished without errors"))
         .evidence([format!("{BOOTED} is active; cloud-init used {}", one_line(source))]))
+}
+
+/// `mounts`: the lines of `/proc/self/mounts` for the volumes' directory.
+fn volume_disk(plan: &Plan, node: &NodePlan, mounts: &str) -> Finding {
+    match mounts.contains("/dev/mapper/volumes ") {
+        true => Finding::pass(format!("mounted at {VOLUMES_DIR}")),
+        false => Finding::fail("the volume disk is not mounted, so pods cannot start here")
+            .hint(hint(plan, &format!("ssh {} -- journalctl -b -u ktcw-disk@volumes -u var-lib-volumes.mount", node.name))),
+    }
 }
 
 fn failed_units(plan: &Plan, node: &NodePlan, units: &Units) -> Result<Finding, String> {

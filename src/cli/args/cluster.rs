@@ -110,6 +110,9 @@ pub struct SpecArgs {
     /// Size of each root disk [default: 10]
     #[arg(long, value_name = "GIB", value_parser = setting("root-disk"), allow_negative_numbers = true)]
     pub root_disk: Option<u64>,
+    /// Size of each disk for the volumes of pods [default: 10]
+    #[arg(long, value_name = "GIB", value_parser = setting("volume-disk"), allow_negative_numbers = true)]
+    pub volume_disk: Option<u64>,
     /// Optional add-ons: storage, metrics, network-policies, load-balancer, ingress, or none [default: storage]
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     pub addons: Option<Vec<String>>,
@@ -187,6 +190,7 @@ impl SpecArgs {
             cpus: self.cpus,
             etcd_disk: self.etcd_disk,
             root_disk: self.root_disk,
+            volume_disk: self.volume_disk,
             addons: self.addons.clone(),
             api_name: self.api_name.clone(),
             ..self.host.raw()

@@ -5,9 +5,9 @@ use super::fork::ForkArgs;
 use super::output::Output;
 use super::values::{count, duration, number, tour_step};
 use clap::{Args, Subcommand};
-use ktcw_drill::file::search::FAULTS;
 use ktcw_drill::search::Shard;
 use ktcw_engine::records::snapshot::Name;
+use ktcw_fault::kinds::PRESETS;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -181,7 +181,7 @@ pub struct DrillSweep {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = |text: &str| count::<u16>(text, 1..=1000))]
     pub runs: u16,
     /// Try only these faults
-    #[arg(long, value_name = "FAULT,…", value_delimiter = ',', value_parser = FAULTS.map(|(name, _)| name))]
+    #[arg(long, value_name = "FAULT,…", value_delimiter = ',', value_parser = PRESETS.map(|(name, _)| name))]
     pub faults: Vec<String>,
     /// Directory for the progress, and for a drill file of each failure
     #[arg(long, value_name = "DIR", default_value = "sweep")]
@@ -208,7 +208,7 @@ pub struct DrillSearch {
     #[arg(long, value_name = "K/N", default_value = "1/1")]
     pub shard: Shard,
     /// Try only these faults
-    #[arg(long, value_name = "FAULT,…", value_delimiter = ',', value_parser = FAULTS.map(|(name, _)| name))]
+    #[arg(long, value_name = "FAULT,…", value_delimiter = ',', value_parser = PRESETS.map(|(name, _)| name))]
     pub faults: Vec<String>,
     /// Directory for the progress, the page, and a drill file of each failure
     #[arg(long, value_name = "DIR", default_value = "search")]

@@ -55,6 +55,7 @@ const ELECTIONS: &[Row] = &[
     ("slow-link", HOLDING, 1, 0, Repair),
 ];
 const STORAGE: &[Row] = &[
+    ("slow-disk", HOLDING, 1, 0, Repair),
     ("stalled-disk", HOLDING, 1, 0, Up),
     ("full-quota", "with a quota of", 2, 0, Repair),
     ("full-quota", "fill the etcd database", 1, 2, Up),

@@ -1,12 +1,12 @@
 //! Drills for applications: the table of the examples, every fault, the setup's snapshot, and the repair after a crash.
 
 use crate::evidence::Remove;
-use crate::examples::{MAX_POWER_CUTS, copy_example, example, has_lost_writes, run_expecting, run_until_it_fails};
+use crate::examples::{copy_example, example, has_lost_writes, run_expecting};
 use crate::rig::{Rig, eventually, step};
-use ktcw_drill::file::search::FAULTS;
 use ktcw_drill::report::text;
 use ktcw_drill::run::options::HOLDING;
 use ktcw_drill::verdict::DrillOutcome::{Fail, Pass};
+use ktcw_fault::kinds::PRESETS;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
@@ -64,12 +64,11 @@ fn only_a_power_cut_tells_the_settings_of_redis_apart() {
             cells.into_iter().partition(|cell| cell["drill"] == "redis-no" && cell["fault"] == "power-off");
         assert_eq!(safe.iter().map(|cell| count(cell, "pass")).collect::<Vec<_>>(), [3; 3], "{safe:?}");
 
-        // The kernel writes the file back only every half minute, so nearly every cut loses writes.
         let cell = &lossy[0];
-        assert!(count(cell, "fail") > 0 && count(cell, "invalid") == 0, "{cell}");
+        assert_eq!(count(cell, "fail"), 3, "{cell}");
 
         step("the file that the sweep has written repeats the loss");
-        let report = run_until_it_fails(rig, cell["file"].as_str().expect("a drill file"), MAX_POWER_CUTS);
+        let report = run_expecting(Fail, rig, cell["file"].as_str().expect("a drill file"), &[]);
         // If its file ends in zeros, Redis does not start again.
         assert!(has_lost_writes(&report) || text(&report, false).contains("Bad file format"));
     });
@@ -88,6 +87,11 @@ fn loses_writes_only_if_fast(fast: &str, durable: &str) {
 #[test]
 fn nats_loses_writes_only_with_its_default_settings() {
     loses_writes_only_if_fast("nats/default", "nats/always");
+}
+
+#[test]
+fn mongodb_loses_writes_only_with_a_majority() {
+    loses_writes_only_if_fast("mongodb/majority", "mongodb/w1");
 }
 
 #[test]
@@ -112,9 +116,9 @@ fn postgresql_has_equal_replicas_unless_the_standby_stops_replaying() {
 #[test]
 fn every_fault_of_a_sweep_is_proven_and_repaired() {
     on_a_new_cluster(2, |rig, out| {
-        let cells = sweep(rig, out, &[&example("redis/always")], 12);
+        let cells = sweep(rig, out, &[&example("redis/always")], 14);
         let faults: Vec<&str> = cells.iter().map(|cell| cell["fault"].as_str().expect("a name")).collect();
-        assert_eq!(faults, FAULTS.map(|(name, _)| name));
+        assert_eq!(faults, PRESETS.map(|(name, _)| name));
         for cell in cells {
             // A single replica has no peer.
             assert_eq!(

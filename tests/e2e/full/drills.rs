@@ -10,11 +10,11 @@ use ktcw_drill::run::options::HOLDING;
 use serde_json::{Deserializer, Value, json};
 use std::time::Duration;
 
-/// Drills whose fault a timer in the guest undoes: a stopped unit, a paused unit, nftables rules, a netem qdisc, a frozen disk, a
+/// Drills whose fault a timer in the guest undoes: a stopped unit, a paused unit, nftables rules, a netem qdisc, a stalled disk, a
 /// skewed clock and an expired certificate.
 const UNDONE_BY_TIMERS: [&str; 7] =
     ["leader-stop", "leader-pause", "isolate-leader", "slow-link", "stalled-disk", "clock-skew", "cert-expiry"];
-/// Faults inside the guests that `down` must cope with: a frozen disk and nftables rules. `UNDONE_BY_THE_HOST` has the others.
+/// Faults inside the guests that `down` must cope with: a stalled disk and nftables rules. `UNDONE_BY_THE_HOST` has the others.
 const GUEST_FAULTS: [&str; 2] = ["stalled-disk", "isolate-leader"];
 /// Drills that suspend or power off a VM, which only the host can undo.
 const UNDONE_BY_THE_HOST: [&str; 2] = ["leader-freeze", "leader-power-off"];

@@ -4,6 +4,7 @@
 mod applications;
 mod backups;
 mod clients;
+mod disks;
 mod docs;
 mod drills;
 mod forks;

@@ -1,7 +1,7 @@
 //! Searches must find known losses in real programs, and stay silent about their healthy twins.
 
 use super::applications::on_a_new_cluster;
-use crate::examples::{MAX_POWER_CUTS, copy_example, example, search, search_until_it_fails};
+use crate::examples::{copy_example, example, search, search_until_it_fails};
 use crate::rig::{Rig, step};
 use std::path::Path;
 use std::time::Instant;
@@ -24,12 +24,10 @@ fn the_stale_reads_of_etcd_are_found() {
     });
 }
 
-/// Only with power cuts: one of them may lose nothing, and a kill during a flush may lose a write too rarely for a shrink to repeat it.
 #[test]
 fn the_lost_writes_of_valkey_are_found() {
     on_a_new_cluster(3, |rig, directory| {
-        let file =
-            is_found(rig, directory, ["valkey/valkey", "valkey/redis"], &["--faults", "power-off"], "lost", MAX_POWER_CUTS);
+        let file = is_found(rig, directory, ["valkey/valkey", "valkey/redis"], &[], "lost", 1);
         let shrunk = rig.run_json(&["drill", "shrink", &file, "--yes", "--runs", "2", "--budget", "24h"]).exits(0).json();
         assert_eq!(shrunk["done"], true, "{shrunk}");
         assert_eq!(shrunk["steps"].as_array().expect("steps").len(), 1, "{shrunk}");

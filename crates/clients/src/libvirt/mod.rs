@@ -211,7 +211,9 @@ pub fn ensure_disks(
             DiskKind::Root { size_gib } => {
                 host.ensure_overlay(storage, &disk.volume, &storage.base_volume, u64::from(size_gib) << 30, owner)
             }
-            DiskKind::Etcd { size_gib } => host.ensure_blank(storage, &disk.volume, u64::from(size_gib) << 30, owner),
+            DiskKind::Etcd { size_gib } | DiskKind::Volumes { size_gib } => {
+                host.ensure_blank(storage, &disk.volume, u64::from(size_gib) << 30, owner)
+            }
             DiskKind::Seed => host.ensure_content(storage, &disk.volume, seed, owner),
         };
         if one? == Done::Changed {

@@ -62,6 +62,7 @@ mod tests {
             "controller-0-root.qcow2",
             "worker-12-seed.iso",
             "controller-2-etcd.qcow2",
+            "worker-1-volumes.qcow2",
             ".controller-0-root.qcow2.part",
             &console,
             &format!("{console}.0"),

@@ -186,6 +186,7 @@ impl<'a> Disk<'a> {
         // Never use `unsafe`, which ignores flushes.
         let (format, serial, readonly, cache, io) = match plan.kind {
             DiskKind::Root { .. } => ("qcow2", "root", false, None, None),
+            DiskKind::Volumes { .. } => ("qcow2", "volumes", false, None, None),
             DiskKind::Seed => ("raw", "seed", true, None, None),
             DiskKind::Etcd { .. } if layout.direct_io => ("qcow2", "etcd", false, Some("none"), Some("native")),
             DiskKind::Etcd { .. } => ("qcow2", "etcd", false, None, None),

@@ -5,6 +5,7 @@ use futures::future::join_all;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Event, Pod};
 use ktcw_clients::kube::Api;
 use ktcw_clients::kube::objects::{has_ended, is_serving};
+use ktcw_fault::model::disk::Volume;
 use ktcw_fault::model::target::TargetPod;
 use ktcw_fault::model::view::PodView;
 use ktcw_model::cluster_time;
@@ -105,11 +106,38 @@ pub(super) fn obstacle(pod: &Pod) -> Option<String> {
     of_pod.or_else(|| containers(pod).find_map(of_container))
 }
 
+/// The volumes in which the pod can keep data through a reboot.
+pub(crate) fn volumes(pod: &Pod) -> Vec<Volume> {
+    let Some(spec) = &pod.spec else { return Vec::new() };
+    let is_read_only = |name: &str| {
+        let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+        let mounts = containers.flat_map(|container| container.volume_mounts.iter().flatten()).filter(|mount| mount.name == name);
+        mounts.map(|mount| mount.read_only == Some(true)).min() == Some(true)
+    };
+    let describe = |volume: &k8s_openapi::api::core::v1::Volume| {
+        let name = &volume.name;
+        if let Some(claim) = &volume.persistent_volume_claim {
+            Some(Volume::Claim(claim.claim_name.clone()))
+        } else if volume.ephemeral.is_some() {
+            Some(Volume::Claim(format!("{}-{name}", pod.metadata.name.as_ref()?)))
+        } else if let Some(host) = &volume.host_path {
+            Some(Volume::HostPath(one_line(&host.path)))
+        } else if let Some(directory) = &volume.empty_dir {
+            directory.medium.as_deref().is_none_or(str::is_empty).then(|| Volume::Other(format!("emptyDir {name}")))
+        } else {
+            (volume.nfs.is_some() || volume.iscsi.is_some() || volume.csi.is_some())
+                .then(|| Volume::Other(format!("volume {name}")))
+        }
+    };
+    spec.volumes.iter().flatten().filter(|volume| !is_read_only(&volume.name)).filter_map(describe).collect()
+}
+
 /// `None` unless the pod has a running container, and is not being deleted.
 pub fn view(pod: &Pod, is_match: bool) -> Option<PodView> {
     let PodState { name, uid, owner, node, active, containers, .. } = state(pod);
+    let volumes = volumes(pod);
     let pod = TargetPod { namespace: pod.metadata.namespace.clone()?, name, uid, node: NodeName::parse(&node).ok()?, containers };
-    (active && !pod.containers.is_empty()).then_some(PodView { pod, owner, is_match, replica: None })
+    (active && !pod.containers.is_empty()).then_some(PodView { pod, owner, is_match, replica: None, volumes })
 }
 
 /// Like `view`, with the pod's number among the pods that match a selector.
@@ -158,6 +186,21 @@ pub async fn last_logs(api: &Api, mut pods: Vec<Pod>) -> BTreeMap<String, Vec<St
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn only_writable_volumes_on_a_disk_can_keep_data() {
+        let all = json!([
+            { "name": "a", "persistentVolumeClaim": { "claimName": "data" } },
+            { "name": "b", "ephemeral": {} },
+            { "name": "c", "emptyDir": {} },
+            { "name": "d", "emptyDir": { "medium": "Memory" } },
+            { "name": "e", "hostPath": { "path": "/etc/localtime" } },
+            { "name": "f", "configMap": {} },
+        ]);
+        let spec = json!({ "volumes": all, "containers": [{ "volumeMounts": [{ "name": "e", "readOnly": true }] }] });
+        let found = volumes(&serde_json::from_value(json!({ "metadata": { "name": "db" }, "spec": spec })).expect("a pod"));
+        assert_eq!(found.iter().map(Volume::to_string).collect::<Vec<_>>(), ["claim data", "claim db-b", "emptyDir c"]);
+    }
 
     #[test]
     fn a_pod_that_cannot_start_has_the_reason_that_kubernetes_gives() {

@@ -7,8 +7,8 @@ use crate::file::application::SeriesLimits;
 use crate::history::application::{ApplicationHistory, Wait};
 use crate::history::attempts::{Attempt, Tally, is_unreliable, is_worse, recovered_at, within};
 use crate::history::failure::Blame;
-use crate::history::host::overlap;
-use crate::history::record::Record;
+use crate::history::host::{merged, overlap};
+use crate::history::record::{Record, StepRecord};
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::clock::{At, Gap, human};
 use ktcw_fault::model::time_bounds::Bound;
@@ -106,7 +106,7 @@ impl Series<'_> {
     fn recoveries(&self, observation: Gap) -> Option<Vec<Gap>> {
         let recovered = |pause: Gap| recovered_at(&self.attempts, pause, self.usual);
         let has_fault =
-            |from: At, to: At| self.record.steps.iter().any(|step| step.fault.is_some() && (from..=to).contains(&step.inject));
+            |from: At, to: At| self.record.steps.iter().any(|step| step.fault.is_some() && (from..=to).contains(&step.began()));
         let (mut recoveries, mut pauses) = (Vec::new(), self.record.pauses(observation.to).into_iter().peekable());
         while let Some(mut pause) = pauses.next() {
             // A command does not restart the clock of an outage that is already going on.
@@ -154,11 +154,14 @@ impl Series<'_> {
         Check { expected: limit.expected(), ..Check::new("recovery", &title, Verdict::Fail, seen) }.unless_explained(explanation)
     }
 
+    /// The times between two successes. The stall before a power cut does not count: a correct program must wait for its disk.
     fn gaps(&self, observation: Gap) -> Vec<Gap> {
         let all = self.application.attempts.get(self.index).into_iter().flatten();
         let successes: Vec<At> = all.filter(|attempt| attempt.is_ok()).map(|attempt| attempt.ended).collect();
-        let from = if self.record.is_control { self.record.marks.baseline } else { self.record.marks.inject };
-        gaps(&successes, from, observation.to)
+        let from = if self.record.is_control { self.record.marks.baseline } else { self.record.first_fault() };
+        let stalls = merged(self.record.steps.iter().filter_map(StepRecord::stalled).collect());
+        let without_stalls = |gap: Gap| Gap { from: gap.from.plus(overlap(gap, &stalls)), ..gap };
+        gaps(&successes, from, observation.to).into_iter().map(without_stalls).collect()
     }
 
     fn outage(&self, observation: Gap) -> Gap {
@@ -166,10 +169,19 @@ impl Series<'_> {
         self.gaps(observation).into_iter().map(seen).max_by_key(|gap| gap.length()).unwrap_or(observation)
     }
 
+    /// From when on a gap is the result of a fault that lets a correct program stop. Only the limit for its recovery applies then.
+    fn excused_from(&self, gap: Gap) -> Option<At> {
+        let steps = self.record.steps.iter().filter(|step| step.may_stop_programs());
+        steps.filter(|step| step.inject < gap.to && gap.from < step.repaired).map(|step| step.inject.max(gap.from)).min()
+    }
+
     fn gap(&self, observation: Gap) -> Check {
         let title = self.title("longest gap");
         match &self.limits.max_gap {
-            Some(bound) => self.limit(bound).check("gap", &title, &self.gaps(observation)),
+            Some(bound) => {
+                let counted = |gap: Gap| Gap { to: self.excused_from(gap).unwrap_or(gap.to), ..gap };
+                self.limit(bound).check("gap", &title, &self.gaps(observation).into_iter().map(counted).collect::<Vec<_>>())
+            }
             None => Check::new("gap", &title, Verdict::Pass, human(self.outage(observation).length())),
         }
     }

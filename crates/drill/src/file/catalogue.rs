@@ -41,11 +41,7 @@ pub fn built_in() -> Result<Vec<Drill>, CatalogueError> {
     Ok(file.map_err(malformed)?.drill)
 }
 
-/// Other names for built-in drills. There is no drill with a slow disk, because throttling in the hypervisor does not delay the
-/// flushes that etcd waits for. The closest one is `stalled-disk`.
-const ALIASES: [(&str, &str); 2] = [("slow-disk", "stalled-disk"), ("d40", "stalled-disk")];
-
-/// Finds a built-in drill by name, id or alias, or reads a drill file (any path with a '/' or ending in `.toml`).
+/// Finds a built-in drill by name or id, or reads a drill file (any path with a '/' or ending in `.toml`).
 pub fn find(name: &str) -> Result<Drill, CatalogueError> {
     if name.contains('/') || name.ends_with(".toml") {
         return read_file(Path::new(name));
@@ -65,9 +61,8 @@ pub fn find(name: &str) -> Result<Drill, CatalogueError> {
     Err(CatalogueError::Unknown { name: name.to_owned(), near })
 }
 
-/// Finds a drill by name, id or alias.
+/// Finds a drill by name or id.
 fn by_name<'a>(all: &'a [Drill], name: &str) -> Option<&'a Drill> {
-    let name = ALIASES.iter().find(|(other, _)| name.eq_ignore_ascii_case(other)).map_or(name, |(_, known)| known);
     all.iter().find(|drill| drill.name == name || drill.id.eq_ignore_ascii_case(name))
 }
 

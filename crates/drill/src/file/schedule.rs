@@ -3,7 +3,7 @@
 use crate::file::application::Then;
 use crate::file::drill::{Drill, Expect};
 use ktcw_fault::choose::Request;
-use ktcw_fault::model::fault::Fault;
+use ktcw_fault::model::fault::{DEFAULT_STALL_MS, Fault};
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::{Bound, Timing};
 use serde::{Deserialize, Serialize};
@@ -104,6 +104,17 @@ impl Drill {
     pub fn faults(&self) -> impl Iterator<Item = (&Fault, &FaultTarget)> {
         let later = self.then.iter().filter_map(|step| step.fault.as_ref().zip(step.target.as_ref()));
         std::iter::once((&self.fault, &self.target)).chain(later)
+    }
+
+    /// The stall of power cuts that do not set one, in milliseconds. Only a client can show what it makes a cut lose.
+    pub fn default_stall_ms(&self) -> u32 {
+        if self.client.is_some() { DEFAULT_STALL_MS } else { 0 }
+    }
+
+    /// The stall of the power cuts that sweeps and searches derive from this drill, in milliseconds: that of its own, or the default.
+    pub fn derived_stall_ms(&self) -> u32 {
+        let own = self.faults().find_map(|(fault, _)| if let Fault::PowerOff { stall_ms } = fault { *stall_ms } else { None });
+        own.unwrap_or(self.default_stall_ms())
     }
 
     /// What is needed to choose the targets of one of its faults.

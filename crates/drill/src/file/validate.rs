@@ -35,6 +35,12 @@ pub fn problems(drill: &Drill) -> Vec<String> {
         let Action::Fault { fault, target, hold, .. } = &step.action else { continue };
         let mut own = fault.problems(target);
         own.extend(hold_problem(fault, target, hold).filter(|_| drill.watches_etcd()));
+        if fault.stall_ms() > 0 && drill.watches_etcd() && !hits_workers(target) {
+            own.push(
+                "fault.stall_ms: a drill that judges etcd cuts its power without a stall; use stall-disk, and then power-off"
+                    .to_owned(),
+            );
+        }
         // One needs a preparation before the baseline, and the other divides the history into two.
         if index > 0 && matches!(fault, Fault::FillQuota { .. } | Fault::Restore {}) {
             own.push("fault: this type can only be the first fault".to_owned());
@@ -222,6 +228,10 @@ mod tests {
             ("clock-skew", skew(6), "fault.seconds"),
             ("clock-skew", skew(-6), "fault.seconds"),
             ("full-quota", fill(0), "fault.room_mib"),
+            ("slow-disk", Fault::SlowDisk { delay_ms: 0 }, "fault.delay_ms"),
+            ("slow-disk", Fault::SlowDisk { delay_ms: 5001 }, "fault.delay_ms"),
+            ("worker-power-off", Fault::PowerOff { stall_ms: Some(30_001) }, "fault.stall_ms"),
+            ("leader-power-off", Fault::PowerOff { stall_ms: Some(1) }, "fault.stall_ms"),
         ] {
             let message = changed(name, |drill| drill.fault = fault.clone());
             assert!(message.starts_with(&format!("{field}:")), "{fault:?}: {message:?}");

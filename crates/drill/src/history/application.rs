@@ -1,6 +1,7 @@
 //! What a run has seen of the user's application.
 
 use crate::history::attempts::{Attempt, Tally};
+use crate::history::host::merged;
 use crate::history::pods::Frame;
 use crate::history::writes::Writes;
 use ktcw_fault::model::clock::{At, Gap};
@@ -84,16 +85,7 @@ impl ApplicationHistory {
         let all = self.attempts.get(series).map_or(&[][..], Vec::as_slice);
         let ours =
             all.windows(2).filter(|pair| pair[1].is_our_failure()).map(|pair| Gap { from: pair[0].ended, to: pair[1].ended });
-        let mut spots: Vec<Gap> = ours.chain(self.disconnected.iter().copied()).collect();
-        spots.sort_by_key(|spot| spot.from);
-        spots.dedup_by(|next, spot| {
-            let is_part = next.from <= spot.to;
-            if is_part {
-                spot.to = spot.to.max(next.to);
-            }
-            is_part
-        });
-        spots
+        merged(ours.chain(self.disconnected.iter().copied()).collect())
     }
 
     /// All series of a control run, to which the runs with faults are compared.

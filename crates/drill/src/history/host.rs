@@ -40,6 +40,19 @@ pub fn overlap(gap: Gap, others: &[Gap]) -> Duration {
     others.iter().map(|other| other.to.min(gap.to).since(other.from.max(gap.from))).sum()
 }
 
+/// The same times in order, and without overlaps.
+pub fn merged(mut periods: Vec<Gap>) -> Vec<Gap> {
+    periods.sort_by_key(|period| period.from);
+    periods.dedup_by(|next, period| {
+        let is_part = next.from <= period.to;
+        if is_part {
+            period.to = period.to.max(next.to);
+        }
+        is_part
+    });
+    periods
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -13,6 +13,7 @@ use ktcw_clients::etcd::{Id, Status};
 use ktcw_fault::etcd::Endpoint;
 use ktcw_fault::model::act::{Act, Claim};
 use ktcw_fault::model::clock::{At, Gap};
+use ktcw_fault::model::disk::Stall;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::injector::{Environment, Leftover, ObservedProcess, Proof};
 use ktcw_fault::model::script::Script;
@@ -86,9 +87,38 @@ pub struct StepRecord {
     pub repaired: At,
     /// When a later fault stopped one of its nodes.
     pub interrupted: Option<At>,
+    /// The stall before a power cut. It ends at `inject`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stall: Option<StallRecord>,
+    /// The acts of its repair that have cut a node's power, and when they were done.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub power_cycles: Vec<(At, Act)>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct StallRecord {
+    pub plan: Stall,
+    pub began: Option<At>,
+    /// The application's data on the targets that it did not reach, each like `emptyDir data of db-0`.
+    pub missed: Vec<String>,
 }
 
 impl StepRecord {
+    /// From the start of the stall to the power cut. `None`: the step has no stall, or did not get to its cut.
+    pub fn stalled(&self) -> Option<Gap> {
+        Some(Gap { from: self.stall.as_ref()?.began?, to: self.inject }).filter(|_| self.inject != At::ZERO)
+    }
+
+    /// When the application could first notice the step.
+    pub fn began(&self) -> At {
+        self.stalled().map_or(self.inject, |stall| stall.from)
+    }
+
+    /// Whether a correct program may exit, or refuse all work, until this step is repaired.
+    pub fn may_stop_programs(&self) -> bool {
+        self.fault.as_ref().is_some_and(|fault| fault.kind().may_stop_programs())
+    }
+
     /// When the fault was certainly in effect.
     pub fn active(&self) -> Gap {
         Gap { from: self.injected, to: self.interrupted.unwrap_or(self.repair) }
@@ -114,10 +144,11 @@ impl StepRecord {
     }
 }
 
-/// The acts of the steps that have begun, each with its time.
+/// The acts of the steps that have begun, and the power cuts of their repairs, each with its time.
 pub fn injected_acts(steps: &[StepRecord]) -> Vec<(At, &Act)> {
     let begun = steps.iter().filter(|step| step.inject != At::ZERO);
-    begun.flat_map(|step| step.script.inject.iter().map(|act| (step.inject, act))).collect()
+    let power_cycles = steps.iter().flat_map(|step| &step.power_cycles).map(|(at, act)| (*at, act));
+    begun.flat_map(|step| step.script.inject.iter().map(|act| (step.inject, act))).chain(power_cycles).collect()
 }
 
 /// One check of a claim.
@@ -332,7 +363,11 @@ impl Record {
 
     /// When the first fault began. The end of time, if there was none.
     pub fn first_fault(&self) -> At {
-        if self.marks.inject == At::ZERO { At(u64::MAX) } else { self.marks.inject }
+        if self.marks.inject == At::ZERO {
+            At(u64::MAX)
+        } else {
+            self.first_step().stalled().map_or(self.marks.inject, |stall| stall.from)
+        }
     }
 
     /// From when on the application can recover from all steps.
@@ -344,9 +379,9 @@ impl Record {
     pub fn pauses(&self, end: At) -> Vec<Gap> {
         let begun = || self.steps.iter().filter(|step| step.inject != At::ZERO);
         let ends: BTreeSet<At> = begun().map(StepRecord::ended).collect();
-        let is_free = |at: &At| !begun().any(|step| (step.inject..step.ended()).contains(at));
+        let is_free = |at: &At| !begun().any(|step| (step.began()..step.ended()).contains(at));
         let pause =
-            |from| Gap { from, to: begun().filter(|step| step.ended() > from).map(|step| step.inject).min().unwrap_or(end) };
+            |from| Gap { from, to: begun().filter(|step| step.ended() > from).map(StepRecord::began).min().unwrap_or(end) };
         ends.into_iter().filter(is_free).map(pause).collect()
     }
 

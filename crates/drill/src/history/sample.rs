@@ -84,7 +84,7 @@ pub fn leader_kill() -> Record {
             proven: ms(2020),
             repair: ms(5000),
             repaired: ms(5010),
-            interrupted: None,
+            ..StepRecord::default()
         }],
         environment: Environment {
             cluster: "lab".to_owned(),

@@ -47,7 +47,9 @@ fn row(name: impl Display, bars: impl IntoIterator<Item = Bar>) -> Row {
 pub fn rows(report: &Report) -> Vec<Row> {
     let Report { record, judgement, .. } = report;
     let step = |step: &StepRecord| {
-        row(&step.title, [bar(step.inject, step.repaired, if step.fault.is_some() { "ink" } else { "neutral" }, &step.title)])
+        let stall = step.stalled().map(|time| bar(time.from, time.to, "neutral", "the disks stall before the power cut"));
+        let active = bar(step.inject, step.repaired, if step.fault.is_some() { "ink" } else { "neutral" }, &step.title);
+        row(&step.title, stall.into_iter().chain([active]))
     };
     let mut rows: Vec<Row> = record.steps.iter().filter(|step| step.inject != At::ZERO).map(step).collect();
     for (index, lanes) in judgement.etcd.iter().flat_map(|etcd| &etcd.lanes).enumerate() {

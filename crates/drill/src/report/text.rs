@@ -6,7 +6,7 @@ use crate::check::etcd::EtcdResults;
 use crate::check::result::Check;
 use crate::history::failure::Blame;
 use crate::history::ops::Outcome;
-use crate::history::record::{Baseline, Record};
+use crate::history::record::{Baseline, Record, StepRecord};
 use crate::verdict::DrillOutcome;
 use ktcw_fault::kube::ApiEndpoint;
 use ktcw_fault::model::clock::{At, human};
@@ -138,17 +138,37 @@ pub fn describe_baseline(baseline: &Baseline) -> String {
 
 /// The circumstances of a run that affect what its result means, one sentence each.
 pub fn notes(report: &Report) -> impl Iterator<Item = String> {
-    back_off_note(&report.record).into_iter().chain(flush_note(report))
+    back_off_note(&report.record).into_iter().chain(report.record.steps.iter().flat_map(|step| stall_notes(report, step)))
 }
 
-/// Time dilation does not slow the wall clock, so a power cut can miss a loss that it would cause with KVM (docs/without-kvm.md).
-fn flush_note(Report { record, judgement, .. }: &Report) -> Option<String> {
-    let factor = record.environment.time_dilation.factor();
-    let lost_power = record.steps.iter().any(|step| step.fault == Some(Fault::PowerOff {}));
-    let kept_its_data = judgement.result == DrillOutcome::Pass && judgement.data.is_some();
-    (factor > 1 && lost_power && kept_its_data).then(|| {
-        format!("time dilation can hide a loss, because programs like Redis flush {factor} times as often; try --repeat 5")
-    })
+/// What the stall before a power cut has shown, and what the cut may have missed.
+fn stall_notes(Report { record, judgement, .. }: &Report, step: &StepRecord) -> Vec<String> {
+    let data = judgement.data.as_ref().zip(record.application.as_ref());
+    let Some((stall, time)) = step.stall.as_ref().zip(step.stalled()) else {
+        let may_be_luck =
+            step.fault == Some(Fault::PowerOff { stall_ms: Some(0) }) && judgement.result == DrillOutcome::Pass && data.is_some();
+        return Vec::from_iter(
+            may_be_luck.then(|| format!("{} lost power without a disk stall, which can miss a loss", step.chosen.names())),
+        );
+    };
+    let disks: Vec<String> = stall.plan.disks.iter().map(|(node, disk)| format!("the {disk} of {node}")).collect();
+    let mut notes = vec![format!("{} stalled for {} before the power cut", disks.join(" and "), human(time.length()))];
+    if let Some((findings, application)) = data {
+        let lost: Vec<u64> = findings.lost.iter().chain(&findings.intermittent).copied().collect();
+        // The disk stays stalled until the VM is off.
+        let during = lost
+            .iter()
+            .filter_map(|value| application.writes.add_of(*value)?.answered)
+            .filter(|at| (time.from..=step.injected).contains(at));
+        notes.extend(
+            (!lost.is_empty())
+                .then(|| format!("lost writes that were acknowledged during the stall: {} of {}", during.count(), lost.len())),
+        );
+    }
+    if !stall.missed.is_empty() {
+        notes.push(format!("the stall does not cover {}, so the cut can miss a loss there", stall.missed.join(", ")));
+    }
+    notes
 }
 
 fn back_off_note(record: &Record) -> Option<String> {

@@ -4,7 +4,6 @@ use crate::file::drill::Drill;
 use crate::history::pods::{Frame, PodState};
 use crate::history::record::Record;
 use crate::history::writes::Writes;
-use ktcw_fault::model::fault::Fault;
 use ktcw_model::spec::NodeName;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +29,7 @@ impl Handover {
 
 /// A power cut resets the back-off by itself.
 fn depends_on_back_off(drill: &Drill) -> bool {
-    drill.faults().any(|(fault, _)| *fault != Fault::PowerOff {})
+    drill.faults().any(|(fault, _)| !fault.kind().profile().is_some_and(|profile| profile.cuts_power))
 }
 
 /// A kubelet waits longer after each restart of a container, and forgets that only after ten minutes. Without a reset of these nodes,

@@ -3,29 +3,27 @@
 
 use crate::history::record::StepRecord;
 use ktcw_fault::model::clock::At;
-use ktcw_fault::model::fault::{Fault, Sides};
+use ktcw_fault::model::fault::Fault;
+use ktcw_fault::model::profile::Effect;
 use ktcw_fault::model::target::TargetPod;
 
 /// Whether `later` can begin on a node on which `earlier` is active. `is_same_pod`: both have chosen the same pod.
 pub fn can_overlap(earlier: &Fault, later: &Fault, is_same_pod: bool) -> bool {
-    use Fault::{KillPod, Partition, PausePod, PowerOff, SkewClock, Slow, StallDisk};
-    match (earlier, later) {
-        (KillPod {} | PausePod {}, KillPod {} | PausePod {}) => !is_same_pod,
-        (KillPod {} | PausePod {}, Slow { .. } | Partition { .. } | StallDisk {}) => true,
-        // Without the API, nothing shows which containers run on the node.
-        (Slow { .. } | Partition { from: Sides::Peers }, KillPod {} | PausePod {}) | (SkewClock { .. }, PausePod {}) => true,
-        // A power cut ends these early.
-        (KillPod {} | PausePod {} | Slow { .. } | Partition { .. } | StallDisk {}, PowerOff {}) => true,
-        _ => false,
-    }
+    let Some((earlier, later)) = earlier.kind().profile().zip(later.kind().profile()) else { return false };
+    earlier.tolerates.contains(&later.effect) && !(is_same_pod && earlier.effect.is_within_pod() && later.effect.is_within_pod())
 }
 
 /// Whether a fault can hit a running pod, or its node, after the steps so far.
 pub fn can_hit(fault: &Fault, pod: &TargetPod, steps: &[StepRecord]) -> bool {
-    let is_pod_fault = |fault: &Fault| matches!(fault, Fault::KillPod {} | Fault::PausePod {});
+    let effect = |fault: &Fault| fault.kind().profile().map(|profile| profile.effect);
+    let is_pod_fault = |fault: &Fault| effect(fault).is_some_and(Effect::is_within_pod);
     steps.iter().filter(|step| step.chosen.nodes.contains(&pod.node)).all(|step| match &step.fault {
         // The kubelet tells the newest container by its start time, so a restart after a step of the clock may never end.
-        Some(Fault::SkewClock { .. }) if matches!(fault, Fault::KillPod {} | Fault::DeletePod {} | Fault::Drain {}) => false,
+        Some(earlier)
+            if effect(earlier) == Some(Effect::Clock) && matches!(effect(fault), Some(Effect::Kill | Effect::Eviction)) =>
+        {
+            false
+        }
         Some(earlier) if step.repaired == At::ZERO => {
             // Otherwise the new fault could get in the way of the first proof, or of the repair.
             let is_holding = step.proven != At::ZERO && step.repair == At::ZERO;
@@ -56,10 +54,10 @@ mod tests {
             [pod("a", 0), pod("b", 0), pod("c", 1)].map(|pod| can_hit(&Fault::KillPod {}, &pod, std::slice::from_ref(&step)))
         };
         assert_eq!(can_kill(step(Fault::PausePod {}, 0, 0)), [false, true, true]);
-        assert_eq!(can_kill(step(Fault::PowerOff {}, 1, 0)), [false, false, true]);
-        assert_eq!(can_kill(step(Fault::PowerOff {}, 1, 2)), [true; 3]);
+        assert_eq!(can_kill(step(Fault::PowerOff { stall_ms: None }, 1, 0)), [false, false, true]);
+        assert_eq!(can_kill(step(Fault::PowerOff { stall_ms: None }, 1, 2)), [true; 3]);
         assert_eq!(can_kill(step(Fault::SkewClock { seconds: -10 }, 1, 2)), [false, false, true]);
-        let can_cut = |proven| can_hit(&Fault::PowerOff {}, &pod("a", 0), &[step(Fault::PausePod {}, proven, 0)]);
+        let can_cut = |proven| can_hit(&Fault::PowerOff { stall_ms: None }, &pod("a", 0), &[step(Fault::PausePod {}, proven, 0)]);
         assert!(can_cut(1) && !can_cut(0));
     }
 }

@@ -15,6 +15,7 @@ use ktcw_fault::etcd::{EtcdCluster, PROBE_KEYS, WARM_KEYS};
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::clock::{Clock, human};
 use ktcw_fault::model::injector::{FaultLog, Injector, Pending};
+use ktcw_model::spec::NodeName;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -130,9 +131,20 @@ impl<'a> Phases<'a> {
         result.inspect_err(|failure| (self.options.progress)(Stage::Other, &failure.with_its_output()))
     }
 
+    /// The nodes whose kernels keep written data in memory for about 30 s during this run.
+    pub fn nodes_with_delayed_writeback(&self) -> impl Iterator<Item = NodeName> {
+        self.record.before.kubelets().filter(|_| self.drill.watches_application() && !self.record.is_control).cloned()
+    }
+
+    /// The acts that undo the preparation of the run.
+    pub fn tidy(&self) -> Vec<Act> {
+        let resets = self.nodes_with_delayed_writeback().map(|node| Act::ResetWriteback { node });
+        self.record.first_step().script.tidy.iter().cloned().chain(resets).collect()
+    }
+
     /// The journal entry that lets another process repair this run.
     pub fn pending(&self, repair: &[Act]) -> Pending {
-        let tidy = self.record.first_step().script.tidy.clone();
+        let tidy = self.tidy();
         Pending { run: self.record.run.clone(), drill: self.drill.name.clone(), repair: repair.to_vec(), tidy, until: None }
     }
 }

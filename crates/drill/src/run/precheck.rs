@@ -7,7 +7,7 @@ use crate::file::drill::Drill;
 use crate::history::attempts::STEADY;
 use crate::history::failure::{Blame, Failure};
 use crate::history::pods::Frame;
-use crate::history::record::StepRecord;
+use crate::history::record::{StallRecord, StepRecord};
 use crate::run::chain::nodes_in_back_off;
 use crate::run::options::{Options, RunError, Stage};
 use crate::workload::application::await_working;
@@ -16,10 +16,12 @@ use futures::future::try_join_all;
 use ktcw_fault::choose::{check_size, choose};
 use ktcw_fault::etcd::{EtcdCluster, disagreement, list_alarms, statuses, views};
 use ktcw_fault::kinds::Scene;
+use ktcw_fault::kinds::disk::volumes_elsewhere;
 use ktcw_fault::kinds::fill_quota::ensure_fill_fits;
 use ktcw_fault::kinds::restore::{SNAPSHOT, ensure_restorable};
 use ktcw_fault::kube::{Kube, KubeView};
 use ktcw_fault::model::act::Act;
+use ktcw_fault::model::disk::DataDisk;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::injector::{Injector, Scope};
 use ktcw_fault::model::target::{Chosen, FaultTarget, NoTarget};
@@ -95,7 +97,7 @@ pub async fn precheck(
     if drill.watches_etcd() {
         injector.begin().await?;
     }
-    let no_effect = check_effect(&drill.fault, &first.chosen, &view, options).await.err().filter(|_| !options.is_shared);
+    let no_effect = check_effect(&first, &view, options).await.err().filter(|_| !options.is_shared);
     Ok(Prechecked { view, first, no_effect, back_off_reset })
 }
 
@@ -107,7 +109,11 @@ async fn check_optional_steps(application: &dyn Application, drill: &Drill, view
         let pods = application.pods(target.selector().unwrap_or_default()).await.map_err(RunError::Unusable)?;
         let view = ClusterView { pods, ..view.clone() };
         let chosen = choose(&drill.request(fault, target), &view, 0)?;
-        fault.kind().applies(&chosen, &view).map_err(|why| RunError::Unusable(Failure::user(why)))?;
+        fault
+            .or_stall(drill.default_stall_ms())
+            .kind()
+            .applies(&chosen, &view)
+            .map_err(|why| RunError::Unusable(Failure::user(why)))?;
     }
     Ok(())
 }
@@ -120,6 +126,7 @@ pub(super) fn plan(
     etcd_cluster: &EtcdCluster,
     options: &Options,
 ) -> Result<StepRecord, NoTarget> {
+    let fault = &fault.or_stall(drill.default_stall_ms());
     let chosen = choose(&drill.request(fault, target), view, options.seed)?;
     let mut script = fault.for_database_size(view.database_size()).kind().script(&Scene {
         target,
@@ -133,11 +140,21 @@ pub(super) fn plan(
     // These claims need the samples of etcd.
     script.claims.retain(|claim| drill.watches_etcd() || !claim.observed());
     let title = script.inject.iter().map(Act::to_string).collect::<Vec<_>>().join(", ");
-    Ok(StepRecord { title, fault: Some(fault.clone()), chosen, script, ..StepRecord::default() })
+    let stall = plan_stall(drill, fault, &chosen, view);
+    Ok(StepRecord { title, fault: Some(fault.clone()), chosen, script, stall, ..StepRecord::default() })
+}
+
+fn plan_stall(drill: &Drill, fault: &Fault, chosen: &Chosen, view: &ClusterView) -> Option<StallRecord> {
+    let mut plan = fault.kind().stall(chosen, view)?;
+    // etcd would elect a new leader during the stall, and its limits count from the cut.
+    plan.disks.retain(|(_, disk)| *disk != DataDisk::Etcd || !drill.watches_etcd());
+    let missed = volumes_elsewhere(view.pods.iter().filter(|it| chosen.nodes.contains(&it.pod.node)), view);
+    (!plan.disks.is_empty()).then_some(StallRecord { plan, began: None, missed })
 }
 
 /// Fails if the fault would prove nothing on these targets, or destroy the user's work.
-pub(super) async fn check_effect(fault: &Fault, chosen: &Chosen, view: &ClusterView, options: &Options) -> Result<(), Failure> {
+pub(super) async fn check_effect(step: &StepRecord, view: &ClusterView, options: &Options) -> Result<(), Failure> {
+    let StepRecord { fault: Some(fault), chosen, .. } = step else { return Ok(()) };
     fault.kind().applies(chosen, view).map_err(Failure::user)?;
     match (fault, &options.application) {
         (Fault::Drain {}, Some(application)) => {

@@ -65,7 +65,7 @@ impl Phases<'_> {
         loop {
             let view = self.view_for(fault, target).await?;
             match plan(self.drill, (fault, target), &view, &self.etcd_cluster, self.options) {
-                Ok(step) => return check_effect(fault, &step.chosen, &view, self.options).await.map(|()| step),
+                Ok(step) => return check_effect(&step, &view, self.options).await.map(|()| step),
                 Err(_) if may_wait && self.clock.now() < end => sleep(Duration::from_millis(100)).await,
                 Err(no_target) => return Err(Failure::user(no_target)),
             }

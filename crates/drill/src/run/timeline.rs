@@ -13,16 +13,17 @@ use crate::workload::etcd_keys::read_prefix;
 use futures::FutureExt as _;
 use futures::future::{LocalBoxFuture, Shared, join_all, try_join_all};
 use ktcw_fault::inject::repair::{disarm_if_repaired, leftovers, undo};
-use ktcw_fault::inject::{PROOF_TIMEOUT, await_proof, perform};
-use ktcw_fault::injected::is_needless_after_power_cut;
+use ktcw_fault::inject::{PROOF_TIMEOUT, await_proof, perform, stall_for};
+use ktcw_fault::injected::{is_needless_after_power_cut, share_a_repair};
 use ktcw_fault::model::act::{Act, Claim};
 use ktcw_fault::model::clock::{At, Clock};
+use ktcw_fault::model::disk::DataDisk;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::injector::{InjectError, Injector, Leftover, Scope};
 use ktcw_fault::model::script::Script;
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::{Bound, Timing};
-use ktcw_model::cluster_time::sleep;
+use ktcw_model::cluster_time::{sleep, timeout};
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
 use std::cell::{Cell, RefCell};
@@ -127,19 +128,29 @@ impl<'a> Timeline<'a> {
         tokio::try_join!(biased; self.hold(0, &drill.hold), later).map(drop)
     }
 
-    async fn later(&self, Step { at, action }: Step) -> Result<(), Stop> {
-        sleep(at.of(self.timing())).await;
+    async fn later(&self, step: Step) -> Result<(), Stop> {
+        // A power cut is due at `at`, so its stall begins earlier.
+        let stall_ms = step.fault().map_or(0, |(fault, _)| fault.or_stall(self.phases.drill.default_stall_ms()).stall_ms());
+        let Step { at, action } = step;
+        let due = self.phases.clock.now().plus(at.of(self.timing()));
+        sleep(at.of(self.timing()).saturating_sub(Duration::from_millis(stall_ms.into()))).await;
         let add = |step| {
             self.steps.borrow_mut().push(step);
             self.steps.borrow().len() - 1
         };
         match action {
             Action::Fault { fault, target, hold, is_optional } => {
-                let step = match is_optional {
-                    true => self.plan_optional(&fault, target).await?,
-                    false => Some(self.phases.plan_now(&fault, &target).await?),
+                let plan = async || match is_optional {
+                    true => self.plan_optional(&fault, target.clone()).await,
+                    false => self.phases.plan_now(&fault, &target).await.map(Some),
                 };
-                let Some(index) = step.map(add) else {
+                let mut step = plan().await;
+                // The target may not exist yet, or have no disk to stall.
+                if stall_ms > 0 && !matches!(step, Ok(Some(StepRecord { stall: Some(_), .. }))) {
+                    sleep(due.since(self.phases.clock.now())).await;
+                    step = plan().await;
+                }
+                let Some(index) = step?.map(add) else {
                     self.phases
                         .report_progress(&format!("leaving out the optional fault at {at}, which can reach no replica now"));
                     return Ok(());
@@ -168,7 +179,7 @@ impl<'a> Timeline<'a> {
             *numbers = reachable.filter_map(|pod| pod.replica).filter(|number| numbers.contains(number)).collect();
         }
         let Ok(step) = plan(drill, (fault, &target), &view, etcd_cluster, options) else { return Ok(None) };
-        match check_effect(fault, &step.chosen, &view, options).await {
+        match check_effect(&step, &view, options).await {
             Err(failure) if failure.blame == Blame::User => Ok(None),
             checked => checked.map(|()| Some(step)),
         }
@@ -180,8 +191,9 @@ impl<'a> Timeline<'a> {
         let active = |step: &&StepRecord| step.repaired == At::ZERO;
         let disturbed = self.steps.borrow().iter().filter(active).flat_map(StepRecord::disturbed_nodes).collect();
         self.phases.application.iter().for_each(|load| load.avoid(&disturbed));
+        self.stall(index, &script).await?;
         self.mark(index, |step| &mut step.inject);
-        self.interrupt_earlier_faults(index, &script);
+        self.interrupt_other_faults(index, &script.inject);
         let acts = if self.phases.injector.skips_injection() { &[][..] } else { &script.inject };
         for together in acts.chunks(if script.is_sequence { 1 } else { usize::MAX }) {
             if together.iter().any(|act| matches!(act, Act::SaveSnapshot { .. })) {
@@ -202,6 +214,33 @@ impl<'a> Timeline<'a> {
         if is_proven { Ok(()) } else { Err(Stop::Unproven) }
     }
 
+    /// Stalls the disks before a power cut, all at once. Returns when it is time for the cut.
+    async fn stall(&self, index: usize, script: &Script) -> Result<(), Failure> {
+        let Phases { injector, clock, .. } = self.phases;
+        let Some(mut stall) = self.steps.borrow()[index].stall.clone().filter(|_| !injector.skips_injection()) else {
+            return Ok(());
+        };
+        stall.began = Some(clock.now());
+        self.steps.borrow_mut()[index].stall = Some(stall.clone());
+        self.interrupt_other_faults(index, &script.inject);
+        let length = stall.plan.length();
+        let stall_one = async |(node, disk): &(NodeName, DataDisk)| {
+            self.phases.report_act(&Act::StallDisk { node: node.clone(), disk: *disk });
+            let stalling = stall_for(*injector, node, *disk, length);
+            if !injected_acts(&self.steps.borrow()).iter().any(|(_, act)| act.stops_vms() && act.nodes().contains(&node)) {
+                return stalling.await.map(|()| None);
+            }
+            // A node that is suspended or still boots cannot stall, but it can lose its power.
+            let has_stalled = matches!(tokio::join!(timeout(length + PROOF_TIMEOUT, stalling), sleep(length)).0, Ok(Ok(())));
+            Ok((!has_stalled).then(|| format!("the {disk} of {node}, which an earlier fault had stopped")))
+        };
+        for missed in join_all(stall.plan.disks.iter().map(stall_one)).await {
+            stall.missed.extend(missed.map_err(Failure::ours)?);
+        }
+        self.steps.borrow_mut()[index].stall = Some(stall);
+        Ok(())
+    }
+
     fn start(&self, act: &Act) -> Performing<'a> {
         self.phases.report_act(act);
         let (phases, own) = (self.phases, act.clone());
@@ -211,9 +250,8 @@ impl<'a> Timeline<'a> {
     }
 
     /// A node that is off or suspended cannot prove its other faults, and most of them end with its power.
-    fn interrupt_earlier_faults(&self, index: usize, script: &Script) {
-        let stopping = script.inject.iter().filter(|act| !act.powers_off().is_empty() || matches!(act, Act::Suspend { .. }));
-        let stopped: Vec<&NodeName> = stopping.flat_map(Act::nodes).collect();
+    fn interrupt_other_faults(&self, index: usize, acts: &[Act]) {
+        let stopped: Vec<&NodeName> = acts.iter().filter(|act| act.stops_vms()).flat_map(Act::nodes).collect();
         for (other, step) in self.steps.borrow_mut().iter_mut().enumerate() {
             if other != index && step.repair == At::ZERO && step.script.touches().iter().any(|node| stopped.contains(&node)) {
                 step.interrupted.get_or_insert(self.phases.clock.now());
@@ -232,7 +270,9 @@ impl<'a> Timeline<'a> {
     /// Journals the repair and starts timers on the nodes, in case this process is killed.
     pub(super) async fn ensure_repair(&self, script: &Script, after: Duration) -> Result<(), Failure> {
         let (_alone, now) = (self.arming.lock().await, self.phases.clock.now());
-        if let Some((act, _)) = self.outstanding.borrow().iter().find(|(act, _)| script.repair.contains(act)) {
+        if let Some((act, _)) =
+            self.outstanding.borrow().iter().find(|(act, _)| script.repair.iter().any(|own| share_a_repair(own, act)))
+        {
             return Err(Failure::user(format!(
                 "two faults of the same kind overlap on one target, and would share one repair ({act})"
             )));
@@ -277,7 +317,7 @@ impl<'a> Timeline<'a> {
         let repair = self.steps.borrow()[index].script.repair.clone();
         for act in &repair {
             // What fails here is repeated at the end.
-            if self.has_lost_power(index, act) || self.phases.with_load_backoff(self.start(act)).await.is_ok() {
+            if self.has_lost_power(index, act) || self.repair_with(index, act).await.is_ok() {
                 self.outstanding.borrow_mut().retain(|(other, _)| other != act);
             }
         }
@@ -287,14 +327,29 @@ impl<'a> Timeline<'a> {
         Ok(())
     }
 
-    /// Whether a later power cut has already done what this repair would.
+    async fn repair_with(&self, index: usize, act: &Act) -> Result<(), InjectError> {
+        self.interrupt_other_faults(index, std::slice::from_ref(act));
+        self.phases.with_load_backoff(self.start(act)).await?;
+        if !act.powers_off().is_empty() {
+            self.steps.borrow_mut()[index].power_cycles.push((self.phases.clock.now(), act.clone()));
+        }
+        Ok(())
+    }
+
+    /// Whether a later power cut does what this repair would.
     fn has_lost_power(&self, index: usize, repair: &Act) -> bool {
         let steps = self.steps.borrow();
-        let later = steps.iter().filter(|step| step.inject > steps[index].injected && step.injected != At::ZERO);
-        is_needless_after_power_cut(
-            repair,
-            &later.flat_map(|step| &step.script.inject).flat_map(Act::powers_off).collect::<Vec<_>>(),
-        )
+        let since = steps[index].injected;
+        // The repair of a disk would end the stall before a cut.
+        let is_about_to_cut = |step: &StepRecord| {
+            matches!(repair, Act::ReleaseDisk { .. } | Act::RecoverDisk { .. })
+                && step.stall.as_ref().is_some_and(|stall| stall.began.is_some())
+                && step.injected == At::ZERO
+        };
+        let later = steps.iter().filter(|step| step.inject > since && step.injected != At::ZERO || is_about_to_cut(step));
+        let cycles = steps.iter().flat_map(|step| &step.power_cycles).filter(|(at, _)| *at > since).map(|(_, act)| act);
+        let off: Vec<&NodeName> = later.flat_map(|step| &step.script.inject).chain(cycles).flat_map(Act::powers_off).collect();
+        is_needless_after_power_cut(repair, &off)
     }
 
     /// Sets the remaining times of a step that has begun.
@@ -317,7 +372,7 @@ impl<'a> Timeline<'a> {
                 step.repair = clock.now();
             }
             self.phases.report_progress("checking that nothing is left of the fault");
-            let (acts, tidy, phases) = (self.outstanding_acts(), &record.first_step().script.tidy, self.phases);
+            let (acts, tidy, phases) = (self.outstanding_acts(), &self.phases.tidy(), self.phases);
             let (report_act, mut undone) = (|act: &Act| phases.report_act(act), Vec::new());
             // The run is still measuring, so it checks the other nodes only when it has finished.
             let scope = Scope::of(self.steps.borrow().iter().map(|step| &step.script));

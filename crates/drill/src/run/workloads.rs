@@ -12,10 +12,12 @@ use crate::workload::etcd_keys::read_prefix;
 use crate::workload::etcd_load::Load;
 use crate::workload::telemetry::Telemetry;
 use crate::workload::{etcd_load as load, final_state, telemetry};
+use futures::future::try_join_all;
 use ktcw_clients::etcd::link::EtcdError;
 use ktcw_fault::etcd::delete_keys;
 use ktcw_fault::inject::perform;
 use ktcw_fault::inject::repair::perform_each;
+use ktcw_fault::model::act::Act;
 use ktcw_fault::model::fault::Fault;
 use ktcw_model::cluster_time::sleep;
 use ktcw_model::wait::{Readiness, retry};
@@ -29,6 +31,10 @@ impl Phases<'_> {
             self.report_act(act);
             perform(&self.etcd_cluster, self.injector, act).await.map_err(Failure::ours)?;
         }
+        // This is the run's only flush: what `after_restore` writes must be as young as the client's writes.
+        let delays: Vec<Act> = self.nodes_with_delayed_writeback().map(|node| Act::DelayWriteback { node }).collect();
+        delays.iter().for_each(|act| self.report_act(act));
+        try_join_all(delays.iter().map(|act| self.injector.perform(act))).await.map_err(Failure::ours)?;
         if let Some(command) = self.drill.after_restore.as_ref().filter(|_| self.options.handover.is_none()) {
             self.run_command("after_restore", command).await?;
         }
@@ -157,7 +163,7 @@ impl Phases<'_> {
         };
         tokio::join!(self.finish_etcd(unwanted), concluding);
         self.record.application = application.map(|load| load.history().clone());
-        let tidy = &self.record.first_step().script.tidy;
+        let tidy = &self.tidy();
         let tidied = perform_each(&self.etcd_cluster, self.injector, tidy, &|act| self.report_act(act)).await;
         self.record.host = self.host.history().clone();
         self.record.notes = self.notes.into_inner().unwrap_or_else(PoisonError::into_inner);

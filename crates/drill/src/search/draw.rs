@@ -4,11 +4,13 @@
 
 use crate::file::drill::Drill;
 use crate::file::schedule::{Action, Step};
-use crate::file::search::{FAULTS, UserAction};
+use crate::file::search::UserAction;
 use crate::run::overlap::can_overlap;
 use crate::search::layout::{Layout, Role};
 use crate::search::patterns::{Move, PATTERNS, Pattern};
-use ktcw_fault::model::fault::{Fault, Sides};
+use ktcw_fault::kinds::PRESETS;
+use ktcw_fault::model::fault::Fault;
+use ktcw_fault::model::profile::{Effect, Position, Profile};
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::{Bound, Timing};
 use rand::rngs::StdRng;
@@ -34,25 +36,7 @@ pub struct Schedule {
 pub struct Space {
     pub drill: Drill,
     pub layout: Layout,
-    faults: Vec<(&'static str, Fault)>,
-}
-
-/// How often a random schedule has this fault, and its holds in seconds. Crashes and pauses find the most bugs for their time.
-fn odds(fault: &Fault) -> (u32, &'static [u16]) {
-    match fault {
-        Fault::KillPod {} => (6, &[1]),
-        Fault::PowerOff {} => (4, &[1, 1, 10]),
-        Fault::PausePod {} | Fault::Partition { from: Sides::Peers } => (4, &[5, 10, 20, 40]),
-        Fault::SkewClock { seconds: ..0 } => (3, &[10, 20]),
-        Fault::DeletePod {} | Fault::Drain {} => (1, &[1]),
-        Fault::Partition { .. } => (1, &[60, 90]),
-        _ => (1, &[10, 20]),
-    }
-}
-
-/// A drain may wait for a disruption budget that another fault has used up, and a full disk makes the kubelet evict pods.
-fn stands_alone(fault: &Fault) -> bool {
-    matches!(fault, Fault::Drain {} | Fault::FillDisk {})
+    faults: Vec<(&'static str, Fault, Profile)>,
 }
 
 fn fault_step(at: u16, fault: &Fault, role: &Role, replicas: &[usize], hold: u16) -> Step {
@@ -89,17 +73,19 @@ fn collides(earlier: &Step, later: &Step) -> bool {
 }
 
 impl Space {
-    /// `only`: names from [`FAULTS`]. Empty: all.
+    /// `only`: names from [`PRESETS`]. Empty: all.
     pub fn new(drill: Drill, layout: Layout, only: &[String]) -> Space {
         let is_wanted =
             |name: &str| (only.is_empty() || only.iter().any(|it| it == name)) && drill.search.at_most.get(name) != Some(&0);
-        Space { faults: FAULTS.into_iter().filter(|(name, _)| is_wanted(name)).collect(), drill, layout }
+        let wanted = PRESETS.into_iter().filter(|(name, _)| is_wanted(name));
+        let faults = wanted.filter_map(|(name, fault)| fault.kind().profile().map(|profile| (name, fault, profile))).collect();
+        Space { faults, drill, layout }
     }
 
     /// The names of its faults, and then of its actions.
     pub fn vocabulary(&self) -> Vec<String> {
         let actions = self.drill.search.actions.iter().map(|action| action.name.clone());
-        self.faults.iter().map(|(name, _)| (*name).to_owned()).chain(actions).collect()
+        self.faults.iter().map(|(name, ..)| (*name).to_owned()).chain(actions).collect()
     }
 
     /// `number` starts at 1. `None`: this schedule does not fit the application, or exceeds what it promises to survive.
@@ -115,7 +101,7 @@ impl Space {
         } else {
             let nth = usize::try_from(number - number / 3 - 1).ok()?;
             let pattern = &PATTERNS[nth % PATTERNS.len()];
-            let steps = self.pattern_steps(pattern, nth < PATTERNS.len() * 2, &mut random)?;
+            let steps = self.pattern_steps(pattern, nth / PATTERNS.len(), &mut random)?;
             Schedule { number, origin: pattern.name.to_owned(), steps, needs_young_data: pattern.needs_young_data }
         };
         self.layout.admits(&self.drill, &schedule.steps).then_some(schedule)
@@ -128,21 +114,32 @@ impl Space {
         self.layout.roles.choose_weighted(random, weight).ok()
     }
 
-    /// `is_plain`: use the first role and the first faults that fit. The first two rounds do, because one run often misses a race.
-    fn pattern_steps(&self, pattern: &Pattern, is_plain: bool, random: &mut StdRng) -> Option<Vec<Step>> {
+    /// A stall before a power cut shows what one server keeps in memory, but gives its standby time to catch up. So a search tries both.
+    fn with_stall(&self, fault: &Fault, stalls: bool) -> Fault {
+        fault.or_stall(if stalls { self.drill.derived_stall_ms() } else { 0 })
+    }
+
+    /// `round`: how often the pattern has been drawn before. The first two rounds use the first role and the first faults that fit,
+    /// because one run often misses a race. Power cuts have a stall in every second round.
+    fn pattern_steps(&self, pattern: &Pattern, round: usize, random: &mut StdRng) -> Option<Vec<Step>> {
+        let (is_plain, stalls) = (round < 2, pattern.tests_flushes == round.is_multiple_of(2));
         let role = match is_plain {
             true => self.layout.roles.iter().find(|role| role.replicas >= pattern.min_replicas)?,
             false => self.random_role(pattern.min_replicas, random)?,
         };
+        if pattern.tests_flushes && role.replicas == 1 && (!role.has_volumes || self.drill.client.is_none()) {
+            // It would be the same as "one forgets".
+            return None;
+        }
         let (order, mut steps) = (shuffled(role, random), Vec::new());
         for &Move(at, names, who, hold) in pattern.moves {
             let faults: Vec<&Fault> = names
                 .iter()
-                .filter_map(|name| self.faults.iter().find(|(known, _)| known == name))
-                .map(|(_, fault)| fault)
+                .filter_map(|name| self.faults.iter().find(|(known, ..)| known == name))
+                .map(|(_, fault, _)| fault)
                 .collect();
             let fault = if is_plain { faults.first() } else { faults.choose(random) }?;
-            steps.push(fault_step(at, fault, role, who.among(&order), hold));
+            steps.push(fault_step(at, &self.with_stall(fault, stalls), role, who.among(&order), hold));
         }
         if let Some(at) = pattern.action_at {
             steps.push(action_step(at, self.drill.search.actions.choose(random)?));
@@ -155,27 +152,24 @@ impl Space {
         let (wanted, mut steps) = (*[1, 2, 2, 2, 3, 3, 3, 4].choose(random)?, Vec::<Step>::new());
         let (mut last_start, mut end) = (0, 0);
         for _ in 0..wanted * 8 {
-            let (_, fault) = self.faults.choose_weighted(random, |(_, fault)| odds(fault).0).ok()?;
-            let role = self.random_role(1, random)?;
+            let (_, fault, profile) = self.faults.choose_weighted(random, |(.., profile)| profile.weight).ok()?;
+            let (role, is_alone) = (self.random_role(1, random)?, profile.position == Position::Alone);
             let (minority, majority) = ((role.replicas.saturating_sub(1) / 2).max(1), role.replicas / 2 + 1);
-            let count = if stands_alone(fault) { 1 } else { *[1, 1, 1, 1, minority, majority, role.replicas].choose(random)? };
-            let (at, hold) = (random.random_range(last_start..=end), *odds(fault).1.choose(random)?);
-            let step = fault_step(at, fault, role, &shuffled(role, random)[..count], hold);
-            // See `FAULTS` for why a clock may only step while all containers are old.
-            let is_too_late = !steps.is_empty() && (stands_alone(fault) || matches!(fault, Fault::SkewClock { .. }));
-            let lacks_a_disk = matches!(fault, Fault::StallDisk {} | Fault::FillDisk {}) && !role.has_volumes;
+            let count = if is_alone { 1 } else { *[1, 1, 1, 1, minority, majority, role.replicas].choose(random)? };
+            let (at, hold) = (random.random_range(last_start..=end), *profile.holds_s.choose(random)?);
+            let step = fault_step(at, &self.with_stall(fault, random.random()), role, &shuffled(role, random)[..count], hold);
+            let is_too_late = !steps.is_empty() && profile.position != Position::Anywhere;
+            let lacks_a_disk = profile.effect == Effect::Disk && !role.has_volumes;
             if is_too_late || lacks_a_disk || steps.iter().any(|earlier| collides(earlier, &step)) {
                 continue;
             }
             steps.push(step);
             (last_start, end) = (at, end.max(at + hold + AFTERMATH));
-            if steps.len() == wanted || stands_alone(fault) {
+            if steps.len() == wanted || is_alone {
                 break;
             }
         }
-        // An action may restart containers, which confuses the kubelet after a step of the clock.
-        let may_act =
-            steps.first()?.fault().is_some_and(|(first, _)| !stands_alone(first) && !matches!(first, Fault::SkewClock { .. }));
+        let may_act = steps.first()?.fault()?.0.kind().profile()?.position == Position::Anywhere;
         if let Some(action) = self.drill.search.actions.choose(random).filter(|_| may_act && random.random_ratio(1, 3)) {
             steps.push(action_step(random.random_range(0..=end), action));
         }

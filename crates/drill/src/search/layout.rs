@@ -3,10 +3,11 @@
 use crate::access::pods::{owner, view_among};
 use crate::file::drill::Drill;
 use crate::file::schedule::Step;
-use crate::file::search::{ANY_FAULT, name_of};
+use crate::file::search::ANY_FAULT;
 use crate::roles::{INSTANCE_LABELS, PLACEMENT_LABELS, has_volumes, roles};
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_fault::choose::choose;
+use ktcw_fault::kinds::POWER_OFF;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::{Chosen, FaultTarget};
 use ktcw_fault::model::view::ClusterView;
@@ -105,7 +106,10 @@ impl Layout {
                 return false;
             };
             let Some(hit) = self.replicas_hit(drill, fault, target, role) else { return false };
-            *counts.entry(name_of(fault).unwrap_or_default()).or_default() += hit.len();
+            let cuts_power = fault.kind().profile().is_some_and(|profile| profile.cuts_power);
+            for name in BTreeSet::from_iter(fault.preset_name().into_iter().chain(cuts_power.then_some(POWER_OFF))) {
+                *counts.entry(name).or_default() += hit.len();
+            }
             // Two faults on "the primary" may hit two pods.
             if role.can_move {
                 *counts.entry(ANY_FAULT).or_default() += hit.len();

@@ -20,7 +20,6 @@ use crate::history::attempts::Tally;
 use crate::search::draw::{Schedule, Space};
 use crate::search::trial::{InvalidStreak, Stuck, Trial};
 use crate::verdict::DrillOutcome;
-use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::time_bounds::Timing;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -142,12 +141,8 @@ impl Search {
 
     pub fn record(&mut self, attempt: Attempt, trial: Trial) {
         self.invalid.record(&trial);
-        // The repair of a clock's step forward is a step back too. Pods that have moved may no longer fit the layout.
-        let leaves_traces = |step: &Step| {
-            step.fault().is_none_or(|(fault, _)| {
-                matches!(fault, Fault::SkewClock { .. } | Fault::DeletePod {} | Fault::Drain {} | Fault::FillDisk {})
-            })
-        };
+        let leaves_traces =
+            |step: &Step| step.fault().and_then(|(fault, _)| fault.kind().profile()).is_none_or(|profile| profile.needs_restore);
         self.chain = [&attempt.chain[..], &[self.tried.len()]].concat();
         if trial.result != DrillOutcome::Pass || attempt.schedule.steps.iter().any(leaves_traces) || self.chain.len() == MAX_CHAIN
         {

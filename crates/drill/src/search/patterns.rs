@@ -32,12 +32,14 @@ pub struct Pattern {
     pub moves: &'static [Move],
     /// It starts from the snapshot.
     pub needs_young_data: bool,
+    /// No replica is left to catch up, so its power cut is first tried with a stall. Other patterns begin without one.
+    pub tests_flushes: bool,
     /// One of the user's actions starts at this second.
     pub action_at: Option<u16>,
 }
 
 const fn pattern(name: &'static str, min_replicas: usize, moves: &'static [Move]) -> Pattern {
-    Pattern { name, min_replicas, moves, needs_young_data: false, action_at: None }
+    Pattern { name, min_replicas, moves, needs_young_data: false, tests_flushes: false, action_at: None }
 }
 
 const CRASHES: &[&str] = &["kill-pod", "power-off"];
@@ -47,7 +49,8 @@ const IS_AWAY: &[&str] = &["pause-pod", "partition-peers"];
 const IS_CUT_OFF: &[&str] = &["partition-peers"];
 
 /// The most productive ones first.
-pub const PATTERNS: [Pattern; 14] = [
+pub const PATTERNS: [Pattern; 17] = [
+    Pattern { tests_flushes: true, ..pattern("all forget", 1, &[Move(0, FORGETS, All, 1)]) },
     Pattern { needs_young_data: true, ..pattern("all crash while the data is young", 1, &[Move(0, CRASHES, All, 1)]) },
     pattern("one forgets", 1, &[Move(0, FORGETS, Nth(0), 1)]),
     pattern("one is cut off", 2, &[Move(0, IS_CUT_OFF, Nth(0), 15)]),
@@ -64,7 +67,6 @@ pub const PATTERNS: [Pattern; 14] = [
         3,
         &[Move(0, IS_CUT_OFF, Nth(0), 22), Move(18, FORGETS, Nth(1), 1), Move(18, IS_CUT_OFF, Nth(2), 75)],
     ),
-    pattern("all forget", 2, &[Move(0, FORGETS, All, 1)]),
     pattern("one lags, then the others crash", 2, &[Move(0, IS_AWAY, Nth(0), 10), Move(9, CRASHES, Others, 1)]),
     pattern(
         "one's clock steps back, then the others are away",
@@ -85,4 +87,7 @@ pub const PATTERNS: [Pattern; 14] = [
         &[Move(0, CRASHES, Nth(0), 1), Move(3, CRASHES, Nth(1), 1), Move(6, CRASHES, Nth(2), 1)],
     ),
     pattern("one's disk stalls, then it forgets", 1, &[Move(0, &["stall-disk"], Nth(0), 10), Move(5, FORGETS, Nth(0), 1)]),
+    pattern("one's disk fails", 1, &[Move(0, &["fail-disk"], Nth(0), 10)]),
+    pattern("one's disk is full", 1, &[Move(0, &["fill-disk"], Nth(0), 20)]),
+    pattern("one's disk is slow, then it crashes", 1, &[Move(0, &["slow-disk"], Nth(0), 15), Move(10, CRASHES, Nth(0), 1)]),
 ];

@@ -2,7 +2,6 @@
 
 use crate::file::drill::Drill;
 use crate::file::schedule::{Action, Step};
-use crate::file::search::name_of;
 use crate::report::ReportError;
 use crate::search::trial::FailedCheck;
 use crate::search::{Search, Shard, Tried};
@@ -83,7 +82,8 @@ pub fn describe(Step { at, action }: &Step) -> String {
     let what = match action {
         Action::Command { name, .. } => name.clone().unwrap_or_else(|| "a command".to_owned()),
         Action::Fault { fault, target, hold, .. } => {
-            let name = name_of(fault).map_or_else(|| json!(fault)["type"].as_str().unwrap_or_default().to_owned(), str::to_owned);
+            let name =
+                fault.preset_name().map_or_else(|| json!(fault)["type"].as_str().unwrap_or_default().to_owned(), str::to_owned);
             let target = match target {
                 FaultTarget::Replicas { of, numbers } => {
                     let list = numbers.iter().map(usize::to_string).collect::<Vec<_>>().join(", ");
@@ -91,7 +91,8 @@ pub fn describe(Step { at, action }: &Step) -> String {
                 }
                 other => json!(other).to_string().replace(['{', '}', '"'], "").replacen(':', " ", 1),
             };
-            format!("{name} on {target}, for {hold}")
+            let stall = if fault.stall_ms() > 0 { " after a disk stall" } else { "" };
+            format!("{name}{stall} on {target}, for {hold}")
         }
     };
     one_line(&format!("at {at}: {what}"))

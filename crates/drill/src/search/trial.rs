@@ -1,6 +1,5 @@
 //! What a search or a shrinker keeps of a run.
 
-use crate::file::search::name_of;
 use crate::history::record::StepRecord;
 use crate::report::Report;
 use crate::verdict::DrillOutcome;
@@ -38,7 +37,7 @@ impl Trial {
             |reason: String| judgement.result == DrillOutcome::Fail && judgement.reasons.iter().any(|it| it.ends_with(&reason));
         let failed = judgement.checks.iter().filter(|check| is_reason(check.reason()));
         let name = |step: &StepRecord| match &step.fault {
-            Some(fault) => name_of(fault).filter(|_| step.proven != At::ZERO).map(str::to_owned),
+            Some(fault) => fault.preset_name().filter(|_| step.proven != At::ZERO).map(str::to_owned),
             None => Some(step.title.clone()),
         };
         Trial {

@@ -2,6 +2,7 @@
 //!
 //! To see one run: `KTCW_SIMULATE=CrashLoop:17 cargo test --workspace --lib simulation::one_run -- --ignored --nocapture`.
 
+mod disks;
 mod quorum;
 mod searches;
 pub mod world;
@@ -19,7 +20,6 @@ use ktcw_fault::kube::KubeView;
 use ktcw_fault::model::clock::Clock;
 use ktcw_fault::model::injector::{FaultLog as _, Injector, MemoryLog};
 use ktcw_fault::model::view::WorkerView;
-use ktcw_model::dilation::Dilation;
 use ktcw_model::spec::NodeName;
 use std::sync::{Arc, Mutex};
 use world::Trait::*;
@@ -175,7 +175,9 @@ fn simulate(Scenario(traits, faults, rest, ..): &Scenario, seed: u64) -> Report 
     runtime.block_on(async {
         let world = World::new(traits, seed);
         let control = one_run(&world, true, Vec::new()).await;
-        if control.is_passing_control() { one_run(&world, false, control.tallies()).await } else { control }
+        let report = if control.is_passing_control() { one_run(&world, false, control.tallies()).await } else { control };
+        assert!(!world.has_delayed_writeback(), "the setting must end with the run");
+        report
     })
 }
 
@@ -194,21 +196,6 @@ fn assert_right_verdicts(scenarios: &[Scenario]) {
     };
     let wrong: Vec<String> = scenarios.iter().filter_map(first_wrong_run).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-}
-
-#[test]
-fn only_data_that_survives_a_power_cut_under_time_dilation_gets_a_warning() {
-    let warns = |scenario: Scenario, time_dilation| {
-        let mut report = simulate(&scenario, 0);
-        assert_eq!(report.judgement.result, scenario.3);
-        report.record.environment.time_dilation = time_dilation;
-        [text(&report, false), html(&report).expect("a page")].map(|output| output.contains("--repeat"))
-    };
-    assert_eq!(warns(Scenario(&[], &[POWER], CLIENT, Pass, ""), Dilation::MAX), [true; 2]);
-    assert_eq!(warns(Scenario(&[], &[POWER], CLIENT, Pass, ""), Dilation::NONE), [false; 2]);
-    assert_eq!(warns(Scenario(&[], &[KILL], CLIENT, Pass, ""), Dilation::MAX), [false; 2]);
-    assert_eq!(warns(Scenario(&[], &[POWER], SERVICE, Pass, ""), Dilation::MAX), [false; 2]);
-    assert_eq!(warns(Scenario(&[LosesWrites], &[POWER], CLIENT, Fail, ""), Dilation::MAX), [false; 2]);
 }
 
 #[test]
@@ -285,7 +272,13 @@ async fn an_application_that_is_already_broken_is_reported_at_once() {
 fn one_run() {
     let wanted = std::env::var("KTCW_SIMULATE").expect("TRAIT:SEED");
     let (name, seed) = wanted.split_once(':').expect("TRAIT:SEED");
-    for scenario in HEALTHY.iter().chain(DEFECTIVE).chain(WITHOUT_EVIDENCE).filter(|it| format!("{:?}", it.0).contains(name)) {
+    for scenario in HEALTHY
+        .iter()
+        .chain(DEFECTIVE)
+        .chain(WITHOUT_EVIDENCE)
+        .chain(disks::SCENARIOS)
+        .filter(|it| format!("{:?}", it.0).contains(name))
+    {
         println!("{:?}\n{}", scenario.0, text(&simulate(scenario, seed.parse().expect("a seed")), true));
     }
 }

@@ -78,7 +78,7 @@ pub fn pod(number: usize, worker: usize, labels: Value, status: Value) -> Pod {
     let (name, owners) =
         (format!("db-{number}"), json!([{ "apiVersion": "v1", "kind": "StatefulSet", "name": "db", "uid": "db" }]));
     let metadata = json!({ "namespace": "default", "name": name, "uid": name, "labels": labels, "ownerReferences": owners });
-    let spec = json!({ "nodeName": format!("worker-{worker}"), "volumes": [{ "hostPath": {} }] });
+    let spec = json!({ "nodeName": format!("worker-{worker}"), "volumes": [{ "persistentVolumeClaim": {} }] });
     serde_json::from_value(json!({ "metadata": metadata, "spec": spec, "status": status })).expect("a pod")
 }
 
@@ -163,9 +163,10 @@ impl Quorum {
         match act {
             Act::PowerOn { .. } => replica.runs_from = replica.runs_from.min(now.plus(BOOT)),
             _ if replica.runs_from > now.plus(START) => return Err("no route to host".to_owned()),
-            Act::CutPower { .. } => {
+            Act::CutPower { .. } | Act::RecoverDisk { .. } => {
+                let runs_from = if matches!(act, Act::CutPower { .. }) { NEVER } else { now.plus(BOOT) };
                 let length = replica.length.saturating_sub(if self.has(Defect::FlushesLate) { 5 } else { 0 });
-                *replica = Replica { length, runs_from: NEVER, restarts: replica.restarts + 1, ..Replica::default() };
+                *replica = Replica { length, runs_from, restarts: replica.restarts + 1, ..Replica::default() };
             }
             Act::KillPod { .. } | Act::PausePod { .. } if replica.runs_from > now => return Err("no container".to_owned()),
             Act::KillPod { .. } | Act::DeletePod { .. } => {

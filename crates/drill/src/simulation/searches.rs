@@ -184,7 +184,7 @@ async fn an_invalid_run_costs_neither_a_chained_schedule_nor_a_smaller_drill() {
     let mut shrinker = Shrinker::new(two_steps, None, 1);
     assert_eq!([&failed, &invalid, &failed].map(|trial| shrinker.record(trial)), [true, false, true]);
 
-    let space = space(&drill("", ""), &[]);
+    let space = space(&drill("", ""), &["kill-pod"]);
     let mut search = Search::new(&space, 1, Shard::ALL);
     for trial in [Trial { result: Pass, ..Trial::invalid("") }, invalid, failed] {
         search.record(search.next(&space).expect("a schedule").0, trial);
@@ -323,12 +323,27 @@ async fn a_chain_takes_turns_with_its_second_half_until_one_of_them_fails() {
 #[tokio::test(start_paused = true)]
 async fn a_broken_client_stops_the_search_which_keeps_its_findings_and_can_go_on() {
     let space = space(&drill("", "after_restore = 'create'"), &[]);
-    let (mut search, _) = first_failure(&space, &[LosesYoungData], 1, 1).await;
+    let (mut search, _) = first_failure(&space, &[LosesYoungData], 1, 2).await;
     let stuck = search_on(&mut search, &space, &[ClientCrashes], 20, false).await.expect_err("it stops");
-    assert!(stuck.to_string().contains("it exited") && search.count() == 5, "{stuck}");
+    assert!(stuck.to_string().contains("it exited") && search.count() == 6, "{stuck}");
     let mut resumed: Search = serde_json::from_str(&serde_json::to_string(&search).expect("JSON")).expect("readable");
-    search_on(&mut resumed, &space, &[], 6, false).await.expect("it goes on");
-    assert_eq!(Summary::of(&resumed, &space.drill, Path::new("")).headline, "6 schedules: 1 failed, 1 passed, 4 invalid");
+    search_on(&mut resumed, &space, &[], 7, false).await.expect("it goes on");
+    assert_eq!(Summary::of(&resumed, &space.drill, Path::new("")).headline, "7 schedules: 1 failed, 2 passed, 4 invalid");
+}
+
+#[test]
+fn a_search_begins_with_the_cut_of_all_replicas_and_draws_cuts_with_and_without_a_stall() {
+    let pods = Quorum::new(&[]).all_pods();
+    for (count, replicas) in [(1, "replica 0"), (3, "replicas 0, 1, 2")] {
+        let space = space_of(&drill("", ""), &pods[..count], &[]);
+        let (_, first) = Search::new(&space, 7, Shard::ALL).next(&space).expect("a schedule");
+        assert_eq!(steps(&first), format!("at 0 s: power-off after a disk stall on {replicas} of app=db, for 1 s"));
+        for origin in ["all forget", "one forgets", "random faults"] {
+            let schedules = (1..200).filter_map(|number| space.draw(7, number)).filter(|schedule| schedule.origin == origin);
+            let all: String = schedules.flat_map(|schedule| schedule.steps).map(|step| describe(&step)).collect();
+            assert!(all.contains("power-off on") && all.contains("power-off after a disk stall"), "{origin}");
+        }
+    }
 }
 
 #[test]
@@ -373,7 +388,9 @@ fn a_promise_counts_the_replicas_that_share_a_node() {
     assert_eq!(selectors, [("cluster=db", 3), ("role=standby", 2), ("role=primary", 1)]);
     let steps = (1..600).filter_map(|number| space.draw(1, number)).flat_map(|schedule| schedule.steps);
     let cuts = steps.filter_map(|step| {
-        step.fault().filter(|(fault, _)| **fault == Fault::PowerOff {}).map(|(_, target)| json!(target).to_string())
+        step.fault()
+            .filter(|(fault, _)| matches!(fault, Fault::PowerOff { .. } | Fault::FailDisk {}))
+            .map(|(_, target)| json!(target).to_string())
     });
     let on_worker_1 = [("cluster=db", 2), ("role=standby", 1)]
         .map(|(of, number)| json!({ "replicas": { "of": of, "numbers": [number] } }).to_string());
@@ -400,5 +417,5 @@ fn single_servers_with_volumes_are_taken_for_replicas_of_each_other() {
     pods[1].metadata.owner_references = None;
     let space = space_of(&drill("", ""), &pods, &[]);
     assert_eq!((space.layout.roles[0].selector.as_str(), space.layout.roles[0].replicas), ("role in (primary,standby)", 2));
-    assert_eq!(space.draw(1, 4).expect("a schedule").origin, "one is cut off");
+    assert_eq!(space.draw(1, 5).expect("a schedule").origin, "one is cut off");
 }

@@ -9,6 +9,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use ktcw_fault::model::act::{Act, Claim};
 use ktcw_fault::model::clock::{At, Clock, Gap};
+use ktcw_fault::model::disk::Volume;
 use ktcw_fault::model::injector::{InjectError, Injector, Leftover, Proof, Scope};
 use ktcw_fault::model::target::TargetPod;
 use ktcw_fault::model::view::PodView;
@@ -64,6 +65,14 @@ pub enum Trait {
     WritesOnce,
     FailsOneInFive,
     LosesWrites,
+    /// While db-1 runs, a write succeeds only if its disk does.
+    WaitsForItsDisk,
+    /// It flushes right after its answer, so only a disk that lags shows the difference.
+    AnswersBeforeFlush,
+    IgnoresDiskErrors,
+    /// It stays read-only after any trouble with its disk.
+    GivesUpOnItsDisk,
+    UsesEmptyDir,
     /// Without any fault.
     ForgetsByItself,
     /// 20 s after its start, without any fault.
@@ -93,7 +102,22 @@ pub struct World {
     state: Arc<Mutex<State>>,
 }
 
+/// The volume disk of db-1.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Disk {
+    Works,
+    Stalled,
+    Slow,
+    Failing,
+    Full,
+}
+
 struct State {
+    disk: Disk,
+    /// The values that db-1 has acknowledged, but that its disk lacks.
+    unflushed: Vec<u64>,
+    is_read_only: bool,
+    has_delayed_writeback: bool,
     random: SmallRng,
     noise: f64,
     /// When each container of db-1 runs.
@@ -123,6 +147,10 @@ impl World {
         }
         let state = State {
             noise: if has(Trait::Noisy) { random.random_range(0.01..0.04) } else { 0.0 },
+            disk: Disk::Works,
+            unflushed: Vec::new(),
+            is_read_only: false,
+            has_delayed_writeback: false,
             random,
             lives,
             deletions: (0, 0),
@@ -194,6 +222,21 @@ impl World {
         }
     }
 
+    fn cut_power(&self, state: &mut State) {
+        self.stop_replica(state);
+        state.values.retain(|(value, _)| !state.unflushed.contains(value));
+        (state.is_off, state.unreported.to, state.disk) = (true, NEVER, Disk::Works);
+    }
+
+    fn power_on(&self, state: &mut State) {
+        (state.is_off, state.unreported.to) = (false, self.clock.now().plus(BOOT));
+        self.start_replica(state, BOOT);
+    }
+
+    pub fn has_delayed_writeback(&self) -> bool {
+        self.state().has_delayed_writeback
+    }
+
     /// Whether an attempt fails although the replicas that it needs are up.
     fn fails_by_chance(&self, state: &mut State) -> bool {
         let rate = if self.suffers(state, Trait::FailsOneInFive) { 0.2 } else { state.noise };
@@ -209,6 +252,10 @@ impl World {
     fn apply(&self, act: &Act) -> Result<(), String> {
         let (mut state, now) = (self.state(), self.clock.now());
         let state = &mut *state;
+        if let Act::DelayWriteback { .. } | Act::ResetWriteback { .. } = act {
+            state.has_delayed_writeback = matches!(act, Act::DelayWriteback { .. });
+            return Ok(());
+        }
         if state.first_fault == NEVER && !matches!(act, Act::ResetBackOff { .. }) {
             state.first_fault = now;
             let mut soon = |is_due, least: f64| {
@@ -230,17 +277,21 @@ impl World {
                 (state.deletions, state.unreported.to) = ((state.deletions.0 + 1, state.lives.len()), now);
                 self.start_replica(state, Duration::ZERO);
             }
-            Act::CutPower { .. } => {
-                self.stop_replica(state);
-                (state.is_off, state.unreported.to) = (true, NEVER);
+            Act::CutPower { .. } => self.cut_power(state),
+            Act::StallDisk { .. } if state.is_off => return Err("no route to host".to_owned()),
+            Act::StallDisk { .. } => state.disk = Disk::Stalled,
+            Act::SlowDisk { .. } => state.disk = Disk::Slow,
+            Act::FailDisk { .. } => state.disk = Disk::Failing,
+            Act::FillDisk { .. } => state.disk = Disk::Full,
+            Act::ReleaseDisk { .. } | Act::FreeDisk { .. } => (state.disk, state.unflushed) = (Disk::Works, Vec::new()),
+            Act::RecoverDisk { .. } => {
+                self.cut_power(state);
+                self.power_on(state);
             }
             Act::PowerOn { .. } | Act::Reconnect { .. } if self.has(Trait::RepairFails) => {
                 return Err("libvirt does not answer".to_owned());
             }
-            Act::PowerOn { .. } if state.is_off => {
-                (state.is_off, state.unreported.to) = (false, now.plus(BOOT));
-                self.start_replica(state, BOOT);
-            }
+            Act::PowerOn { .. } if state.is_off => self.power_on(state),
             Act::PausePod { .. } => state.is_paused = true,
             Act::ContinuePod { .. } | Act::Reconnect { .. } if state.is_off => return Err("no route to host".to_owned()),
             Act::ContinuePod { .. } => state.is_paused = false,
@@ -307,6 +358,15 @@ impl World {
         } else if self.fails_by_chance(state) {
             return Err("busy");
         }
+        state.is_read_only |= self.has(Trait::GivesUpOnItsDisk) && state.disk != Disk::Works;
+        match state.disk {
+            _ if state.is_read_only => return Err("read-only"),
+            Disk::Stalled | Disk::Failing | Disk::Full if self.has(Trait::WaitsForItsDisk) => return Err("could not flush"),
+            Disk::Stalled | Disk::Slow if self.has(Trait::AnswersBeforeFlush) => state.unflushed.push(value),
+            Disk::Failing if self.has(Trait::IgnoresDiskErrors) => state.unflushed.push(value),
+            Disk::Full if self.has(Trait::IgnoresDiskErrors) => return Ok(String::new()),
+            _ => {}
+        }
         state.values.push((value, now));
         Ok(String::new())
     }
@@ -333,9 +393,9 @@ impl Injector for World {
         let is_slow = self.has(Trait::EndsSlowly) && matches!(act, Act::DeletePod { .. });
         sleep(Duration::from_millis(if is_slow { 15_000 } else { 10 })).map(|()| done).boxed()
     }
-    fn prove<'a>(&'a self, _: &'a Claim) -> BoxFuture<'a, Result<Proof, InjectError>> {
-        self.state().proofs += 1;
-        let held = !self.has(Trait::FaultHasNoEffect) && (self.state().proofs == 1 || !self.has(Trait::SecondProofFails));
+    fn prove<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Proof, InjectError>> {
+        self.state().proofs += usize::from(!matches!(claim, Claim::DiskStalled { .. }));
+        let held = !self.has(Trait::FaultHasNoEffect) && (self.state().proofs <= 1 || !self.has(Trait::SecondProofFails));
         async move {
             if self.has(Trait::HostStalls) {
                 tokio::time::advance(Duration::from_secs(1)).await;
@@ -421,6 +481,11 @@ impl Application for World {
                 owner,
                 is_match,
                 replica: None,
+                volumes: vec![if self.has(Trait::UsesEmptyDir) {
+                    Volume::Other("emptyDir data".into())
+                } else {
+                    Volume::Claim("data".into())
+                }],
             }
         };
         let views = self.pod_states().into_iter().filter(|pod| pod.ready).map(view).collect();

@@ -27,7 +27,7 @@ fn shop() -> Vec<Pod> {
     vec![
         pod("web-0", 0, "emptyDir", web(0)),
         pod("web-1", 0, "emptyDir", web(1)),
-        pod("db-0", 1, "hostPath", json!({ "app": "db" })),
+        pod("db-0", 1, "persistentVolumeClaim", json!({ "app": "db" })),
     ]
 }
 

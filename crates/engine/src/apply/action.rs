@@ -27,7 +27,7 @@ pub enum Action {
     Pools,
     BaseVolume,
     KernelVolumes,
-    /// Root overlay, etcd disk (controllers) and seed of one node.
+    /// Root overlay, etcd disk (controllers), volume disk and seed of one node.
     Disks,
     Define,
     Start,

@@ -93,6 +93,7 @@ fn write(plan: &Plan, steps: &[Step], out: &mut String) -> std::fmt::Result {
                 DiskKind::Root { size_gib } => format!("overlay on the image, {size_gib} GiB"),
                 DiskKind::Seed => "cloud-init".to_owned(),
                 DiskKind::Etcd { size_gib } => format!("etcd data, {size_gib} GiB"),
+                DiskKind::Volumes { size_gib } => format!("volumes of pods, {size_gib} GiB"),
             };
             writeln!(out, "    {} {:<24} {kind}", disk.target, disk.volume)?;
         }

@@ -12,7 +12,7 @@ use ktcw_clients::kube::Pods;
 use ktcw_clients::libvirt::{HostFacts, blocking};
 use ktcw_model::event::{Events, Stage};
 use ktcw_model::host::ObservedHost;
-use ktcw_model::plan::{DiskKind, DiskPlan, DomainPlan, NodePlan, Plan};
+use ktcw_model::plan::{DiskPlan, DomainPlan, NodePlan, Plan};
 use ktcw_model::plural::counted;
 use ktcw_model::spec::{NodeName, Role};
 use ktcw_model::step::NodeStep;
@@ -24,8 +24,8 @@ use std::sync::Arc;
 /// Whether a VM can get the new definition without being recreated: only its size differs, and no disk shrinks.
 pub fn is_resizable(old: &DomainPlan, new: &DomainPlan) -> bool {
     let resized = DomainPlan { memory_mib: new.memory_mib, cpus: new.cpus, disks: new.disks.clone(), ..old.clone() };
-    let disks = old.disks.iter().zip(&new.disks).all(|(old, new)| match (&old.kind, &new.kind) {
-        (DiskKind::Root { size_gib: before }, DiskKind::Root { size_gib: after }) => before <= after && old.volume == new.volume,
+    let disks = old.disks.iter().zip(&new.disks).all(|(old, new)| match (old.kind.growable_size(), new.kind.growable_size()) {
+        (Some(before), Some(after)) => before <= after && old.volume == new.volume,
         _ => old == new,
     });
     resized == *new && disks && old.disks.len() == new.disks.len()
@@ -56,11 +56,10 @@ fn has_size(node: &NodePlan, plan: &Plan, seen: &ObservedHost) -> bool {
         domain.memory_mib == u64::from(node.domain.memory_mib) && domain.cpus == u32::from(node.domain.cpus)
     });
     let volumes = seen.pools.iter().filter(|pool| pool.name == plan.storage.pool).flat_map(|pool| &pool.volumes);
-    let small = |disk: &DiskPlan| match disk.kind {
-        DiskKind::Root { size_gib } => {
-            volumes.clone().any(|volume| volume.name == disk.volume && volume.capacity < u64::from(size_gib) << 30)
-        }
-        _ => false,
+    let small = |disk: &DiskPlan| {
+        disk.kind
+            .growable_size()
+            .is_some_and(|bytes| volumes.clone().any(|volume| volume.name == disk.volume && volume.capacity < bytes))
     };
     same && !node.domain.disks.iter().any(small)
 }
@@ -95,10 +94,11 @@ impl Run {
             let seen = blocking(move || host.observe()).await?;
             if let Some(node) = plan.node(&name).filter(|node| !has_size(node, plan, &seen)) {
                 events.note(format!(
-                    "resizing {name} to {}, {} MiB of memory and a root disk of {} GiB",
+                    "resizing {name} to {}, {} MiB of memory, a root disk of {} GiB and a volume disk of {} GiB",
                     counted(node.domain.cpus.into(), "CPU"),
                     node.domain.memory_mib,
-                    plan.spec.vms.root_disk_gib
+                    plan.spec.vms.root_disk_gib,
+                    plan.spec.vms.volume_capacity_gib()
                 ));
                 self.resize(dir, plan, node, world, events).await?;
             }
@@ -145,8 +145,8 @@ impl Run {
         let (host, owner, storage, own) = (self.host.clone(), world.owner.clone(), plan.storage.clone(), node.clone());
         blocking(move || {
             for disk in &own.domain.disks {
-                if let DiskKind::Root { size_gib } = disk.kind {
-                    host.grow_disk(&storage, &disk.volume, u64::from(size_gib) << 30, &owner)?;
+                if let Some(bytes) = disk.kind.growable_size() {
+                    host.grow_disk(&storage, &disk.volume, bytes, &owner)?;
                 }
             }
             host.ensure_domain(&own.domain, &storage, &own.name, &owner)
@@ -176,7 +176,7 @@ async fn check_quorum(plan: &Plan, world: &World, node: &NodeName) -> Result<(),
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ktcw_model::plan::samples;
+    use ktcw_model::plan::{DiskKind, samples};
 
     #[test]
     fn only_the_size_of_a_vm_can_change_and_disks_only_grow() {
@@ -188,6 +188,9 @@ mod tests {
         };
         assert!(is_resizable(&domain, &DomainPlan { memory_mib: 4096, cpus: 2, ..with_root(20) }));
         assert!(!is_resizable(&with_root(20), &domain), "a smaller disk");
+        let mut more_volumes = domain.clone();
+        more_volumes.disks[3].kind = DiskKind::Volumes { size_gib: 20 };
+        assert!(is_resizable(&domain, &more_volumes) && !is_resizable(&more_volumes, &domain));
         assert!(!is_resizable(&domain, &DomainPlan { cmdline: "quiet".to_owned(), ..domain.clone() }));
     }
 

@@ -171,6 +171,8 @@ fn disks(plan: &Plan, seen: &ObservedHost, owner: Option<&Owner>, base_mib: u64,
         .map(|disk| match disk.kind {
             DiskKind::Root { .. } => ROOT_GROWTH_MIB,
             DiskKind::Etcd { size_gib } => u64::from(size_gib) << 10,
+            // It is sparse, and the allowance for the root disk includes the first data of pods.
+            DiskKind::Volumes { .. } => 0,
             DiskKind::Seed => 1,
         })
         .sum();

@@ -83,5 +83,14 @@ fn settings(old: &Plan, new: &Plan) -> Vec<String> {
     if wanted.vms.root_disk_gib < current.vms.root_disk_gib {
         problems.push(format!("--root-disk can only grow (currently {} GiB)", current.vms.root_disk_gib));
     }
+    match (current.vms.volume_disk_gib, wanted.vms.volume_disk_gib) {
+        (None, Some(_)) => {
+            problems.push("it has no volume disks, and new ones would hide the volumes on its root disks".to_owned())
+        }
+        (Some(size), Some(wanted)) if wanted < size => {
+            problems.push(format!("--volume-disk can only grow (currently {size} GiB)"))
+        }
+        _ => {}
+    }
     problems
 }

@@ -2,14 +2,14 @@
 
 use crate::etcd::{EtcdCluster, await_healthy, recovery_timeout};
 use crate::kinds::{
-    cut, delete_pod, drain, expire_cert, fill_disk, fill_quota, flap, freeze, kill, kill_pod, move_leader, partition, pause,
-    pause_pod, power_off, replace_member, restore, skew_clock, slow, stall_disk,
+    cut, delete_pod, disk, drain, expire_cert, fail_disk, fill_disk, fill_quota, flap, freeze, kill, kill_pod, move_leader,
+    partition, pause, pause_pod, power_off, replace_member, restore, skew_clock, slow, slow_disk, stall_disk, writeback,
 };
 use crate::model::act::{Act, Claim};
 use crate::model::injector::{InjectError, Injector, Proof};
 use crate::model::packets::networks_of;
 use crate::model::target::TargetPod;
-use crate::vms::{ETCD_DIR, Vms};
+use crate::vms::Vms;
 use ktcw_model::cluster_time::sleep;
 use ktcw_model::host::DomainState;
 use ktcw_model::spec::NodeName;
@@ -48,9 +48,15 @@ pub(super) async fn perform_on_vms(vms: &Vms, act: &Act) -> Result<(), String> {
             let networks: Vec<String> = vms.plans_of(peers.iter())?.into_iter().flat_map(networks_of).collect();
             vms.change(node, slow::slow_link(&networks, *delay_ms, *jitter_ms, *loss_percent)).await
         }
-        Act::StallDisk { node } => vms.change(node, stall_disk::stall_disk(ETCD_DIR)).await,
-        Act::StallVolumes { node } => vms.change(node, stall_disk::stall_disk("/")).await,
-        Act::FillVolumes { node } => vms.change(node, fill_disk::fill()).await,
+        Act::StallDisk { node, disk } => vms.change(node, stall_disk::stall(*disk)).await,
+        Act::SlowDisk { node, disk, delay_ms } => vms.change(node, slow_disk::slow_down(*disk, *delay_ms)).await,
+        Act::FailDisk { node, disk } => vms.change(node, fail_disk::fail(*disk)).await,
+        Act::RecoverDisk { node, disk } => fail_disk::recover(vms, node, *disk).await,
+        Act::FillDisk { node, disk } => vms.change(node, fill_disk::fill(*disk)).await,
+        Act::DelayWriteback { node } => {
+            vms.within(writeback::TIMEOUT, node, format!("set -e\n{}", writeback::delay())).await.map(drop)
+        }
+        Act::ResetWriteback { node } => vms.change(node, writeback::reset()).await,
         Act::Suspend { node } => freeze::suspend(vms, node).await,
         Act::Resume { node } => freeze::resume(vms, node).await,
         Act::CutPower { nodes } => power_off::cut_power(vms, nodes).await,
@@ -76,9 +82,8 @@ pub(super) async fn perform_on_vms(vms: &Vms, act: &Act) -> Result<(), String> {
         | Act::Continue { node, .. }
         | Act::Uncut { node }
         | Act::Unslow { node }
-        | Act::UnstallDisk { node }
-        | Act::UnstallVolumes { node }
-        | Act::FreeVolumes { node }
+        | Act::ReleaseDisk { node, .. }
+        | Act::FreeDisk { node, .. }
         | Act::Reconnect { node, .. }
         | Act::ContinuePod { pod: TargetPod { node, .. } } => {
             vms.change(node, undo_in_guest(act, node).ok_or("it has no script")?).await
@@ -102,9 +107,8 @@ pub(super) fn undo_in_guest(act: &Act, node: &NodeName) -> Option<String> {
         Act::Continue { process, .. } => pause::resume(*process),
         Act::Uncut { .. } => cut::remove_partition(),
         Act::Unslow { .. } => slow::remove_netem(),
-        Act::UnstallDisk { .. } => stall_disk::unstall_disk(ETCD_DIR),
-        Act::UnstallVolumes { .. } => stall_disk::unstall_disk("/"),
-        Act::FreeVolumes { .. } => fill_disk::free(),
+        Act::ReleaseDisk { disk, .. } => disk::release(*disk),
+        Act::FreeDisk { disk, .. } => fill_disk::free(*disk),
         Act::SetClock { .. } => skew_clock::unskew(),
         Act::RenewCert { .. } => expire_cert::restore_cert(expire_cert::SERVER_CERT),
         Act::Reconnect { from, .. } => partition::reconnect(*from),
@@ -123,9 +127,10 @@ pub(super) async fn prove(vms: &Vms, claim: &Claim) -> Result<Proof, String> {
         Claim::Slowed { node, delay_ms, jitter_ms, loss_percent } => {
             slow::prove(vms, node, *delay_ms, *jitter_ms, *loss_percent).await
         }
-        Claim::DiskStalled { node } => stall_disk::prove(vms, node, ETCD_DIR).await,
-        Claim::VolumesStalled { node } => stall_disk::prove(vms, node, "/").await,
-        Claim::VolumesFull { node } => fill_disk::prove(vms, node).await,
+        Claim::DiskStalled { node, disk } => stall_disk::prove(vms, node, *disk).await,
+        Claim::DiskSlowed { node, disk, delay_ms } => slow_disk::prove(vms, node, *disk, *delay_ms).await,
+        Claim::DiskFailing { node, disk } => fail_disk::prove(vms, node, *disk).await,
+        Claim::DiskFull { node, disk } => fill_disk::prove(vms, node, *disk).await,
         Claim::Suspended { node } => vms.prove_state(node, DomainState::Paused).await,
         Claim::PoweredOff { node } => vms.prove_state(node, DomainState::ShutOff).await,
         Claim::HostDown { host, .. } => vms.prove_host_down(host).await,

@@ -2,11 +2,13 @@
 //!
 //! Waits for VMs that are booting, because stopped services may still start by themselves.
 
-use crate::kinds::fill_disk::FILLER;
+use crate::kinds::disk::SETTINGS_DIR;
+use crate::kinds::fill_disk::{self, SYSTEM_FILLER};
 use crate::kinds::skew_clock::{TIME_STOPPED, UNSKEW_SCRIPT, clock_limit_s};
 use crate::kinds::slow::IS_SLOWED;
-use crate::kinds::stall_disk::FROZEN;
+use crate::kinds::writeback;
 use crate::model::act::Act;
+use crate::model::disk::{DataDisk, FilledDisk};
 use crate::model::fault::Process;
 use crate::model::injector::{Leftover, Scope};
 use crate::model::packets::TABLE;
@@ -69,10 +71,9 @@ fn script(node: &NodePlan) -> String {
     let processes = processes(node);
     let units: Vec<String> = processes.iter().map(|process| format!("{process}.service")).collect();
     let mut text = format!(
-        "{}{}{}shown=$(systemctl show --property=Id,ActiveState,Job,ActiveEnterTimestampMonotonic {} systemd-timesyncd.service) \
+        "{}{}shown=$(systemctl show --property=Id,ActiveState,Job,ActiveEnterTimestampMonotonic {} systemd-timesyncd.service) \
          || exit\n{UNITS}",
         PROCESSES,
-        FROZEN,
         TIME_STOPPED,
         units.join(" ")
     );
@@ -82,11 +83,13 @@ fn script(node: &NodePlan) -> String {
     text.push_str(&format!(
         "if nft list table {TABLE} >/dev/null 2>&1; then echo rules; fi\n\
          if {is_slowed}; then echo netem; fi\n\
-         if frozen; then echo frozen; fi\n\
+         dmsetup table\n\
+         for dm in /sys/block/dm-*/dm; do echo \"suspended $(<$dm/name) $(<$dm/suspended)\"; done\n\
          if [ -e {override_file} ]; then if {joining}; then echo joining; else echo quota; fi; fi\n\
          if [ -e /etc/etcd/pki/server.pem ]; then echo \"cert $(sha256sum </etc/etcd/pki/server.pem)\"; fi\n\
          if [ -e {skew} ]; then echo skew; elif [ -n \"$timesync_stopped\" ]; then echo timesync_stopped; fi\n\
-         if [ -e {FILLER} ]; then echo filler; fi\n\
+         if [ -e {SYSTEM_FILLER} ]; then echo filler; fi\n\
+         for file in {SETTINGS_DIR}/*; do echo \"setting ${{file##*/}}\"; done\n\
          echo end\n",
         override_file = OVERRIDE,
         is_slowed = IS_SLOWED,
@@ -101,6 +104,7 @@ fn parse_leftovers(node: &NodeName, text: &str, cert: Option<&str>) -> Result<Ve
     let mut all = Vec::new();
     let mut push = |what: String, undo| all.push(Leftover { node: node.clone(), what, undo });
     let process = |word: &str| -> Option<Process> { serde_json::from_value(word.into()).ok() };
+    let disk = |word: &str| -> Option<DataDisk> { serde_json::from_value(word.trim_end_matches(':').into()).ok() };
     let mut complete = false;
     for line in text.lines() {
         let words: Vec<&str> = line.split_whitespace().collect();
@@ -116,8 +120,19 @@ fn parse_leftovers(node: &NodeName, text: &str, cert: Option<&str>) -> Result<Ve
             }
             ["rules"] => push("packet rules".to_owned(), Act::Uncut { node: node.clone() }),
             ["netem"] => push("a packet delay".to_owned(), Act::Unslow { node: node.clone() }),
-            ["frozen"] => push("a frozen disk".to_owned(), Act::UnstallDisk { node: node.clone() }),
-            ["filler"] => push("a filled disk".to_owned(), Act::FreeVolumes { node: node.clone() }),
+            ["suspended", name, "1"] | [name, "0", _, "delay", ..] => {
+                let Some(disk) = disk(name) else { continue };
+                push(format!("a stalled or slow {disk}"), Act::ReleaseDisk { node: node.clone(), disk });
+            }
+            [name, "0", _, "flakey", ..] => {
+                let Some(disk) = disk(name) else { continue };
+                push(format!("a failing {disk}"), Act::RecoverDisk { node: node.clone(), disk });
+            }
+            ["filler"] => push("a full system disk".to_owned(), Act::FreeDisk { node: node.clone(), disk: FilledDisk::System }),
+            ["setting", fill_disk::SETTING] => {
+                push("a full volume disk".to_owned(), Act::FreeDisk { node: node.clone(), disk: FilledDisk::Volumes })
+            }
+            ["setting", writeback::SETTING] => push("delayed writeback".to_owned(), Act::ResetWriteback { node: node.clone() }),
             ["quota"] => push("a reduced etcd quota".to_owned(), Act::Quota { node: node.clone(), mib: None }),
             ["joining"] => {
                 push(
@@ -273,6 +288,7 @@ mod tests {
     fn each_leftover_has_a_description_and_an_undo() {
         let quiet = "unit etcd active 0 -\nstates etcd S\nunit kube-apiserver activating 0 -\nstates kube-apiserver \ncert abc -";
         assert_eq!(leftovers(quiet), []);
+        assert_eq!(leftovers("etcd: 0 8 linear 254:32 0\nsuspended etcd 0\nsuspended of-the-user 1\nsetting *"), []);
         let node = || NodeName::controller(1);
         let mut descriptions = Vec::new();
         for (line, undo) in [
@@ -281,7 +297,12 @@ mod tests {
             ("states etcd T", Act::Continue { node: node(), process: Process::Etcd }),
             ("rules", Act::Uncut { node: node() }),
             ("netem", Act::Unslow { node: node() }),
-            ("frozen", Act::UnstallDisk { node: node() }),
+            ("suspended etcd 1", Act::ReleaseDisk { node: node(), disk: DataDisk::Etcd }),
+            ("volumes: 0 8 delay 254:32 0 0 254:32 0 200", Act::ReleaseDisk { node: node(), disk: DataDisk::Volumes }),
+            ("etcd: 0 8 flakey 254:32 0 0 1 1 error_writes", Act::RecoverDisk { node: node(), disk: DataDisk::Etcd }),
+            ("filler", Act::FreeDisk { node: node(), disk: FilledDisk::System }),
+            ("setting full-volume-disk", Act::FreeDisk { node: node(), disk: FilledDisk::Volumes }),
+            ("setting writeback", Act::ResetWriteback { node: node() }),
             ("quota", Act::Quota { node: node(), mib: None }),
             ("joining", Act::Start { node: node(), process: Process::Etcd }),
             ("cert def -", Act::RenewCert { node: node() }),

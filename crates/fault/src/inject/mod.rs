@@ -8,6 +8,7 @@ mod shell;
 pub use dispatch::perform;
 
 use crate::model::act::{Act, Claim};
+use crate::model::disk::DataDisk;
 use crate::model::fault::Process;
 use crate::model::injector::{InjectError, Injector, Leftover, ObservedProcess, Proof, Scope};
 use crate::model::view::HostView;
@@ -33,6 +34,22 @@ pub async fn await_proof(injector: &dyn Injector, claim: &Claim, timeout: Durati
             return proof;
         }
         sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// Stalls a disk before a power cut, proves that, and returns when it has been stalled for `length`. It stays stalled, even after an
+/// error: the cut ends that, or else the search for leftovers.
+///
+/// # Errors
+/// The node does not answer, or the disk did not stop.
+pub async fn stall_for(injector: &dyn Injector, node: &NodeName, disk: DataDisk, length: Duration) -> Result<(), InjectError> {
+    let (act, claim) = (Act::StallDisk { node: node.clone(), disk }, Claim::DiskStalled { node: node.clone(), disk });
+    injector.perform(&act).await?;
+    match tokio::join!(await_proof(injector, &claim, PROOF_TIMEOUT), sleep(length)).0 {
+        Proof { held: true, .. } => Ok(()),
+        Proof { evidence, .. } => {
+            Err(InjectError::Act { act: act.to_string(), reason: format!("no proof of its effect ({evidence})") })
+        }
     }
 }
 

@@ -74,8 +74,8 @@ mod tests {
     use crate::kinds::skew_clock::unskew;
     use crate::kinds::slow::remove_netem;
     use crate::kinds::slow::slow;
-    use crate::kinds::stall_disk::stall_disk;
-    use crate::kinds::stall_disk::unstall_disk;
+    use crate::kinds::{disk, fail_disk, fill_disk, slow_disk, writeback};
+    use crate::model::disk::{DataDisk, FilledDisk};
     use crate::model::fault::Process;
     use crate::model::time_bounds::Timing;
     use crate::vms::DEFINITION;
@@ -104,8 +104,13 @@ mod tests {
             remove_partition(),
             slow(200, 20, 0),
             remove_netem(),
-            stall_disk(ETCD_DIR),
-            unstall_disk(ETCD_DIR),
+            slow_disk::slow_down(DataDisk::Etcd, 5),
+            fail_disk::fail(DataDisk::Etcd),
+            disk::release(DataDisk::Etcd),
+            fill_disk::fill(FilledDisk::Volumes),
+            fill_disk::free(FilledDisk::Volumes),
+            writeback::delay(),
+            writeback::reset(),
             restore_cert("/etc/etcd/pki/server"),
             before_skew(),
             after_skew(),

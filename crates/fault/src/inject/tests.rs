@@ -7,6 +7,7 @@ mod restored;
 use crate::etcd::EtcdCluster;
 use crate::inject::repair::{RepairError, repair};
 use crate::model::act::{Act, Claim};
+use crate::model::disk::{DataDisk, FilledDisk};
 use crate::model::fault::Process;
 use crate::model::injector::{Environment, FaultLog, Injector, Leftover, MemoryLog, Pending, Scope};
 use crate::model::script::Script;
@@ -411,7 +412,10 @@ async fn claims_need_evidence() {
     let paused = Claim::Paused { node: node(), process };
     let dropping = Claim::Dropping { node: node() };
     let slowed = Claim::Slowed { node: node(), delay_ms: 200, jitter_ms: 20, loss_percent: 0 };
-    let stalled = Claim::DiskStalled { node: node() };
+    let stalled = Claim::DiskStalled { node: node(), disk: DataDisk::Etcd };
+    let slow_disk = Claim::DiskSlowed { node: node(), disk: DataDisk::Etcd, delay_ms: 200 };
+    let failing = Claim::DiskFailing { node: node(), disk: DataDisk::Etcd };
+    let full = Claim::DiskFull { node: node(), disk: FilledDisk::Volumes };
     let wiped = Claim::Wiped { node: node() };
     let rule = |n: u32| format!("tcp dport 2380 counter packets {n} bytes {n} drop\n");
     let netem = |delay: &str, n: u32| format!("qdisc netem 1: root limit 20000 delay {delay}\n Sent 9 bytes {n} pkt\n");
@@ -435,7 +439,15 @@ async fn claims_need_evidence() {
         (&slowed, netem("200ms", 7), false),
         (&slowed, netem("200ms  20ms", 0), false),
         (&slowed, "qdisc pfifo_fast 0: root\n".into(), false),
-        (&stalled, "frozen\n".into(), true),
+        (&slow_disk, "delay 200 410\n".into(), true),
+        (&slow_disk, "delay 200 20\n".into(), false),
+        (&slow_disk, "linear 0 410\n".into(), false),
+        (&failing, "dd: error writing: Input/output error\n".into(), true),
+        (&failing, "dd: error writing: No space left on device\n".into(), false),
+        (&full, "fallocate failed: No space left on device\n".into(), true),
+        (&full, "there is free space\n".into(), false),
+        (&stalled, "1\n".into(), true),
+        (&stalled, "0\n".into(), false),
         (&stalled, String::new(), false),
         (&wiped, "none\n".into(), true),
         (&wiped, "data\n".into(), false),

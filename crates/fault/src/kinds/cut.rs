@@ -6,6 +6,7 @@ use crate::model::act::{Act, Claim, Direction, Rule};
 use crate::model::fault::{Ports, Shape};
 use crate::model::injector::Proof;
 use crate::model::packets::{TABLE, dropped, ruleset, ruleset_for_all_ports};
+use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
 use crate::model::view::HostView;
@@ -37,6 +38,10 @@ impl Kind for Cut {
 
     fn needs_etcd(&self) -> bool {
         true
+    }
+
+    fn profile(&self) -> Option<Profile> {
+        None
     }
 
     fn script(&self, scene: &Scene) -> Script {

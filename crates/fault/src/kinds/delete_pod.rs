@@ -3,7 +3,9 @@
 use super::only_pods;
 use crate::kinds::{Kind, Scene};
 use crate::model::act::{Act, Claim, POD_TERMINATION};
+use crate::model::fault::Fault;
 use crate::model::injector::Proof;
+use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
 use crate::model::target::{FaultTarget, TargetPod};
 use crate::vms::Vms;
@@ -12,11 +14,26 @@ use ktcw_clients::kube::objects::grace_period;
 use ktcw_model::wait::retry;
 use serde_json::json;
 
+pub(super) const PRESET: Preset = ("delete-pod", Fault::DeletePod {});
+
 pub(super) struct DeletePod;
 
 impl Kind for DeletePod {
     fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
         only_pods(target)
+    }
+
+    fn profile(&self) -> Option<Profile> {
+        Some(Profile {
+            effect: Effect::Eviction,
+            tolerates: &[],
+            position: Position::Anywhere,
+            weight: 1,
+            holds_s: &[1],
+            min_hold_s: 0,
+            needs_restore: true,
+            cuts_power: false,
+        })
     }
 
     fn script(&self, scene: &Scene) -> Script {

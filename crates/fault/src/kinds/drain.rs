@@ -3,7 +3,9 @@
 use super::only_nodes;
 use crate::kinds::{Kind, Scene};
 use crate::model::act::{Act, Claim, POD_TERMINATION};
+use crate::model::fault::Fault;
 use crate::model::injector::Proof;
+use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
 use crate::vms::Vms;
@@ -11,6 +13,8 @@ use ktcw_clients::kube::objects::full_name;
 use ktcw_clients::kube::{self, Api, ApiError, Pods};
 use ktcw_model::spec::NodeName;
 use ktcw_model::wait::retry;
+
+pub(super) const PRESET: Preset = ("drain", Fault::Drain {});
 
 pub(super) struct Drain;
 
@@ -21,6 +25,20 @@ impl Kind for Drain {
 
     fn needs_kubelet(&self) -> bool {
         true
+    }
+
+    /// It may wait for a disruption budget that another fault has used up.
+    fn profile(&self) -> Option<Profile> {
+        Some(Profile {
+            effect: Effect::Eviction,
+            tolerates: &[],
+            position: Position::Alone,
+            weight: 1,
+            holds_s: &[1],
+            min_hold_s: 0,
+            needs_restore: true,
+            cuts_power: false,
+        })
     }
 
     fn script(&self, scene: &Scene) -> Script {

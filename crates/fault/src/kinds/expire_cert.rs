@@ -7,6 +7,7 @@ use crate::kinds::{Kind, Scene};
 use crate::model::act::{Act, Claim, RESTART_ELECTIONS};
 use crate::model::fault::{MAX_CERT_SECONDS, Process};
 use crate::model::injector::Proof;
+use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
 use crate::vms::Vms;
@@ -41,6 +42,10 @@ impl Kind for ExpireCert {
 
     fn needs_etcd(&self) -> bool {
         true
+    }
+
+    fn profile(&self) -> Option<Profile> {
+        None
     }
 
     fn script(&self, scene: &Scene) -> Script {

@@ -1,45 +1,106 @@
-//! `fill-disk`: a node's system disk, which has the volumes of its pods, runs out of space.
+//! `fill-disk`: a node's volume disk or its system disk runs out of space. Unlike most faults, that survives a reboot.
 
+use super::disk::{apply_setting, check_has_volumes, remove_setting};
 use super::only_nodes;
 use crate::kinds::{Kind, Scene};
 use crate::model::act::{Act, Claim};
+use crate::model::disk::FilledDisk;
+use crate::model::fault::Fault;
 use crate::model::injector::Proof;
+use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
-use crate::model::target::FaultTarget;
+use crate::model::target::{Chosen, FaultTarget};
+use crate::model::view::ClusterView;
 use crate::vms::Vms;
+use ktcw_model::plan::VOLUMES_DIR;
 use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
 
-/// The file that fills a disk. Unlike other faults, it survives a reboot.
-pub(crate) const FILLER: &str = "/var/lib/ktcw-drill-filler";
+/// The file that fills the system disk.
+pub(crate) const SYSTEM_FILLER: &str = "/var/lib/ktcw-drill-filler";
+const VOLUME_FILLER: &str = "/var/lib/volumes/.ktcw-drill-filler";
 
-pub(super) struct FillDisk;
+/// The name of its file in [`super::disk::SETTINGS_DIR`], which exists for as long as the volume disk is full.
+pub(crate) const SETTING: &str = "full-volume-disk";
+
+/// ext4 keeps this number of blocks for itself, even from root.
+const RESERVE: &str = "/sys/fs/ext4/$(basename $(realpath /dev/mapper/volumes))/reserved_clusters";
+/// Its default on disks of 1 GiB or more, from `ext4_set_resv_clusters` in Linux.
+const USUAL_RESERVE: u32 = 4096;
+
+pub(super) const PRESET: Preset = ("fill-disk", Fault::FillDisk { disk: FilledDisk::Volumes });
+
+pub(super) struct FillDisk {
+    pub disk: FilledDisk,
+}
 
 impl Kind for FillDisk {
     fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
         only_nodes(target)
     }
 
+    fn applies(&self, chosen: &Chosen, view: &ClusterView) -> Result<(), String> {
+        match self.disk {
+            FilledDisk::Volumes => check_has_volumes(chosen, view),
+            FilledDisk::System => Ok(()),
+        }
+    }
+
+    fn profile(&self) -> Option<Profile> {
+        Some(Profile {
+            effect: Effect::Disk,
+            tolerates: &[],
+            position: Position::Anywhere,
+            weight: 1,
+            holds_s: &[10, 20],
+            min_hold_s: 10,
+            needs_restore: self.disk == FilledDisk::System,
+            cuts_power: false,
+        })
+    }
+
     fn script(&self, scene: &Scene) -> Script {
+        let disk = self.disk;
         Script::new(
-            scene.each_node(|node| Act::FillVolumes { node }),
-            scene.each_node(|node| Claim::VolumesFull { node }),
-            scene.each_node(|node| Act::FreeVolumes { node }),
+            scene.each_node(|node| Act::FillDisk { node, disk }),
+            scene.each_node(|node| Claim::DiskFull { node, disk }),
+            scene.each_node(|node| Act::FreeDisk { node, disk }),
         )
     }
 }
 
 /// Allocated blocks take no space on the host. ext4 keeps those that it could allocate before it failed.
-pub(crate) fn fill() -> String {
-    format!("fallocate -l 1T {FILLER} || true\nhead -c 64M /dev/zero >>{FILLER} || true\n")
+pub(crate) fn fill(disk: FilledDisk) -> String {
+    match disk {
+        FilledDisk::System => {
+            format!("fallocate -l 1T {SYSTEM_FILLER} || true\nhead -c 64M /dev/zero >>{SYSTEM_FILLER} || true\n")
+        }
+        // The file makes the disk look full. The reserve keeps it full when the application deletes files.
+        FilledDisk::Volumes => {
+            apply_setting(SETTING, &format!("fallocate -l 1T {VOLUME_FILLER} || true\nstat -f -c %b {VOLUMES_DIR} >{RESERVE}\n"))
+        }
+    }
 }
 
-/// Restarts the kubelet, which would keep reporting disk pressure for five minutes.
-pub(crate) fn free() -> String {
-    format!("if [ -e {FILLER} ]; then rm {FILLER}; systemctl --no-block try-restart kubelet.service || true; fi\n")
+pub(crate) fn free(disk: FilledDisk) -> String {
+    match disk {
+        // Without a restart, the kubelet would keep reporting disk pressure for five minutes.
+        FilledDisk::System => {
+            format!(
+                "if [ -e {SYSTEM_FILLER} ]; then rm {SYSTEM_FILLER}; systemctl --no-block try-restart kubelet.service || true; fi\n"
+            )
+        }
+        // Syncs only the directory, so that a power cut cannot bring the file back.
+        FilledDisk::Volumes => {
+            remove_setting(SETTING, &format!("echo {USUAL_RESERVE} >{RESERVE}\nrm -f {VOLUME_FILLER}\nsync {VOLUMES_DIR}\n"))
+        }
+    }
 }
 
-pub(crate) async fn prove(vms: &Vms, node: &NodeName) -> Result<Proof, String> {
-    let error = vms.output(node, format!("LC_ALL=C head -c 1M /dev/zero 2>&1 >>{FILLER} || true\n")).await?;
-    Ok(Proof { held: error.contains("No space left"), evidence: one_line(&error) })
+pub(crate) async fn prove(vms: &Vms, node: &NodeName, disk: FilledDisk) -> Result<Proof, String> {
+    let filler = if disk == FilledDisk::System { SYSTEM_FILLER } else { VOLUME_FILLER };
+    // A write would make ext4 flush other files in search of space.
+    let script = format!("LC_ALL=C fallocate --keep-size --offset 1T --length 1M {filler} 2>&1 && echo 'there is free space'\n");
+    let output = vms.output(node, script).await?;
+    Ok(Proof { held: output.contains("No space left"), evidence: one_line(&output) })
 }

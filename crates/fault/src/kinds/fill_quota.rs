@@ -5,6 +5,7 @@ use crate::etcd::{EtcdCluster, FILL_KEYS, await_healthy, has_alarm, link, list_a
 use crate::kinds::{Kind, Scene};
 use crate::model::act::{Act, Claim};
 use crate::model::fault::{Fault, MAX_ROOM_MIB};
+use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::{FaultTarget, NoTarget};
 use crate::vms::{OVERRIDE, override_unit};
@@ -40,6 +41,10 @@ impl Kind for FillQuota {
 
     fn needs_etcd(&self) -> bool {
         true
+    }
+
+    fn profile(&self) -> Option<Profile> {
+        None
     }
 
     fn script(&self, scene: &Scene) -> Script {

@@ -6,6 +6,7 @@ use crate::kinds::{Kind, Scene};
 use crate::model::act::{Act, Claim};
 use crate::model::fault::Process;
 use crate::model::injector::{InjectError, Injector};
+use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
 use crate::model::view::leader_among;
@@ -31,6 +32,10 @@ impl Kind for Flap {
 
     fn needs_etcd(&self) -> bool {
         true
+    }
+
+    fn profile(&self) -> Option<Profile> {
+        None
     }
 
     fn script(&self, scene: &Scene) -> Script {

@@ -3,6 +3,7 @@
 use super::only_nodes;
 use crate::kinds::{Kind, Scene};
 use crate::model::act::{Act, Claim};
+use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
 use crate::vms::Vms;
@@ -13,6 +14,10 @@ pub(super) struct Freeze;
 impl Kind for Freeze {
     fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
         only_nodes(target)
+    }
+
+    fn profile(&self) -> Option<Profile> {
+        None
     }
 
     fn script(&self, scene: &Scene) -> Script {

@@ -3,16 +3,33 @@
 use super::only_pods;
 use crate::kinds::{Kind, Scene};
 use crate::model::act::{Act, Claim};
+use crate::model::fault::Fault;
 use crate::model::injector::Proof;
+use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
 use crate::model::target::{FaultTarget, TargetPod};
 use crate::vms::{Vms, for_containers};
+
+pub(super) const PRESET: Preset = ("kill-pod", Fault::KillPod {});
 
 pub(super) struct KillPod;
 
 impl Kind for KillPod {
     fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
         only_pods(target)
+    }
+
+    fn profile(&self) -> Option<Profile> {
+        Some(Profile {
+            effect: Effect::Kill,
+            tolerates: &[Effect::Kill, Effect::Pause, Effect::Network, Effect::Disk, Effect::Power],
+            position: Position::Anywhere,
+            weight: 6,
+            holds_s: &[1],
+            min_hold_s: 0,
+            needs_restore: false,
+            cuts_power: false,
+        })
     }
 
     fn script(&self, scene: &Scene) -> Script {

@@ -2,8 +2,10 @@
 
 pub mod cut;
 pub(crate) mod delete_pod;
+pub mod disk;
 pub mod drain;
 pub(crate) mod expire_cert;
+pub(crate) mod fail_disk;
 pub(crate) mod fill_disk;
 pub mod fill_quota;
 pub(crate) mod flap;
@@ -20,18 +22,45 @@ pub mod restore;
 pub(crate) mod rolling_restart;
 pub(crate) mod skew_clock;
 pub(crate) mod slow;
+pub(crate) mod slow_disk;
 pub(crate) mod stall_disk;
 #[cfg(test)]
 mod tests;
 pub(crate) mod upgrade;
+pub(crate) mod writeback;
 
 use crate::model::act::Claim;
+use crate::model::disk::Stall;
 use crate::model::fault::{Fault, Process};
+use crate::model::profile::{Preset, Profile};
 use crate::model::script::Script;
 use crate::model::target::{Chosen, FaultTarget, TargetPod};
 use crate::model::time_bounds::Timing;
 use crate::model::view::{ClusterView, HostView};
 use ktcw_model::spec::{NodeName, Role};
+
+/// The faults of sweeps and searches, the most telling ones first. Every fault with a [`Profile`] must be among them.
+pub const PRESETS: [Preset; 16] = [
+    kill_pod::PRESET,
+    power_off::PRESET,
+    partition::PEERS,
+    partition::ISOLATE,
+    delete_pod::PRESET,
+    pause_pod::PRESET,
+    drain::PRESET,
+    partition::API,
+    slow::DELAY,
+    slow::LOSS,
+    stall_disk::PRESET,
+    slow_disk::PRESET,
+    fail_disk::PRESET,
+    fill_disk::PRESET,
+    skew_clock::FORWARD,
+    skew_clock::BACK,
+];
+
+/// The name of the preset for power cuts.
+pub const POWER_OFF: &str = power_off::PRESET.0;
 
 /// What validation, labs, drills and sweeps need to know about a fault. All methods are pure.
 pub trait Kind {
@@ -63,6 +92,19 @@ pub trait Kind {
         false
     }
 
+    /// Whether a correct program may exit or refuse all work until the repair. Then only its data and its recovery are judged.
+    fn may_stop_programs(&self) -> bool {
+        false
+    }
+
+    /// The disks that must stall before the script begins.
+    fn stall(&self, _chosen: &Chosen, _view: &ClusterView) -> Option<Stall> {
+        None
+    }
+
+    /// `None`: sweeps and searches never use it, and no optional step shares a node with it.
+    fn profile(&self) -> Option<Profile>;
+
     fn script(&self, scene: &Scene) -> Script;
 }
 
@@ -73,7 +115,7 @@ impl Fault {
             Fault::Stop { process } => Box::new(kill::Kill { process, graceful: true }),
             Fault::Pause { process } => Box::new(pause::Pause { process }),
             Fault::Freeze {} => Box::new(freeze::Freeze),
-            Fault::PowerOff {} => Box::new(power_off::PowerOff),
+            Fault::PowerOff { .. } => Box::new(power_off::PowerOff { stall_ms: self.stall_ms() }),
             Fault::MoveLeader {} => Box::new(move_leader::MoveLeader),
             Fault::RollingRestart {} => Box::new(rolling_restart::RollingRestart),
             Fault::Upgrade {} => Box::new(upgrade::Upgrade),
@@ -81,7 +123,9 @@ impl Fault {
             Fault::Cut { shape, ports } => Box::new(cut::Cut { shape, ports }),
             Fault::Slow { delay_ms, jitter_ms, loss_percent } => Box::new(slow::Slow { delay_ms, jitter_ms, loss_percent }),
             Fault::StallDisk {} => Box::new(stall_disk::StallDisk),
-            Fault::FillDisk {} => Box::new(fill_disk::FillDisk),
+            Fault::SlowDisk { delay_ms } => Box::new(slow_disk::SlowDisk { delay_ms }),
+            Fault::FailDisk {} => Box::new(fail_disk::FailDisk),
+            Fault::FillDisk { disk } => Box::new(fill_disk::FillDisk { disk }),
             Fault::DeletePod {} => Box::new(delete_pod::DeletePod),
             Fault::KillPod {} => Box::new(kill_pod::KillPod),
             Fault::PausePod {} => Box::new(pause_pod::PausePod),
@@ -93,6 +137,11 @@ impl Fault {
             Fault::SkewClock { seconds } => Box::new(skew_clock::SkewClock { seconds }),
             Fault::ExpireCert { seconds } => Box::new(expire_cert::ExpireCert { seconds }),
         }
+    }
+
+    /// Its name in [`PRESETS`]. A power cut has the same name with any stall.
+    pub fn preset_name(&self) -> Option<&'static str> {
+        PRESETS.into_iter().find_map(|(name, preset)| (preset.or_stall(self.stall_ms()) == self.or_stall(0)).then_some(name))
     }
 
     /// All problems of this fault with this target, one line each.
@@ -147,7 +196,7 @@ impl Scene<'_> {
     }
 }
 
-/// The script of a fault on single nodes of the control plane. For pods, hosts and the disks of workers, use [`Kind::script`].
+/// The script of a fault on single nodes of the control plane. For pods and hosts, use [`Kind::script`].
 pub fn script(fault: &Fault, nodes: &[NodeName], members: &[NodeName], timing: &Timing, snapshot: &str) -> Script {
     fault.kind().script(&Scene { target: &FaultTarget::AllMembers, nodes, pods: &[], members, hosts: &[], timing, snapshot })
 }

@@ -4,6 +4,7 @@ use super::only;
 use crate::etcd::{EtcdCluster, index, link};
 use crate::kinds::{Kind, Scene};
 use crate::model::act::{Act, Claim};
+use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
 use ktcw_model::spec::NodeName;
@@ -21,6 +22,10 @@ impl Kind for MoveLeader {
 
     fn needs_etcd(&self) -> bool {
         true
+    }
+
+    fn profile(&self) -> Option<Profile> {
+        None
     }
 
     fn script(&self, scene: &Scene) -> Script {

@@ -3,9 +3,10 @@
 use super::only_nodes;
 use crate::kinds::{Kind, Scene};
 use crate::model::act::{Act, Claim};
-use crate::model::fault::{Side, Sides};
+use crate::model::fault::{Fault, Side, Sides};
 use crate::model::injector::Proof;
 use crate::model::packets::{TABLE, dropped};
+use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
 use crate::model::target::{Chosen, FaultTarget};
 use crate::model::view::{ClusterView, PodView};
@@ -13,6 +14,10 @@ use crate::vms::{Vms, load_rules};
 use ktcw_model::plan::Plan;
 use ktcw_model::spec::{NodeName, Role};
 use std::collections::BTreeMap;
+
+pub(super) const PEERS: Preset = ("partition-peers", Fault::Partition { from: Sides::Peers });
+pub(super) const API: Preset = ("partition-api", Fault::Partition { from: Sides::Api });
+pub(super) const ISOLATE: Preset = ("isolate", Fault::Partition { from: Sides::PeersAndApi });
 
 pub(super) struct Partition {
     pub from: Sides,
@@ -35,6 +40,27 @@ impl Kind for Partition {
 
     fn needs_kubelet(&self) -> bool {
         true
+    }
+
+    fn profile(&self) -> Option<Profile> {
+        let peers = Profile {
+            effect: Effect::Network,
+            tolerates: &[Effect::Kill, Effect::Pause, Effect::Power],
+            position: Position::Anywhere,
+            weight: 4,
+            holds_s: &[5, 10, 20, 40],
+            min_hold_s: 10,
+            needs_restore: false,
+            cuts_power: false,
+        };
+        // Without the API, nothing shows which containers run on the node. By default, Kubernetes waits 50 seconds for a silent node.
+        let api = Profile { tolerates: &[Effect::Power], weight: 1, holds_s: &[60, 90], min_hold_s: 60, ..peers };
+        Some(match self.from {
+            Sides::Peers => peers,
+            Sides::Api => api,
+            // Only after those 50 seconds does an operator begin its failover.
+            Sides::PeersAndApi => Profile { min_hold_s: 90, ..api },
+        })
     }
 
     fn script(&self, scene: &Scene) -> Script {
@@ -135,7 +161,7 @@ mod tests {
         let view = |(nth, (owner, worker)): (usize, &(&str, u8))| {
             let (name, node) = (nth.to_string(), NodeName::worker(*worker));
             let pod = TargetPod { namespace: String::new(), uid: name.clone(), name, node, containers: Vec::new() };
-            PodView { pod, owner: Some((*owner).to_owned()), is_match: nth < matching, replica: None }
+            PodView { pod, owner: Some((*owner).to_owned()), is_match: nth < matching, replica: None, volumes: Vec::new() }
         };
         let pods: Vec<PodView> = pods.iter().enumerate().map(view).collect();
         let named = Vec::from_iter((matching > 0).then(|| pods[0].pod.clone()));

@@ -5,6 +5,7 @@ use crate::kinds::{Kind, Scene};
 use crate::model::act::{Act, Claim};
 use crate::model::fault::Process;
 use crate::model::injector::Proof;
+use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
 use crate::vms::{PROCESSES, Vms, one_line_or};
@@ -21,6 +22,10 @@ impl Kind for Pause {
 
     fn needs_kubelet(&self) -> bool {
         self.process == Process::Kubelet
+    }
+
+    fn profile(&self) -> Option<Profile> {
+        None
     }
 
     fn script(&self, scene: &Scene) -> Script {

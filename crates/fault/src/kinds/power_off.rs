@@ -1,12 +1,17 @@
-//! `power-off`: VMs lose their power at one instant. With `--for-real`, the user's own commands switch off a whole host.
+//! `power-off`: VMs lose their power at one instant, optionally after their disks have stalled.
+//! With `--for-real`, the user's own commands switch off a whole host.
 
+use super::disk::OLD_DISKS;
 use super::{ONE_HOST, only, only_nodes};
 use crate::kinds::{Kind, Scene};
 use crate::model::act::{Act, Claim};
+use crate::model::disk::{DataDisk, Stall};
+use crate::model::fault::{Fault, MAX_STALL_MS};
 use crate::model::injector::Proof;
+use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
-use crate::model::target::FaultTarget;
-use crate::model::view::HostView;
+use crate::model::target::{Chosen, FaultTarget};
+use crate::model::view::{ClusterView, HostView};
 use crate::vms::Vms;
 use futures::future::{join_all, try_join_all};
 use ktcw_clients::hosts::Shell;
@@ -15,7 +20,7 @@ use ktcw_clients::libvirt::{Host, blocking, ensure_pools_and_network};
 use ktcw_clients::ssh::quote;
 use ktcw_model::host::{Cause, Done, HostError, Owner};
 use ktcw_model::plan::{DomainPlan, Plan};
-use ktcw_model::spec::{HostName, NodeName};
+use ktcw_model::spec::{HostName, NodeName, Role};
 use ktcw_model::wait::{Readiness, until};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,11 +31,48 @@ const OFF_TIMEOUT: Duration = Duration::from_secs(120);
 /// Servers test their memory for minutes.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(600);
 
-pub(super) struct PowerOff;
+/// Sweeps and searches choose its stall.
+pub(super) const PRESET: Preset = ("power-off", Fault::PowerOff { stall_ms: None });
+
+pub(super) struct PowerOff {
+    pub stall_ms: u32,
+}
 
 impl Kind for PowerOff {
+    fn problems(&self) -> Vec<String> {
+        let problem = format!("fault.stall_ms: {} is too long; accepted: 0 to {MAX_STALL_MS}", self.stall_ms);
+        Vec::from_iter((self.stall_ms > MAX_STALL_MS).then_some(problem))
+    }
+
     fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
         if target.is_host() { only(target, "only one host can lose power", &ONE_HOST) } else { only_nodes(target) }
+    }
+
+    fn applies(&self, _: &Chosen, view: &ClusterView) -> Result<(), String> {
+        match self.stall_ms > 0 && view.has_old_disks {
+            true => Err(format!("{OLD_DISKS}; or cut the power without a stall: stall_ms = 0")),
+            false => Ok(()),
+        }
+    }
+
+    fn stall(&self, chosen: &Chosen, view: &ClusterView) -> Option<Stall> {
+        let members =
+            chosen.nodes.iter().filter(|node| node.role() == Role::Controller).map(|node| (node.clone(), DataDisk::Etcd));
+        let kubelets = view.kubelets().filter(|node| chosen.nodes.contains(node)).map(|node| (node.clone(), DataDisk::Volumes));
+        (self.stall_ms > 0).then(|| Stall { disks: members.chain(kubelets).collect(), ms: self.stall_ms })
+    }
+
+    fn profile(&self) -> Option<Profile> {
+        Some(Profile {
+            effect: Effect::Power,
+            tolerates: &[],
+            position: Position::Anywhere,
+            weight: 4,
+            holds_s: &[1, 1, 10],
+            min_hold_s: 0,
+            needs_restore: false,
+            cuts_power: true,
+        })
     }
 
     fn script(&self, scene: &Scene) -> Script {

@@ -6,6 +6,7 @@ use crate::kinds::{Kind, Scene};
 use crate::model::act::{Act, Claim};
 use crate::model::fault::Process;
 use crate::model::injector::{InjectError, Injector, Proof};
+use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
 use crate::vms::{DATA_DIR, Vms, WIPED_MARKER, override_unit};
@@ -32,6 +33,10 @@ impl Kind for ReplaceMember {
 
     fn needs_etcd(&self) -> bool {
         true
+    }
+
+    fn profile(&self) -> Option<Profile> {
+        None
     }
 
     fn script(&self, scene: &Scene) -> Script {

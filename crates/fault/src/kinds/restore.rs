@@ -9,6 +9,7 @@ use crate::kinds::replace_member::wipe;
 use crate::kinds::{Kind, Scene};
 use crate::model::act::{Act, Claim};
 use crate::model::fault::Process;
+use crate::model::profile::Profile;
 use crate::model::restore_limits::{restorable, restore_timeout};
 use crate::model::script::Script;
 use crate::model::target::{FaultTarget, NoTarget};
@@ -41,6 +42,10 @@ impl Kind for Restore {
 
     fn needs_etcd(&self) -> bool {
         true
+    }
+
+    fn profile(&self) -> Option<Profile> {
+        None
     }
 
     fn script(&self, scene: &Scene) -> Script {

@@ -4,6 +4,7 @@ use super::{NEEDS_MEMBERS, only_members};
 use crate::kinds::{Kind, Scene};
 use crate::model::act::{Act, Claim};
 use crate::model::fault::Process;
+use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
 use crate::model::time_bounds::Timing;
@@ -18,6 +19,10 @@ impl Kind for RollingRestart {
 
     fn needs_etcd(&self) -> bool {
         true
+    }
+
+    fn profile(&self) -> Option<Profile> {
+        None
     }
 
     fn script(&self, scene: &Scene) -> Script {

@@ -3,7 +3,9 @@
 use super::only_nodes;
 use crate::kinds::{Kind, Scene};
 use crate::model::act::{Act, CLOCK_TOLERANCE_SECONDS, Claim};
+use crate::model::fault::Fault;
 use crate::model::injector::Proof;
+use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
 use crate::vms::{STATE_DIR, Vms};
@@ -18,6 +20,11 @@ pub(crate) const UNSKEW_SCRIPT: &str = "/run/ktcw-drill/skew";
 /// has never run, no drill has stopped it.
 pub(crate) const TIME_STOPPED: &str = r#"time_stopped() { [ "$1" = inactive ] && [ "$2" != 0 ]; }
 "#;
+
+pub(super) const FORWARD: Preset = ("skew-clock", Fault::SkewClock { seconds: 300 });
+/// A step back beyond the start of a container confuses the kubelet, which is not the application's failure. After a recovery and its
+/// observation, every container is older than this.
+pub(super) const BACK: Preset = ("clock-back", Fault::SkewClock { seconds: -10 });
 
 pub(super) struct SkewClock {
     pub seconds: i32,
@@ -35,6 +42,20 @@ impl Kind for SkewClock {
 
     fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
         only_nodes(target)
+    }
+
+    /// The clock may only step while all containers are old; see [`BACK`]. The repair of a step forward is a step back too.
+    fn profile(&self) -> Option<Profile> {
+        Some(Profile {
+            effect: Effect::Clock,
+            tolerates: &[Effect::Pause],
+            position: Position::First,
+            weight: if self.seconds < 0 { 3 } else { 1 },
+            holds_s: &[10, 20],
+            min_hold_s: 10,
+            needs_restore: true,
+            cuts_power: false,
+        })
     }
 
     fn script(&self, scene: &Scene) -> Script {

@@ -3,8 +3,9 @@
 use super::{only, only_nodes};
 use crate::kinds::{Kind, Scene};
 use crate::model::act::{Act, Claim};
-use crate::model::fault::{MAX_DELAY_MS, MAX_LOSS_PERCENT};
+use crate::model::fault::{Fault, MAX_DELAY_MS, MAX_LOSS_PERCENT};
 use crate::model::injector::Proof;
+use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
 use crate::model::view::HostView;
@@ -13,6 +14,9 @@ use ktcw_model::spec::NodeName;
 
 /// Whether `slow` or `slow_link` is in effect.
 pub(crate) const IS_SLOWED: &str = "tc qdisc show dev eth0 root | grep -qE 'netem|htb 6b74:'";
+
+pub(super) const DELAY: Preset = ("delay", Fault::Slow { delay_ms: 200, jitter_ms: 50, loss_percent: 0 });
+pub(super) const LOSS: Preset = ("loss", Fault::Slow { delay_ms: 0, jitter_ms: 0, loss_percent: 20 });
 
 pub(super) struct Slow {
     pub delay_ms: u32,
@@ -44,6 +48,19 @@ impl Kind for Slow {
 
     fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
         if target.is_host() { only(target, "a link has two ends", &[FaultTarget::TwoHosts]) } else { only_nodes(target) }
+    }
+
+    fn profile(&self) -> Option<Profile> {
+        Some(Profile {
+            effect: Effect::Network,
+            tolerates: &[Effect::Kill, Effect::Pause, Effect::Power],
+            position: Position::Anywhere,
+            weight: 1,
+            holds_s: &[10, 20],
+            min_hold_s: 10,
+            needs_restore: false,
+            cuts_power: false,
+        })
     }
 
     fn script(&self, scene: &Scene) -> Script {

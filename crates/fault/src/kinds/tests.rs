@@ -44,7 +44,7 @@ fn the_allowance_covers_the_whole_injection() {
 #[test]
 fn power_off_requires_a_reboot_as_proof() {
     let nodes = [NodeName::controller(0), NodeName::worker(1)];
-    let off = script(&Fault::PowerOff {}, &nodes, &three(), &Timing::native(), "");
+    let off = script(&Fault::PowerOff { stall_ms: None }, &nodes, &three(), &Timing::native(), "");
     let booted: Vec<&Claim> = off.claims.iter().filter(|claim| matches!(claim, Claim::Booted { .. })).collect();
     assert_eq!(booted, [&Claim::Booted { node: nodes[0].clone() }, &Claim::Booted { node: nodes[1].clone() }]);
     // A suspended VM continues without a reboot.
@@ -171,4 +171,19 @@ fn a_host_that_the_quorum_depends_on_is_refused() {
     let moved = two[0].nodes.remove(0);
     two[1].nodes.push(moved);
     assert_eq!(script_of("host-power-off", &two), Err(NoHost::HasQuorum { host: host("b"), held: 2, members: 3 }));
+}
+
+/// The schema lists all types, so a new one cannot be left out of sweeps and searches by accident.
+#[test]
+fn exactly_the_faults_with_a_profile_have_a_preset() {
+    let type_of = |fault: &Fault| serde_json::json!(fault)["type"].clone();
+    let presets = super::PRESETS.map(|(_, fault)| fault);
+    let of_etcd = crate::catalogue::built_in().expect("parses").into_iter().map(|drill| drill.fault);
+    let samples: Vec<Fault> = presets.iter().cloned().chain(of_etcd).chain([Fault::Upgrade {}]).collect();
+    for variant in schemars::schema_for!(Fault).as_value()["oneOf"].as_array().expect("variants") {
+        let name = &variant["properties"]["type"]["const"];
+        let fault =
+            samples.iter().find(|fault| type_of(fault) == *name).unwrap_or_else(|| panic!("{name} has no preset and no drill"));
+        assert_eq!(fault.kind().profile().is_some(), presets.contains(fault), "{name}");
+    }
 }

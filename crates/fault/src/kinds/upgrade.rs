@@ -1,6 +1,7 @@
 //! `upgrade`: stands for an upgrade in its report. `ktcw-vm upgrade` performs the steps itself, and there is nothing to undo.
 
 use crate::kinds::{Kind, Scene};
+use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
 
@@ -13,6 +14,10 @@ impl Kind for Upgrade {
 
     fn accepts(&self, _: &FaultTarget) -> Result<(), String> {
         Ok(())
+    }
+
+    fn profile(&self) -> Option<Profile> {
+        None
     }
 
     fn script(&self, _: &Scene) -> Script {

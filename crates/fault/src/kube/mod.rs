@@ -1,5 +1,6 @@
 //! What faults and drills read from Kubernetes. Clusters that consist of etcd only have no `Kube`.
 
+pub mod claims;
 mod load_balancer;
 pub mod probes;
 
@@ -9,7 +10,7 @@ use futures::future::BoxFuture;
 use ktcw_model::spec::NodeName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// An address of the Kubernetes API.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
@@ -73,6 +74,9 @@ pub struct KubeView {
     /// Problems, one line each: API servers or nodes that are not ready, and leases without a holder.
     pub unready: Vec<String>,
     pub controller_kubelets: bool,
+    /// As in [`ClusterView`].
+    pub has_old_disks: bool,
+    pub foreign_claims: BTreeSet<String>,
 }
 
 /// Access to Kubernetes from the host.
@@ -98,7 +102,25 @@ pub trait Kube: Send + Sync {
 impl KubeView {
     /// Puts what Kubernetes has shown into a view of the whole cluster.
     pub fn complete(self, view: ClusterView) -> ClusterView {
-        let KubeView { control_planes, workers, lease_holders, vip_holder, controller_kubelets, unready: _ } = self;
-        ClusterView { control_planes, workers, lease_holders, vip_holder, controller_kubelets, ..view }
+        let KubeView {
+            control_planes,
+            workers,
+            lease_holders,
+            vip_holder,
+            controller_kubelets,
+            has_old_disks,
+            foreign_claims,
+            unready: _,
+        } = self;
+        ClusterView {
+            control_planes,
+            workers,
+            lease_holders,
+            vip_holder,
+            controller_kubelets,
+            has_old_disks,
+            foreign_claims,
+            ..view
+        }
     }
 }

@@ -147,6 +147,8 @@ impl Kube for ApiProbes {
                 lease_holders: leases.into_iter().filter_map(holder).collect(),
                 vip_holder: self.vip_holder().await,
                 controller_kubelets: self.plan.kubelets().count() > self.plan.workers().count(),
+                has_old_disks: self.plan.spec.vms.volume_disk_gib.is_none(),
+                foreign_claims: super::claims::foreign_claims(&self.kept).await.map_err(|error| error.to_string())?,
                 unready,
             })
         }

@@ -1,6 +1,7 @@
 //! The elements of a script: acts that change something, packet rules, and claims that must be confirmed.
 //! The journal stores acts, so their serialized form must stay readable.
 
+use crate::model::disk::{DataDisk, FilledDisk};
 use crate::model::fault::{Ports, Process, Side};
 use crate::model::target::TargetPod;
 use crate::model::time_bounds::Timing;
@@ -66,8 +67,32 @@ pub enum Act {
     },
     StallDisk {
         node: NodeName,
+        disk: DataDisk,
     },
-    UnstallDisk {
+    SlowDisk {
+        node: NodeName,
+        disk: DataDisk,
+        delay_ms: u32,
+    },
+    /// Ends a stall or a delay.
+    ReleaseDisk {
+        node: NodeName,
+        disk: DataDisk,
+    },
+    FailDisk {
+        node: NodeName,
+        disk: DataDisk,
+    },
+    /// If the disk fails writes: cuts the node's power, and starts it again.
+    RecoverDisk {
+        node: NodeName,
+        disk: DataDisk,
+    },
+    /// Flushes all disks once. From then on, the kernel keeps written data in memory for about 30 s, also after a reboot.
+    DelayWriteback {
+        node: NodeName,
+    },
+    ResetWriteback {
         node: NodeName,
     },
     Suspend {
@@ -157,17 +182,13 @@ pub enum Act {
         node: NodeName,
         from: Side,
     },
-    StallVolumes {
+    FillDisk {
         node: NodeName,
+        disk: FilledDisk,
     },
-    UnstallVolumes {
+    FreeDisk {
         node: NodeName,
-    },
-    FillVolumes {
-        node: NodeName,
-    },
-    FreeVolumes {
-        node: NodeName,
+        disk: FilledDisk,
     },
     // The following acts are requests to etcd, not to the injector.
     MoveLeader {
@@ -214,8 +235,13 @@ impl Act {
             | Act::Slow { node, .. }
             | Act::SlowLink { node, .. }
             | Act::Unslow { node }
-            | Act::StallDisk { node }
-            | Act::UnstallDisk { node }
+            | Act::StallDisk { node, .. }
+            | Act::SlowDisk { node, .. }
+            | Act::ReleaseDisk { node, .. }
+            | Act::FailDisk { node, .. }
+            | Act::RecoverDisk { node, .. }
+            | Act::DelayWriteback { node }
+            | Act::ResetWriteback { node }
             | Act::Suspend { node }
             | Act::Resume { node }
             | Act::ResetBackOff { node }
@@ -232,10 +258,8 @@ impl Act {
             | Act::Uncordon { node }
             | Act::Partition { node, .. }
             | Act::Reconnect { node, .. }
-            | Act::StallVolumes { node }
-            | Act::UnstallVolumes { node }
-            | Act::FillVolumes { node }
-            | Act::FreeVolumes { node }
+            | Act::FillDisk { node, .. }
+            | Act::FreeDisk { node, .. }
             | Act::Rejoin { node } => vec![node],
             Act::DeletePod { pod } | Act::KillPod { pod } | Act::PausePod { pod } | Act::ContinuePod { pod } => vec![&pod.node],
             Act::CutPower { nodes }
@@ -275,8 +299,14 @@ impl Act {
     pub fn powers_off(&self) -> &[NodeName] {
         match self {
             Act::CutPower { nodes } | Act::PowerOffHost { nodes, .. } => nodes,
+            Act::RecoverDisk { node, .. } => std::slice::from_ref(node),
             _ => &[],
         }
+    }
+
+    /// Whether its nodes cannot answer after it is done.
+    pub fn stops_vms(&self) -> bool {
+        !self.powers_off().is_empty() || matches!(self, Act::Suspend { .. })
     }
 
     /// Whether its nodes cannot answer before it is done.
@@ -284,10 +314,10 @@ impl Act {
         matches!(self, Act::PowerOnHost { .. } | Act::PowerOn { .. } | Act::Resume { .. })
     }
 
-    /// Whether connections through its nodes suffer.
+    /// Whether connections through its nodes suffer, from the act or from its repair.
     pub fn disturbs_connections(&self) -> bool {
         !self.powers_off().is_empty()
-            || matches!(self, Act::Suspend { .. } | Act::Slow { .. } | Act::SlowLink { .. } | Act::StallVolumes { .. })
+            || matches!(self, Act::Suspend { .. } | Act::Slow { .. } | Act::SlowLink { .. } | Act::FailDisk { .. })
             || matches!(self, Act::Cut { rules, .. } if rules.iter().any(|rule| rule.ports == Ports::All))
     }
 
@@ -304,6 +334,8 @@ impl Act {
             self,
             Act::Resume { .. }
                 | Act::Uncordon { .. }
+                | Act::RecoverDisk { .. }
+                | Act::ResetWriteback { .. }
                 | Act::PowerOn { .. }
                 | Act::PowerOnHost { .. }
                 | Act::Quota { .. }
@@ -336,8 +368,13 @@ impl fmt::Display for Act {
             Act::PowerOffHost { host, .. } => write!(f, "cut the power of {host}"),
             Act::PowerOnHost { host, .. } => write!(f, "restore the power of {host}"),
             Act::Unslow { node } => write!(f, "remove the packet delay on {node}"),
-            Act::StallDisk { node } => write!(f, "freeze etcd's disk on {node}"),
-            Act::UnstallDisk { node } => write!(f, "unfreeze etcd's disk on {node}"),
+            Act::StallDisk { node, disk } => write!(f, "stall the {disk} of {node}"),
+            Act::SlowDisk { node, disk, delay_ms } => write!(f, "delay writes to the {disk} of {node} by {delay_ms} ms"),
+            Act::ReleaseDisk { node, disk } => write!(f, "release the {disk} of {node}"),
+            Act::FailDisk { node, disk } => write!(f, "fail writes to the {disk} of {node}"),
+            Act::RecoverDisk { node, disk } => write!(f, "power {node} off and on, to recover its {disk}"),
+            Act::DelayWriteback { node } => write!(f, "flush the disks of {node}, and delay their writeback"),
+            Act::ResetWriteback { node } => write!(f, "reset the writeback of {node}"),
             Act::Suspend { node } => write!(f, "suspend {node}"),
             Act::Resume { node } => write!(f, "resume {node}"),
             Act::ResetBackOff { node } => write!(f, "restart the kubelet of {node}, to reset its back-off"),
@@ -365,10 +402,8 @@ impl fmt::Display for Act {
             Act::Uncordon { node } => write!(f, "uncordon {node}"),
             Act::Partition { node, from } => write!(f, "cut {node} off from its {}", from.as_str()),
             Act::Reconnect { node, from } => write!(f, "reconnect {node} to its {}", from.as_str()),
-            Act::StallVolumes { node } => write!(f, "stall the disk of {node}"),
-            Act::UnstallVolumes { node } => write!(f, "release the disk of {node}"),
-            Act::FillVolumes { node } => write!(f, "fill the disk of {node}"),
-            Act::FreeVolumes { node } => write!(f, "free the disk of {node}"),
+            Act::FillDisk { node, disk } => write!(f, "fill the {disk} of {node}"),
+            Act::FreeDisk { node, disk } => write!(f, "free the {disk} of {node}"),
             Act::Fill => f.write_str("fill the etcd database"),
             Act::FreeSpace => f.write_str("compact and defragment etcd, and clear the alarm"),
             Act::SaveSnapshot { .. } => f.write_str("save a snapshot"),
@@ -426,6 +461,16 @@ pub enum Claim {
     },
     DiskStalled {
         node: NodeName,
+        disk: DataDisk,
+    },
+    DiskSlowed {
+        node: NodeName,
+        disk: DataDisk,
+        delay_ms: u32,
+    },
+    DiskFailing {
+        node: NodeName,
+        disk: DataDisk,
     },
     Suspended {
         node: NodeName,
@@ -469,11 +514,9 @@ pub enum Claim {
         node: NodeName,
         from: Side,
     },
-    VolumesStalled {
+    DiskFull {
         node: NodeName,
-    },
-    VolumesFull {
-        node: NodeName,
+        disk: FilledDisk,
     },
     // The judge checks these after the run, in the status samples.
     /// The member does not respond.
@@ -507,10 +550,13 @@ pub enum Claim {
 }
 
 impl Claim {
-    /// Whether it must hold until the repair. Kubernetes may rightly end the others: it restarts a paused pod, and frees disk space.
+    /// Whether it must hold until the repair. Kubernetes may rightly end the others: it restarts a paused pod, and frees the system disk.
     pub fn must_last(&self) -> bool {
-        use Claim::{Drained, PodDeleted, PodKilled, PodPaused, VolumesFull};
-        !matches!(self, PodDeleted { .. } | PodKilled { .. } | PodPaused { .. } | VolumesFull { .. } | Drained { .. })
+        use Claim::{DiskFull, Drained, PodDeleted, PodKilled, PodPaused};
+        !matches!(
+            self,
+            PodDeleted { .. } | PodKilled { .. } | PodPaused { .. } | DiskFull { disk: FilledDisk::System, .. } | Drained { .. }
+        )
     }
 
     /// Whether the judge checks it after the run, not the injector during the run.
@@ -537,7 +583,9 @@ impl fmt::Display for Claim {
             Claim::Slowed { node, delay_ms, jitter_ms, loss_percent } => {
                 write!(f, "{node} delays its packets by {delay_ms} ± {jitter_ms} ms and drops {loss_percent} %")
             }
-            Claim::DiskStalled { node } => write!(f, "writes to etcd's disk on {node} are blocked"),
+            Claim::DiskStalled { node, disk } => write!(f, "the {disk} of {node} is stalled"),
+            Claim::DiskSlowed { node, disk, delay_ms } => write!(f, "the {disk} of {node} delays writes by {delay_ms} ms"),
+            Claim::DiskFailing { node, disk } => write!(f, "the {disk} of {node} fails writes"),
             Claim::Suspended { node } => write!(f, "{node} is suspended"),
             Claim::PoweredOff { node } => write!(f, "{node} is switched off"),
             Claim::HostDown { host, .. } => write!(f, "host {host} is down"),
@@ -549,8 +597,7 @@ impl fmt::Display for Claim {
             Claim::PodPaused { pod } => write!(f, "pod {} is paused", pod.name),
             Claim::Drained { node } => write!(f, "{node} is drained"),
             Claim::Partitioned { node, from } => write!(f, "{node} does not reach its {}", from.as_str()),
-            Claim::VolumesStalled { node } => write!(f, "writes to the disk of {node} are blocked"),
-            Claim::VolumesFull { node } => write!(f, "the disk of {node} is full"),
+            Claim::DiskFull { node, disk } => write!(f, "the {disk} of {node} is full"),
             Claim::Wiped { node } => write!(f, "{node} has no etcd data"),
             Claim::Silent { node } => write!(f, "etcd on {node} does not respond"),
             Claim::LeaderMoved { from } => write!(f, "{from} is no longer the leader"),

@@ -1,5 +1,6 @@
 //! Faults and their options, as in drill files and labs. The doc comments are part of the published JSON schemas.
 
+use crate::model::disk::FilledDisk;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -18,7 +19,13 @@ pub enum Fault {
     /// Suspends the VM, including its clock.
     Freeze {},
     /// Switches the VM off without a shutdown. The repair switches it on.
-    PowerOff {},
+    PowerOff {
+        /// For how many milliseconds its disks stall first, so that the cut loses what was still in memory. 0: no stall.
+        /// Default: 2000 in a drill with a client, and otherwise 0.
+        #[schemars(range(max = MAX_STALL_MS))]
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        stall_ms: Option<u32>,
+    },
     /// Asks the leader to hand over to a follower.
     MoveLeader {},
     /// Restarts the targets one after the other, each after the one before is healthy.
@@ -45,10 +52,20 @@ pub enum Fault {
         #[schemars(range(max = MAX_LOSS_PERCENT))]
         loss_percent: u8,
     },
-    /// Blocks all writes. With etcd members as the target, to etcd's disk; otherwise to the system disk, which has the volumes of pods.
+    /// Stops a disk without flushing it first: etcd's disk on a controller, and the volume disk on a worker or on the node of a pod.
     StallDisk {},
-    /// Fills the disk that has the volumes of the node's pods.
-    FillDisk {},
+    /// Delays each write and each flush of the same disk as `stall-disk`, by 1 to 5000 ms.
+    SlowDisk {
+        #[schemars(range(min = 1, max = MAX_DISK_DELAY_MS))]
+        delay_ms: u32,
+    },
+    /// Fails each write to the same disk as `stall-disk`. The repair cuts the node's power, and starts it again.
+    FailDisk {},
+    /// Fills a disk, by default the one for volumes.
+    FillDisk {
+        #[serde(default)]
+        disk: FilledDisk,
+    },
     /// Deletes pods with their normal grace period.
     DeletePod {},
     /// Kills all processes of pods with SIGKILL. The kubelet restarts their containers.
@@ -90,10 +107,20 @@ impl Fault {
         }
     }
 
+    /// For how many milliseconds disks stall before it cuts the power. 0 for other faults.
+    pub fn stall_ms(&self) -> u32 {
+        if let Fault::PowerOff { stall_ms: Some(ms) } = self { *ms } else { 0 }
+    }
+
+    /// A power cut that does not set its stall gets this one. Other faults stay as they are.
+    pub fn or_stall(&self, ms: u32) -> Fault {
+        if matches!(self, Fault::PowerOff { stall_ms: None }) { Fault::PowerOff { stall_ms: Some(ms) } } else { self.clone() }
+    }
+
     /// Whether only the pods of an application can show its effect.
     pub fn is_for_pods(&self) -> bool {
         use Fault::{DeletePod, Drain, FillDisk, KillPod, Partition, PausePod};
-        matches!(self, DeletePod {} | KillPod {} | PausePod {} | Drain {} | Partition { .. } | FillDisk {})
+        matches!(self, DeletePod {} | KillPod {} | PausePod {} | Drain {} | Partition { .. } | FillDisk { .. })
     }
 
     /// The process that the fault stops or pauses, if it is a single one.
@@ -206,6 +233,15 @@ impl Side {
 pub const MAX_DELAY_MS: u32 = 5000;
 
 pub const MAX_LOSS_PERCENT: u8 = 50;
+
+/// The stall before a power cut. A client writes at least once a second, so several of its writes fall into this time.
+pub const DEFAULT_STALL_MS: u32 = 2000;
+
+/// The stall does not count as an outage, so a longer one should be a `stall-disk` of its own.
+pub const MAX_STALL_MS: u32 = 30_000;
+
+/// Maximum delay of `slow-disk`. Its proof waits for a flush, which takes a few times as long.
+pub const MAX_DISK_DELAY_MS: u32 = 5000;
 
 /// Maximum of `room_mib`: enough to see the alarm, and quick to fill.
 pub const MAX_ROOM_MIB: u32 = 256;

@@ -2,9 +2,11 @@
 
 pub mod act;
 pub mod clock;
+pub mod disk;
 pub mod fault;
 pub mod injector;
 pub mod packets;
+pub mod profile;
 pub mod restore_limits;
 pub mod script;
 pub mod target;

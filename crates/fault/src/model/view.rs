@@ -1,11 +1,12 @@
 //! The observed cluster, from which the targets of a fault are chosen.
 
+use crate::model::disk::{Volume, is_on_volume_disk};
 use crate::model::target::TargetPod;
 use ktcw_clients::etcd::{Id, current_leader};
 use ktcw_model::spec::{HostName, NodeName, Role};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// State of a cluster before the fault.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -25,12 +26,32 @@ pub struct ClusterView {
     /// Whether the controllers run kubelets too.
     #[serde(default)]
     pub controller_kubelets: bool,
+    /// An older version created the cluster, without volume disks and without the device mapper.
+    #[serde(default)]
+    pub has_old_disks: bool,
+    /// The claims whose data is not on a volume disk, such as those of Longhorn or NFS, as `NAMESPACE/NAME`.
+    #[serde(skip)]
+    pub foreign_claims: BTreeSet<String>,
     /// Empty unless a drill watches an application.
     #[serde(skip)]
     pub pods: Vec<PodView>,
 }
 
 impl ClusterView {
+    /// The nodes that can run pods.
+    pub fn kubelets(&self) -> impl Iterator<Item = &NodeName> {
+        self.control_planes.iter().filter(|_| self.controller_kubelets).chain(self.workers.iter().map(|worker| &worker.node))
+    }
+
+    /// Whether this volume of a pod is on the volume disk of the pod's node.
+    pub fn is_on_volume_disk(&self, pod: &TargetPod, volume: &Volume) -> bool {
+        match volume {
+            Volume::Claim(name) => !self.foreign_claims.contains(&format!("{}/{name}", pod.namespace)),
+            Volume::HostPath(path) => is_on_volume_disk(path),
+            Volume::Other(_) => false,
+        }
+    }
+
     /// Largest database size of the members, in bytes.
     pub fn database_size(&self) -> i64 {
         self.members.iter().map(|member| member.db_bytes).max().unwrap_or(0)
@@ -79,6 +100,7 @@ pub struct PodView {
     pub is_match: bool,
     /// Its number in the target `replicas`. `None`: it does not match, or belongs to a Job.
     pub replica: Option<usize>,
+    pub volumes: Vec<Volume>,
 }
 
 /// A physical host that runs nodes of the cluster.

@@ -62,7 +62,7 @@ fn fill(manifest: &str, spec: &ClusterSpec, addresses: &AddressPlan, versions: &
         .replace("{{ public_service_type }}", if spec.settings.has_addon("load-balancer") { "LoadBalancer" } else { "NodePort" })
         .replace("{{ dns_service }}", &addresses.dns_service().to_string())
         .replace("{{ load_balancer_addresses }}", &format!("{first}-{last}"))
-        .replace("{{ root_disk_gib }}", &spec.vms.root_disk_gib.to_string())
+        .replace("{{ volume_disk_gib }}", &spec.vms.volume_capacity_gib().to_string())
         .replace("{{ image coredns }}", &format!("localhost/ktcw/coredns:{}", versions.coredns))
         .replace("{{ image pause }}", &format!("localhost/ktcw/pause:{}", versions.pause));
     for (program, version) in &versions.addons {

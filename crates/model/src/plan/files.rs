@@ -177,6 +177,8 @@ pub(super) fn of_node(facts: &Facts, node: &NodeName, control_plane: bool) -> Ve
         ),
         plain("/etc/resolv.conf", format!("nameserver {}\n", facts.gateway(node))),
         plain("/etc/pam.d/sshd", include_str!("../../../../cloud-init/pam-sshd")),
+        FilePlan { mode: 0o755, ..plain("/usr/local/sbin/ktcw-disk", include_str!("../../../../cloud-init/disk.sh")) },
+        plain("/etc/systemd/system/ktcw-disk@.service", include_str!("../../../../cloud-init/disk.service")),
         plain("/etc/iscsi/initiatorname.iscsi", format!("InitiatorName=iqn.1993-08.org.debian:{}:{node}\n", facts.spec.name)),
         plain(
             "/etc/modules-load.d/ktcw.conf",
@@ -230,7 +232,6 @@ fn controller(facts: &Facts, node: &NodeName, ip: Ipv4Addr, control_plane: bool,
     let endpoints = join(members().map(|(ip, _)| format!("https://{ip}:2379")));
     files.extend([
         text("/etc/environment", 0o644, Environment { endpoints, control_plane }),
-        plain("/etc/systemd/system/ktcw-etcd-disk.service", include_str!("../../../../cloud-init/etcd-disk.service")),
         plain("/etc/systemd/system/var-lib-etcd.mount", include_str!("../../../../cloud-init/var-lib-etcd.mount")),
         facts.unit(Component::Etcd, etcd),
         // etcd restarts when this file changes. Its unit also changes with the list of members, which needs no restart.
@@ -291,6 +292,8 @@ fn kubelet(facts: &Facts, node: &NodeName, ip: Ipv4Addr, files: &mut Vec<FilePla
         facts
             .unit(Component::Kubelet, Kubelet { name: node, ip, topology: facts.topology(node), versions: facts.versions(node) }),
         text("/etc/kubernetes/kubelet.yaml", 0o644, config),
+        plain("/etc/systemd/system/var-lib-volumes.mount", include_str!("../../../../cloud-init/var-lib-volumes.mount")),
+        plain("/etc/systemd/system/ktcw-drill-settings.service", include_str!("../../../../cloud-init/drill-settings.service")),
         plain("/etc/containerd/node.toml", include_str!("../../../../cloud-init/containerd.toml")),
         plain("/etc/systemd/system/containerd.service.d/ktcw.conf", include_str!("../../../../cloud-init/containerd.conf")),
     ]);

@@ -301,6 +301,21 @@ pub enum DiskKind {
     Seed,
     /// Empty qcow2 for etcd's data. Must never use `cache=unsafe`, because etcd relies on flushes.
     Etcd { size_gib: u16 },
+    /// Empty qcow2 for the volumes of pods. A node formats it and mounts it at [`VOLUMES_DIR`] before it starts a kubelet.
+    Volumes { size_gib: u16 },
+}
+
+/// The mount point of the volume disk. The add-on `storage` creates a directory there for each claim.
+pub const VOLUMES_DIR: &str = "/var/lib/volumes";
+
+impl DiskKind {
+    /// The size in bytes of a disk that can grow. `None` for the others.
+    pub fn growable_size(&self) -> Option<u64> {
+        match *self {
+            DiskKind::Root { size_gib } | DiskKind::Volumes { size_gib } => Some(u64::from(size_gib) << 30),
+            DiskKind::Seed | DiskKind::Etcd { .. } => None,
+        }
+    }
 }
 
 impl Plan {
@@ -431,6 +446,12 @@ fn node(facts: &files::Facts, resolved: &Resolved, cluster: &ClusterName, name: 
             kind: DiskKind::Etcd { size_gib: spec.vms.etcd_disk_gib },
         });
     }
+    // Controllers get one too, because `--controller-kubelet` does not restart their VMs. Until then it stays blank.
+    disks.extend(spec.vms.volume_disk_gib.map(|size_gib| DiskPlan {
+        target: if role == Role::Controller { "vdd" } else { "vdc" }.to_owned(),
+        volume: format!("{name}-volumes.qcow2"),
+        kind: DiskKind::Volumes { size_gib },
+    }));
     let uuid = identity::uuid(cluster, &name.to_string());
     let mac = identity::mac(&spec.name, &name);
     NodePlan {

@@ -24,7 +24,7 @@ pub fn is_image(volume: &str) -> bool {
 
 /// Whether a volume in a cluster's own pool has the name of a node's disk. Other volumes belong to someone else.
 pub fn is_disk(volume: &str) -> bool {
-    let node = ["-root.qcow2", "-etcd.qcow2", "-seed.iso"].iter().find_map(|end| volume.strip_suffix(end));
+    let node = ["-root.qcow2", "-etcd.qcow2", "-volumes.qcow2", "-seed.iso"].iter().find_map(|end| volume.strip_suffix(end));
     node.is_some_and(|node| NodeName::parse(node).is_ok())
 }
 

@@ -112,9 +112,17 @@ pub struct VmSpec {
     pub etcd_disk_gib: u16,
     /// Virtual size of the root disk. It is an overlay: only written blocks use space on the host.
     pub root_disk_gib: u16,
+    /// Virtual size of the disk for the volumes of pods. `None`: an older version created the cluster, with volumes on the root disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume_disk_gib: Option<u16>,
 }
 
 impl VmSpec {
+    /// The size of the disk that has a node's volumes, in GiB.
+    pub fn volume_capacity_gib(&self) -> u16 {
+        self.volume_disk_gib.unwrap_or(self.root_disk_gib)
+    }
+
     /// Memory of a VM with this role, in MiB.
     pub fn memory_mib(&self, role: Role) -> u32 {
         match role {

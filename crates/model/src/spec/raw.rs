@@ -49,6 +49,8 @@ pub struct RawSpec {
     pub etcd_disk: Option<u64>,
     /// Virtual size of the root disk in GiB, 10 (the image's own) to 512. Default 10. The file system grows at boot.
     pub root_disk: Option<u64>,
+    /// Virtual size of the disk for the volumes of pods in GiB, 1 to 512. Default 10. It can grow later.
+    pub volume_disk: Option<u64>,
     /// `auto` (default), `kvm` or `tcg`.
     pub accel: Option<AccelChoice>,
     /// Without KVM, run the clocks of the VMs this many times slower, 1 to 32. Default: chosen for the host and the cluster.
@@ -118,6 +120,7 @@ impl RawSpec {
             cpus: self.cpus.or(other.cpus),
             etcd_disk: self.etcd_disk.or(other.etcd_disk),
             root_disk: self.root_disk.or(other.root_disk),
+            volume_disk: self.volume_disk.or(other.volume_disk),
             accel: self.accel.or(other.accel),
             time_dilation: self.time_dilation.or(other.time_dilation),
             kernel: self.kernel.or(other.kernel),
@@ -208,6 +211,7 @@ impl From<&ClusterSpec> for RawSpec {
             cpus: Some(vms.cpus.into()),
             etcd_disk: Some(vms.etcd_disk_gib.into()),
             root_disk: Some(vms.root_disk_gib.into()),
+            volume_disk: Some(vms.volume_capacity_gib().into()),
             accel: Some(*accel),
             time_dilation: time_dilation.map(|dilation| dilation.factor().into()),
             kernel: kernel.as_ref().map(|kernel| kernel.path.clone()),
@@ -328,7 +332,7 @@ mod tests {
         for text in [
             "",
             "etcd = 5\ncontrol-planes = 2\nworkers = 1\nsubnet = \"192.168.9.0/24\"\nisolated = true",
-            "accel = \"tcg\"\nkernel = \"/k\"\ninitrd = \"/i\"\nkernel-args = \"a=b\"\ncpus = 2\netcd-disk = 4\nroot-disk = 20",
+            "accel = \"tcg\"\nkernel = \"/k\"\ninitrd = \"/i\"\nkernel-args = \"a=b\"\ncpus = 2\netcd-disk = 4\nroot-disk = 20\nvolume-disk = 5",
         ] {
             let spec = crate::spec::validate(&parse_config(text).0).expect("a spec");
             assert_eq!(crate::spec::validate(&RawSpec::from(&spec)), Ok(spec), "{text}");

@@ -1,7 +1,7 @@
 //! The JSON schema of `cluster.toml`, for editors. It uses the limits from `validate`.
 //! JSON Schema cannot express that address ranges overlap or have host bits set; only `validate` finds those problems.
 
-use super::validate::{Bound, CONTROLLER_MEMORY, CPUS, ETCD_DISK, ROOT_DISK, TIME_DILATION, WORKER_MEMORY};
+use super::validate::{Bound, CONTROLLER_MEMORY, CPUS, ETCD_DISK, ROOT_DISK, TIME_DILATION, VOLUME_DISK, WORKER_MEMORY};
 use super::{MAX_ETCD, MAX_WORKERS, RawSpec};
 use serde_json::{Map, Value, json};
 
@@ -54,6 +54,7 @@ fn constraints(key: &str) -> Map<String, Value> {
         "cpus" => within(&CPUS),
         "etcd-disk" => within(&ETCD_DISK),
         "root-disk" => within(&ROOT_DISK),
+        "volume-disk" => within(&VOLUME_DISK),
         "time-dilation" => within(&TIME_DILATION),
         "addons" => {
             let names: Vec<&str> = crate::addons::optional().map(|addon| addon.name).chain(["none"]).collect();
@@ -149,6 +150,8 @@ mod tests {
         "etcd-disk = 64",
         "root-disk = 10",
         "root-disk = 512",
+        "volume-disk = 1",
+        "volume-disk = 512",
         "time-dilation = 1",
         "time-dilation = 32",
         "accel = \"auto\"",
@@ -230,6 +233,8 @@ mod tests {
         "etcd-disk = 65",
         "root-disk = 9",
         "root-disk = 513",
+        "volume-disk = 0",
+        "volume-disk = 513",
         "accel = \"fast\"",
         "accel = \"KVM\"",
         "accel = true",
@@ -263,7 +268,17 @@ mod tests {
     #[test]
     fn the_schema_and_the_parser_have_the_same_limits() {
         let validator = validator();
-        let keys = ["etcd", "control-planes", "workers", "controller-mem", "worker-mem", "cpus", "etcd-disk", "root-disk"];
+        let keys = [
+            "etcd",
+            "control-planes",
+            "workers",
+            "controller-mem",
+            "worker-mem",
+            "cpus",
+            "etcd-disk",
+            "root-disk",
+            "volume-disk",
+        ];
         for key in keys {
             for number in (0..70_u64).chain([511, 512, 513, 767, 768, 769, 65_535, 65_536, 65_537, 1 << 40]) {
                 let text = format!("{key} = {number}");

@@ -51,8 +51,10 @@ pub(super) const WORKER_MEMORY: Bound = bound("worker-mem", 1024, 512, 65536, " 
 pub(super) const CPUS: Bound = bound("cpus", 1, 1, 16, "");
 pub(super) const ETCD_DISK: Bound = bound("etcd-disk", 2, 1, 64, " GiB");
 pub(super) const ROOT_DISK: Bound = bound("root-disk", BASE_DISK_GIB, BASE_DISK_GIB, 512, " GiB");
+pub(super) const VOLUME_DISK: Bound = bound("volume-disk", 10, 1, 512, " GiB");
 pub(super) const TIME_DILATION: Bound = bound("time-dilation", 1, 1, Dilation::MAX.factor() as u64, "");
-const BOUNDS: [&Bound; 7] = [&WORKERS, &CONTROLLER_MEMORY, &WORKER_MEMORY, &CPUS, &ETCD_DISK, &ROOT_DISK, &TIME_DILATION];
+const BOUNDS: [&Bound; 8] =
+    [&WORKERS, &CONTROLLER_MEMORY, &WORKER_MEMORY, &CPUS, &ETCD_DISK, &ROOT_DISK, &VOLUME_DISK, &TIME_DILATION];
 const ETCD_SIZES: &str = "1, 3, 5 or 7";
 
 /// Describes the valid numbers for a flag or config key. Also used in errors about values that are not numbers.
@@ -106,6 +108,7 @@ pub fn validate_existing(raw: &RawSpec, existing: Option<&ClusterSpec>) -> Resul
     let cpus = within(&CPUS, raw.cpus);
     let etcd_disk = within(&ETCD_DISK, raw.etcd_disk);
     let root_disk = within(&ROOT_DISK, raw.root_disk);
+    let volume_disk = within(&VOLUME_DISK, raw.volume_disk);
     if within(&TIME_DILATION, raw.time_dilation) > 1 && raw.accel == Some(AccelChoice::Kvm) {
         let message = "must be 1 with --accel kvm; only emulated VMs (--accel tcg) can have slower clocks".to_owned();
         problems.push(Problem { field: "time-dilation", message });
@@ -155,6 +158,7 @@ pub fn validate_existing(raw: &RawSpec, existing: Option<&ClusterSpec>) -> Resul
             cpus: small(cpus),
             etcd_disk_gib: u16::try_from(etcd_disk).unwrap_or(u16::MAX),
             root_disk_gib: u16::try_from(root_disk).unwrap_or(u16::MAX),
+            volume_disk_gib: Some(u16::try_from(volume_disk).unwrap_or(u16::MAX)),
         },
         accel: raw.accel.unwrap_or(AccelChoice::Auto),
         time_dilation: raw.time_dilation.and_then(|factor| factor.try_into().ok()),

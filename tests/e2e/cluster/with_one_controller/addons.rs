@@ -89,6 +89,6 @@ fn a_claim_larger_than_the_disk_is_refused() {
     let cluster = ready();
     let spec = json!({ "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "11Gi" } } });
     let claim = json!({ "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": { "name": "large" }, "spec": spec });
-    apply(&cluster, &claim).exits(1).mentions("10 GiB").mentions("--root-disk");
+    apply(&cluster, &claim).exits(1).mentions("10 GiB").mentions("--volume-disk");
     cluster.unchanged();
 }

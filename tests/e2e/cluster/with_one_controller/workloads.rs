@@ -85,7 +85,7 @@ fn a_claim_gets_a_volume_that_is_deleted_with_it() {
     eventually("the volume is deleted", Duration::from_secs(60), || {
         cluster.run(&["kubectl", "get", "pv", "-o", "name"]).exits(0).out.is_empty()
     });
-    assert_eq!(cluster.on(&node, "ls /var/lib/volumes"), "");
+    assert_eq!(cluster.on(&node, "ls /var/lib/volumes"), "lost+found");
     cluster.put_back();
 }
 

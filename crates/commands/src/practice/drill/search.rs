@@ -26,7 +26,7 @@ pub struct SearchRequest {
     /// Default: that of the search in `directory`, the drill's, or a random one.
     pub seed: Option<u64>,
     pub shard: Shard,
-    /// Names from `FAULTS`. Empty: all.
+    /// Names from `PRESETS`. Empty: all.
     pub faults: Vec<String>,
     /// Real time. The search stops after the run during which it is spent.
     pub budget: Duration,

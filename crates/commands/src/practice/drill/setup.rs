@@ -225,7 +225,7 @@ impl Runner<'_> {
         {
             return Err(explain(&context.plan, RunError::Leftovers(left.to_string())));
         }
-        // A power cut must test the writes of the run, not those of the installation.
+        // Each run begins with a flush, which would otherwise write the whole installation again.
         let guests = session.guests()?;
         try_join_all(
             session.plan.kubelets().map(|node| run_ok(&*guests, &node.name, Cmd::new("sync", Duration::from_secs(120)))),

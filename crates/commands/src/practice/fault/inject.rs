@@ -14,11 +14,13 @@ use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::faults::DrillContext;
 use ktcw_fault::choose::{Request, choose};
 use ktcw_fault::etcd::{statuses, views};
-use ktcw_fault::inject::{PROOF_TIMEOUT, await_proof, perform};
+use ktcw_fault::inject::{PROOF_TIMEOUT, await_proof, perform, stall_for};
 use ktcw_fault::injected::{conflict, ended_by};
 use ktcw_fault::kinds::{Scene, drain};
 use ktcw_fault::kube::Kube as _;
+use ktcw_fault::kube::claims::foreign_claims;
 use ktcw_fault::model::act::Act;
+use ktcw_fault::model::disk::Stall;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::injector::{FaultLog as _, Injector as _, Pending};
 use ktcw_fault::model::script::Script;
@@ -72,7 +74,7 @@ pub async fn inject(env: &Env, request: &InjectRequest) -> Result<Injected, OpEr
         context.repair_active_fault().await?;
     }
     let random = ktcw_state::random_id().as_fields().0;
-    let (chosen, script) = plan(&context, request, &fault, request.seed.unwrap_or(random.into())).await?;
+    let (chosen, stall, script) = plan(&context, request, &fault, request.seed.unwrap_or(random.into())).await?;
     let active = context.log.pending().map_err(OpError::failed)?;
     if let Some(why) = conflict(&active, &script) {
         let hint = format!("ktcw-vm fault repair ID -c {}", env.cluster);
@@ -96,12 +98,15 @@ pub async fn inject(env: &Env, request: &InjectRequest) -> Result<Injected, OpEr
                 .map_err(|error| OpError::failed(format!("could not start the process that ends the fault: {error}")))?;
             start_timers(&context, &script).await?;
         }
+        if let Some(stall) = &stall {
+            stall_disks(&context, stall).await?;
+        }
         let proving = perform_and_prove(&context, &script);
         let proofs = match script.inject.iter().all(Act::is_cancellable) {
             true => or_interrupted(&stop, "", proving).await??,
             false => proving.await?,
         };
-        for ended in ended_by(&active, &script) {
+        for ended in ended_by(&active, &script.inject) {
             context.log.clear(&ended.run).map_err(OpError::failed)?;
             env.status(&format!("the power cut has ended {ended}"));
         }
@@ -136,7 +141,12 @@ fn validate(request: &InjectRequest) -> Result<Fault, OpError> {
 }
 
 /// Chooses the targets by the rules of drills, and compiles the script.
-async fn plan(context: &DrillContext, request: &InjectRequest, fault: &Fault, seed: u64) -> Result<(Chosen, Script), OpError> {
+async fn plan(
+    context: &DrillContext,
+    request: &InjectRequest,
+    fault: &Fault,
+    seed: u64,
+) -> Result<(Chosen, Option<Stall>, Script), OpError> {
     let (target, api) = (&request.target, &context.kube.fresh);
     let mut view = observe(context, target).await?;
     // Without a namespace, a target that names no pods says nothing about an application.
@@ -145,12 +155,14 @@ async fn plan(context: &DrillContext, request: &InjectRequest, fault: &Fault, se
         let namespaces = if request.namespaces.is_empty() { vec!["default".to_owned()] } else { request.namespaces.clone() };
         let scope = Scope { namespaces, unready: None };
         view.pods = scope.views(api, target.selector().unwrap_or_default()).await.map_err(OpError::failed)?;
+        view.foreign_claims = foreign_claims(api).await.map_err(OpError::failed)?;
     }
     let (name, target) = (request.kind.clone(), target.clone());
     let wanted = Request { name, fault: fault.clone(), target, min_members: 0, min_control_planes: 0, min_workers: 0 };
     let chosen = choose(&wanted, &view, seed).map_err(|why| explain(&context.plan, why.into()))?;
     let refuse = |why: String| OpError::usage(format!("no fault was injected: {why}"));
-    if knows_application {
+    // Only the pods can show whether a partition separates anything.
+    if knows_application || !matches!(fault, Fault::Partition { .. }) {
         fault.kind().applies(&chosen, &view).map_err(refuse)?;
     }
     for node in chosen.nodes.iter().filter(|_| *fault == Fault::Drain {}) {
@@ -167,7 +179,8 @@ async fn plan(context: &DrillContext, request: &InjectRequest, fault: &Fault, se
     });
     // These claims need the samples of a drill.
     script.claims.retain(|claim| !claim.observed());
-    Ok((chosen, script))
+    let stall = fault.kind().stall(&chosen, &view);
+    Ok((chosen, stall, script))
 }
 
 /// Asks only for what the target needs, because an earlier fault may have stopped the API or etcd.
@@ -184,6 +197,7 @@ async fn observe(context: &DrillContext, target: &FaultTarget) -> Result<Cluster
         workers: plan.workers().map(|node| WorkerView { node: node.name.clone(), ready: true, pods: 0 }).collect(),
         hosts: vms.hosts(),
         controller_kubelets: plan.spec.settings.controller_kubelet,
+        has_old_disks: plan.spec.vms.volume_disk_gib.is_none(),
         ..ClusterView::default()
     };
     match target.lease().is_some() || matches!(target, Worker | BusiestWorker | VipHolder | HostOfVip) {
@@ -222,6 +236,16 @@ async fn start_timers(DrillContext { log, vms, etcd_cluster, .. }: &DrillContext
     let left = last_end.and_then(|end| Timestamp::now().duration_until(end).try_into().ok()).unwrap_or_default();
     let after = from_host(left) + script.allowance(&etcd_cluster.environment.timing) + TIMER_MARGIN;
     vms.arm(&acts, after).await.map_err(OpError::failed)
+}
+
+/// Returns when it is time to cut the power.
+async fn stall_disks(DrillContext { env, vms, .. }: &DrillContext, stall: &Stall) -> Result<(), OpError> {
+    stall.disks.iter().for_each(|(node, disk)| env.status(&format!("stalling the {disk} of {node} for {} ms", stall.ms)));
+    let stalled = join_all(stall.disks.iter().map(|(node, disk)| stall_for(vms, node, *disk, stall.length()))).await;
+    let Some(error) = stalled.into_iter().find_map(Result::err) else { return Ok(()) };
+    // While other faults are active, the repair does not search for leftovers.
+    join_all(stall.disks.iter().cloned().map(async |(node, disk)| vms.perform(&Act::ReleaseDisk { node, disk }).await)).await;
+    Err(OpError::failed(error))
 }
 
 /// Returns the evidence.

@@ -8,7 +8,7 @@ use ktcw_engine::env::Env;
 use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::faults::{DrillContext, not_repaired};
 use ktcw_fault::inject::repair::{RepairError, perform_each};
-use ktcw_fault::injected::{Release, release};
+use ktcw_fault::injected::{Release, ended_by, release};
 use ktcw_fault::model::injector::{FaultLog as _, Pending};
 use ktcw_model::cluster_time::{from_host, sleep};
 use ktcw_model::wait::retry;
@@ -72,8 +72,9 @@ pub(super) async fn repair_one(context: &DrillContext, id: &str) -> Result<Vec<S
     let attempt = || async { perform_each(etcd_cluster, vms, &acts, &|_| ()).await.map_err(|(_, error)| error) };
     let repaired = retry(format!("the repair of {id}"), plan.timers.boot_deadline(), attempt).await;
     repaired.map_err(|late| not_repaired(plan, &RepairError::NotRepaired(late.to_string())))?;
-    log.clear(id).map_err(OpError::failed)?;
-    Ok(vec![format!("{} ({id})", fault.drill)])
+    let clear =
+        |ended: &Pending| log.clear(&ended.run).map(|()| format!("{} ({})", ended.drill, ended.run)).map_err(OpError::failed);
+    ended_by(&others, &acts).into_iter().chain([fault]).map(clear).collect()
 }
 
 /// The real time until the fault must be repaired. `None`: it is gone, or its cluster is.

@@ -191,7 +191,11 @@ pub fn i6_same_members(record: &Record) -> Check {
 
 pub fn i7_no_alarm(record: &Record) -> Check {
     let title = "no etcd alarms, and no panics or fatal errors in the logs";
-    match (&record.after.alarms, &record.after.alarming_logs) {
+    // etcd exits by design when it cannot write its log.
+    let excused = || record.steps.iter().filter(|step| step.may_stop_programs()).flat_map(|step| &step.chosen.nodes);
+    let counts = |line: &&String| !excused().any(|node| line.starts_with(&format!("{node}: ")));
+    let lines = record.after.alarming_logs.as_ref().map(|lines| lines.iter().filter(counts).collect::<Vec<_>>());
+    match (&record.after.alarms, lines) {
         (Ok(alarms), Ok(lines)) if alarms.is_empty() && lines.is_empty() => Check::new("I7", title, Verdict::Pass, "none"),
         (Ok(alarms), Ok(lines)) => {
             let member = |id: &Id| record.after.ids.iter().position(|known| *known == Some(*id));

@@ -103,9 +103,13 @@ mod tests {
     #[test]
     fn without_a_running_quorum_no_member_can_acknowledge() {
         let process = Process::Etcd;
-        for fault in
-            [Fault::Kill { process }, Fault::Stop { process }, Fault::Pause { process }, Fault::Freeze {}, Fault::PowerOff {}]
-        {
+        for fault in [
+            Fault::Kill { process },
+            Fault::Stop { process },
+            Fault::Pause { process },
+            Fault::Freeze {},
+            Fault::PowerOff { stall_ms: None },
+        ] {
             let without = |failed: &[usize], members| without(&fault, failed, members);
             assert_eq!(without(&[0, 2], 3), [0, 1, 2], "{fault:?}");
             assert_eq!(without(&[1, 2], 4), [0, 1, 2, 3], "{fault:?}: losing half of an even number costs the quorum");
@@ -117,7 +121,7 @@ mod tests {
         }
         let servers = Fault::Kill { process: Process::KubeApiserver };
         assert_eq!(without(&servers, &[0, 1, 2], 3), NONE, "etcd keeps running");
-        let worker = script(&Fault::PowerOff {}, &[NodeName::worker(0)], &nodes(1), &Timing::native(), "");
+        let worker = script(&Fault::PowerOff { stall_ms: None }, &[NodeName::worker(0)], &nodes(1), &Timing::native(), "");
         assert!(without_quorum(&worker, &nodes(1)).is_empty());
     }
 

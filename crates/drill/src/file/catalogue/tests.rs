@@ -41,12 +41,9 @@ fn faults_of_the_api_last_longer_than_the_allowed_gap() {
 }
 
 #[test]
-fn drills_are_found_by_name_id_or_alias_and_typos_get_suggestions() {
+fn drills_are_found_by_name_or_id_and_typos_get_suggestions() {
     assert_eq!(find("leader-kill").expect("there").id, "D01");
     assert_eq!(find("d01").expect("there").name, "leader-kill");
-    for other in ["slow-disk", "D40"] {
-        assert_eq!(find(other).expect("there").name, "stalled-disk");
-    }
     let mut messages = Vec::new();
     for (slip, drill) in [
         ("kill-leader-now", Some("leader-kill")),

@@ -410,7 +410,10 @@ fn step_problems(lab: &Lab, step: &Step) -> Vec<String> {
         Some(fault) if fault.is_for_pods() => {
             vec!["labs do not support the faults and targets for applications".to_owned()]
         }
-        Some(Fault::StallDisk {}) if !lab.hit.is_members() => vec!["target: in a lab, this fault needs etcd members".to_owned()],
+        Some(fault) if fault.stall_ms() > 0 => vec!["fault.stall_ms: labs cut the power without a stall".to_owned()],
+        Some(Fault::StallDisk {} | Fault::SlowDisk { .. } | Fault::FailDisk {}) if !lab.hit.is_members() => {
+            vec!["target: in a lab, this fault needs etcd members".to_owned()]
+        }
         Some(fault) => fault.problems(&lab.hit),
         None => empty_selection_problem(lab, step.on).into_iter().collect(),
     }

@@ -69,7 +69,9 @@ impl FakeProcess {
             Act::Pause { process, .. } => set(format!("paused {process}"), Act::Continue { node: own, process }),
             Act::Cut { .. } => set("cut".to_owned(), Act::Uncut { node: own }),
             Act::Slow { .. } => set("slow".to_owned(), Act::Unslow { node: own }),
-            Act::StallDisk { .. } => set("stalled".to_owned(), Act::UnstallDisk { node: own }),
+            Act::StallDisk { disk, .. } | Act::SlowDisk { disk, .. } => {
+                set("disk".to_owned(), Act::ReleaseDisk { node: own, disk })
+            }
             Act::Suspend { .. } => set("suspended".to_owned(), Act::Resume { node: own }),
             Act::SkewClock { .. } => set("clock".to_owned(), Act::SetClock { node: own }),
             Act::ExpireCert { .. } => set("certificate".to_owned(), Act::RenewCert { node: own }),

@@ -2,9 +2,14 @@
 # Writes the volumes of this worker to standard output. Containers that use a volume are frozen meanwhile, so that a database finds
 # its files as after a power failure.
 set -eu
+# Otherwise a node that has lost its disk would give an empty archive. Clusters of older versions have their volumes on the root disk.
+if [ -e /etc/systemd/system/var-lib-volumes.mount ] && ! mountpoint --quiet /var/lib/volumes; then
+  echo "the volume disk is not mounted" >&2
+  exit 1
+fi
 containers=() polls=0
 for mounts in /proc/[0-9]*/mountinfo; do
-  if grep -qs ' /var/lib/volumes/' "$mounts" && cgroup=$(grep -so '/kubepods.*' "${mounts%/*}/cgroup"); then
+  if grep -qs -e ' /dev/mapper/volumes ' -e ' /var/lib/volumes/' "$mounts" && cgroup=$(grep -so '/kubepods.*' "${mounts%/*}/cgroup"); then
     containers+=("/sys/fs/cgroup$cgroup")
   fi
 done
@@ -16,4 +21,4 @@ for container in "${containers[@]}"; do
   while grep -qs 'frozen 0' "$container/cgroup.events" && ((++polls < 600)); do sleep 0.1; done
 done
 mkdir -p /var/lib/volumes
-tar --create --sparse --numeric-owner --xattrs --directory /var/lib/volumes .
+tar --create --sparse --numeric-owner --xattrs --exclude=./lost+found --directory /var/lib/volumes .

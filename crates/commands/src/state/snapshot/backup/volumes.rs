@@ -11,7 +11,7 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 
 const PACK: &[u8] = include_bytes!("pack-volumes.sh");
-const UNPACK: &str = "mkdir -p /var/lib/volumes && \
+const UNPACK: &str = "systemctl start var-lib-volumes.mount && \
     tar --extract --numeric-owner --xattrs --xattrs-include='*' --directory /var/lib/volumes && sync";
 
 /// Path of a worker's archive in a backup.

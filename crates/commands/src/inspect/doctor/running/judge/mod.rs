@@ -12,6 +12,7 @@ use ktcw_engine::records::upgrade::Upgrade;
 use ktcw_health::thresholds;
 use ktcw_health::thresholds::{ETCD_QUOTA_PERCENT, HOST_MEMORY_PERCENT, NODE_DISK_PERCENT, Severity, percent};
 use ktcw_model::plan::Plan;
+use ktcw_model::plan::VOLUMES_DIR;
 use ktcw_model::plural::counted;
 use ktcw_model::spec::{NodeName, failure_tolerance};
 use ktcw_model::step::{ClusterStep, NamedStep, NodeStep, StepId};
@@ -101,6 +102,7 @@ pub fn judge(plan: &Plan, facts: &Facts) -> Result<Vec<Line>, OpError> {
                     let defrag = format!("{look}; {}", inside("etcdctl defrag --cluster"));
                     if store > used / 2 { defrag } else { look }
                 }
+                VOLUMES_DIR => inside("up --volume-disk GIB"),
                 _ => inside(&format!("ssh {} -- journalctl --vacuum-size=100M", node.name)),
             };
             lines.push(line("disk", name, NODE_DISK_PERCENT.judge_share(*used, *all), text, next));

@@ -1,0 +1,78 @@
+//! The four disk faults, and the stall before a power cut.
+
+use super::world::Trait::*;
+use super::{CLIENT, PAUSE, POWER, SERVICE, Scenario, assert_right_verdicts, simulate};
+use crate::report::{html, text};
+use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
+
+const STALL: &str = "fault = { type = 'stall-disk' }\ntarget = { node-of = 'name=db-1' }";
+const SLOW: &str = "fault = { type = 'slow-disk', delay_ms = 200 }\ntarget = { node-of = 'name=db-1' }";
+const FAIL: &str = "fault = { type = 'fail-disk' }\ntarget = { node-of = 'name=db-1' }";
+const FILL: &str = "fault = { type = 'fill-disk' }\ntarget = { node-of = 'name=db-1' }";
+const PLAIN_CUT: &str = "fault = { type = 'power-off', stall_ms = 0 }\ntarget = { node-of = 'name=db-1' }";
+const DISK_FAULTS: &[&str] = &[STALL, SLOW, FAIL, FILL];
+
+const GAP_OF_1_S: &str = r#"hold = "2 s"
+client = { command = "client", max_gap = "1 s" }"#;
+/// The first fault's repair is due during the stall of the cut.
+const THEN_A_CUT: &str = r#"hold = "4 s"
+client = { command = "client", settle = "4 s" }
+then = [{ at = "5 s", fault = { type = "power-off" }, target = { node = "worker-1" }, hold = "1 s" }]"#;
+const THEN_A_FAILING_DISK: &str = r#"hold = "4 s"
+client = { command = "client", settle = "4 s" }
+then = [{ at = "1 s", fault = { type = "fail-disk" }, target = { node = "worker-1" }, hold = "1 s" }]"#;
+
+const LOST: &str = "acknowledged writes lost";
+
+pub(super) const SCENARIOS: &[Scenario] = &[
+    Scenario(&[WaitsForItsDisk], DISK_FAULTS, CLIENT, Pass, ""),
+    Scenario(&[GivesUpOnItsDisk], DISK_FAULTS, CLIENT, Fail, "recovery of the client's writes"),
+    Scenario(&[IgnoresDiskErrors], &[FAIL, FILL], CLIENT, Fail, LOST),
+    Scenario(&[AnswersBeforeFlush], &[POWER], CLIENT, Fail, LOST),
+    Scenario(&[AnswersBeforeFlush], &[PLAIN_CUT, STALL, SLOW], CLIENT, Pass, ""),
+    Scenario(&[AnswersBeforeFlush], &[STALL, SLOW], THEN_A_CUT, Fail, LOST),
+    Scenario(&[WaitsForItsDisk], DISK_FAULTS, THEN_A_CUT, Pass, ""),
+    // Neither the stall before a cut nor a failing disk counts as a gap, but the outage after a cut still does.
+    Scenario(&[WaitsForItsDisk], &[POWER, FAIL], GAP_OF_1_S, Pass, ""),
+    Scenario(&[WaitsForItsDisk, NoFailover], &[FAIL], GAP_OF_1_S, Pass, ""),
+    Scenario(&[WaitsForItsDisk, NoFailover], &[POWER, STALL, FILL], GAP_OF_1_S, Fail, "longest gap"),
+    Scenario(&[NeverStarts, KubeletIsSilent], &[FAIL], SERVICE, Fail, "db-1 is not restarted yet"),
+    Scenario(&[], &[PAUSE], THEN_A_FAILING_DISK, Pass, ""),
+    Scenario(&[], &[STALL, SLOW], THEN_A_FAILING_DISK, Invalid, "share one repair"),
+    Scenario(&[UsesEmptyDir], DISK_FAULTS, CLIENT, Invalid, "only emptyDir data of db-1"),
+    Scenario(&[FaultHasNoEffect], &[POWER, STALL, SLOW, FAIL, FILL], CLIENT, Invalid, "no proof"),
+];
+
+#[test]
+fn each_disk_fault_tells_a_defect_from_its_healthy_twin() {
+    assert_right_verdicts(SCENARIOS);
+}
+
+#[test]
+fn the_report_says_what_the_stall_has_shown_and_what_it_has_missed() {
+    let notes = |scenario: Scenario| {
+        let report = simulate(&scenario, 0);
+        let (page, text) = (html(&report).expect("a page"), text(&report, false));
+        let notes: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("  note      ")).collect();
+        assert!(report.judgement.result == scenario.3 && notes.iter().all(|note| page.contains(note)), "{text}");
+        notes.join("\n")
+    };
+    assert_eq!(notes(Scenario(&[], &[POWER], SERVICE, Pass, "")), "", "without a client, there is no stall");
+    let scenarios = [
+        Scenario(&[AnswersBeforeFlush], &[POWER], CLIENT, Fail, ""),
+        Scenario(&[LosesWrites, WaitsForItsDisk], &[POWER], CLIENT, Fail, ""),
+        Scenario(&[UsesEmptyDir], &[POWER], CLIENT, Pass, ""),
+        Scenario(&[AnswersBeforeFlush], &[PLAIN_CUT], CLIENT, Pass, ""),
+    ];
+    insta::assert_snapshot!(scenarios.map(notes).join("\n\n"));
+}
+
+#[test]
+fn times_count_from_one_cut_to_the_next() {
+    let two_cuts = r#"hold = "1 s"
+client = { command = "client" }
+then = [{ at = "20 s", fault = { type = "power-off", stall_ms = 7000 }, target = { node = "worker-1" }, hold = "1 s" }]"#;
+    let steps = simulate(&Scenario(&[], &[POWER], two_cuts, Pass, ""), 0).record.steps;
+    assert_eq!([0, 1].map(|nth| steps[nth].stalled().expect("a stall").length().as_secs()), [2, 7]);
+    assert_eq!(steps[1].inject.since(steps[0].inject).as_secs(), 20);
+}

@@ -1,0 +1,123 @@
+//! What the disk faults share: which disk they affect, and how they change its mapping. `cloud-init/disk.sh` creates that mapping.
+
+use crate::kinds::Scene;
+use crate::model::disk::DataDisk;
+use crate::model::target::{Chosen, TargetPod};
+use crate::model::view::{ClusterView, PodView};
+use ktcw_clients::ssh::quote;
+use ktcw_model::plural::examples;
+use ktcw_model::spec::{NodeName, Role};
+
+/// Without both options, `dmsetup` would flush the file system before it suspends the device.
+pub(super) const WITHOUT_FLUSH: &str = "--noflush --nolockfs";
+
+/// A node runs the scripts in this directory at each boot, before its kubelet. See `cloud-init/drill-settings.service`.
+pub(crate) const SETTINGS_DIR: &str = "/var/lib/ktcw/drill-settings";
+
+pub(super) const OLD_DISKS: &str = "an older version of ktcw-vm created this cluster, without the disks that this fault needs; \
+    to move it to this version: ktcw-vm snapshot export, then ktcw-vm snapshot import";
+
+/// A controller stands for its etcd member, unless it was chosen for its pods.
+fn target_disk(node: &NodeName, pods: &[TargetPod]) -> DataDisk {
+    if node.role() == Role::Controller && pods.is_empty() { DataDisk::Etcd } else { DataDisk::Volumes }
+}
+
+impl Scene<'_> {
+    pub(super) fn each_disk<T>(&self, make: impl Fn(NodeName, DataDisk) -> T) -> Vec<T> {
+        self.nodes.iter().map(|node| make(node.clone(), target_disk(node, self.pods))).collect()
+    }
+}
+
+/// Fails unless etcd or the application has data on one of the targets' disks.
+pub(super) fn check_has_data(chosen: &Chosen, view: &ClusterView) -> Result<(), String> {
+    let hits_etcd = chosen.nodes.iter().any(|node| target_disk(node, &chosen.pods) == DataDisk::Etcd);
+    if hits_etcd && !view.has_old_disks { Ok(()) } else { check_has_volumes(chosen, view) }
+}
+
+/// Fails unless all targets have a volume disk, and the application uses one of them. Without an application, the disks are enough.
+pub(super) fn check_has_volumes(chosen: &Chosen, view: &ClusterView) -> Result<(), String> {
+    if view.has_old_disks {
+        return Err(OLD_DISKS.to_owned());
+    }
+    if let Some(node) = chosen.nodes.iter().find(|node| !view.kubelets().any(|kubelet| kubelet == *node)) {
+        return Err(format!("{node} runs no pods, so it has no volumes"));
+    }
+    let is_target =
+        |it: &&PodView| if chosen.pods.is_empty() { chosen.nodes.contains(&it.pod.node) } else { chosen.pods.contains(&it.pod) };
+    let pods = || view.pods.iter().filter(is_target);
+    if view.pods.is_empty() || pods().any(|it| it.volumes.iter().any(|volume| view.is_on_volume_disk(&it.pod, volume))) {
+        return Ok(());
+    }
+    Err(match &volumes_elsewhere(pods(), view)[..] {
+        [] => format!("the target pods have no volume on {}", chosen.names()),
+        others => format!("the target pods have nothing on the volume disk of {}, only {}", chosen.names(), examples(others)),
+    })
+}
+
+/// The volumes of these pods that are not on a volume disk, each like `emptyDir data of db-0`.
+pub fn volumes_elsewhere<'a>(pods: impl Iterator<Item = &'a PodView>, view: &ClusterView) -> Vec<String> {
+    let all = pods.flat_map(|it| it.volumes.iter().map(|volume| (&it.pod, volume)));
+    all.filter(|(pod, volume)| !view.is_on_volume_disk(pod, volume))
+        .map(|(pod, volume)| format!("{volume} of {}", pod.name))
+        .collect()
+}
+
+/// Sets `$sectors`, `$target` (`linear`, `delay` or `flakey`), `$device` and `$options` from the disk's current mapping.
+pub(super) fn read_mapping(disk: DataDisk) -> String {
+    format!("table=$(dmsetup table {}) || exit\nread -r _ sectors target device options <<<\"$table\"\n", disk.name())
+}
+
+/// Replaces the mapping, and ends a stall. It must follow `read_mapping`.
+pub(super) fn remap(disk: DataDisk, mapping: &str) -> String {
+    format!("dmsetup load {0} --table \"0 $sectors {mapping}\"\ndmsetup resume {WITHOUT_FLUSH} {0}\n", disk.name())
+}
+
+/// Ends a stall or a delay. A disk that fails writes stays as it is, because only a power cut shows what it has lost.
+pub(crate) fn release(disk: DataDisk) -> String {
+    format!("{}[ \"$target\" != flakey ] || exit 0\n{}", read_mapping(disk), remap(disk, "linear $device 0"))
+}
+
+/// Runs `script` now, and at each boot until `remove_setting`.
+pub(super) fn apply_setting(name: &str, script: &str) -> String {
+    let (file, text) = (format!("{SETTINGS_DIR}/{name}"), quote(&format!("#!/bin/sh\nset -e\n{script}")));
+    format!("mkdir -p {SETTINGS_DIR}\nprintf %s {text} >{file}\nchmod +x {file}\nsync {file}\n{file}\n")
+}
+
+/// Runs `undo` if the setting is there. Its file goes last, so that an interrupted removal is still found.
+pub(super) fn remove_setting(name: &str, undo: &str) -> String {
+    format!("if [ -e {SETTINGS_DIR}/{name} ]; then\n{undo}rm {SETTINGS_DIR}/{name}\nsync {SETTINGS_DIR}\nfi\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::disk::Volume;
+    use crate::model::view::WorkerView;
+
+    #[test]
+    fn a_disk_fault_applies_only_where_it_reaches_data() {
+        let (worker, controller) = (NodeName::worker(0), NodeName::controller(0));
+        let with = |volumes: &[Volume]| {
+            let [namespace, name, uid] = ["shop", "db-0", "1"].map(str::to_owned);
+            let pod = TargetPod { namespace, name, uid, node: worker.clone(), containers: Vec::new() };
+            ClusterView {
+                workers: vec![WorkerView { node: worker.clone(), ready: true, pods: 1 }],
+                pods: vec![PodView { pod, owner: None, is_match: true, replica: None, volumes: volumes.to_vec() }],
+                foreign_claims: ["shop/longhorn".to_owned()].into(),
+                ..ClusterView::default()
+            }
+        };
+        let on = |node: &NodeName| Chosen { nodes: vec![node.clone()], ..Chosen::default() };
+        for volume in [Volume::Claim("data".into()), Volume::HostPath("/var/lib/volumes/db".into())] {
+            assert_eq!(check_has_data(&on(&worker), &with(&[volume])), Ok(()));
+        }
+        assert_eq!(check_has_data(&on(&controller), &with(&[])), Ok(()));
+        let refusals = [
+            check_has_data(&on(&worker), &with(&[])),
+            check_has_data(&on(&worker), &with(&[Volume::Claim("longhorn".into()), Volume::HostPath("/data".into())])),
+            check_has_volumes(&on(&controller), &with(&[])),
+            check_has_data(&on(&controller), &ClusterView { has_old_disks: true, ..with(&[]) }),
+        ];
+        insta::assert_snapshot!(refusals.map(|result| result.expect_err("not applicable")).join("\n"));
+    }
+}

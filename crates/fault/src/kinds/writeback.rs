@@ -1,0 +1,38 @@
+//! Keeps the kernel from writing an application's data early, which would hide what a power cut can lose. It is no fault of its own:
+//! every run that watches an application has it.
+
+use super::disk::{apply_setting, remove_setting};
+use ktcw_model::plan::VOLUMES_DIR;
+use std::time::Duration;
+
+/// The name of its file in [`super::disk::SETTINGS_DIR`].
+pub(crate) const SETTING: &str = "writeback";
+
+/// The flush may have to write a container image.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Has the node's own values, which the user may have changed.
+const SAVED: &str = "/var/lib/ktcw/writeback.conf";
+
+/// Linux promises to keep data for 30 s, but writes it at the flusher's next round if its cgroup exceeds its share of the background
+/// threshold. That share follows recent writes, so it is zero for a quiet pod. `min_ratio` guarantees a share. The longer commit interval
+/// keeps new and renamed files in memory too.
+pub(crate) fn delay() -> String {
+    let settings =
+        format!("sysctl -q vm.dirty_writeback_centisecs=1500 vm.dirty_expire_centisecs=2800\n{}", tune_volume_disk(90, 30));
+    format!(
+        "mkdir -p /var/lib/ktcw\n[ -s {SAVED} ] || sysctl vm.dirty_writeback_centisecs vm.dirty_expire_centisecs >{SAVED}\n{}sync\n",
+        apply_setting(SETTING, &settings)
+    )
+}
+
+pub(crate) fn reset() -> String {
+    remove_setting(SETTING, &format!("[ ! -e {SAVED} ] || sysctl -q --load={SAVED}\n{}rm -f {SAVED}\n", tune_volume_disk(0, 5)))
+}
+
+fn tune_volume_disk(min_percent: u8, commit_s: u8) -> String {
+    format!(
+        "if device=$(mountpoint -q --fs-devno {VOLUMES_DIR}); then\n\
+         echo {min_percent} >/sys/class/bdi/$device/min_ratio\nmount -o remount,commit={commit_s} {VOLUMES_DIR}\nfi\n"
+    )
+}

@@ -1,0 +1,95 @@
+//! The disks that faults can affect, and where pods keep their data.
+
+use ktcw_model::plan::VOLUMES_DIR;
+use ktcw_model::spec::NodeName;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::path::Path;
+use std::time::Duration;
+
+/// A disk that a node uses through the device mapper, so that it can stall, slow down or fail. The system disk cannot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum DataDisk {
+    Etcd,
+    Volumes,
+}
+
+impl DataDisk {
+    /// Its name in `/dev/mapper`, and that of its mount point in `/var/lib`.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            DataDisk::Etcd => "etcd",
+            DataDisk::Volumes => "volumes",
+        }
+    }
+}
+
+impl fmt::Display for DataDisk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            DataDisk::Etcd => "etcd disk",
+            DataDisk::Volumes => "volume disk",
+        })
+    }
+}
+
+/// The disk that runs out of space.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum FilledDisk {
+    /// The disk for the volumes of pods. It stays full until the repair.
+    #[default]
+    Volumes,
+    /// The disk for images, logs, `emptyDir` and `hostPath`. The kubelet evicts pods to free space.
+    System,
+}
+
+impl fmt::Display for FilledDisk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            FilledDisk::Volumes => "volume disk",
+            FilledDisk::System => "system disk",
+        })
+    }
+}
+
+/// The disks that stop before a power cut, so that everything written meanwhile is still in memory when the power fails.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Stall {
+    pub disks: Vec<(NodeName, DataDisk)>,
+    /// From when the last disk has stopped.
+    pub ms: u32,
+}
+
+impl Stall {
+    pub fn length(&self) -> Duration {
+        Duration::from_millis(self.ms.into())
+    }
+}
+
+/// A volume of a pod that can keep data through a reboot.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Volume {
+    /// With the name of the claim.
+    Claim(String),
+    HostPath(String),
+    /// Such as `emptyDir cache`.
+    Other(String),
+}
+
+impl fmt::Display for Volume {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Volume::Claim(name) => write!(f, "claim {name}"),
+            Volume::HostPath(path) => write!(f, "hostPath {path}"),
+            Volume::Other(description) => f.write_str(description),
+        }
+    }
+}
+
+/// `path`: an absolute path on a node.
+pub(crate) fn is_on_volume_disk(path: &str) -> bool {
+    Path::new(path).starts_with(VOLUMES_DIR)
+}

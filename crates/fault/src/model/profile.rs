@@ -1,0 +1,55 @@
+//! What sweeps and searches must know about a fault. Each fault states it in its own file in `kinds`.
+
+use crate::model::fault::Fault;
+
+/// A fault with the options that sweeps and searches use, and its name in `--faults` and `search.at_most`.
+pub type Preset = (&'static str, Fault);
+
+/// No field has a default, so that the author of a new fault must decide each one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Profile {
+    pub effect: Effect,
+    /// The faults that can begin on its node while it is active, without spoiling its proof or its repair.
+    pub tolerates: &'static [Effect],
+    pub position: Position,
+    /// How often random schedules have it, from 1 to 6. Crashes and pauses find the most bugs for their time.
+    pub weight: u32,
+    /// The holds that random schedules choose from, in seconds.
+    pub holds_s: &'static [u16],
+    /// The shortest hold in a sweep, in seconds: long enough for someone to notice the fault.
+    pub min_hold_s: u16,
+    /// The next schedule must start from the snapshot, because pods may have moved or a clock has stepped.
+    pub needs_restore: bool,
+    /// Its node loses power, so it counts towards `search.at_most.power-off`.
+    pub cuts_power: bool,
+}
+
+/// What a fault does to its target, as far as other faults on the same node are concerned.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Effect {
+    Kill,
+    Pause,
+    /// Pods end gracefully, and may move.
+    Eviction,
+    Network,
+    Disk,
+    Clock,
+    Power,
+}
+
+impl Effect {
+    /// Whether the other pods of the node do not notice it.
+    pub fn is_within_pod(self) -> bool {
+        matches!(self, Effect::Kill | Effect::Pause)
+    }
+}
+
+/// Where a random schedule may have a fault.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Position {
+    Anywhere,
+    /// As its first step, and without an action of the user.
+    First,
+    /// As its only step, and on one replica.
+    Alone,
+}
