@@ -23,7 +23,10 @@ done
 
 known_sectors=
 [ ! -e "$record" ] || read -r known_sectors <"$record" || true
-if ! blkid --probe "$device" >/dev/null; then
+# 2 means that it has found nothing. Any other error must not lead to a new file system.
+probe=0
+blkid --probe "$device" >/dev/null || probe=$?
+if [ "$probe" = 2 ]; then
   # An etcd member can get its data from the others, but a database would take an empty volume for a new installation.
   [ "$name" = etcd ] || [ ! -e "$record" ] ||
     fail "has lost its file system. Restore a snapshot, or start with empty volumes: rm $record; reboot"

@@ -1,6 +1,7 @@
 //! Faults that stay active after `fault inject` has ended: which ones can, and how several share a cluster. No I/O.
 
 use crate::model::act::Act;
+use crate::model::disk::{DataDisk, FilledDisk};
 use crate::model::fault::Fault;
 use crate::model::injector::Pending;
 use crate::model::script::Script;
@@ -64,7 +65,7 @@ fn has_stopped(fault: &Pending, node: &NodeName) -> bool {
     fault.repair.iter().any(|act| act.starts_vms() && act.nodes().contains(&node))
 }
 
-/// Whether one repair would also end the fault of the other.
+/// Whether one repair would also end the fault of the other, or be blocked by it.
 pub fn share_a_repair(a: &Act, b: &Act) -> bool {
     match (a, b) {
         // `Uncut` deletes all packet rules of its node.
@@ -72,10 +73,16 @@ pub fn share_a_repair(a: &Act, b: &Act) -> bool {
             node == other
         }
         (Act::ContinuePod { pod }, Act::ContinuePod { pod: other }) => pod.uid == other.uid,
-        // A disk has only one mapping.
-        (Act::ReleaseDisk { node, disk }, Act::RecoverDisk { node: other, disk: its })
-        | (Act::RecoverDisk { node, disk }, Act::ReleaseDisk { node: other, disk: its }) => (node, disk) == (other, its),
-        _ => a == b,
+        _ => a == b || repaired_disk(a).is_some_and(|disk| repaired_disk(b) == Some(disk)),
+    }
+}
+
+/// A disk has only one mapping, and it must work to be filled or freed.
+fn repaired_disk(repair: &Act) -> Option<(&NodeName, DataDisk)> {
+    match repair {
+        Act::ReleaseDisk { node, disk } | Act::RecoverDisk { node, disk } => Some((node, *disk)),
+        Act::FreeDisk { node, disk: FilledDisk::Volumes } => Some((node, DataDisk::Volumes)),
+        _ => None,
     }
 }
 
@@ -165,7 +172,7 @@ mod tests {
 
     #[test]
     fn a_disk_has_one_fault_at_a_time() {
-        let faults = ["stall-disk", "slow-disk delay_ms=5", "fail-disk"];
+        let faults = ["stall-disk", "slow-disk delay_ms=5", "fail-disk", "fill-disk"];
         for (first, second) in faults.into_iter().flat_map(|first| faults.map(|second| (first, second))) {
             assert_eq!([0, 1].map(|worker| conflict(&[active(0, first)], &on(worker, second)).is_some()), [true, false]);
         }

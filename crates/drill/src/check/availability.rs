@@ -171,8 +171,16 @@ impl Series<'_> {
 
     /// From when on a gap is the result of a fault that lets a correct program stop. Only the limit for its recovery applies then.
     fn excused_from(&self, gap: Gap) -> Option<At> {
+        // The repair is a power cut, whose effects last until the recovery. A later fault is judged as usual.
+        let end = |step: &StepRecord| {
+            let later = self.record.steps.iter().filter(|other| other.fault.is_some() && other.began() > step.repaired);
+            later.map(StepRecord::began).min().unwrap_or(At(u64::MAX))
+        };
         let steps = self.record.steps.iter().filter(|step| step.may_stop_programs());
-        steps.filter(|step| step.inject < gap.to && gap.from < step.repaired).map(|step| step.inject.max(gap.from)).min()
+        steps
+            .filter(|step| step.inject < gap.to && (gap.from < step.repaired || gap.to <= end(step)))
+            .map(|step| step.inject.max(gap.from))
+            .min()
     }
 
     fn gap(&self, observation: Gap) -> Check {

@@ -111,6 +111,20 @@ impl Drill {
         if self.client.is_some() { DEFAULT_STALL_MS } else { 0 }
     }
 
+    /// How long before its `at` a later step begins: a power cut is due then, so its stall comes first. Zero if it would overtake
+    /// another step, or the end of another power cut.
+    pub fn lead_time(&self, step: &Step, timing: &Timing) -> Duration {
+        let stall_ms = step.fault().map_or(0, |(fault, _)| fault.or_stall(self.default_stall_ms()).stall_ms());
+        let due = step.at.of(timing);
+        let (stall, steps) = (due.saturating_sub(Duration::from_millis(stall_ms.into()))..due, self.schedule());
+        let power_returns = steps.iter().filter_map(|other| match &other.action {
+            Action::Fault { fault: Fault::PowerOff { .. }, hold, .. } => Some(other.at.of(timing) + hold.of(timing)),
+            _ => None,
+        });
+        let mut events = steps.iter().skip(1).map(|other| other.at.of(timing)).chain(power_returns);
+        if events.any(|time| stall.contains(&time)) { Duration::ZERO } else { due - stall.start }
+    }
+
     /// The stall of the power cuts that sweeps and searches derive from this drill, in milliseconds: that of its own, or the default.
     pub fn derived_stall_ms(&self) -> u32 {
         let own = self.faults().find_map(|(fault, _)| if let Fault::PowerOff { stall_ms } = fault { *stall_ms } else { None });

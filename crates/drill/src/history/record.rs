@@ -104,9 +104,10 @@ pub struct StallRecord {
 }
 
 impl StepRecord {
-    /// From the start of the stall to the power cut. `None`: the step has no stall, or did not get to its cut.
+    /// From the start of the stall to the power cut. `None`: no disk has stalled, or the step did not get to its cut.
     pub fn stalled(&self) -> Option<Gap> {
-        Some(Gap { from: self.stall.as_ref()?.began?, to: self.inject }).filter(|_| self.inject != At::ZERO)
+        Some(Gap { from: self.stall.as_ref().filter(|stall| !stall.plan.disks.is_empty())?.began?, to: self.inject })
+            .filter(|_| self.inject != At::ZERO)
     }
 
     /// When the application could first notice the step.

@@ -146,7 +146,7 @@ fn stall_notes(Report { record, judgement, .. }: &Report, step: &StepRecord) -> 
     let data = judgement.data.as_ref().zip(record.application.as_ref());
     let Some((stall, time)) = step.stall.as_ref().zip(step.stalled()) else {
         let may_be_luck =
-            step.fault == Some(Fault::PowerOff { stall_ms: Some(0) }) && judgement.result == DrillOutcome::Pass && data.is_some();
+            matches!(step.fault, Some(Fault::PowerOff { .. })) && judgement.result == DrillOutcome::Pass && data.is_some();
         return Vec::from_iter(
             may_be_luck.then(|| format!("{} lost power without a disk stall, which can miss a loss", step.chosen.names())),
         );

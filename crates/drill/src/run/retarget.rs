@@ -10,13 +10,17 @@ use crate::run::options::Stage;
 use crate::run::phases::{Phases, Running};
 use crate::run::precheck::{RECHECK_ELECTIONS, check_effect, plan, recheck};
 use ktcw_fault::model::fault::{Fault, Sides};
+use ktcw_fault::model::profile::Effect;
 use ktcw_fault::model::target::{FaultTarget, NoTarget};
 use ktcw_fault::model::view::{ClusterView, MemberView};
-use ktcw_model::cluster_time::sleep;
+use ktcw_model::cluster_time::{sleep, timeout};
 use std::time::Duration;
 
 /// How many targets to try before the run ends without a fault.
 const MAX_CHOICES: u32 = 3;
+
+/// How long a fault waits to learn where the volumes are now. Without an answer, it uses what it knew before the run.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Phases<'_> {
     /// Measures the baseline until the targets match the drill's rule at its end. The error says why no fault was injected.
@@ -84,7 +88,25 @@ impl Phases<'_> {
                 || matches!(fault, Fault::Partition { from } if *from != Sides::Api))
         {
             view.pods = application.pods(target.selector().unwrap_or_default()).await?;
+        } else if let Some(application) = self.options.application.as_ref().filter(|_| self.depends_on_volumes(fault))
+            && let Ok(Ok(pods)) = timeout(REFRESH_TIMEOUT, application.pods("")).await
+            && !pods.is_empty()
+        {
+            view.pods = pods;
+        }
+        // The user's commands may have created claims.
+        let has_commands = self.drill.after_restore.is_some() || self.drill.then.iter().any(|step| step.command.is_some());
+        if let Some(kube) = self.options.kube.as_ref().filter(|_| has_commands && self.depends_on_volumes(fault))
+            && let Ok(Ok(now)) = timeout(REFRESH_TIMEOUT, kube.view()).await
+        {
+            view.foreign_claims = now.foreign_claims;
         }
         Ok(view)
+    }
+
+    /// Whether the fault's effect depends on where the application keeps its data.
+    pub(super) fn depends_on_volumes(&self, fault: &Fault) -> bool {
+        fault.or_stall(self.drill.default_stall_ms()).stall_ms() > 0
+            || fault.kind().profile().is_some_and(|profile| profile.effect == Effect::Disk)
     }
 }

@@ -120,7 +120,7 @@ impl<'a> Timeline<'a> {
             return Ok(());
         }
         // Containers may have restarted during the baseline. Other targets have just been confirmed.
-        if drill.target.needs_pods() {
+        if drill.target.needs_pods() || self.phases.depends_on_volumes(&drill.fault) && !drill.watches_etcd() {
             self.steps.replace(vec![self.phases.plan_now(&drill.fault, &drill.target).await?]);
         }
         self.inject(0, &drill.hold).await?;
@@ -129,11 +129,10 @@ impl<'a> Timeline<'a> {
     }
 
     async fn later(&self, step: Step) -> Result<(), Stop> {
-        // A power cut is due at `at`, so its stall begins earlier.
-        let stall_ms = step.fault().map_or(0, |(fault, _)| fault.or_stall(self.phases.drill.default_stall_ms()).stall_ms());
+        let lead_time = self.phases.drill.lead_time(&step, self.timing());
         let Step { at, action } = step;
         let due = self.phases.clock.now().plus(at.of(self.timing()));
-        sleep(at.of(self.timing()).saturating_sub(Duration::from_millis(stall_ms.into()))).await;
+        sleep(at.of(self.timing()) - lead_time).await;
         let add = |step| {
             self.steps.borrow_mut().push(step);
             self.steps.borrow().len() - 1
@@ -146,7 +145,7 @@ impl<'a> Timeline<'a> {
                 };
                 let mut step = plan().await;
                 // The target may not exist yet, or have no disk to stall.
-                if stall_ms > 0 && !matches!(step, Ok(Some(StepRecord { stall: Some(_), .. }))) {
+                if !lead_time.is_zero() && !matches!(step, Ok(Some(StepRecord { stall: Some(_), .. }))) {
                     sleep(due.since(self.phases.clock.now())).await;
                     step = plan().await;
                 }
@@ -228,14 +227,17 @@ impl<'a> Timeline<'a> {
             self.phases.report_act(&Act::StallDisk { node: node.clone(), disk: *disk });
             let stalling = stall_for(*injector, node, *disk, length);
             if !injected_acts(&self.steps.borrow()).iter().any(|(_, act)| act.stops_vms() && act.nodes().contains(&node)) {
-                return stalling.await.map(|()| None);
+                return stalling.await.map(|()| true);
             }
             // A node that is suspended or still boots cannot stall, but it can lose its power.
-            let has_stalled = matches!(tokio::join!(timeout(length + PROOF_TIMEOUT, stalling), sleep(length)).0, Ok(Ok(())));
-            Ok((!has_stalled).then(|| format!("the {disk} of {node}, which an earlier fault had stopped")))
+            Ok(matches!(tokio::join!(timeout(length + PROOF_TIMEOUT, stalling), sleep(length)).0, Ok(Ok(()))))
         };
-        for missed in join_all(stall.plan.disks.iter().map(stall_one)).await {
-            stall.missed.extend(missed.map_err(Failure::ours)?);
+        let results = join_all(stall.plan.disks.iter().map(stall_one)).await;
+        for ((node, disk), has_stalled) in std::mem::take(&mut stall.plan.disks).into_iter().zip(results) {
+            match has_stalled.map_err(Failure::ours)? {
+                true => stall.plan.disks.push((node, disk)),
+                false => stall.missed.push(format!("the {disk} of {node}, which an earlier fault had stopped")),
+            }
         }
         self.steps.borrow_mut()[index].stall = Some(stall);
         Ok(())

@@ -37,7 +37,7 @@ pub async fn await_proof(injector: &dyn Injector, claim: &Claim, timeout: Durati
     }
 }
 
-/// Stalls a disk before a power cut, proves that, and returns when it has been stalled for `length`. It stays stalled, even after an
+/// Stalls a disk before a power cut, waits for `length`, and proves that nothing has released it. It stays stalled, even after an
 /// error: the cut ends that, or else the search for leftovers.
 ///
 /// # Errors
@@ -45,7 +45,8 @@ pub async fn await_proof(injector: &dyn Injector, claim: &Claim, timeout: Durati
 pub async fn stall_for(injector: &dyn Injector, node: &NodeName, disk: DataDisk, length: Duration) -> Result<(), InjectError> {
     let (act, claim) = (Act::StallDisk { node: node.clone(), disk }, Claim::DiskStalled { node: node.clone(), disk });
     injector.perform(&act).await?;
-    match tokio::join!(await_proof(injector, &claim, PROOF_TIMEOUT), sleep(length)).0 {
+    sleep(length).await;
+    match await_proof(injector, &claim, Duration::ZERO).await {
         Proof { held: true, .. } => Ok(()),
         Proof { evidence, .. } => {
             Err(InjectError::Act { act: act.to_string(), reason: format!("no proof of its effect ({evidence})") })

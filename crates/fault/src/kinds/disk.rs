@@ -85,7 +85,8 @@ pub(super) fn apply_setting(name: &str, script: &str) -> String {
 
 /// Runs `undo` if the setting is there. Its file goes last, so that an interrupted removal is still found.
 pub(super) fn remove_setting(name: &str, undo: &str) -> String {
-    format!("if [ -e {SETTINGS_DIR}/{name} ]; then\n{undo}rm {SETTINGS_DIR}/{name}\nsync {SETTINGS_DIR}\nfi\n")
+    let file = format!("{SETTINGS_DIR}/{name}");
+    format!("if [ -e {file} ]; then\nexec 9<{SETTINGS_DIR}\nflock 9\n{undo}rm {file}\nsync {SETTINGS_DIR}\nfi\n")
 }
 
 #[cfg(test)]

@@ -86,14 +86,15 @@ pub async fn inject(env: &Env, request: &InjectRequest) -> Result<Injected, OpEr
     let id = format!("{}-{:06x}", request.kind, random >> 8);
     let description = script.inject.iter().map(Act::to_string).collect::<Vec<_>>().join(", ");
     // Returns the fault's end, which is `duration` from now.
-    let record = || {
+    let record = |repair: Vec<Act>| {
         let until = Some(Timestamp::now() + request.duration).filter(|_| !script.repair.is_empty());
-        let pending =
-            Pending { run: id.clone(), drill: description.clone(), repair: script.repair.clone(), tidy: Vec::new(), until };
+        let pending = Pending { run: id.clone(), drill: description.clone(), repair, tidy: Vec::new(), until };
         until.map_or(Ok(()), |_| context.log.record(&pending)).map(|()| until).map_err(OpError::failed)
     };
     let injecting = async {
-        if record()?.is_some() {
+        // Until the power is cut, a stalled disk needs a repair too.
+        let releases = stall.iter().flat_map(|stall| stall.disks.clone()).map(|(node, disk)| Act::ReleaseDisk { node, disk });
+        if record(script.repair.iter().cloned().chain(releases).collect())?.is_some() {
             start_expiry(&context, &id)
                 .map_err(|error| OpError::failed(format!("could not start the process that ends the fault: {error}")))?;
             start_timers(&context, &script).await?;
@@ -112,7 +113,7 @@ pub async fn inject(env: &Env, request: &InjectRequest) -> Result<Injected, OpEr
         }
         match *stop.borrow() {
             true => Err(OpError::new(Kind::Interrupted, "interrupted")),
-            false => Ok((proofs, record()?)),
+            false => Ok((proofs, record(script.repair.clone())?)),
         }
     };
     match injecting.await {
@@ -242,10 +243,7 @@ async fn start_timers(DrillContext { log, vms, etcd_cluster, .. }: &DrillContext
 async fn stall_disks(DrillContext { env, vms, .. }: &DrillContext, stall: &Stall) -> Result<(), OpError> {
     stall.disks.iter().for_each(|(node, disk)| env.status(&format!("stalling the {disk} of {node} for {} ms", stall.ms)));
     let stalled = join_all(stall.disks.iter().map(|(node, disk)| stall_for(vms, node, *disk, stall.length()))).await;
-    let Some(error) = stalled.into_iter().find_map(Result::err) else { return Ok(()) };
-    // While other faults are active, the repair does not search for leftovers.
-    join_all(stall.disks.iter().cloned().map(async |(node, disk)| vms.perform(&Act::ReleaseDisk { node, disk }).await)).await;
-    Err(OpError::failed(error))
+    stalled.into_iter().collect::<Result<(), _>>().map_err(OpError::failed)
 }
 
 /// Returns the evidence.

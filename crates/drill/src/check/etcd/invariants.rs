@@ -12,6 +12,7 @@ use ktcw_clients::etcd::Id;
 use ktcw_fault::kube::ObservedPod;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::clock::{At, Gap};
+use ktcw_fault::model::disk::DataDisk;
 use ktcw_fault::model::fault::Fault;
 use ktcw_model::event::Verdict;
 use ktcw_model::plural::{counted, examples};
@@ -192,7 +193,14 @@ pub fn i6_same_members(record: &Record) -> Check {
 pub fn i7_no_alarm(record: &Record) -> Check {
     let title = "no etcd alarms, and no panics or fatal errors in the logs";
     // etcd exits by design when it cannot write its log.
-    let excused = || record.steps.iter().filter(|step| step.may_stop_programs()).flat_map(|step| &step.chosen.nodes);
+    let excused = || {
+        record
+            .steps
+            .iter()
+            .flat_map(|step| &step.script.inject)
+            .filter(|act| matches!(act, Act::FailDisk { disk: DataDisk::Etcd, .. }))
+            .flat_map(Act::nodes)
+    };
     let counts = |line: &&String| !excused().any(|node| line.starts_with(&format!("{node}: ")));
     let lines = record.after.alarming_logs.as_ref().map(|lines| lines.iter().filter(counts).collect::<Vec<_>>());
     match (&record.after.alarms, lines) {
