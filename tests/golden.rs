@@ -94,7 +94,7 @@ fn a_root_disk_larger_than_the_images_is_grown_at_boot() {
     let is_resized = |root_disk| {
         let spec = validate(&RawSpec { root_disk, ..RawSpec::default() }).expect("valid");
         let plan = plan(&spec, &samples::resolved(kvm()));
-        preview(&plan.nodes[0], &plan.network, &[]).expect("created").user_data.expose().contains("resize2fs")
+        preview(&plan.nodes[0], &plan.network, &[]).expect("created").user_data.expose().contains("- resize2fs")
     };
     assert!(is_resized(Some(20)) && !is_resized(Some(10)) && !is_resized(None));
 }

@@ -353,7 +353,9 @@ fn healthy_probe(plan: &Plan, node: &NodePlan) -> impl Iterator<Item = (&'static
         }
     }
     let mounts = "/proc/self/mounts:/dev/mapper/volumes /var/lib/volumes ext4 rw,noatime 0 0\n".to_owned();
-    [("state", state), ("volume-disk", mounts), ("files", files), ("certs", certs), ("kubeconfigs", kubeconfigs)].into_iter()
+    [("state", state), ("files", files), ("certs", certs), ("kubeconfigs", kubeconfigs)]
+        .into_iter()
+        .chain(node.has_kubelet().then_some(("volume-disk", mounts)))
 }
 
 #[tokio::test(start_paused = true)]

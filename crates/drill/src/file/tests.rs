@@ -12,7 +12,7 @@ use std::path::Path;
 fn by_fault_type() -> BTreeMap<String, Drill> {
     let kind = |drill: &Drill| serde_json::to_value(&drill.fault).expect("JSON")["type"].as_str().expect("a word").to_owned();
     let all: BTreeMap<String, Drill> = built_in().expect("parses").into_iter().map(|drill| (kind(&drill), drill)).collect();
-    assert_eq!(all.len(), 16, "built-in drills use every type of fault: {:?}", all.keys());
+    assert_eq!(all.len(), 17, "built-in drills use every type of fault: {:?}", all.keys());
     all
 }
 

@@ -95,7 +95,7 @@ fn write(plan: &Plan, steps: &[Step], out: &mut String) -> std::fmt::Result {
                 DiskKind::Etcd { size_gib } => format!("etcd data, {size_gib} GiB"),
                 DiskKind::Volumes { size_gib } => format!("volumes of pods, {size_gib} GiB"),
             };
-            writeln!(out, "    {} {:<24} {kind}", disk.target, disk.volume)?;
+            writeln!(out, "    {} {:<27} {kind}", disk.target, disk.volume)?;
         }
     }
 

@@ -306,7 +306,7 @@ mod tests {
         let schema = schema().to_value();
         assert_eq!(schema["additionalProperties"], false);
         let properties = schema["properties"].as_object().expect("properties");
-        assert_eq!(properties.len(), 38);
+        assert_eq!(properties.len(), 39);
         for (key, property) in properties {
             assert!(property["description"].is_string(), "{key}");
             assert!(!property.to_string().contains("null"), "{key}: {property}");

@@ -52,7 +52,9 @@ fn text(drill: &Drill, width: usize) -> String {
     let target = format!("{}, for {}{needs}", word(&drill.target), drill.hold);
     let later = |Step { at, action }| {
         let what = match action {
-            Action::Fault { fault, target, hold, .. } => format!("{} on {}, for {hold}", fault_words(&fault), word(&target)),
+            Action::Fault { fault, target, hold, .. } => {
+                format!("{} on {}, for {hold}", fault_words(drill, &fault), word(&target))
+            }
             Action::Command { name, .. } => name.unwrap_or_else(|| "a command".to_owned()),
         };
         paragraph("    then      ", format!("at {at}: {what}").split(' '), width)
@@ -64,7 +66,7 @@ fn text(drill: &Drill, width: usize) -> String {
         paragraph("    ", drill.story.split_whitespace(), width),
         // The story of a built-in drill describes its fault.
         if drill.id.is_empty() {
-            paragraph("    fault     ", fault_words(&drill.fault).split(' '), width)
+            paragraph("    fault     ", fault_words(drill, &drill.fault).split(' '), width)
         } else {
             String::new()
         },
@@ -82,8 +84,8 @@ fn paragraph<'a>(label: &str, words: impl IntoIterator<Item = &'a str>, width: u
 }
 
 /// Its type, and then its options.
-fn fault_words(fault: &Fault) -> String {
-    let table = serde_json::json!(fault);
+fn fault_words(drill: &Drill, fault: &Fault) -> String {
+    let table = serde_json::json!(if drill.client.is_some() { fault.or_stall(drill.default_stall_ms()) } else { fault.clone() });
     let options = table.as_object().into_iter().flatten().filter(|(key, _)| *key != "type");
     options.fold(word(&table["type"]), |words, (key, value)| format!("{words}, {key} {value}"))
 }

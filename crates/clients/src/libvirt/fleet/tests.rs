@@ -37,7 +37,7 @@ fn each_host_gets_the_images_and_only_its_own_vms() {
     assert!(plan.nodes.iter().all(|node| seen.state_of(&node.domain) == Some(DomainState::Running)));
     let volumes =
         |seen: &ObservedHost, name: &str| seen.pools.iter().find(|pool| pool.name == name).expect("a pool").volumes.len();
-    assert_eq!((volumes(&seen, IMAGE_POOL), volumes(&seen, &plan.storage.pool)), (3, 15));
+    assert_eq!((volumes(&seen, IMAGE_POOL), volumes(&seen, &plan.storage.pool)), (3, 21));
 
     fleet.members()[2].call(|host| host.remove_image_volume(&plan.storage, &plan.storage.kernel_volume)).expect("removed");
     assert_eq!(volumes(&fleet.observe().expect("observed"), IMAGE_POOL), 2, "one host lacks the kernel");

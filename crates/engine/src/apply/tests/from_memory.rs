@@ -31,7 +31,7 @@ fn with_a_damaged_image_vms_boot_and_the_next_cluster_captures_a_new_one() {
     let place = temp_dir();
     let test_host = host_with_memory_images(&place.path().join("host"));
     test_host.comes_up("with a capture");
-    assert_eq!(images(&test_host).len(), 3, "two disks of the controller, one of the worker");
+    assert_eq!(images(&test_host).len(), 5, "three disks of the controller, two of the worker");
     test_host.down().expect("deleted");
 
     entries(&test_host.0.join(MEMORY_IMAGES)).iter().for_each(|file| std::fs::write(file, "damaged").expect("written"));
@@ -41,7 +41,7 @@ fn with_a_damaged_image_vms_boot_and_the_next_cluster_captures_a_new_one() {
     test_host.down().expect("deleted");
 
     test_host.comes_up("with another capture");
-    assert_eq!(images(&test_host).len(), 3);
+    assert_eq!(images(&test_host).len(), 5);
 }
 
 #[test]

@@ -69,7 +69,7 @@ async fn the_old_disks_count_as_free_space_and_the_new_ones_as_missing() {
     let error = refusal(|new| {
         let own = new.seen.pools.iter().find(|pool| pool.owner.is_some()).expect("its pool");
         assert!(own.volumes.is_empty() && new.seen.domains.is_empty());
-        assert_eq!(own.available, Some((100 << 30) + 3 * (3 << 30)), "a root disk, a seed, a disk for etcd");
+        assert_eq!(own.available, Some((100 << 30) + 4 * (3 << 30)), "a root disk, a seed, and disks for etcd and volumes");
         new.seen.pools.iter_mut().for_each(|pool| pool.available = Some(1));
     });
     assert!(error.await.message.contains("the disks need"));

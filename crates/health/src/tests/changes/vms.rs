@@ -72,6 +72,11 @@ pub(super) const CHANGES: &[Row] = &[
         |c| c.edit("worker-0 probe", "files", "81a4 0 0 42 /etc/hosts", "81a4 0 0 0 /etc/hosts"),
         &["fail files.seed worker-0"],
     ),
+    (
+        "the volume disk is not mounted",
+        |c| c.edit("worker-0 probe", "volume-disk", "/dev/mapper/volumes", "tmpfs"),
+        &["fail disk.volumes worker-0"],
+    ),
     ("a unit was stopped", |c| down(c, "controller-1", "kube-scheduler"), &["fail unit.kube-scheduler controller-1"]),
     ("a unit keeps restarting", |c| restarted(c, 7, 298), &["fail unit.kubelet worker-0"]),
     ("a unit restarted just now", |c| restarted(c, 1, 298), &["unknown unit.kubelet worker-0"]),
@@ -240,8 +245,8 @@ pub(super) const CHANGES: &[Row] = &[
 ];
 
 /// `first`, and everything that needs SSH access to worker-0. (Its pod is tested through the API servers, and still answers.)
-const fn worker_0_unreachable(first: &'static str) -> [&'static str; 13] {
-    let mut all = [first; 13];
+const fn worker_0_unreachable(first: &'static str) -> [&'static str; 14] {
+    let mut all = [first; 14];
     all[1] = "unknown clock.offset worker-0";
     all[2] = "unknown apiserver.reach worker-0";
     all[3] = "unknown units.failed worker-0";
@@ -273,6 +278,7 @@ const WORKER_0_ALL: &[&str] = &[
     "unknown unit.kube-proxy worker-0",
     "unknown files.seed worker-0",
     "unknown files.secret worker-0",
+    "unknown disk.volumes worker-0",
     "unknown certs.node worker-0",
     "unknown certs.ca",
 ];
