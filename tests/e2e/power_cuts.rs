@@ -1,5 +1,5 @@
 //! The README's first examples, in `make e2e`: the same power cut must pass one setting of Redis, and fail the other.
-//! A search must begin with that cut, and the disk stall makes it lose writes whenever Redis has last flushed.
+//! The disk stall makes the first cut of a search lose writes, no matter when Redis has last flushed.
 
 use crate::evidence::Remove;
 use crate::examples::{example, run_expecting, search_until_it_fails};
@@ -19,7 +19,7 @@ fn redis_loses_data_only_if_it_flushes_once_a_second() {
     rig.run(&["drill", "sweep", &example("redis/always"), "--faults", "kill-pod", "--out", &out]).exits(2).mentions("--yes");
     rig.kubectl("get configmap later-work");
 
-    let (summary, _) = search_until_it_fails(&rig, &example("redis/everysec"), directory.path(), &[], 1);
+    let (summary, _) = search_until_it_fails(&rig, &example("redis/everysec"), directory.path(), &["--faults", "power-off"], 1);
     let failure = &summary["failures"][0];
     let report = rig.run(&["drill", "report", failure["smallest"]["run"].as_str().expect("a run")]).exits(0).out;
     // If its file ends in zeros, Redis does not start again.
