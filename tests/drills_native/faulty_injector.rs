@@ -3,7 +3,8 @@
 use crate::injector::Native;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use ktcw_fault::model::act::{Act, Claim};
+use ktcw_fault::model::act::Act;
+use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::injector::{InjectError, Injector, Leftover, Proof, Scope};
 use ktcw_model::spec::NodeName;
 use std::sync::atomic::{AtomicUsize, Ordering};

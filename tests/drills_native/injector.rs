@@ -5,7 +5,8 @@
 use crate::cluster::Cluster;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use ktcw_fault::model::act::{Act, Claim};
+use ktcw_fault::model::act::Act;
+use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::fault::Process;
 use ktcw_fault::model::injector::{InjectError, Injector, Leftover, Proof, Scope};
 use ktcw_fault::model::packets::{TABLE, dropped, ruleset};

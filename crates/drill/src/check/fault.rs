@@ -7,7 +7,7 @@ use crate::check::result::{Check, Weight};
 use crate::history::application::ApplicationHistory;
 use crate::history::failure::Blame;
 use crate::history::record::{Record, StepRecord};
-use ktcw_fault::model::act::Claim;
+use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::clock::At;
 use ktcw_model::event::Verdict;
 use ktcw_model::plural::examples;

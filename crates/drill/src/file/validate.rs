@@ -4,7 +4,7 @@
 use crate::file::drill::{Drill, Keys, MAX_INTERVAL_MS, MAX_NAME_LEN, MIN_INTERVAL_MS};
 use crate::file::schedule::Action;
 use ktcw_fault::kinds::script;
-use ktcw_fault::model::act::Claim;
+use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::{Bound, Timing};

@@ -16,7 +16,7 @@ use ktcw_clients::etcd;
 use ktcw_clients::etcd::{Id, Status};
 use ktcw_fault::etcd::Endpoint;
 use ktcw_fault::kinds::script;
-use ktcw_fault::model::act::Claim;
+use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::clock::At;
 use ktcw_fault::model::fault::Process;
 use ktcw_fault::model::injector::{Environment, ObservedProcess, Proof};

@@ -51,7 +51,7 @@ impl Injector for Node {
         }
         .boxed()
     }
-    fn prove<'a>(&'a self, claim: &'a ktcw_fault::model::act::Claim) -> BoxFuture<'a, Result<Proof, InjectError>> {
+    fn prove<'a>(&'a self, claim: &'a ktcw_fault::model::claim::Claim) -> BoxFuture<'a, Result<Proof, InjectError>> {
         let reason = "not supported".to_owned();
         async move { Err(InjectError::Look { what: claim.to_string(), reason }) }.boxed()
     }

@@ -5,7 +5,8 @@ use crate::kinds::{
     cut, delete_pod, disk, drain, expire_cert, fail_disk, fill_disk, fill_quota, flap, freeze, kill, kill_pod, move_leader,
     partition, pause, pause_pod, power_off, replace_member, restore, skew_clock, slow, slow_disk, stall_disk, writeback,
 };
-use crate::model::act::{Act, Claim};
+use crate::model::act::Act;
+use crate::model::claim::Claim;
 use crate::model::injector::{InjectError, Injector, Proof};
 use crate::model::packets::networks_of;
 use crate::model::target::TargetPod;

@@ -7,7 +7,8 @@ mod shell;
 
 pub use dispatch::perform;
 
-use crate::model::act::{Act, Claim};
+use crate::model::act::Act;
+use crate::model::claim::Claim;
 use crate::model::disk::DataDisk;
 use crate::model::fault::Process;
 use crate::model::injector::{InjectError, Injector, Leftover, ObservedProcess, Proof, Scope};

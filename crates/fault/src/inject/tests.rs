@@ -6,7 +6,8 @@ mod restored;
 
 use crate::etcd::EtcdCluster;
 use crate::inject::repair::{RepairError, repair};
-use crate::model::act::{Act, Claim};
+use crate::model::act::Act;
+use crate::model::claim::Claim;
 use crate::model::disk::{DataDisk, FilledDisk};
 use crate::model::fault::Process;
 use crate::model::injector::{Environment, FaultLog, Injector, Leftover, MemoryLog, Pending, Scope};

@@ -2,7 +2,8 @@
 
 use super::{NEEDS_MEMBERS, ONE_HOST, only, only_members};
 use crate::kinds::{Kind, Scene};
-use crate::model::act::{Act, Claim, Direction, Rule};
+use crate::model::act::{Act, Direction, Rule};
+use crate::model::claim::Claim;
 use crate::model::fault::{Ports, Shape};
 use crate::model::injector::Proof;
 use crate::model::packets::{TABLE, dropped, ruleset, ruleset_for_all_ports};

@@ -2,7 +2,8 @@
 
 use super::only_nodes;
 use crate::kinds::{Kind, Scene};
-use crate::model::act::{Act, Claim, POD_TERMINATION};
+use crate::model::act::{Act, POD_TERMINATION};
+use crate::model::claim::Claim;
 use crate::model::fault::Fault;
 use crate::model::injector::Proof;
 use crate::model::profile::{Effect, Position, Preset, Profile};

@@ -4,7 +4,8 @@
 
 use super::{NEEDS_MEMBERS, only_members};
 use crate::kinds::{Kind, Scene};
-use crate::model::act::{Act, Claim, RESTART_ELECTIONS};
+use crate::model::act::{Act, RESTART_ELECTIONS};
+use crate::model::claim::Claim;
 use crate::model::fault::{MAX_CERT_SECONDS, Process};
 use crate::model::injector::Proof;
 use crate::model::profile::Profile;

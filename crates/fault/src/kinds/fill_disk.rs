@@ -3,7 +3,8 @@
 use super::disk::{apply_setting, check_has_volumes, remove_setting};
 use super::only_nodes;
 use crate::kinds::{Kind, Scene};
-use crate::model::act::{Act, Claim};
+use crate::model::act::Act;
+use crate::model::claim::Claim;
 use crate::model::disk::FilledDisk;
 use crate::model::fault::Fault;
 use crate::model::injector::Proof;

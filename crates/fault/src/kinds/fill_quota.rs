@@ -3,7 +3,8 @@
 use super::only;
 use crate::etcd::{EtcdCluster, FILL_KEYS, await_healthy, has_alarm, link, list_alarms, recovery_timeout, statuses, until};
 use crate::kinds::{Kind, Scene};
-use crate::model::act::{Act, Claim};
+use crate::model::act::Act;
+use crate::model::claim::Claim;
 use crate::model::fault::{Fault, MAX_ROOM_MIB};
 use crate::model::profile::Profile;
 use crate::model::script::Script;

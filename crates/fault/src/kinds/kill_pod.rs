@@ -2,7 +2,8 @@
 
 use super::only_pods;
 use crate::kinds::{Kind, Scene};
-use crate::model::act::{Act, Claim};
+use crate::model::act::Act;
+use crate::model::claim::Claim;
 use crate::model::fault::Fault;
 use crate::model::injector::Proof;
 use crate::model::profile::{Effect, Position, Preset, Profile};

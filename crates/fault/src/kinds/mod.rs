@@ -29,7 +29,7 @@ mod tests;
 pub(crate) mod upgrade;
 pub(crate) mod writeback;
 
-use crate::model::act::Claim;
+use crate::model::claim::Claim;
 use crate::model::disk::Stall;
 use crate::model::fault::{Fault, Process};
 use crate::model::profile::{Preset, Profile};

@@ -3,7 +3,8 @@
 use super::only;
 use crate::etcd::{EtcdCluster, index, link};
 use crate::kinds::{Kind, Scene};
-use crate::model::act::{Act, Claim};
+use crate::model::act::Act;
+use crate::model::claim::Claim;
 use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;

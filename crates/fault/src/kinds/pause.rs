@@ -2,7 +2,8 @@
 
 use super::only_nodes_of;
 use crate::kinds::{Kind, Scene};
-use crate::model::act::{Act, Claim};
+use crate::model::act::Act;
+use crate::model::claim::Claim;
 use crate::model::fault::Process;
 use crate::model::injector::Proof;
 use crate::model::profile::Profile;

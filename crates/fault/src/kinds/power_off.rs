@@ -4,7 +4,8 @@
 use super::disk::OLD_DISKS;
 use super::{ONE_HOST, only, only_nodes};
 use crate::kinds::{Kind, Scene};
-use crate::model::act::{Act, Claim};
+use crate::model::act::Act;
+use crate::model::claim::Claim;
 use crate::model::disk::{DataDisk, Stall};
 use crate::model::fault::{Fault, MAX_STALL_MS};
 use crate::model::injector::Proof;

@@ -3,7 +3,8 @@
 use super::only;
 use crate::etcd::{EtcdCluster, index, link, recovery_timeout, until};
 use crate::kinds::{Kind, Scene};
-use crate::model::act::{Act, Claim};
+use crate::model::act::Act;
+use crate::model::claim::Claim;
 use crate::model::fault::Process;
 use crate::model::injector::{InjectError, Injector, Proof};
 use crate::model::profile::Profile;

@@ -2,7 +2,8 @@
 
 use super::{NEEDS_MEMBERS, only_members};
 use crate::kinds::{Kind, Scene};
-use crate::model::act::{Act, Claim};
+use crate::model::act::Act;
+use crate::model::claim::Claim;
 use crate::model::fault::Process;
 use crate::model::profile::Profile;
 use crate::model::script::Script;

@@ -2,7 +2,8 @@
 
 use super::only_nodes;
 use crate::kinds::{Kind, Scene};
-use crate::model::act::{Act, CLOCK_TOLERANCE_SECONDS, Claim};
+use crate::model::act::Act;
+use crate::model::claim::{CLOCK_TOLERANCE_SECONDS, Claim};
 use crate::model::fault::Fault;
 use crate::model::injector::Proof;
 use crate::model::profile::{Effect, Position, Preset, Profile};

@@ -2,7 +2,8 @@
 
 use super::{only, only_nodes};
 use crate::kinds::{Kind, Scene};
-use crate::model::act::{Act, Claim};
+use crate::model::act::Act;
+use crate::model::claim::Claim;
 use crate::model::fault::{Fault, MAX_DELAY_MS, MAX_LOSS_PERCENT};
 use crate::model::injector::Proof;
 use crate::model::profile::{Effect, Position, Preset, Profile};

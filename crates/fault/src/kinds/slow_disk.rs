@@ -3,7 +3,8 @@
 use super::disk::{check_has_data, read_mapping, remap};
 use super::only_nodes;
 use crate::kinds::{Kind, Scene};
-use crate::model::act::{Act, Claim};
+use crate::model::act::Act;
+use crate::model::claim::Claim;
 use crate::model::disk::DataDisk;
 use crate::model::fault::{Fault, MAX_DISK_DELAY_MS};
 use crate::model::injector::Proof;

@@ -1,7 +1,8 @@
 //! The trait for injecting faults, implemented for virtual machines and, in tests, for processes in network namespaces.
 //! Implementations must observe whether a fault is active. They must not rely on remembering what they did.
 
-use crate::model::act::{Act, Claim};
+use crate::model::act::Act;
+use crate::model::claim::Claim;
 use crate::model::script::Script;
 use crate::model::time_bounds::Timing;
 use crate::model::view::HostView;

@@ -1,6 +1,7 @@
 //! Plain data: faults, their targets, the acts and claims of their scripts, and the trait that performs them.
 
 pub mod act;
+pub mod claim;
 pub mod clock;
 pub mod disk;
 pub mod fault;

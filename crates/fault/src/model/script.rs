@@ -1,7 +1,8 @@
 //! A fault on its targets, as data: the acts that prepare, inject and undo it, and the effects that must be observed.
 //! The journal stores the acts that undo it, so that another process can repair the cluster if ktcw-vm dies.
 
-use crate::model::act::{Act, Claim};
+use crate::model::act::Act;
+use crate::model::claim::Claim;
 use crate::model::time_bounds::Timing;
 use ktcw_model::spec::NodeName;
 use schemars::JsonSchema;

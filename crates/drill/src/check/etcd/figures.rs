@@ -8,7 +8,7 @@ use crate::history::ops::Session;
 use crate::history::record::{Marks, Record, StepRecord};
 use ktcw_clients::etcd::Id;
 use ktcw_fault::etcd::has_alarm;
-use ktcw_fault::model::act::Claim;
+use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::clock::{At, Gap};
 use ktcw_model::event::Verdict;
 use ktcw_model::spec::NodeName;

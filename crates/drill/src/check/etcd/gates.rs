@@ -9,7 +9,7 @@ use crate::check::result::Check;
 use crate::file::drill::{LeaderExpectation, MemberScope};
 use crate::history::ops::{Member, Session};
 use crate::history::record::Record;
-use ktcw_fault::model::act::Claim;
+use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::clock::{At, Gap};
 use ktcw_fault::model::time_bounds::Bound;
 use ktcw_model::event::Verdict;

@@ -141,7 +141,7 @@ fn with_api(r: &mut Record) -> &mut KubeRecord {
     r.steps[0].chosen.nodes = vec![NodeName::worker(0)];
     expect_all_of_the_api(r);
     r.steps[0].script = ktcw_fault::model::script::Script::default();
-    r.steps[0].script.claims = vec![ktcw_fault::model::act::Claim::LeaderMoved { from: NodeName::controller(0) }];
+    r.steps[0].script.claims = vec![ktcw_fault::model::claim::Claim::LeaderMoved { from: NodeName::controller(0) }];
     // The member that the original sample kills is no longer a target.
     r.after.incarnations = r.incarnations.clone();
     r.drill.load.api = true;

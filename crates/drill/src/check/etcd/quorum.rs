@@ -2,7 +2,8 @@
 //! It assumes that the script took effect, which V1 checks. If in doubt, a member counts as connected.
 
 use crate::history::ops::Member;
-use ktcw_fault::model::act::{Act, Claim, Direction};
+use ktcw_fault::model::act::{Act, Direction};
+use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::fault::{Ports, Process};
 use ktcw_fault::model::script::Script;
 use ktcw_model::spec::{NodeName, quorum};
