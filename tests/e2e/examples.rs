@@ -20,18 +20,12 @@ pub fn copy_example(name: &str, copy: &Path, edit: impl FnOnce(&str) -> String) 
 /// The report of a run that must have this verdict, after a control run that has passed.
 #[track_caller]
 pub fn run_expecting(verdict: DrillOutcome, rig: &Rig, file: &str, flags: &[&str]) -> Report {
-    let report = valid_run(rig, file, flags);
-    assert_eq!(report.judgement.result, verdict, "{}", text(&report, false));
-    report
-}
-
-/// The report of a run that has passed or failed, after a control run that has passed.
-fn valid_run(rig: &Rig, file: &str, flags: &[&str]) -> Report {
     let run = rig.run_json(&[&["drill", "run", file, "--yes"], flags].concat());
     let report: Report = serde_json::from_str(&run.out).unwrap_or_else(|_| panic!("no report: {}{}", run.out, run.err));
     step(&text(&report, false));
     assert_eq!(run.code, if report.judgement.reasons.is_empty() { 0 } else { 3 }, "{}", text(&report, false));
     assert!(!report.record.is_control, "the control run did not pass:\n{}", text(&report, false));
+    assert_eq!(report.judgement.result, verdict, "{}", text(&report, false));
     report
 }
 

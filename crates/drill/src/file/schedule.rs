@@ -107,14 +107,19 @@ impl Drill {
     }
 
     /// The stall of power cuts that do not set one, in milliseconds. Only a client can show what it makes a cut lose.
-    pub fn default_stall_ms(&self) -> u32 {
+    fn default_stall_ms(&self) -> u32 {
         if self.client.is_some() { DEFAULT_STALL_MS } else { 0 }
+    }
+
+    /// The fault as this drill injects it: a power cut that does not set its stall gets the default.
+    pub fn with_default_stall(&self, fault: &Fault) -> Fault {
+        fault.or_stall(self.default_stall_ms())
     }
 
     /// How long before its `at` a later step begins: a power cut is due then, so its stall comes first. Zero if it would overtake
     /// another step, or the end of another power cut.
     pub fn lead_time(&self, step: &Step, timing: &Timing) -> Duration {
-        let stall_ms = step.fault().map_or(0, |(fault, _)| fault.or_stall(self.default_stall_ms()).stall_ms());
+        let stall_ms = step.fault().map_or(0, |(fault, _)| self.with_default_stall(fault).stall_ms());
         let due = step.at.of(timing);
         let (stall, steps) = (due.saturating_sub(Duration::from_millis(stall_ms.into()))..due, self.schedule());
         let power_returns = steps.iter().filter_map(|other| match &other.action {

@@ -109,11 +109,7 @@ async fn check_optional_steps(application: &dyn Application, drill: &Drill, view
         let pods = application.pods(target.selector().unwrap_or_default()).await.map_err(RunError::Unusable)?;
         let view = ClusterView { pods, ..view.clone() };
         let chosen = choose(&drill.request(fault, target), &view, 0)?;
-        fault
-            .or_stall(drill.default_stall_ms())
-            .kind()
-            .applies(&chosen, &view)
-            .map_err(|why| RunError::Unusable(Failure::user(why)))?;
+        drill.with_default_stall(fault).kind().applies(&chosen, &view).map_err(|why| RunError::Unusable(Failure::user(why)))?;
     }
     Ok(())
 }
@@ -126,7 +122,7 @@ pub(super) fn plan(
     etcd_cluster: &EtcdCluster,
     options: &Options,
 ) -> Result<StepRecord, NoTarget> {
-    let fault = &fault.or_stall(drill.default_stall_ms());
+    let fault = &drill.with_default_stall(fault);
     let chosen = choose(&drill.request(fault, target), view, options.seed)?;
     let mut script = fault.for_database_size(view.database_size()).kind().script(&Scene {
         target,

@@ -106,7 +106,7 @@ impl Phases<'_> {
 
     /// Whether the fault's effect depends on where the application keeps its data.
     pub(super) fn depends_on_volumes(&self, fault: &Fault) -> bool {
-        fault.or_stall(self.drill.default_stall_ms()).stall_ms() > 0
+        self.drill.with_default_stall(fault).stall_ms() > 0
             || fault.kind().profile().is_some_and(|profile| profile.effect == Effect::Disk)
     }
 }

@@ -316,8 +316,8 @@ impl Act {
 
     /// Whether connections through its nodes suffer, from the act or from its repair.
     pub fn disturbs_connections(&self) -> bool {
-        !self.powers_off().is_empty()
-            || matches!(self, Act::Suspend { .. } | Act::Slow { .. } | Act::SlowLink { .. } | Act::FailDisk { .. })
+        self.stops_vms()
+            || matches!(self, Act::Slow { .. } | Act::SlowLink { .. } | Act::FailDisk { .. })
             || matches!(self, Act::Cut { rules, .. } if rules.iter().any(|rule| rule.ports == Ports::All))
     }
 

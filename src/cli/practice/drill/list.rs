@@ -85,7 +85,7 @@ fn paragraph<'a>(label: &str, words: impl IntoIterator<Item = &'a str>, width: u
 
 /// Its type, and then its options.
 fn fault_words(drill: &Drill, fault: &Fault) -> String {
-    let table = serde_json::json!(if drill.client.is_some() { fault.or_stall(drill.default_stall_ms()) } else { fault.clone() });
+    let table = serde_json::json!(if drill.client.is_some() { drill.with_default_stall(fault) } else { fault.clone() });
     let options = table.as_object().into_iter().flatten().filter(|(key, _)| *key != "type");
     options.fold(word(&table["type"]), |words, (key, value)| format!("{words}, {key} {value}"))
 }
