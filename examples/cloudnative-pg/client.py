@@ -4,14 +4,13 @@ It speaks PostgreSQL's simple query protocol itself, to need no package.
 """
 import json, os, socket, struct, sys
 
-SERVER = (os.environ["DB_RW_SERVICE_HOST"], int(os.environ["DB_RW_SERVICE_PORT"]))
 TIMEOUT = 2 * int(os.environ["KTCW_TIME_DILATION"])
 PROTOCOL_3 = struct.pack("!i", 3 << 16)
 
 
 class Connection:
     def __init__(self):
-        with socket.create_connection(SERVER, TIMEOUT) as connection:
+        with socket.create_connection(("db-rw", 5432), TIMEOUT) as connection:
             self.stream = connection.makefile("rwb")
         self.request(b"", PROTOCOL_3 + b"user\0app\0\0")
 

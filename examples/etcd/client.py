@@ -2,8 +2,8 @@
 import base64, http.client, json, os, sys
 from concurrent.futures import ThreadPoolExecutor
 
-MEMBERS = {f"store-{number}": int(os.environ[f"STORE_{number}_POD_PORT"]) for number in range(3)}
-OWN_MEMBER = f"store-{int(os.environ['KTCW_CLIENT']) % 3}"
+MEMBERS = ["store-0", "store-1", "store-2"]
+OWN_MEMBER = MEMBERS[int(os.environ["KTCW_CLIENT"]) % 3]
 TIMEOUT = 2 * int(os.environ["KTCW_TIME_DILATION"])
 ERRORS = (OSError, http.client.HTTPException)
 
@@ -13,7 +13,7 @@ def encode(text):
 
 
 def call(member, method, body):
-    connection = http.client.HTTPConnection("127.0.0.1", MEMBERS[member], timeout=TIMEOUT)
+    connection = http.client.HTTPConnection(member, 2379, timeout=TIMEOUT)
     connection.request("POST", f"/v3/kv/{method}", json.dumps(body))
     response = connection.getresponse()
     if response.status != 200:

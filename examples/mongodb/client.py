@@ -1,14 +1,9 @@
-"""Inserts each value with `j: true`, which promises that it is in the journal on disk. The argument is `w`: majority, or a number."""
+"""Inserts each value with the stock driver. The argument is the connection string, which has the write concern."""
 import json, os, sys
-from pymongo import MongoClient, WriteConcern
+from pymongo import MongoClient
 from pymongo.errors import PyMongoError
 
-ADDRESS = os.environ["MONGODB_SERVICE_HOST"], int(os.environ["MONGODB_SERVICE_PORT"])
-TIMEOUT_MS = 4000 * int(os.environ["KTCW_TIME_DILATION"])
-W = int(sys.argv[1]) if sys.argv[1].isdigit() else sys.argv[1]
-
-server = MongoClient(*ADDRESS, directConnection=True, timeoutMS=TIMEOUT_MS)
-values = server.drill.get_collection("values", write_concern=WriteConcern(w=W, j=True))
+values = MongoClient(sys.argv[1], timeoutMS=4000 * int(os.environ["KTCW_TIME_DILATION"])).drill.values
 
 
 def handle(request):

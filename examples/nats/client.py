@@ -1,7 +1,6 @@
 """Publishes each value to a JetStream stream with three replicas. The setup creates the stream with the extra operation `create`."""
 import base64, json, os, socket, sys, uuid
 
-ADDRESS = os.environ["NATS_SERVICE_HOST"], int(os.environ["NATS_SERVICE_PORT"])
 TIMEOUT = 2 * int(os.environ["KTCW_TIME_DILATION"])
 NO_SUCH_MESSAGE = 10037
 
@@ -19,7 +18,7 @@ def call(connection, subject, body):
 
 
 def handle(request):
-    connection = socket.create_connection(ADDRESS, TIMEOUT).makefile("rwb")
+    connection = socket.create_connection(("nats", 4222), TIMEOUT).makefile("rwb")
     connection.write(b'CONNECT {"verbose": false}\r\n')
     if request["op"] == "create":
         return call(connection, "$JS.API.STREAM.CREATE.values", {"name": "values", "num_replicas": 3})

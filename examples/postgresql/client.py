@@ -4,24 +4,21 @@ A read compares the primary with the servers that follow it. After a failover, t
 """
 import json, os, subprocess, sys
 
-SERVER = "postgresql://postgres@{POSTGRESQL_SERVICE_HOST}:{POSTGRESQL_SERVICE_PORT}".format_map(os.environ)
-PODS = {pod: f"postgresql://postgres@127.0.0.1:{os.environ[f'{pod.upper()}_0_POD_PORT']}" for pod in ["primary", "standby"]}
 TIMEOUT = 2 * int(os.environ["KTCW_TIME_DILATION"])
 
 
-def query(sql, server=SERVER):
+def query(host, sql):
     # The timeout kills psql. If it cancelled the query instead, PostgreSQL would acknowledge a commit that still waits for the standby.
-    command = ["psql", "--no-psqlrc", "--tuples-only", "--command", sql, server]
+    command = ["psql", "-h", host, "-U", "postgres", "--no-psqlrc", "--tuples-only", "--command", sql]
     return subprocess.check_output(command, stdin=subprocess.DEVNULL, timeout=TIMEOUT)
 
 
 def handle(request):
     if request["op"] == "add":
-        query(f"INSERT INTO numbers VALUES ({request['value']:d})")
+        query("postgresql", f"INSERT INTO numbers VALUES ({request['value']:d})")
         return {}
-    followers = {f"{pod}-0": server for pod, server in PODS.items() if query("SELECT pg_is_in_recovery()", server).strip() == b"t"}
-    servers = {"the primary": SERVER, **followers}
-    return {"replicas": {name: [int(value) for value in query("SELECT value FROM numbers", server).split()] for name, server in servers.items()}}
+    followers = [pod for pod in ["primary-0", "standby-0"] if query(pod, "SELECT pg_is_in_recovery()").strip() == b"t"]
+    return {"replicas": {host: [int(value) for value in query(host, "SELECT value FROM numbers").split()] for host in ["postgresql", *followers]}}
 
 
 for line in sys.stdin:

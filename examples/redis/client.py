@@ -1,13 +1,12 @@
 """Appends each value to a Redis list. Unlike a set, a list also shows duplicates."""
 import functools, json, os, socket, sys
 
-ADDRESS = os.environ["REDIS_SERVICE_HOST"], int(os.environ["REDIS_SERVICE_PORT"])
 TIMEOUT = 2 * int(os.environ["KTCW_TIME_DILATION"])
 
 
 @functools.cache
 def connection():
-    return socket.create_connection(ADDRESS, TIMEOUT).makefile("rwb")
+    return socket.create_connection(("redis", 6379), TIMEOUT).makefile("rwb")
 
 
 def receive():

@@ -1,13 +1,12 @@
 """Appends each value to a list, and acknowledges it only after `WAITAOF` has confirmed that it is on disk."""
 import functools, json, os, socket, sys
 
-ADDRESS = os.environ["STORE_SERVICE_HOST"], int(os.environ["STORE_SERVICE_PORT"])
 TIMEOUT = 4 * int(os.environ["KTCW_TIME_DILATION"])
 
 
 @functools.cache
 def connection():
-    return socket.create_connection(ADDRESS, TIMEOUT).makefile("rwb")
+    return socket.create_connection(("store", 6379), TIMEOUT).makefile("rwb")
 
 
 def receive():

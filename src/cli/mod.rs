@@ -44,6 +44,10 @@ pub fn main() -> ExitCode {
 
 fn run(cli: &Cli) -> Result<u8, OpError> {
     log(cli.global.verbose);
+    if let Verb::Drill(args::DrillArgs { command: DrillCommand::SendSockets }) = &cli.verb {
+        // It must stay in the network namespace in which it was started.
+        return practice::drill::send_sockets();
+    }
     if !works_without_libvirt(&cli.verb) {
         cli.global.check_address()?;
     }

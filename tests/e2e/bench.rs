@@ -3,6 +3,7 @@
 //! benchmark, but only after everything has been measured.
 
 mod bare_qemu;
+mod clients;
 mod emulation;
 mod from_memory;
 mod hosts;

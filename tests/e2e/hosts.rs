@@ -23,6 +23,7 @@ fn a_cluster_is_spread_over_hosts_that_can_be_unplugged_and_drained() {
     let placed = placement(&rig);
     is_spread(&lan, &rig, &placed);
     full_size_packets_pass(&rig, 1450);
+    rig.run(&["drill", "exec", "--", "curl", "--silent", "--fail", "--insecure", "https://kubernetes/readyz"]).exits(0);
     a_host_without_a_link_is_unknown(&lan, &rig, &placed);
     a_drained_host_is_empty(&lan, &rig);
 

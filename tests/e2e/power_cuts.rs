@@ -12,6 +12,7 @@ fn redis_loses_data_only_if_it_flushes_once_a_second() {
     let _guard = Remove(&rig);
     rig.up(&two_vms()).exits(0);
     run_expecting(DrillOutcome::Pass, &rig, &example("redis/always"), &[]);
+    rig.run(&["drill", "try", &example("redis/always")]).exits(0).mentions("acknowledged");
 
     // The snapshot of the setup is now older than the user's work.
     rig.kubectl("create configmap later-work");

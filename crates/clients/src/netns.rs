@@ -255,8 +255,14 @@ fn is_same_file(a: &Path, b: &Path) -> bool {
 /// Variables for a child process in the calling thread's namespace, with which it can run ktcw-vm. Valid while the thread exists.
 pub fn child_environment() -> Vec<(&'static str, String)> {
     let process = std::process::id();
-    let original = ORIGINAL_NAMESPACE.get().map(|file| (ORIGINAL_NETNS_VAR, format!("/proc/{process}/fd/{}", file.as_raw_fd())));
+    let original = ORIGINAL_NAMESPACE.get().map(|_| original_namespace_variable());
     original.into_iter().chain([(CALLER_NETNS_VAR, format!("/proc/{process}/task/{}/ns/net", nix::unistd::gettid()))]).collect()
+}
+
+/// A variable with which a ktcw-vm in any other network namespace returns to the one with the bridges. Only root can do that.
+pub fn original_namespace_variable() -> (&'static str, String) {
+    let file = ORIGINAL_NAMESPACE.get().map_or_else(|| "ns/net".to_owned(), |file| format!("fd/{}", file.as_raw_fd()));
+    (ORIGINAL_NETNS_VAR, format!("/proc/{}/{file}", std::process::id()))
 }
 
 /// Moves the calling thread out of the namespace that it has inherited with `child_environment`, if any.

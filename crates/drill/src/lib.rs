@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A run reaches the cluster only through the traits `Injector`, `Kube` and `Application`, so tests can simulate it.
-//! `access` and `runs` connect it to real VMs.
+//! `access`, `network` and `runs` connect it to real VMs.
 
 #![cfg_attr(test, expect(clippy::disallowed_methods, reason = "tests start processes, sleep and read the clock"))]
 
@@ -17,6 +17,7 @@ pub mod check;
 mod fake;
 pub mod file;
 pub mod history;
+pub mod network;
 pub mod report;
 mod roles;
 pub mod run;

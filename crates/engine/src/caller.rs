@@ -28,12 +28,17 @@ impl Caller {
 
     /// A command for `setpriv`, which becomes the user with the user's groups. Add the program and its arguments.
     pub fn setpriv(&self) -> Command {
-        let groups = if self.name.is_some() { "--init-groups" } else { "--clear-groups" };
         let mut command = Command::new("setpriv");
+        self.add_setpriv_options(&mut command);
+        command
+    }
+
+    /// The same for a command whose last word is `setpriv`.
+    pub fn add_setpriv_options(&self, command: &mut Command) {
+        let groups = if self.name.is_some() { "--init-groups" } else { "--clear-groups" };
         command.args([&format!("--reuid={}", self.uid), &format!("--regid={}", self.gid), groups]).env_remove(Caller::VARIABLE);
         // `sudo` has changed these.
         command.envs(["USER", "LOGNAME"].map(|variable| (variable, self.name.clone().unwrap_or_else(|| self.uid.to_string()))));
-        command
     }
 
     /// Makes the user the owner of a file. Does not follow a symbolic link.

@@ -1,4 +1,4 @@
-//! Files that the user's commands read: credentials, and the list of replicas. They are deleted when this is dropped.
+//! Files that the user's commands read: credentials, the resolver's settings, and the list of replicas. They are deleted when this is dropped.
 
 use crate::caller::Caller;
 use std::ffi::OsString;
@@ -44,5 +44,13 @@ impl UserFiles {
         self.caller.iter().try_for_each(|caller| caller.give(file.path()))?;
         file.persist(&path)?;
         Ok(path)
+    }
+
+    /// Like `write`, for a file without secrets that is mounted where other users read it.
+    pub fn write_public(&self, name: &str, content: &[u8]) -> io::Result<PathBuf> {
+        let path = self.directory.path().join(name);
+        let mut file = std::fs::File::create(&path)?;
+        file.set_permissions(std::fs::Permissions::from_mode(0o644))?;
+        file.write_all(content).map(|()| path)
     }
 }

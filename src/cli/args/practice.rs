@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 use ktcw_drill::search::Shard;
 use ktcw_engine::records::snapshot::Name;
 use ktcw_fault::kinds::PRESETS;
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -101,6 +102,13 @@ pub enum DrillCommand {
         #[arg(default_value = "drill.toml")]
         file: PathBuf,
     },
+    /// Try the probes, the client and the check of a drill once, without a setup or a fault; writes one value
+    Try {
+        /// Drill file with a probe or a client
+        file: String,
+    },
+    /// Run a program on this computer, with the cluster's DNS names and addresses
+    Exec(DrillExec),
     /// Try every fault on every role of your application, and print a matrix
     Sweep(DrillSweep),
     /// Try schedules of overlapping faults on your application, and keep those that fail
@@ -114,6 +122,23 @@ pub enum DrillCommand {
     /// Started by `run` as a second process: removes the faults if the first one dies
     #[command(hide = true)]
     Watch(DrillWatch),
+    /// Started inside a new network namespace: passes its sockets to the process that serves it
+    #[command(hide = true)]
+    SendSockets,
+}
+
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "\
+Examples:
+  ktcw-vm drill exec -- psql -h db
+  ktcw-vm drill exec -n shop -- curl http://web/")]
+pub struct DrillExec {
+    /// The namespace of short names, and of kubectl
+    #[arg(long, short, value_name = "NAME", default_value = "default")]
+    pub namespace: String,
+    /// The program and its arguments [default: your shell]
+    #[arg(trailing_var_arg = true)]
+    pub command: Vec<OsString>,
 }
 
 #[derive(Debug, Clone, Args)]

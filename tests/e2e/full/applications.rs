@@ -95,6 +95,14 @@ fn mongodb_loses_writes_only_with_a_majority() {
 }
 
 #[test]
+fn mongodb_fails_over_with_its_own_driver_and_loses_writes_only_without_a_majority() {
+    on_a_new_cluster(3, |rig, _| {
+        assert!(has_lost_writes(&run_expecting(Fail, rig, &example("mongodb/replica-set-w1"), &[])));
+        run_expecting(Pass, rig, &example("mongodb/replica-set-majority"), &[]);
+    });
+}
+
+#[test]
 fn postgresql_loses_writes_only_with_its_default_settings() {
     loses_writes_only_if_fast("postgresql/asynchronous", "postgresql/synchronous");
 }

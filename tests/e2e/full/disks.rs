@@ -44,7 +44,7 @@ import http.client, json, os, sys
 for line in sys.stdin:
     request = json.loads(line)
     try:
-        server = http.client.HTTPConnection("127.0.0.1", int(os.environ["DB_POD_PORT"]), timeout=4 * int(os.environ["KTCW_TIME_DILATION"]))
+        server = http.client.HTTPConnection("db", 8080, timeout=4 * int(os.environ["KTCW_TIME_DILATION"]))
         server.request("GET", f"/cgi-bin/{sys.argv[1]}?{request['value']}" if request["op"] == "add" else "/cgi-bin/read")
         *values, last = server.getresponse().read().replace(b"\0", b"").split()
         reply = {"result": "ok" if last == b"ok" else "unknown", "values": [int(value) for value in values]}

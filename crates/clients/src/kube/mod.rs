@@ -17,6 +17,7 @@ pub use node_data::NodeData;
 pub use pull_policy::ImageSet;
 pub use requests::{WaitingRequest, Written};
 pub use servers::ApiServers;
+pub use workloads::{Change, Watchable};
 
 use crate::tls::Tls;
 use futures::{StreamExt as _, TryFutureExt as _};

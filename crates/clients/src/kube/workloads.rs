@@ -2,8 +2,21 @@
 
 use super::{Api, ApiError};
 use futures::StreamExt as _;
-use k8s_openapi::api::core::v1::{Event, Pod, Service};
+use k8s_openapi::api::core::v1::{Event, Pod};
 use kube::api::{ListParams, LogParams, WatchEvent, WatchParams};
+use serde::de::DeserializeOwned;
+use std::fmt::Debug;
+
+/// A built-in kind of object, such as `Pod`.
+pub trait Watchable: kube::Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static {}
+impl<K: kube::Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static> Watchable for K {}
+
+/// What a watch reports.
+pub enum Change<K> {
+    /// Created or modified.
+    Written(K),
+    Deleted(K),
+}
 
 impl Api {
     /// The pods of a namespace that match a label selector, which may be empty.
@@ -11,9 +24,36 @@ impl Api {
         Ok(self.send(self.namespaced(namespace).list(&ListParams::default().labels(labels))).await?.items)
     }
 
-    /// The Services of all namespaces.
-    pub async fn services(&self) -> Result<Vec<Service>, ApiError> {
-        Ok(self.send(self.all().list(&ListParams::default())).await?.items)
+    /// The objects of one kind in all namespaces, and the position from which `watch_all` continues.
+    pub async fn list_all<K: Watchable>(&self) -> Result<(Vec<K>, String), ApiError> {
+        let list = self.send(self.all().list(&ListParams::default())).await?;
+        Ok((list.items, list.metadata.resource_version.unwrap_or_default()))
+    }
+
+    /// Reports the changes after `position`, and advances it, until the watch ends or is silent for the client's timeout.
+    /// Clears `position` if the server has forgotten it.
+    pub async fn watch_all<K: Watchable>(
+        &self,
+        position: &mut String,
+        mut on_change: impl FnMut(Change<K>),
+    ) -> Result<(), ApiError> {
+        let mut events = self.send(self.all::<K>().watch(&WatchParams::default(), position)).await?.boxed();
+        while let Some(event) = self.send(async { events.next().await.transpose() }).await? {
+            let version = |object: &K| object.meta().resource_version.clone().unwrap_or_default();
+            match event {
+                WatchEvent::Added(object) | WatchEvent::Modified(object) => {
+                    *position = version(&object);
+                    on_change(Change::Written(object));
+                }
+                WatchEvent::Deleted(object) => {
+                    *position = version(&object);
+                    on_change(Change::Deleted(object));
+                }
+                WatchEvent::Bookmark(bookmark) => *position = bookmark.metadata.resource_version,
+                WatchEvent::Error(_) => position.clear(),
+            }
+        }
+        Ok(())
     }
 
     /// The last lines of a container's log. `previous`: of its run before the last restart.
@@ -38,18 +78,11 @@ impl Api {
             *position =
                 self.send(events.list(&ListParams::default().limit(1))).await?.metadata.resource_version.unwrap_or_default();
         }
-        let mut changes = self.send(events.watch(&WatchParams::default(), position)).await?.boxed();
-        while let Some(change) = self.send(async { changes.next().await.transpose() }).await? {
-            match change {
-                WatchEvent::Added(event) | WatchEvent::Modified(event) => {
-                    *position = event.metadata.resource_version.clone().unwrap_or_default();
-                    on_event(event);
-                }
-                // The position is too old.
-                WatchEvent::Error(_) => position.clear(),
-                _ => {}
+        let on_change = |change| {
+            if let Change::Written(event) = change {
+                on_event(event);
             }
-        }
-        Ok(())
+        };
+        self.watch_all(position, on_change).await
     }
 }

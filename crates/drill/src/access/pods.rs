@@ -1,5 +1,6 @@
 //! Reads what Kubernetes reports about the application: its pods, their owners, their events, and their last log lines.
 
+use crate::file::request::Secrets;
 use crate::history::pods::PodState;
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Event, Pod};
@@ -149,11 +150,11 @@ pub fn view_among(pod: &Pod, matching: &[&Pod]) -> Option<PodView> {
 }
 
 /// Never returns.
-pub(super) async fn watch_events(api: &Api, namespaces: &[String], on_event: &(dyn Fn(String) + Sync)) {
+pub(super) async fn watch_events(api: &Api, namespaces: &[String], secrets: &Secrets, on_event: &(dyn Fn(String) + Sync)) {
     let describe = |Event { involved_object: object, reason, message, .. }: Event| {
         if object.namespace.is_none_or(|own| namespaces.contains(&own)) {
             let [name, reason, message] = [object.name, reason, message].map(Option::unwrap_or_default);
-            on_event(one_line(&format!("{name}: {reason}: {message}")));
+            on_event(one_line(&format!("{name}: {reason}: {}", secrets.mask(&message))));
         }
     };
     let mut position = String::new();
@@ -164,7 +165,7 @@ pub(super) async fn watch_events(api: &Api, namespaces: &[String], on_event: &(d
 }
 
 /// `POD/CONTAINER (STATUS)` → its last lines, for the pods that look worst.
-pub async fn last_logs(api: &Api, mut pods: Vec<Pod>) -> BTreeMap<String, Vec<String>> {
+pub async fn last_logs(api: &Api, mut pods: Vec<Pod>, secrets: &Secrets) -> BTreeMap<String, Vec<String>> {
     let api = &api.within(Duration::from_secs(5));
     pods.sort_by_key(|pod| (has_ended(pod), is_serving(pod), -state(pod).restarts));
     let containers = pods.iter().flat_map(|pod| {
@@ -177,7 +178,7 @@ pub async fn last_logs(api: &Api, mut pods: Vec<Pod>) -> BTreeMap<String, Vec<St
             Ok(text) if !text.is_empty() => text,
             current => tail(true).await.or(current).unwrap_or_else(|error| error.to_string()),
         };
-        (format!("{}/{container} ({})", pod.name, pod.status), text.lines().map(one_line).collect())
+        (format!("{}/{container} ({})", pod.name, pod.status), secrets.mask(&text).lines().map(one_line).collect())
     });
     join_all(logs).await.into_iter().collect()
 }

@@ -1,60 +1,71 @@
 //! Asks whether the application works: over HTTP, HTTPS or TCP, with a command, or by a Kubernetes condition.
 
-use super::Access;
-use crate::file::application::{Address, Probe};
+use super::cluster_network::ClusterNetwork;
+use super::http_probe::HttpProbe;
+use super::shell::Shell;
+use crate::file::application::Probe;
 use crate::history::failure::{Blame, Failure};
-use http_body_util::{BodyExt as _, Limited};
-use hyper_util::rt::TokioIo;
+use crate::network::router::Router;
 use ktcw_clients::ssh::quote;
-use ktcw_clients::tls::connect_unverified;
 use ktcw_fault::model::clock::human;
 use ktcw_model::cluster_time;
 use ktcw_model::sanitize::one_line;
 use serde_json::Value;
-use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
 
-const MAX_REDIRECTS: usize = 5;
-
-/// The end of a GET request.
-#[derive(Debug, PartialEq, Eq)]
-enum Page {
-    Body(String),
-    Redirect(String),
+/// Runs one probe. Each counts its own turns: with a shared counter, two probes could each keep reaching one of two replicas.
+pub(super) struct Prober {
+    pub probe: Probe,
+    router: Arc<Router>,
+    /// In a sandbox of its own if the probe is a command.
+    shell: Shell,
+    /// Also for `tcp`.
+    http: Option<HttpProbe>,
+    turns: AtomicUsize,
+    has_passed: AtomicBool,
 }
 
-impl Access {
-    /// One attempt.
-    pub(super) async fn attempt(&self, probe: &Probe, timeout: Duration) -> Result<(), Failure> {
-        let output = match (probe.address(), probe.condition()) {
-            (Some(address), _) => {
-                let request = async {
-                    let connect = |to: Address| async move { self.ports.connect(&to.host, to.port, timeout).await };
-                    match probe.tcp {
-                        Some(_) => connect(address).await.map(|_| String::new()),
-                        None => self.destinations.fetch(&address, |next| self.ports.knows(&next.host, next.port), connect).await,
-                    }
-                };
-                let timed_out = |_| Failure::application(format!("no answer within {}", human(timeout)));
-                cluster_time::timeout(timeout, request).await.map_err(timed_out)??
+impl Prober {
+    pub async fn new(probe: &Probe, network: &ClusterNetwork, shell: &Shell) -> Result<Prober, Failure> {
+        let router = network.new_router();
+        let shell = if probe.command.is_some() { network.attach_to(&router, shell).await? } else { shell.clone() };
+        let http = probe.request(&|name| std::env::var(name).ok()).map_err(Failure::user)?;
+        let http = http.map(|request| HttpProbe::new(request, router.clone()));
+        Ok(Prober { probe: probe.clone(), router, shell, http, turns: AtomicUsize::new(0), has_passed: AtomicBool::new(false) })
+    }
+
+    /// Returns the response or the output.
+    pub async fn attempt(&self, timeout: Duration) -> Result<String, Failure> {
+        let output = self.ask(self.turns.fetch_add(1, Relaxed), timeout).await.map_err(|failure| match failure.blame {
+            // The command of a probe speaks for the application, and an address that has worked is no typo.
+            Blame::User if self.probe.command.is_some() || self.has_passed.load(Relaxed) => {
+                Failure { blame: Blame::Application, ..failure }
             }
-            (None, Some((condition, objects))) => return self.check_condition(&condition, &objects, timeout).await,
+            _ => failure,
+        })?;
+        if let Some(text) = self.probe.contains.as_ref().filter(|text| !output.contains(*text)) {
+            return Err(Failure::application(format!("the answer does not contain {text:?}")).with_output(output.as_bytes()));
+        }
+        self.has_passed.store(true, Relaxed);
+        Ok(output)
+    }
+
+    async fn ask(&self, turn: usize, timeout: Duration) -> Result<String, Failure> {
+        let timed_out = |_| Failure::application(format!("no answer within {}", human(timeout)));
+        match (&self.http, self.probe.condition()) {
+            (Some(http), _) if self.probe.tcp.is_some() => {
+                cluster_time::timeout(timeout, http.connect_only(turn)).await.map_err(timed_out)?.map(|()| String::new())
+            }
+            (Some(http), _) => cluster_time::timeout(timeout, http.fetch(turn)).await.map_err(timed_out)?,
+            (None, Some((condition, objects))) => {
+                self.check_condition(&condition, &objects, timeout).await.map(|()| String::new())
+            }
             (None, None) => {
-                // The command of a probe speaks for the application.
-                let of_application = |failure: Failure| match failure.blame {
-                    Blame::User => Failure { blame: Blame::Application, ..failure },
-                    _ => failure,
-                };
-                self.shell.run(probe.command.as_deref().unwrap_or_default(), timeout).await.map_err(of_application)?
+                self.router.steer(Some(turn));
+                self.shell.run(self.probe.command.as_deref().unwrap_or_default(), timeout).await
             }
-        };
-        match &probe.contains {
-            Some(text) if !output.contains(text) => {
-                Err(Failure::application(format!("the answer does not contain {text:?}")).with_output(output.as_bytes()))
-            }
-            _ => Ok(()),
         }
     }
 
@@ -68,85 +79,6 @@ impl Access {
         let found = if output.trim().is_empty() { Value::Null } else { serde_json::from_str(&output).map_err(Failure::ours)? };
         holds(condition, &found).map_err(Failure::application)
     }
-}
-
-/// The address of each HTTP probe → where its first successful attempt has ended, which was before the fault.
-#[derive(Default)]
-pub(super) struct Destinations(Mutex<BTreeMap<Address, String>>);
-
-impl Destinations {
-    /// Follows redirects like a browser. A page that now leads somewhere else has not recovered: applications that have lost their
-    /// data often redirect to an installer.
-    async fn fetch<Stream: AsyncRead + AsyncWrite + Unpin, Connecting: Future<Output = Result<Stream, Failure>>>(
-        &self,
-        start: &Address,
-        is_in_cluster: impl Fn(&Address) -> bool,
-        connect: impl Fn(Address) -> Connecting,
-    ) -> Result<String, Failure> {
-        let mut address = start.clone();
-        for _ in 0..=MAX_REDIRECTS {
-            let connection = connect(address.clone()).await?;
-            let page = match address.is_tls {
-                true => match connect_unverified(&address.host, connection).await {
-                    Ok(connection) => get(connection, &address).await,
-                    Err(error) => Err(format!("TLS: {error}").into()),
-                },
-                false => get(connection, &address).await,
-            };
-            let page = page.map_err(|why| Failure::application(one_line(&why.to_string())))?;
-            let mut usual = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            match page {
-                Page::Body(body) => {
-                    return match usual.entry(start.clone()).or_insert_with(|| address.without_query()) {
-                        usual if *usual == address.without_query() => Ok(body),
-                        usual => Err(Failure::application(format!("it leads to {} instead of {usual}", address.without_query()))),
-                    };
-                }
-                Page::Redirect(location) => {
-                    address = address
-                        .join(&location)
-                        .filter(&is_in_cluster)
-                        .ok_or_else(|| out_of_reach(&location, usual.get(start)))?;
-                }
-            }
-        }
-        Err(Failure::application(format!("more than {MAX_REDIRECTS} redirects")))
-    }
-}
-
-/// A redirect that we cannot follow proves nothing about the page behind it. `usual`: where the probe has ended before, if anywhere.
-fn out_of_reach(location: &str, usual: Option<&String>) -> Failure {
-    let location = one_line(location.split(['?', '#']).next().unwrap_or_default());
-    match usual {
-        Some(usual) => Failure::application(format!("it leads to {location} instead of {usual}")),
-        None => Failure::user(format!(
-            "it redirects to {location}, which is neither a Service nor a pod; probe another path, or use a command"
-        )),
-    }
-}
-
-async fn get(
-    connection: impl AsyncRead + AsyncWrite + Unpin,
-    address: &Address,
-) -> Result<Page, Box<dyn std::error::Error + Send + Sync>> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(connection)).await?;
-    let request = async move {
-        let host = match (address.is_tls, address.port) {
-            (false, 80) | (true, 443) => address.host.clone(),
-            (_, port) => format!("{}:{port}", address.host),
-        };
-        let response = sender.send_request(http::Request::get(&address.path).header("host", host).body(String::new())?).await?;
-        match (response.status(), response.headers().get("location")) {
-            (status, Some(location)) if status.is_redirection() => Ok(Page::Redirect(location.to_str()?.to_owned())),
-            (status, _) if status.is_success() => {
-                let body = Limited::new(response.into_body(), 16 << 20).collect().await?.to_bytes();
-                Ok(Page::Body(String::from_utf8_lossy(&body).into_owned()))
-            }
-            (status, _) => Err(format!("HTTP {status} for {}", address.without_query()).into()),
-        }
-    };
-    // The connection ends when the request has dropped `sender`.
-    tokio::join!(request, connection).0
 }
 
 /// Whether all objects have the condition, as in `kubectl wait --for=condition=NAME[=STATUS]`. `found`: one object, or a list.
@@ -178,4 +110,31 @@ fn holds(condition: &str, found: &Value) -> Result<(), String> {
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_condition_ignores_the_pods_of_jobs_but_needs_some_object() {
+        let pod = |name: &str, owner: &str, ready: &str| {
+            let status = json!({ "phase": "Running", "conditions": [{ "type": "Ready", "status": ready }] });
+            json!({ "kind": "Pod", "metadata": { "name": name, "ownerReferences": [{ "kind": owner }] }, "status": status })
+        };
+        let (web, job, down) =
+            (pod("web-0", "StatefulSet", "True"), pod("migration", "Job", "False"), pod("web-1", "StatefulSet", "False"));
+        assert_eq!(holds("ready", &json!({ "items": [web, job] })), Ok(()));
+        assert_eq!(holds("Ready", &json!({ "items": [web, down] })), Err("web-1 is not Ready".to_owned()));
+        assert_eq!(holds("Ready=false", &down), Ok(()));
+        assert!(holds("Ready", &json!({ "items": [job] })).is_err() && holds("Ready", &Value::Null).is_err());
+        let outdated = json!({ "metadata": { "generation": 2 }, "status": { "observedGeneration": 1, "conditions": web["status"]["conditions"] } });
+        assert!(holds("Ready", &outdated).is_err());
+    }
+
+    #[test]
+    fn a_selector_in_a_condition_is_one_argument() {
+        for condition in ["Ready pods -l 'app in (web, api),tier'", "Ready pods -l app in (web, api),tier"] {
+            let probe: Probe = serde_json::from_value(json!({ "condition": condition })).expect("a probe");
+            assert_eq!(probe.condition().expect("valid").1, ["pods", "-l", "app in (web, api),tier"]);
+        }
+    }
+}

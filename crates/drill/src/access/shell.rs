@@ -1,6 +1,7 @@
 //! Runs the user's commands on this computer. No error has the text of a command, which may hold a password.
 
 use crate::history::failure::{Blame, Failure};
+use crate::network::sandbox::Sandbox;
 use crate::workload::world::{ClientPipes, keep_end};
 use ktcw_engine::caller::Caller;
 use ktcw_fault::model::clock::human;
@@ -10,6 +11,7 @@ use nix::unistd::Pid;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
@@ -20,6 +22,8 @@ pub struct Shell {
     pub environment: Vec<(OsString, OsString)>,
     /// The user as whom commands run. `None`: the same as this program.
     pub caller: Option<Caller>,
+    /// `None`: commands run in this program's own network.
+    pub sandbox: Option<Arc<Sandbox>>,
 }
 
 /// Dropping it kills the command, and everything that it has started.
@@ -37,11 +41,25 @@ impl Drop for Process {
 }
 
 impl Shell {
-    fn spawn(&self, line: &str) -> Result<(Process, ChildStdout, ChildStderr), Failure> {
-        let mut command = self.caller.as_ref().map_or_else(|| Command::new("setpriv"), Caller::setpriv);
+    /// A command that runs its arguments in this shell's directory, environment and network.
+    ///
+    /// # Errors
+    /// The directory is relative, and the current one no longer exists.
+    pub fn command(&self) -> std::io::Result<Command> {
+        let directory = std::path::absolute(&self.directory)?;
+        let mut command = self.sandbox.as_ref().map_or_else(|| Command::new("env"), |sandbox| sandbox.enter(&directory));
+        command.arg("setpriv").current_dir(directory).envs(self.environment.iter().cloned());
+        if let Some(caller) = &self.caller {
+            caller.add_setpriv_options(&mut command);
+        }
         // A loop in the command must end even if this process is killed.
-        command.args(["--pdeathsig", "KILL", "/bin/sh"]);
-        command.args(["-ec", line]).current_dir(&self.directory).envs(self.environment.iter().cloned()).process_group(0);
+        command.args(["--pdeathsig", "KILL", "--"]);
+        Ok(command)
+    }
+
+    fn spawn(&self, line: &str) -> Result<(Process, ChildStdout, ChildStderr), Failure> {
+        let mut command = self.command().map_err(Failure::ours)?;
+        command.args(["/bin/sh", "-ec", line]).process_group(0);
         let mut child =
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().map_err(Failure::ours)?;
         let (output, errors) = child.stdout.take().zip(child.stderr.take()).ok_or_else(|| Failure::ours("it has no pipes"))?;
@@ -60,8 +78,8 @@ impl Shell {
     }
 
     /// Like `run`, but exit code 1 means that the command has found a failure of the application.
-    pub async fn check(&self, line: &str, input: String, timeout: Duration) -> Result<(), Failure> {
-        self.execute(line, input, timeout, Blame::Application).await.map(drop)
+    pub async fn check(&self, line: &str, input: String, timeout: Duration) -> Result<String, Failure> {
+        self.execute(line, input, timeout, Blame::Application).await
     }
 
     async fn execute(&self, line: &str, input: String, timeout: Duration, blame_for_1: Blame) -> Result<String, Failure> {
@@ -93,7 +111,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_command_ends_at_its_first_error_and_takes_its_background_processes_along() {
-        let (shell, minute) = (Shell { directory: "/".into(), environment: Vec::new(), caller: None }, Duration::from_secs(60));
+        let (shell, minute) =
+            (Shell { directory: "/".into(), environment: Vec::new(), caller: None, sandbox: None }, Duration::from_secs(60));
         assert_eq!(shell.run("sleep 600 & echo a", minute).await, Ok("a\n".to_owned()));
         let failure = shell.run("echo why >&2; false; true", minute).await.expect_err("it fails");
         assert_eq!((failure.to_string(), failure.with_its_output()), ("exit status: 1".into(), "exit status: 1\n    why".into()));
@@ -101,7 +120,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_check_blames_the_application_only_with_exit_code_1() {
-        let shell = Shell { directory: "/".into(), environment: Vec::new(), caller: None };
+        let shell = Shell { directory: "/".into(), environment: Vec::new(), caller: None, sandbox: None };
         let blame =
             async |line, timeout| shell.check(line, "7\n".repeat(100_000), timeout).await.err().map(|failure| failure.blame);
         let minute = Duration::from_secs(60);

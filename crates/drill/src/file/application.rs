@@ -7,8 +7,10 @@ use ktcw_fault::model::time_bounds::{Bound, Timing};
 use ktcw_model::sanitize::one_line;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
+use url::{Position, Url};
 
 /// Runs in this order: images, manifests, command. The result is saved as a snapshot, and every run starts from it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -37,8 +39,14 @@ pub struct Probe {
     /// For the report.
     pub name: Option<String>,
     /// `http://NAME[:PORT]/PATH` or `https://…` answers a GET with a status of 2xx. NAME is a Service or a pod. Redirects are
-    /// followed, and must end where they did before the fault. Certificates are not verified.
+    /// followed, and must end on the same page as before the fault, on any replica. Certificates are not verified.
     pub http: Option<String>,
+    /// Headers for `http`. `${NAME}` stands for an environment variable. No report has their values.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub headers: BTreeMap<String, String>,
+    /// `USER:PASSWORD` for `http`. `${NAME}` stands for an environment variable. No report has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub basic_auth: Option<String>,
     /// `NAME:PORT` of a Service or a pod accepts a connection.
     pub tcp: Option<String>,
     /// A shell command on this computer exits with 0.
@@ -182,26 +190,51 @@ pub struct Address {
 }
 
 impl Address {
+    /// `None`: it is neither HTTP nor HTTPS.
+    fn of(url: &Url) -> Option<Address> {
+        let (is_tls, path) = (url.scheme() == "https", url[Position::BeforePath..Position::AfterQuery].to_owned());
+        Some(Address { is_tls, host: url.host_str()?.to_owned(), port: url.port_or_known_default()?, path })
+            .filter(|_| is_tls || url.scheme() == "http")
+    }
+
+    /// The path without the query.
+    pub fn page(&self) -> &str {
+        self.path.split('?').next().unwrap_or_default()
+    }
+
     /// `web:80/shop`
     pub fn without_query(&self) -> String {
-        one_line(&format!("{}:{}{}", self.host, self.port, self.path.split('?').next().unwrap_or_default()))
+        one_line(&format!("{}:{}{}", self.host, self.port, self.page()))
     }
 
     /// Where a redirect leads. `None`: neither to HTTP nor to HTTPS.
     pub fn join(&self, location: &str) -> Option<Address> {
         let scheme = if self.is_tls { "https" } else { "http" };
-        let url = url::Url::parse(&format!("{scheme}://{}:{}{}", self.host, self.port, self.path)).ok()?.join(location).ok()?;
-        let (is_tls, path) = (url.scheme() == "https", url[url::Position::BeforePath..url::Position::AfterQuery].to_owned());
-        Some(Address { is_tls, host: url.host_str()?.to_owned(), port: url.port_or_known_default()?, path })
-            .filter(|_| is_tls || url.scheme() == "http")
+        Address::of(&Url::parse(&format!("{scheme}://{}:{}{}", self.host, self.port, self.path)).ok()?.join(location).ok()?)
     }
 }
 
 impl Probe {
-    /// Its name in reports, which is never the text of its command. `index`: its position in the drill.
+    /// Its name in reports, which has neither a login nor the text of a command. `index`: its position in the drill.
     pub fn label(&self, index: usize) -> String {
-        let mut texts = [&self.name, &self.http, &self.tcp, &self.condition].into_iter().flatten();
-        texts.next().map_or_else(|| format!("probe {}", index + 1), |text| one_line(text))
+        let tcp = self.address().and(self.tcp.clone());
+        // Two probes may differ only in their queries.
+        let number = self.url().and_then(|url| url.query().map(|_| format!(" (probe {})", index + 1))).unwrap_or_default();
+        let mut texts =
+            [self.name.clone(), self.public_url().map(|url| url + &number), tcp, self.condition.clone()].into_iter().flatten();
+        texts.next().map_or_else(|| format!("probe {}", index + 1), |text| one_line(&text))
+    }
+
+    /// `None`: it has no valid `http`.
+    pub(super) fn url(&self) -> Option<Url> {
+        let text = self.http.as_ref().filter(|text| text.contains("://") && !text.contains(char::is_whitespace))?;
+        // In `http://me:12/34@web`, a password would pass for a port and a path.
+        Url::parse(text).ok().filter(|url| Address::of(url).is_some() && !url.path().replace("/@", "").contains('@'))
+    }
+
+    /// `http` without its login, and without its query, which may have a token.
+    pub(super) fn public_url(&self) -> Option<String> {
+        self.url().map(|url| format!("{}://{}", url.scheme(), &url[Position::BeforeHost..Position::AfterPath]))
     }
 
     /// The condition, and kubectl's arguments for its objects. `None`: it has no valid `condition`.
@@ -228,26 +261,19 @@ impl Probe {
 
     /// `None`: it has no valid `http` or `tcp`.
     pub fn address(&self) -> Option<Address> {
-        let uri: http::Uri = self.http.as_ref().or(self.tcp.as_ref())?.parse().ok()?;
-        let has_port = uri.authority()?.as_str() != uri.host()?;
-        let port = match (uri.scheme_str(), self.http.is_some()) {
-            (Some("http"), true) if !has_port => 80,
-            (Some("https"), true) if !has_port => 443,
-            (Some("http" | "https"), true) | (None, false) => uri.port_u16()?,
-            _ => return None,
-        };
-        Some(Address {
-            is_tls: uri.scheme_str() == Some("https"),
-            host: uri.host()?.to_owned(),
-            port,
-            path: uri.path_and_query().map_or("/", |path| path.as_str()).to_owned(),
-        })
+        let Some(tcp) = &self.tcp else { return Address::of(&self.url()?) };
+        let authority: http::uri::Authority = tcp.parse().ok().filter(|_| !tcp.contains('@'))?;
+        Some(Address { is_tls: false, host: authority.host().to_owned(), port: authority.port_u16()?, path: "/".to_owned() })
     }
 
     fn problem(&self) -> Option<&'static str> {
         let rules = [
             (self.subjects().count() != 1, "needs exactly one of http, tcp, command and condition"),
-            (self.http.is_some() && self.address().is_none(), "accepted: http://NAME[:PORT]/PATH or https://…"),
+            (
+                self.http.is_some() && self.address().is_none(),
+                "accepted: http://NAME[:PORT]/PATH or https://…, with special characters percent-encoded",
+            ),
+            (self.http.is_none() && (self.basic_auth.is_some() || !self.headers.is_empty()), "headers and basic_auth need http"),
             (self.tcp.is_some() && self.address().is_none(), "accepted: NAME:PORT"),
             (self.condition.is_some() && self.condition().is_none(), "accepted: CONDITION KIND/NAME"),
             (self.contains.is_some() && self.http.is_none() && self.command.is_none(), "contains needs http or command"),
@@ -315,7 +341,9 @@ pub(super) fn problems(drill: &Drill) -> Vec<String> {
         problems.push("recovery.observe: that is too short to see anything; accepted: at least 1 s".to_owned());
     }
     for (index, probe) in drill.probes.iter().enumerate() {
-        problems.extend(probe.problem().map(|problem| format!("probe {:?}: {problem}", probe.label(index))));
+        // Whether a variable is set is not a property of the file.
+        let problem = probe.problem().map(str::to_owned).or_else(|| probe.request(&|_| Some("any:value".to_owned())).err());
+        problems.extend(problem.map(|problem| format!("probe {:?}: {problem}", probe.label(index))));
     }
     for Then { at, fault, target, hold, command, name, optional } in &drill.then {
         if *optional && !matches!(target, Some(FaultTarget::Replicas { .. })) {

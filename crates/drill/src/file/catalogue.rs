@@ -96,7 +96,7 @@ pub fn parse(text: &str) -> Result<Drill, String> {
             Some(header @ ("[probe]" | "[then]")) => format!("; write [{header}]"),
             _ => String::new(),
         };
-        describe_toml_error(&error) + &hint
+        describe_without_secrets(&error, text) + &hint
     })?;
     let mut problems = problems(&drill);
     match problems.len() {
@@ -104,6 +104,21 @@ pub fn parse(text: &str) -> Result<Drill, String> {
         1 => Err(problems.remove(0)),
         _ => Err(format!("\n  - {}", problems.join("\n  - "))),
     }
+}
+
+/// The error goes into JUnit files, so it quotes neither a line that may have a login or a command, nor a value from such a line.
+fn describe_without_secrets(error: &toml::de::Error, text: &str) -> String {
+    let number = error.span().and_then(|span| text.get(..span.start)).map_or(0, |before| before.matches('\n').count());
+    let line = text.lines().nth(number).unwrap_or_default().to_lowercase();
+    if !["@", "?", "auth", "header", "pass", "token", "key", "command"].iter().any(|sign| line.contains(sign)) {
+        return describe_toml_error(error);
+    }
+    let parts: Vec<&str> = error.message().split('"').collect();
+    let message = match parts[..] {
+        [before, _, .., after] => format!("{before}(hidden){after}"),
+        _ => error.message().to_owned(),
+    };
+    format!("TOML parse error at line {}: {}", number + 1, message.replace(char::is_control, " "))
 }
 
 /// JSON schema of a drill file.

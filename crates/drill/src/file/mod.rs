@@ -3,6 +3,7 @@
 pub mod application;
 pub mod catalogue;
 pub mod drill;
+pub mod request;
 pub mod schedule;
 pub mod search;
 #[cfg(test)]

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::time::Duration;
 
-/// Stands for the text of a command wherever a drill is recorded.
+/// Stands for a command or a login wherever a drill is recorded.
 const HIDDEN: &str = "(hidden)";
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -186,10 +186,14 @@ impl Drill {
         self.clone().commands_mut().map(std::mem::take).collect()
     }
 
-    /// The drill as a record has it. Records end up in JUnit files and support bundles, so they never have the text of a command.
-    pub fn without_commands(&self) -> Drill {
+    /// The drill as a record has it. Records end up in JUnit files and support bundles, so they have no command and no login.
+    pub fn without_secrets(&self) -> Drill {
         let mut drill = self.clone();
         drill.commands_mut().for_each(|command| HIDDEN.clone_into(command));
+        for (index, probe) in drill.probes.iter_mut().enumerate() {
+            (probe.name, probe.http) = (Some(probe.label(index)), probe.public_url());
+            probe.headers.values_mut().chain(&mut probe.basic_auth).for_each(|value| HIDDEN.clone_into(value));
+        }
         drill
     }
 

@@ -141,8 +141,11 @@ impl StepRecord {
     }
 
     /// The nodes that should not carry our connections during the step.
-    pub fn disturbed_nodes(&self) -> BTreeSet<NodeName> {
-        self.script.inject.iter().filter(|act| act.disturbs_connections()).flat_map(Act::nodes).cloned().collect()
+    pub fn disturbed_nodes(&self, cluster: &ClusterView) -> BTreeSet<NodeName> {
+        // No worker reaches both sides of a partition, and one without the API has outdated Services.
+        let is_partition = self.script.inject.iter().any(|act| matches!(act, Act::Partition { .. }));
+        let workers = cluster.workers.iter().map(|worker| &worker.node).filter(|_| is_partition);
+        self.script.inject.iter().filter(|act| act.disturbs_connections()).flat_map(Act::nodes).chain(workers).cloned().collect()
     }
 }
 
@@ -319,7 +322,7 @@ impl Record {
             run: String::new(),
             ktcw_vm: env!("CARGO_PKG_VERSION").to_owned(),
             started: String::new(),
-            drill: drill.without_commands(),
+            drill: drill.without_secrets(),
             seed: 0,
             is_control: false,
             steps: Vec::new(),

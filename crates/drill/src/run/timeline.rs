@@ -188,9 +188,7 @@ impl<'a> Timeline<'a> {
     async fn inject(&self, index: usize, hold: &Bound) -> Result<(), Stop> {
         let script = self.steps.borrow()[index].script.clone();
         self.ensure_repair(&script, dead_man_timeout(hold, &script, self.timing())).await?;
-        let active = |step: &&StepRecord| step.repaired == At::ZERO;
-        let disturbed = self.steps.borrow().iter().filter(active).flat_map(StepRecord::disturbed_nodes).collect();
-        self.phases.application.iter().for_each(|load| load.avoid(&disturbed));
+        self.avoid_disturbed_nodes();
         self.stall(index, &script).await?;
         self.mark(index, |step| &mut step.inject);
         self.interrupt_other_faults(index, &script.inject);
@@ -212,6 +210,14 @@ impl<'a> Timeline<'a> {
         let is_proven = self.prove(index, false).await;
         self.mark(index, |step| &mut step.proven);
         if is_proven { Ok(()) } else { Err(Stop::Unproven) }
+    }
+
+    /// Keeps our own connections away from the faults that are active or about to begin.
+    fn avoid_disturbed_nodes(&self) {
+        let steps = self.steps.borrow();
+        let active = steps.iter().filter(|step| step.repaired == At::ZERO);
+        let disturbed = active.flat_map(|step| step.disturbed_nodes(&self.phases.record.before)).collect();
+        self.phases.application.iter().for_each(|load| load.avoid(&disturbed));
     }
 
     /// Stalls the disks before a power cut, all at once. Returns when it is time for the cut.
@@ -326,6 +332,7 @@ impl<'a> Timeline<'a> {
         }
         if !self.outstanding.borrow().iter().any(|(act, _)| repair.contains(act)) {
             self.end(index);
+            self.avoid_disturbed_nodes();
         }
         Ok(())
     }

@@ -56,7 +56,7 @@ impl Phases<'_> {
     async fn start_application(&mut self) -> Result<(), Failure> {
         let (Some(application), Some(history)) = (&self.options.application, &self.record.application) else { return Ok(()) };
         let (progress, timing) = (self.options.progress.clone(), &self.record.environment.timing);
-        application.avoid(&self.record.first_step().disturbed_nodes());
+        application.avoid(&self.record.first_step().disturbed_nodes(&self.record.before));
         let show = Arc::new(move |text: &str| progress(Stage::Other, text));
         let load = &*self.application.insert(ApplicationLoad::start(
             application.clone(),

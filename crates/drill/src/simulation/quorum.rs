@@ -271,7 +271,13 @@ impl Application for Quorum {
     fn is_connected(&self) -> BoxFuture<'_, bool> {
         async { true }.boxed()
     }
-    fn fail_over(&self) {}
+    fn fail_over(&self) -> BoxFuture<'_, ()> {
+        async {}.boxed()
+    }
+    fn hidden_endpoints(&self) -> usize {
+        0
+    }
+    fn steer(&self, _: Option<usize>) {}
     fn avoid(&self, _: &BTreeSet<NodeName>) -> bool {
         false
     }

@@ -43,6 +43,10 @@ pub enum Trait {
     InBackOff,
     /// Reads from db-1 lack the writes of the last two seconds.
     ReplicaLags,
+    /// The Service leads all of the client's connections to db-0.
+    StickyService,
+    /// The client keeps its first connection.
+    ConnectionPool,
     UserScalesDown,
     /// Each attempt of a probe takes 4 s.
     SlowProbe,
@@ -135,6 +139,8 @@ struct State {
     hiccup: At,
     controller_crash: At,
     proofs: usize,
+    /// The replica that a new connection through a sticky Service reaches.
+    steered_to: usize,
     /// Each with the time of its write.
     values: Vec<(u64, At)>,
 }
@@ -164,6 +170,7 @@ impl World {
             hiccup: NEVER,
             controller_crash: NEVER,
             proofs: 0,
+            steered_to: 0,
             values: Vec::new(),
         };
         World { traits, clock: Clock::start(), state: Arc::new(Mutex::new(state)) }
@@ -332,15 +339,16 @@ impl World {
             .collect()
     }
 
-    /// The rest of the client's answer. The error is the application's.
-    fn answer(&self, value: Option<u64>) -> Result<String, &'static str> {
+    /// The rest of the client's answer. The error is the application's. `connection`: the replica behind a sticky Service.
+    fn answer(&self, value: Option<u64>, connection: usize) -> Result<String, &'static str> {
         let (mut state, now) = (self.state(), self.clock.now());
         let state = &mut *state;
         if self.suffers(state, Trait::LosesItsStream) {
             return Err("no such stream; started with --password=sesame");
         }
         let Some(value) = value else {
-            let is_replica = self.replica_serves(state) && state.random.random_bool(0.5);
+            let is_replica = self.replica_serves(state)
+                && if self.has(Trait::StickyService) { connection == 1 } else { state.random.random_bool(0.5) };
             let is_there = |(value, written): &&(u64, At)| match is_replica {
                 _ if self.has(Trait::ForgetsByItself) => value % 100 != 7,
                 true if self.suffers(state, Trait::ReturnsEmpty) => *written > state.first_fault,
@@ -375,12 +383,18 @@ impl World {
     async fn be_the_client(self, pipe: DuplexStream) {
         let (input, mut output) = tokio::io::split(pipe);
         let mut lines = BufReader::new(input).lines();
+        let connect = || self.state().steered_to;
+        let pooled = self.has(Trait::ConnectionPool).then(connect);
         while let Ok(Some(line)) = lines.next_line().await {
             if self.suffers(&self.state(), Trait::ClientCrashes) {
                 return;
             }
             let request: Value = serde_json::from_str(&line).expect("JSON");
-            let answer = if self.is_disconnected() { Err("connection closed") } else { self.answer(request["value"].as_u64()) };
+            let answer = if self.is_disconnected() {
+                Err("connection closed")
+            } else {
+                self.answer(request["value"].as_u64(), pooled.unwrap_or_else(connect))
+            };
             sleep(Duration::from_millis(if answer.is_err() && self.has(Trait::TimesOut) { 5500 } else { 5 })).await;
             let result = answer.map_or_else(|error| format!(r#""unknown", "error": "{error}""#), |rest| format!(r#""ok"{rest}"#));
             let _ = output.write_all(format!("{{\"id\": {}, \"result\": {result}}}\n", request["id"]).as_bytes()).await;
@@ -506,10 +520,17 @@ impl Application for World {
         let is_connected = !self.is_disconnected();
         sleep(Duration::from_millis(if is_connected { 1 } else { 2000 })).map(move |()| is_connected).boxed()
     }
-    fn fail_over(&self) {
+    fn fail_over(&self) -> BoxFuture<'_, ()> {
         if !self.has(Trait::NoOtherController) {
             self.state().controller_crash = NEVER;
         }
+        async {}.boxed()
+    }
+    fn hidden_endpoints(&self) -> usize {
+        if self.has(Trait::StickyService) { 2 } else { 0 }
+    }
+    fn steer(&self, endpoint: Option<usize>) {
+        self.state().steered_to = endpoint.unwrap_or(0);
     }
     fn avoid(&self, _: &BTreeSet<NodeName>) -> bool {
         false

@@ -178,10 +178,10 @@ impl Watch {
             if !self.application.is_connected().await {
                 let index = self.history().disconnected.len();
                 self.history().disconnected.push(Gap { from: last_answer, to: At(u64::MAX) });
-                (self.show)("the node that carries the connections of the probes does not answer; trying another");
-                self.application.fail_over();
+                (self.show)("reconnecting to the cluster; attempts do not count meanwhile");
+                self.application.fail_over().await;
                 while !self.application.is_connected().await {
-                    self.application.fail_over();
+                    self.application.fail_over().await;
                     sleep(PROBE_PAUSE).await;
                 }
                 self.history().disconnected[index].to = self.clock.now();

@@ -1,7 +1,10 @@
 //! Talks to the user's client in JSON lines, and keeps the history of its writes. docs/your-application.md describes the protocol.
 
+pub mod rehearsal;
+
 use super::application::Watch;
 use crate::file::application::Client;
+use crate::file::request::Secrets;
 use crate::history::attempts::Attempt;
 use crate::history::failure::Failure;
 use crate::history::host::overlap;
@@ -81,9 +84,7 @@ struct Conversation<'a> {
 /// Runs all copies of the client. Notes in the history why they could not finish.
 pub(super) async fn run(watch: Arc<Watch>, stop: CancellationToken) {
     let Some(client) = &watch.drill.client else { return };
-    let start = |number| {
-        watch.application.start_client(&client.command, number).map(|pipes| Conversation::new(&watch, client, number, pipes))
-    };
+    let start = |number| Conversation::start(&watch, client, number);
     let started: Result<Vec<Conversation>, Failure> = (0..client.count + u8::from(client.reads.is_some())).map(start).collect();
     let (failure, printed) = match started {
         Err(failure) => (failure, Vec::new()),
@@ -113,6 +114,10 @@ async fn converse(copies: &mut [Conversation<'_>], stop: &CancellationToken) -> 
 }
 
 impl<'a> Conversation<'a> {
+    fn start(watch: &'a Watch, client: &'a Client, number: u8) -> Result<Conversation<'a>, Failure> {
+        Ok(Conversation::new(watch, client, number, watch.application.start_client(&client.command, number)?))
+    }
+
     fn new(watch: &'a Watch, client: &'a Client, number: u8, pipes: ClientPipes) -> Conversation<'a> {
         let (ClientPipes { input, output, errors: stream, process }, mut errors) = (pipes, JoinSet::new());
         errors.spawn(async move {
@@ -192,17 +197,47 @@ impl<'a> Conversation<'a> {
         let end = clock.now().plus(self.client.settle.of(timing));
         for count in 1..=FINAL_READS {
             let replicas = self.read("final", self.client.settle.of(timing)).await?;
-            let read = Read { answered: clock.now(), is_settled, replicas };
             // A client that names the replicas has chosen them itself, so another read would show the same.
-            let is_enough = !read.replicas.contains_key("") || count >= MIN_FINAL_READS && read.answered >= end;
-            let writes = &mut self.watch.history().writes;
-            let must_wait = !is_settled && writes.is_incomplete(&read);
-            writes.reads.push(read);
-            if must_wait || is_enough {
-                return Ok(!must_wait);
+            let has_chosen = !replicas.contains_key("");
+            let may_continue = self.record_final_read(replicas, is_settled);
+            if !may_continue || has_chosen {
+                return Ok(may_continue);
+            }
+            if count >= MIN_FINAL_READS && clock.now() >= end {
+                break;
+            }
+        }
+        let is_complete = self.read_hidden_endpoints(is_settled).await;
+        self.watch.application.steer(None);
+        is_complete
+    }
+
+    /// Like `final_reads`, for the endpoints that a sticky or headless Service may have kept from the client.
+    async fn read_hidden_endpoints(&mut self, is_settled: bool) -> Result<bool, Failure> {
+        let Watch { application, timing, .. } = self.watch;
+        let count = application.hidden_endpoints();
+        for endpoint in (0..count).filter(|_| count > 1) {
+            let locate = |failure: Failure| {
+                failure.during(format!("endpoint {} of {count} of a sticky or headless Service", endpoint + 1))
+            };
+            application.steer(Some(endpoint));
+            // Only a new process is sure to have no pool of connections, and no cache of names.
+            self.process = None;
+            *self = Conversation::start(self.watch, self.client, self.number)?;
+            let replicas = self.read("final", self.client.start_timeout(timing)).await.map_err(locate)?;
+            if !self.record_final_read(replicas, is_settled) {
+                return Ok(false);
             }
         }
         Ok(true)
+    }
+
+    /// Returns false if the read is incomplete, and the replicas may still catch up.
+    fn record_final_read(&self, replicas: ReplicaValues, is_settled: bool) -> bool {
+        let (read, writes) = (Read { answered: self.watch.clock.now(), is_settled, replicas }, &mut self.watch.history().writes);
+        let must_wait = !is_settled && writes.is_incomplete(&read);
+        writes.reads.push(read);
+        !must_wait
     }
 
     /// Repeats a `read` until it succeeds, for at most `timeout`.
@@ -239,6 +274,7 @@ impl<'a> Conversation<'a> {
         words.extend(words.clone().iter().filter_map(|word| word.strip_prefix('-')?.get(1..)));
         words.sort_by_key(|word| std::cmp::Reverse(word.len()));
         let error = reply.error.clone().unwrap_or_else(|| "no reason given".to_owned());
+        let error = Secrets::of(&self.watch.drill.probes).mask(&error);
         one_line(&words.iter().filter(|word| word.len() >= 4).fold(error, |error, word| error.replace(word, "***")))
     }
 

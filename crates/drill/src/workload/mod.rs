@@ -10,6 +10,8 @@ pub mod host;
 pub mod telemetry;
 pub mod world;
 
+pub use client::rehearsal;
+
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// For values that no change leaves half done, such as a history that only grows. They are consistent even after a panic.

@@ -29,6 +29,11 @@ pub trait Application: Send + Sync {
     fn run_check<'a>(&'a self, command: &'a str, input: String, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>>;
     fn run_command<'a>(&'a self, command: &'a str, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>>;
 
+    /// The most ready endpoints of any sticky or headless Service that the client has used. It may have seen only one of them.
+    fn hidden_endpoints(&self) -> usize;
+    /// Leads the client's new connections through such Services to this endpoint, counted from 0. `None`: as for a pod.
+    fn steer(&self, endpoint: Option<usize>);
+
     /// The application's pods, their owners and the nodes. The caller sets its time.
     fn frame(&self) -> BoxFuture<'_, Result<Frame, Failure>>;
     /// Its running pods, and whether each matches the label selector.
@@ -40,11 +45,11 @@ pub trait Application: Send + Sync {
     /// `POD/CONTAINER (STATUS)` → its last lines, for the pods that look worst.
     fn logs(&self) -> BoxFuture<'_, BTreeMap<String, Vec<String>>>;
 
-    /// Whether the node that carries the connections of probes and the client answers.
+    /// Whether the node that carries the connections of probes and the client answers, and should keep them.
     fn is_connected(&self) -> BoxFuture<'_, bool>;
-    /// Lets the next node carry them.
-    fn fail_over(&self);
-    /// Moves them away from these nodes, if any other is left. Returns whether that has closed open connections.
+    /// Lets the best node that answers carry them.
+    fn fail_over(&self) -> BoxFuture<'_, ()>;
+    /// Keeps them away from these nodes until the next call. Returns whether that has closed open connections.
     fn avoid(&self, nodes: &BTreeSet<NodeName>) -> bool;
 }
 

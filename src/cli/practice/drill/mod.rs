@@ -1,6 +1,7 @@
 //! `ktcw-vm drill`.
 
 mod list;
+mod rehearse;
 mod report;
 mod run;
 mod search;
@@ -8,7 +9,7 @@ mod sweep;
 
 use crate::cli::args::{DrillCommand, Global};
 use crate::cli::{exit, render};
-use ktcw_commands::practice::drill::{setup, watchdog};
+use ktcw_commands::practice::drill::{exec, setup, watchdog};
 use ktcw_engine::OpError;
 
 pub async fn run(global: &Global, command: &DrillCommand) -> Result<u8, OpError> {
@@ -16,6 +17,13 @@ pub async fn run(global: &Global, command: &DrillCommand) -> Result<u8, OpError>
         DrillCommand::List(args) => list::list(global, args),
         DrillCommand::Run(args) => run::run(global, args).await,
         DrillCommand::New { file } => new(file),
+        DrillCommand::Try { file } => Box::pin(rehearse::run(global, file)).await,
+        DrillCommand::Exec(args) => {
+            let shell = [std::env::var_os("SHELL").unwrap_or_else(|| "bash".into())];
+            Box::pin(exec::exec(&global.env()?, &args.namespace, if args.command.is_empty() { &shell } else { &args.command }))
+                .await
+        }
+        DrillCommand::SendSockets => send_sockets(),
         DrillCommand::Sweep(args) => Box::pin(sweep::sweep(global, args)).await,
         DrillCommand::Search(args) => Box::pin(search::search(global, args)).await,
         DrillCommand::Shrink(args) => Box::pin(search::shrink(global, args)).await,
@@ -23,6 +31,10 @@ pub async fn run(global: &Global, command: &DrillCommand) -> Result<u8, OpError>
         DrillCommand::Report(args) => report::report(global, args),
         DrillCommand::Watch(args) => watchdog::watch(&global.env()?, &args.run, args.after).await.map(|()| exit::OK),
     }
+}
+
+pub fn send_sockets() -> Result<u8, OpError> {
+    ktcw_drill::network::sandbox::send_sockets().map(|()| exit::OK).map_err(OpError::failed)
 }
 
 fn new(file: &std::path::Path) -> Result<u8, OpError> {

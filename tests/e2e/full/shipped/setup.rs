@@ -47,7 +47,7 @@ fn a_project_is_installed_from_its_own_directories_and_its_replicas_are_reached_
         probe = [{ http = "http://my-db-0.my-db:8080/" }, { http = "http://my-db/" }, { http = "https://kubernetes.default/readyz" }]
         then = [{ at = "0 s", command = """
             until curl --silent --fail $MY_DB_0_POD_HOST:$MY_DB_0_POD_PORT; do sleep 1; done
-            curl --silent --fail 127.0.0.1:$(jq '."my-db-0".ports."8080"' $KTCW_REPLICAS)""" }]
+            curl --silent --fail $(jq --raw-output '."my-db-0".address' $KTCW_REPLICAS):8080""" }]
     "#;
     let (rig, directory) = (&cluster(), tempfile::tempdir().expect("a directory"));
     let (_undo, file) = (Undo(rig), |name: &str, content: Value| write(directory.path(), name, content));

@@ -3,6 +3,7 @@
 
 mod applications;
 mod cluster;
+mod network;
 
 use crate::evidence::save_evidence;
 use crate::kernel_crashes::Consoles;
@@ -31,9 +32,9 @@ const CLIENT: &str = r#"
 import http.client, json, os, sys
 for line in sys.stdin:
     request = json.loads(line)
-    port = int(os.environ["DB_0_SERVICE_PORT" if request["op"] == "add" else "DB_SERVICE_PORT"])
+    service = "db-0" if request["op"] == "add" else "db"
     try:
-        connection = http.client.HTTPConnection("127.0.0.1", port, timeout=2 * int(os.environ["KTCW_TIME_DILATION"]))
+        connection = http.client.HTTPConnection(service, timeout=2 * int(os.environ["KTCW_TIME_DILATION"]))
         connection.request("GET", f"/cgi-bin/values?{request.get('value', '')}")
         *values, last = connection.getresponse().read().split()
         reply = {"result": "ok", "values": [int(value) for value in values]} if last == b"end" else {"result": "unknown"}

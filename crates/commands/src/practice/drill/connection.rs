@@ -4,6 +4,7 @@ use ktcw_drill::access::Access;
 use ktcw_drill::access::shell::Shell;
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::history::failure::Failure;
+use ktcw_drill::network::sandbox;
 use ktcw_drill::run::options::RunError;
 use ktcw_drill::runs::explain;
 use ktcw_engine::caller::Caller;
@@ -13,6 +14,7 @@ use ktcw_engine::error::OpError;
 use ktcw_engine::faults::DrillContext;
 use ktcw_engine::user_files::UserFiles;
 use serde_json::Value;
+use std::path::Path;
 use std::sync::Arc;
 
 /// Valid until the next restore.
@@ -25,17 +27,8 @@ pub(super) struct Connection<'a> {
 
 impl<'a> Connection<'a> {
     pub fn open(session: &Session, context: &'a DrillContext, drill: &'a Drill) -> Result<Connection<'a>, OpError> {
-        let failed =
-            |error: std::io::Error| OpError::failed(format!("could not copy the credentials for the drill's commands: {error}"));
-        let (caller, mut environment) = (Caller::find(), tools::environment(session)?);
-        let files = UserFiles::create(session.dir.path(), caller.clone()).map_err(failed)?;
-        files.copy_credentials(&mut environment).map_err(failed)?;
-        for (name, path) in environment.iter().filter(|(name, _)| name == "KUBECONFIG") {
-            let kubeconfig = with_namespace(&std::fs::read_to_string(path).map_err(failed)?, drill.namespace())?;
-            files.write(&name.to_string_lossy(), kubeconfig.as_bytes()).map_err(failed)?;
-        }
-        let shell = Shell { directory: drill.directory().to_owned(), environment, caller };
-        Ok(Connection { context, drill, shell, files: Arc::new(files) })
+        let (shell, files) = user_shell(session, drill.namespace(), drill.directory())?;
+        Ok(Connection { context, drill, shell, files })
     }
 
     pub async fn try_access(&self) -> Result<Access, Failure> {
@@ -45,6 +38,35 @@ impl<'a> Connection<'a> {
     pub async fn access(&self) -> Result<Access, OpError> {
         self.try_access().await.map_err(|why| explain(&self.context.plan, RunError::Unhealthy(why.to_string())))
     }
+}
+
+/// A shell with the cluster's tools and credentials, outside its network. It works while the files exist.
+pub(super) fn user_shell(session: &Session, namespace: &str, directory: &Path) -> Result<(Shell, Arc<UserFiles>), OpError> {
+    let failed =
+        |error: std::io::Error| OpError::failed(format!("could not copy the credentials for the drill's commands: {error}"));
+    let (caller, mut environment) = (Caller::find(), tools::environment(session)?);
+    let files = UserFiles::create(session.dir.path(), caller.clone()).map_err(failed)?;
+    files.copy_credentials(&mut environment).map_err(failed)?;
+    for (name, path) in environment.iter().filter(|(name, _)| name == "KUBECONFIG") {
+        let kubeconfig = with_namespace(&std::fs::read_to_string(path).map_err(failed)?, namespace)?;
+        files.write(&name.to_string_lossy(), kubeconfig.as_bytes()).map_err(failed)?;
+    }
+    Ok((Shell { directory: directory.to_owned(), environment, caller, sandbox: None }, Arc::new(files)))
+}
+
+/// Fails if this computer cannot run the drill's probes or commands. Needs no cluster, so it can come before the setup.
+pub(super) async fn check_host(drill: &Drill) -> Result<(), OpError> {
+    for (index, probe) in drill.probes.iter().enumerate() {
+        probe.request(&tools::var).map_err(|why| {
+            let error = OpError::usage(format!("probe {:?}: {why}", probe.label(index)));
+            if Caller::find().is_some() {
+                error.hint("sudo removes your variables; export them inside `make shell`")
+            } else {
+                error
+            }
+        })?;
+    }
+    if drill.commands().is_empty() { Ok(()) } else { sandbox::check_host().await }
 }
 
 /// The kubeconfig with another default namespace, as JSON.

@@ -7,6 +7,7 @@ use ktcw_drill::access::installation::{Installation, Progress, latest_warnings};
 use ktcw_drill::access::pods::last_logs;
 use ktcw_drill::access::scope::Scope;
 use ktcw_drill::file::application::Setup;
+use ktcw_drill::file::request::Secrets;
 use ktcw_drill::history::failure::{Blame, Failure};
 use ktcw_drill::report::quote_logs;
 use ktcw_drill::workload::application::await_working;
@@ -145,7 +146,7 @@ impl Installer<'_> {
         Installation::read(&self.connection.context.kube.fresh, &self.scope, &self.earlier).await
     }
 
-    /// With new connections, because an operator may have created more Services.
+    /// With new variables for commands, because an operator may have created more Services.
     async fn probe(&self) -> Result<(), Failure> {
         let Connection { context, drill, .. } = self.connection;
         let (access, timing) = (self.connection.try_access().await?, &context.etcd_cluster.environment.timing);
@@ -164,7 +165,7 @@ impl Installer<'_> {
             pods.iter().filter_map(|pod| pod.metadata.namespace.clone()).chain(self.scope.namespaces.clone()).collect();
         let warnings: String =
             latest_warnings(api, &namespaces).await.iter().map(|line| format!("  warning about {line}\n")).collect();
-        let logs = quote_logs(&last_logs(api, pods).await);
+        let logs = quote_logs(&last_logs(api, pods, &Secrets::of(&self.connection.drill.probes)).await);
         Err(OpError::failed(format!("setup: {problem}: {failure}\n{warnings}{logs}").trim_end())
             .left("No fault was injected. The cluster stays as it is, so that you can inspect it.")
             .hint(format!("ktcw-vm -c {} kubectl -n {} describe pods", context.plan.cluster, self.scope.namespaces[0])))

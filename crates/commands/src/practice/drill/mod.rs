@@ -2,9 +2,11 @@
 
 pub mod choose;
 mod connection;
+pub mod exec;
 mod for_real;
 mod install;
 mod manifests;
+pub mod rehearse;
 pub mod reports;
 pub mod run;
 mod runner;

@@ -28,7 +28,7 @@ pub struct Series {
 }
 
 pub async fn run(env: &Env, request: &RunRequest, observer: &mut dyn RunObserver) -> Result<Series, OpError> {
-    let mut runner = Runner::open(env, &format!("drill run {}", request.name), observer).await?;
+    let mut runner = Runner::open(env, &format!("drill run {}", request.name), &request.drills, observer).await?;
     if request.for_real {
         super::for_real::confirm(&runner.context()?, &request.drills)?;
         runner.for_real = true;

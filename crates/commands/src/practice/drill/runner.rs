@@ -1,6 +1,6 @@
 //! Runs drills on a locked cluster, one at a time. Series, sweeps and searches share it.
 
-use super::connection::Connection;
+use super::connection::{Connection, check_host};
 use super::watchdog::WatchdogLog;
 use jiff::Timestamp;
 use ktcw_drill::file::drill::Drill;
@@ -67,11 +67,19 @@ pub(super) enum Purpose<'a> {
 }
 
 impl<'a> Runner<'a> {
-    /// `verb`: the command, shown to other users who find the cluster locked.
-    pub async fn open(env: &'a Env, verb: &str, observer: &'a mut dyn RunObserver) -> Result<Runner<'a>, OpError> {
+    /// `verb`: the command, shown to other users who find the cluster locked. Fails if this computer cannot run one of `drills`.
+    pub async fn open(
+        env: &'a Env,
+        verb: &str,
+        drills: impl IntoIterator<Item = &Drill>,
+        observer: &'a mut dyn RunObserver,
+    ) -> Result<Runner<'a>, OpError> {
         // Not beside a lab: repairing the drill would also remove the lab's faults. The fault to repair may be a host without power.
         let cluster =
             LockedCluster::on_reachable_hosts(env, verb, |session| preconditions::check(Command::RunDrill, &session.dir))?;
+        for drill in drills {
+            check_host(drill).await?;
+        }
         let (cancel, snapshots) = (cancel_on_interrupt(cluster.stop.clone()), Snapshots::default());
         let runner = Runner {
             env,

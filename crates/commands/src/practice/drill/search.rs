@@ -76,7 +76,7 @@ impl Searcher {
     pub async fn run(&mut self, env: &Env, observer: &mut dyn RunObserver) -> Result<(), OpError> {
         let end = host_time::now() + self.request.budget;
         let time_left = || end.saturating_duration_since(host_time::now());
-        let mut runner = Runner::open(env, "drill search", observer).await?;
+        let mut runner = Runner::open(env, "drill search", [&self.request.drill], observer).await?;
         if let Some(start) = runner.set_up(&self.request.drill).await? {
             let ended = Box::pin(self.search_from(&mut runner, &start, time_left)).await;
             return ended.map_err(|error| match (error.kind, &error.hint) {

@@ -35,7 +35,7 @@ pub async fn run(
 ) -> Result<bool, OpError> {
     let end = host_time::now() + budget;
     let time_left = || end.saturating_duration_since(host_time::now());
-    let mut runner = Runner::open(env, "drill shrink", observer).await?;
+    let mut runner = Runner::open(env, "drill shrink", [&shrinker.best.drill], observer).await?;
     if let Some(start) = runner.set_up(&shrinker.best.drill).await? {
         return Box::pin(shrink_from(&mut runner, shrinker, &start, file, time_left)).await;
     }

@@ -47,7 +47,7 @@ impl Sweep {
     /// Stops after the run during which `budget` (real time) is spent. Leaves out a drill whose control run does not pass.
     pub async fn run(&mut self, env: &Env, budget: Duration, observer: &mut dyn RunObserver) -> Result<(), OpError> {
         let end = host_time::now() + budget;
-        let mut runner = Runner::open(env, "drill sweep", observer).await?;
+        let mut runner = Runner::open(env, "drill sweep", &self.drills, observer).await?;
         self.save()?;
         if self.drills.iter().all(|drill| drill.setup.is_some()) {
             return self.run_cells(&mut runner, None, || host_time::now() >= end).await;

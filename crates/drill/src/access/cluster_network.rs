@@ -1,0 +1,117 @@
+//! Puts the user's programs into the cluster's network, with the variables and files that describe the application.
+
+use super::scope::Scope;
+use super::shell::Shell;
+use super::variables::{proxy_exceptions, replicas, variables};
+use crate::history::failure::Failure;
+use crate::network::gateway::Gateway;
+use crate::network::router::Router;
+use crate::network::sandbox::{Sandbox, write_resolver_files};
+use crate::network::watches;
+use ktcw_clients::kube::Api;
+use ktcw_clients::netns::original_namespace_variable;
+use ktcw_clients::ssh::Guest;
+use ktcw_engine::user_files::UserFiles;
+use ktcw_model::cluster_time::sleep;
+use ktcw_model::plan::Plan;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+const REPLICAS: &str = "replicas.json";
+
+/// Follows the cluster's Services and pods until it is dropped. Valid until the next restore.
+pub struct ClusterNetwork {
+    pub(super) gateway: Arc<Gateway>,
+    /// For all programs except probes.
+    pub(super) router: Arc<Router>,
+    scope: Scope,
+    resolver_files: Vec<PathBuf>,
+    replicas_file: PathBuf,
+    _tasks: JoinSet<()>,
+    _files: Arc<UserFiles>,
+}
+
+impl ClusterNetwork {
+    /// Needs neither root nor namespaces.
+    ///
+    /// # Errors
+    /// The API does not answer, or `files` cannot be written.
+    pub async fn open(
+        plan: &Plan,
+        guest: Arc<dyn Guest>,
+        api: &Api,
+        scope: Scope,
+        files: Arc<UserFiles>,
+    ) -> Result<ClusterNetwork, Failure> {
+        let (gateway, mut tasks) = (Arc::new(Gateway::new(guest, plan)), JoinSet::new());
+        let mut names = watches::start(api, &scope.namespaces[0], &mut tasks).await.map_err(Failure::ours)?;
+        let router = Arc::new(Router::new(gateway.clone(), names.clone(), plan.network.clone()));
+        let resolver_files = write_resolver_files(&router, &files).map_err(Failure::ours)?;
+        // The task must not keep the credentials on disk: this process may exit before an aborted task is dropped.
+        let (current, own_scope, weak_files) = (names.clone(), scope.clone(), Arc::downgrade(&files));
+        let write_replicas = move || {
+            let content = replicas(&current.borrow(), &own_scope).to_string();
+            weak_files.upgrade().ok_or(std::io::ErrorKind::NotFound)?.write(REPLICAS, content.as_bytes())
+        };
+        let replicas_file = write_replicas().map_err(Failure::ours)?;
+        tasks.spawn(async move {
+            while names.changed().await.is_ok() {
+                // The next change tries again.
+                let _ = write_replicas();
+            }
+        });
+        Ok(ClusterNetwork { gateway, router, scope, resolver_files, replicas_file, _tasks: tasks, _files: files })
+    }
+
+    /// A router that is steered by itself.
+    pub(super) fn new_router(&self) -> Arc<Router> {
+        Arc::new(Router::new(self.gateway.clone(), self.router.names.clone(), self.router.plan.clone()))
+    }
+
+    /// The same shell in a new sandbox, with variables for the Services and pods that exist now.
+    ///
+    /// # Errors
+    /// The host does not allow a sandbox. [`check_host`](crate::network::sandbox::check_host) finds that out beforehand.
+    pub async fn attach(&self, shell: &Shell) -> Result<Shell, Failure> {
+        self.attach_to(&self.router, shell).await
+    }
+
+    pub(super) async fn attach_to(&self, router: &Arc<Router>, shell: &Shell) -> Result<Shell, Failure> {
+        let sandbox = Sandbox::create(router, &self.resolver_files).await;
+        let sandbox = sandbox.map_err(|error| Failure::ours(error).during("could not create a network namespace"))?;
+        let mut shell = Shell { sandbox: Some(Arc::new(sandbox)), ..shell.clone() };
+        self.set_variables(&mut shell);
+        Ok(shell)
+    }
+
+    fn set_variables(&self, shell: &mut Shell) {
+        let (names, plan) = (self.router.names.borrow(), &self.router.plan);
+        for (_, exceptions) in shell.environment.iter_mut().filter(|(name, _)| name.eq_ignore_ascii_case("no_proxy")) {
+            exceptions.push(format!(
+                ",{},{},{}",
+                plan.pod_cidr,
+                plan.service_cidr,
+                proxy_exceptions(&names, &self.scope).join(",")
+            ));
+        }
+        shell.environment.extend(variables(&names, &self.scope).into_iter().map(|(name, value)| (name.into(), value.into())));
+        shell.environment.push(("KTCW_REPLICAS".into(), self.replicas_file.clone().into()));
+        // The commands may run ktcw-vm.
+        if nix::unistd::geteuid().is_root() {
+            let (name, path) = original_namespace_variable();
+            shell.environment.push((name.into(), path.into()));
+        }
+    }
+
+    /// Replaces the node that carries the connections whenever it fails. A run does that itself, and records the gaps.
+    pub async fn stay_connected(&self) -> std::convert::Infallible {
+        loop {
+            if !self.gateway.is_settled().await {
+                self.gateway.fail_over().await;
+            }
+            sleep(Duration::from_secs(1)).await;
+        }
+    }
+}

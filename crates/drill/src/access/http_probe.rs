@@ -1,0 +1,240 @@
+//! Fetches a page from a Service or a pod, and follows its redirects like a browser.
+
+use super::pods::owner;
+use crate::file::application::Address;
+use crate::file::request::Request;
+use crate::history::failure::{Blame, Failure};
+use crate::network::host;
+use crate::network::names::{Destination, Names, pod_ip};
+use crate::network::router::{Router, Stream};
+use http::HeaderMap;
+use http::header::{HOST, LOCATION};
+use http_body_util::{BodyExt as _, Limited};
+use hyper_util::rt::TokioIo;
+use ktcw_clients::tls::connect_unverified;
+use ktcw_model::sanitize::one_line;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, OnceLock};
+
+const MAX_REDIRECTS: usize = 5;
+
+/// The end of a GET request.
+enum Page {
+    Body(String),
+    Redirect(String),
+}
+
+/// What a server belongs to: its name, and its pod's owner, label `app` and Services, each with the port. Two servers that share one
+/// of these are replicas of each other.
+type Groups = BTreeSet<(String, u16)>;
+
+pub(super) struct HttpProbe {
+    request: Request,
+    router: Arc<Router>,
+    /// Where the first successful attempt has ended, which was before the fault.
+    usual_end: OnceLock<(Address, Groups)>,
+}
+
+impl HttpProbe {
+    pub fn new(request: Request, router: Arc<Router>) -> HttpProbe {
+        HttpProbe { request, router, usual_end: OnceLock::new() }
+    }
+
+    /// `turn` counts the attempts.
+    pub async fn connect_only(&self, turn: usize) -> Result<(), Failure> {
+        self.router.connect(self.resolve(&self.request.address, turn).await?).await.map(drop)
+    }
+
+    /// Returns the body.
+    pub async fn fetch(&self, turn: usize) -> Result<String, Failure> {
+        let mut address = self.request.address.clone();
+        let mut server = self.resolve(&address, turn).await?;
+        let first = groups(&self.router.names.borrow(), &address, server);
+        let mut current = first.clone();
+        for _ in 0..=MAX_REDIRECTS {
+            // The login is only meant for the probed server and its replicas.
+            let is_trusted = address.host == self.request.address.host || !current.is_disjoint(&first);
+            let headers = if is_trusted { self.request.headers.clone() } else { HeaderMap::new() };
+            let page = get(self.router.connect(server).await?, &address, headers).await;
+            let location = match page.map_err(|why| Failure::application(one_line(&why.to_string())))? {
+                Page::Body(body) => return self.check_end(&address, &current).map(|()| body),
+                Page::Redirect(location) => location,
+            };
+            address = address.join(&location).ok_or_else(|| self.out_of_reach("a page that is neither HTTP nor HTTPS"))?;
+            // A server that was asked for a virtual host redirects to that name.
+            if self.request.headers.get(HOST).is_some_and(|host| *host == address.host) {
+                address.host.clone_from(&self.request.address.host);
+            }
+            server = self.resolve(&address, turn).await.map_err(|failure| match failure.blame {
+                Blame::User => self.out_of_reach(&address.without_query()),
+                _ => failure,
+            })?;
+            current = groups(&self.router.names.borrow(), &address, server);
+        }
+        Err(Failure::application(format!("more than {MAX_REDIRECTS} redirects")))
+    }
+
+    async fn resolve(&self, Address { host, port, .. }: &Address, turn: usize) -> Result<SocketAddr, Failure> {
+        if host.parse::<IpAddr>().is_ok_and(|ip| !self.router.is_in_cluster(ip)) {
+            return Err(Failure::user(format!("{host} is not an address of the cluster; use the name of a Service or a pod")));
+        }
+        let destination = self.router.names.borrow().resolve(host, *port, turn)?;
+        match destination {
+            Destination::Address(address) => Ok(address.into()),
+            Destination::External(name) => {
+                host::resolve(name.clone(), *port).await.map_err(|error| Failure::application(error).during(name))
+            }
+        }
+    }
+
+    /// A probe that now ends on another page has not recovered: applications that have lost their data often redirect to an installer.
+    /// The same page of another replica is fine, because followers redirect to the current leader.
+    fn check_end(&self, end: &Address, groups: &Groups) -> Result<(), Failure> {
+        let (usual, usual_groups) = self.usual_end.get_or_init(|| (end.clone(), groups.clone()));
+        let is_replica = !groups.is_disjoint(usual_groups);
+        if is_replica && end.page() == usual.page() { Ok(()) } else { Err(self.out_of_reach(&end.without_query())) }
+    }
+
+    /// A redirect that we cannot follow proves nothing about the page behind it.
+    fn out_of_reach(&self, location: &str) -> Failure {
+        match self.usual_end.get() {
+            Some((usual, _)) => Failure::application(format!("it leads to {location} instead of {}", usual.without_query())),
+            None => Failure::user(format!(
+                "it redirects to {location}, which is neither a Service nor a pod; probe another path, or use a command"
+            )),
+        }
+    }
+}
+
+fn groups(names: &Names, address: &Address, server: SocketAddr) -> Groups {
+    let mut groups = Groups::from([(address.host.clone(), address.port)]);
+    let SocketAddr::V4(server) = server else { return groups };
+    for endpoint in names.servers(server) {
+        let pods = names.pods.iter().filter(|(_, pod)| pod_ip(pod) == Some(*endpoint.ip()));
+        let owners = pods.flat_map(|((namespace, _), pod)| {
+            let label = |key: &str| pod.metadata.labels.as_ref()?.get(key);
+            // Some operators give each replica a StatefulSet of its own.
+            let program = label("app.kubernetes.io/name")
+                .or(label("app"))
+                .map(|name| format!("{name}/{:?}", label("app.kubernetes.io/component")));
+            owner(pod).into_iter().chain(program).map(move |group| format!("{group}.{namespace}"))
+        });
+        let services = names.services_of(*endpoint.ip()).map(|((namespace, name), _)| format!("Service/{name}.{namespace}"));
+        groups.extend(owners.chain(services).map(|group| (group, endpoint.port())));
+    }
+    groups
+}
+
+async fn get(
+    mut connection: Box<dyn Stream>,
+    address: &Address,
+    headers: HeaderMap,
+) -> Result<Page, Box<dyn std::error::Error + Send + Sync>> {
+    if address.is_tls {
+        connection = Box::new(connect_unverified(&address.host, connection).await.map_err(|error| format!("TLS: {error}"))?);
+    }
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(connection)).await?;
+    let exchange = async move {
+        let host = match (address.is_tls, address.port) {
+            (false, 80) | (true, 443) => address.host.clone(),
+            (_, port) => format!("{}:{port}", address.host),
+        };
+        let mut request = http::Request::get(&address.path).header(HOST, host).body(String::new())?;
+        request.headers_mut().extend(headers);
+        let response = sender.send_request(request).await?;
+        match (response.status(), response.headers().get(LOCATION)) {
+            (status, Some(location)) if status.is_redirection() => Ok(Page::Redirect(location.to_str()?.to_owned())),
+            (status, _) if status.is_success() => {
+                let body = Limited::new(response.into_body(), 16 << 20).collect().await?.to_bytes();
+                Ok(Page::Body(String::from_utf8_lossy(&body).into_owned()))
+            }
+            (status, _) => Err(format!("HTTP {status} for {}", address.without_query()).into()),
+        }
+    };
+    // The connection ends when the exchange has dropped `sender`.
+    tokio::join!(exchange, connection).0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::file::application::Probe;
+    use crate::network::samples::{Nodes, names, router};
+
+    struct Test(Arc<Nodes>, HttpProbe);
+
+    impl Test {
+        fn new(url: &str) -> Test {
+            let (nodes, probe) =
+                (Arc::new(Nodes::default()), toml::from_str::<Probe>(&format!("http = '{url}'")).expect("a probe"));
+            let request = probe.request(&|_| None).expect("valid").expect("a request");
+            Test(nodes.clone(), HttpProbe::new(request, Arc::new(router(&nodes, names()))))
+        }
+
+        /// `special`: the start of a request to db-0 → its status and location. All other pages repeat their request.
+        async fn fetch(&self, special: &[(&'static str, u16, &'static str)]) -> Result<String, String> {
+            for (nth, server) in
+                ["10.0.0.1:8080", "10.0.1.1:8080", "10.0.2.1:8080", "10.0.3.1:8080", "10.0.1.1:9000"].iter().enumerate()
+            {
+                let special = if nth == 0 { special.to_vec() } else { Vec::new() };
+                self.0.serve(server, move |request| match special.iter().find(|(path, ..)| request[4..].starts_with(path)) {
+                    Some((_, status, "")) => format!("HTTP/1.0 {status} X\r\n\r\n"),
+                    Some((_, status, location)) => format!("HTTP/1.0 {status} X\r\nlocation: {location}\r\n\r\n"),
+                    None => format!("HTTP/1.0 200 OK\r\n\r\n{request}"),
+                });
+            }
+            self.1.fetch(0).await.map_err(|failure| failure.message)
+        }
+    }
+
+    #[tokio::test]
+    async fn a_page_may_move_to_the_new_leader_but_nowhere_else() {
+        for before in [&[][..], &[("/shop", 307, "http://db-1.db:8080/shop")]] {
+            let test = Test::new("http://db-0:8080/shop");
+            test.fetch(before).await.expect("it works before the fault");
+            for leader in ["http://db-2:8080/shop", "http://10.0.1.1:8080/shop?redirected"] {
+                test.fetch(&[("/shop", 307, leader)]).await.expect(leader);
+            }
+            test.fetch(&[]).await.expect("it has become the leader");
+            for other in [
+                "install",
+                "//db-1:8080/install",
+                "//db-1:9000/shop",
+                "//maintenance-0:8080/shop",
+                "//example.com/shop",
+                "//127.0.0.1/shop",
+            ] {
+                assert!(test.fetch(&[("/shop", 302, other)]).await.expect_err(other).contains(" instead of db-"), "{other}");
+            }
+            assert!(test.fetch(&[("/shop", 304, "")]).await.is_err());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_page_that_always_redirects_is_as_good_as_its_destination() {
+        let test = Test::new("http://db/shop");
+        assert!(test.fetch(&[("/shop", 301, "https://example.com/shop")]).await.is_err_and(|why| why.contains("use a command")));
+        assert!(test.fetch(&[("/shop", 302, "http://db/login?token=1")]).await.is_ok());
+        assert!(test.fetch(&[("/shop", 302, "/login?token=2")]).await.is_ok());
+        assert_eq!(
+            test.fetch(&[("/shop", 302, "/login"), ("/login", 404, "")]).await,
+            Err("HTTP 404 Not Found for db:80/login".to_owned())
+        );
+        assert_eq!(test.fetch(&[("/shop", 302, "/shop")]).await, Err("more than 5 redirects".to_owned()));
+    }
+
+    #[tokio::test]
+    async fn a_server_that_has_forgotten_its_redirect_to_another_program_fails() {
+        let test = Test::new("http://db-0:8080/");
+        assert!(test.fetch(&[("/", 302, "//maintenance-0:8080/")]).await.is_ok() && test.fetch(&[]).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_login_follows_a_redirect_only_to_a_replica() {
+        for (location, is_sent) in [("/other", true), ("//db-1:8080/shop", true), ("//maintenance-0:8080/", false)] {
+            let request = Test::new("http://a:b@db-0:8080/shop").fetch(&[("/shop", 302, location)]).await.expect(location);
+            assert_eq!(request.contains("authorization: Basic YTpi"), is_sent, "{location}");
+        }
+    }
+}

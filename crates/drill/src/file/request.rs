@@ -1,0 +1,163 @@
+//! The request of an HTTP probe with its login, which may come from the environment, and which no report may show.
+
+use super::application::{Address, Probe};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+
+/// Shorter secrets are not masked in other people's text, because they would match all over it.
+const MIN_SECRET_LEN: usize = 4;
+
+/// Looks up an environment variable.
+pub type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+/// What an `http` or `tcp` probe sends, and where.
+pub struct Request {
+    pub address: Address,
+    pub headers: HeaderMap,
+    secrets: Vec<String>,
+}
+
+/// Replaces each `${NAME}`, and adds its value to `secrets`.
+fn expand(text: &str, variables: Variables, secrets: &mut Vec<String>) -> Result<String, String> {
+    let mut parts = text.split("${");
+    let mut expanded = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let is_name = |(name, _): &(&str, &str)| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        let (name, rest) = part.split_once('}').filter(is_name).ok_or("write a variable as ${NAME}")?;
+        let value = variables(name).ok_or_else(|| format!("the environment variable {name} is not set"))?;
+        expanded += &format!("{value}{rest}");
+        secrets.push(value);
+    }
+    Ok(expanded)
+}
+
+impl Probe {
+    /// `None`: it has no valid `http` or `tcp`.
+    ///
+    /// # Errors
+    /// A variable is not set, or a header or the login is malformed. The message has no value.
+    pub fn request(&self, variables: Variables) -> Result<Option<Request>, String> {
+        let Some(mut address) = self.address() else { return Ok(None) };
+        let (mut headers, mut secrets) = (HeaderMap::new(), Vec::new());
+        if address.page().contains("$%7B") || address.host.contains('$') {
+            return Err("variables work only in the login, in the query and in headers".to_owned());
+        }
+        if let Some((page, query)) = address.path.split_once('?') {
+            let encoded = |name: &str| Some(utf8_percent_encode(&variables(name)?, NON_ALPHANUMERIC).to_string());
+            let query = expand(query, &encoded, &mut secrets)?;
+            address.path = format!("{page}?{query}");
+            secrets.extend(query.split('&').map(str::to_owned));
+        }
+        for (name, value) in &self.headers {
+            let (name, value) = (
+                HeaderName::try_from(name).map_err(|_| "a header has an invalid name")?,
+                expand(value, variables, &mut secrets)?,
+            );
+            headers.insert(&name, HeaderValue::try_from(&value).map_err(|_| format!("the header {name} has an invalid value"))?);
+            // As in `Bearer TOKEN`.
+            secrets.extend(value.rsplit(' ').next().filter(|_| name != "host").map(str::to_owned));
+        }
+        let in_url = self.url().filter(|url| !url.username().is_empty() || url.password().is_some()).map(|url| {
+            percent_decode_str(&format!("{}:{}", url.username(), url.password().unwrap_or_default()))
+                .decode_utf8_lossy()
+                .into_owned()
+        });
+        for login in self.basic_auth.iter().chain(&in_url) {
+            let login = expand(login, variables, &mut secrets)?;
+            let (user, password) = login.split_once(':').ok_or("basic_auth: accepted: USER:PASSWORD")?;
+            let value = HeaderValue::try_from(format!("Basic {}", STANDARD.encode(&login))).map_err(|error| error.to_string())?;
+            if headers.insert(AUTHORIZATION, value).is_some() {
+                return Err("it has more than one login".to_owned());
+            }
+            secrets.extend([if password.is_empty() { user } else { password }.to_owned(), STANDARD.encode(&login)]);
+        }
+        Ok(Some(Request { address, headers, secrets }))
+    }
+}
+
+/// What the probes send that may be a password. Servers repeat it in their logs and redirects.
+pub struct Secrets(Vec<String>);
+
+impl Secrets {
+    /// Reads the variables of this process.
+    pub fn of(probes: &[Probe]) -> Secrets {
+        let requests = probes.iter().filter_map(|probe| probe.request(&|name| std::env::var(name).ok()).ok()?);
+        let mut secrets: Vec<String> =
+            requests.flat_map(|request| request.secrets).filter(|it| it.len() >= MIN_SECRET_LEN).collect();
+        secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+        Secrets(secrets)
+    }
+
+    /// Replaces each secret with `***`.
+    pub fn mask(&self, text: &str) -> String {
+        self.0.iter().fold(text.to_owned(), |text, secret| text.replace(secret, "***"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::file::catalogue::parse;
+    use crate::file::drill::Drill;
+
+    fn drill(probe: &str) -> Result<Drill, String> {
+        let text = format!("name = 'a'\nfault.type = 'kill-pod'\ntarget.pod = 'a'\nhold = '1 s'\nprobe = [{{ {probe} }}]");
+        parse(&text).map_err(|error| error.to_string())
+    }
+
+    fn request(probe: &str) -> Result<Request, String> {
+        Ok(drill(probe)?.probes[0].request(&|name| (name == "WORD").then(|| "a/b@c".to_owned()))?.expect("a request"))
+    }
+
+    #[test]
+    fn a_login_comes_from_the_file_or_from_the_environment() {
+        for probe in [
+            "http = 'http://me:a%2Fb%40c@web'",
+            "http = 'http://me:${WORD}@web'",
+            "http = 'http://web', basic_auth = 'me:${WORD}'",
+        ] {
+            assert_eq!(request(probe).expect(probe).headers[AUTHORIZATION], "Basic bWU6YS9iQGM=", "{probe}");
+        }
+        let with_token = request("http = 'http://web/x?key=${WORD}', headers.X-Key = '$1 ${WORD}!'").expect("valid");
+        assert!(with_token.address.path == "/x?key=a%2Fb%40c" && with_token.headers["x-key"] == "$1 a/b@c!");
+        assert!(request("http = 'http://web', basic_auth = '${LOGIN}'").is_err_and(|why| why.contains("LOGIN is not set")));
+    }
+
+    #[test]
+    fn no_name_record_or_log_has_a_secret() {
+        for probe in [
+            "http = 'http://me:sesame@web/'",
+            "http = 'http://web/?mail=a@b&key=sesame'",
+            "http = 'http://sesame@web/'",
+            "http = 'http://web/', basic_auth = 'me:sesame'",
+            "http = 'http://web/', headers.Authorization = 'Bearer sesame'",
+        ] {
+            let drill = drill(probe).expect(probe);
+            let (recorded, log) = (drill.without_secrets(), Secrets::of(&drill.probes).mask("GET /?key=sesame"));
+            assert!(!format!("{recorded:?} {log}").contains("sesame"), "{probe}");
+            assert_eq!(drill.probes[0].label(0), recorded.probes[0].label(0));
+        }
+    }
+
+    #[test]
+    fn a_malformed_login_is_refused_without_being_shown() {
+        for probe in [
+            "http = 'http://me:sesame/x@web/'",
+            "http = 'http://me:12/sesame@web/'",
+            "http = 'me:sesame@web'",
+            "http = 'http://web', basic-auth = 'me:sesame'",
+            "http = 'http://web', headers = 'X-Key: sesame'",
+            "http = 'http://web/${sesame}'",
+            "tcp = 'me:sesame@web:80'",
+            "tcp = 'web:80', basic_auth = 'me:sesame'",
+            "http = 'http://web', basic_auth = 'sesame'",
+            "http = 'http://web', basic_auth = 'me:${sesame'",
+            "http = 'http://web', headers.'X-Key: sesame' = ''",
+            "http = 'http://me:sesame@web', basic_auth = 'me:sesame'",
+        ] {
+            assert!(!drill(probe).expect_err(probe).contains("sesame"), "{probe}");
+        }
+    }
+}

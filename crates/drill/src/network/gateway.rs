@@ -1,0 +1,204 @@
+//! Opens connections from inside the cluster.
+//!
+//! They go through SSH to a controller, and from there to a Service's cluster IP or to a pod. So they follow the Service like those of any
+//! pod, need no NodePort, and still arrive at a worker that is cut off from its peers. A worker carries them only while no controller can.
+
+use crate::history::failure::Failure;
+use crate::workload::lock;
+use futures::StreamExt as _;
+use futures::future::{join_all, select_ok};
+use futures::stream::FuturesOrdered;
+use ktcw_clients::ssh::{Guest, GuestError, Tunnel};
+use ktcw_model::cluster_time;
+use ktcw_model::plan::Plan;
+use ktcw_model::spec::NodeName;
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// kube-proxy's port for health checks. Any answer shows that the node is alive, but an open port keeps sshd from logging errors.
+const HEARTBEAT: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 10256);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub struct Gateway {
+    guest: Arc<dyn Guest>,
+    /// Those with a kube-proxy. Not empty.
+    controllers: Vec<NodeName>,
+    workers: Vec<NodeName>,
+    /// The addresses of the Services of the API and of DNS. A fault may have stopped either.
+    services: [SocketAddr; 2],
+    state: Mutex<State>,
+}
+
+struct State {
+    current: NodeName,
+    /// This node has worked, and has answered ever since.
+    proven: Option<NodeName>,
+    /// The nodes whose connections an active fault would disturb.
+    avoided: BTreeSet<NodeName>,
+    moved: CancellationToken,
+}
+
+impl Gateway {
+    pub fn new(guest: Arc<dyn Guest>, plan: &Plan) -> Gateway {
+        let controllers: Vec<NodeName> = plan.control_planes().map(|node| node.name.clone()).collect();
+        let current = controllers[0].clone();
+        let state = State { proven: Some(current.clone()), current, avoided: BTreeSet::new(), moved: CancellationToken::new() };
+        let workers = plan.workers().map(|node| node.name.clone()).collect();
+        let services = [(plan.network.kubernetes_service, 443).into(), (plan.network.dns_service, 53).into()];
+        Gateway { guest, controllers, workers, services, state: Mutex::new(state) }
+    }
+
+    fn node(&self) -> NodeName {
+        lock(&self.state).current.clone()
+    }
+
+    fn is_avoided(&self, node: &NodeName) -> bool {
+        lock(&self.state).avoided.contains(node)
+    }
+
+    /// Is cancelled when the connections that are open now must be closed, so that clients open new ones.
+    pub fn moved(&self) -> CancellationToken {
+        lock(&self.state).moved.clone()
+    }
+
+    fn move_to(&self, node: &NodeName) {
+        let mut state = lock(&self.state);
+        state.current = node.clone();
+        std::mem::take(&mut state.moved).cancel();
+    }
+
+    /// The best first. A disturbed worker is never one of them: what it cannot reach would look like an outage of the application.
+    fn candidates(&self) -> Vec<&NodeName> {
+        let undisturbed = self.controllers.iter().chain(&self.workers).filter(|node| !self.is_avoided(node));
+        undisturbed.chain(self.controllers.iter().filter(|node| self.is_avoided(node))).collect()
+    }
+
+    /// Replaces the nodes to avoid. Returns whether another node has taken over.
+    pub fn avoid(&self, avoided: &BTreeSet<NodeName>) -> bool {
+        lock(&self.state).avoided.clone_from(avoided);
+        let (current, best) = (self.node(), self.candidates()[0]);
+        let must_move = avoided.contains(&current) && (!avoided.contains(best) || self.workers.contains(&current));
+        if must_move {
+            self.move_to(best);
+        }
+        must_move
+    }
+
+    /// Moves to the best node that works, which may be the same again.
+    pub async fn fail_over(&self) {
+        let mut answers = FuturesOrdered::new();
+        for node in self.candidates() {
+            answers.push_back(async move { self.works(node).await.then_some(node) });
+        }
+        while let Some(answer) = answers.next().await {
+            // A fault may have begun meanwhile.
+            if let Some(node) = answer.filter(|node| self.candidates().contains(node)) {
+                return self.move_to(node);
+            }
+        }
+    }
+
+    /// Whether the current node works, and is not a worker that a controller should relieve.
+    pub async fn is_settled(&self) -> bool {
+        let node = self.node();
+        let is_proven = lock(&self.state).proven.as_ref() == Some(&node);
+        let works = async { if is_proven { self.heartbeat(&node).await.is_some() } else { self.works(&node).await } };
+        let better = self.controllers.iter().filter(|controller| self.workers.contains(&node) && !self.is_avoided(controller));
+        let (works, better) = tokio::join!(works, join_all(better.map(|controller| self.works(controller))));
+        lock(&self.state).proven = works.then_some(node);
+        works && !better.contains(&true)
+    }
+
+    /// A node that boots answers long before its kube-proxy knows any Service.
+    async fn works(&self, node: &NodeName) -> bool {
+        match self.heartbeat(node).await {
+            // A worker stands in when the API is down, and the cluster may have no other Service.
+            Some(true) if self.workers.contains(node) => true,
+            Some(_) => select_ok(self.services.map(|service| self.guest.tunnel(node, service, HEARTBEAT_TIMEOUT))).await.is_ok(),
+            None => false,
+        }
+    }
+
+    /// Whether the node's kube-proxy runs. `None`: the node does not answer.
+    async fn heartbeat(&self, node: &NodeName) -> Option<bool> {
+        // With the longer inner timeout, a failed tunnel can only be the node's own answer.
+        match cluster_time::timeout(HEARTBEAT_TIMEOUT, self.guest.tunnel(node, HEARTBEAT.into(), HEARTBEAT_TIMEOUT * 2)).await {
+            Ok(Ok(_)) => Some(true),
+            Ok(Err(GuestError::TunnelFailed { .. })) => Some(false),
+            _ => {
+                // After a reboot, the old connection would never answer.
+                self.guest.forget(node).await;
+                None
+            }
+        }
+    }
+
+    pub async fn connect(&self, to: SocketAddr, timeout: Duration) -> Result<Tunnel, Failure> {
+        self.guest.tunnel(&self.node(), to, timeout).await.map_err(|error| match error {
+            GuestError::TunnelFailed { reason, .. } => Failure::application(reason),
+            other => Failure::ours(other),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::network::samples::{Nodes, plan};
+
+    /// For one controller and two workers.
+    fn gateway() -> (Arc<Nodes>, Gateway, NodeName) {
+        let nodes = Arc::new(Nodes::default());
+        let gateway = Gateway::new(nodes.clone(), &plan());
+        nodes.serve(&SocketAddr::from(HEARTBEAT).to_string(), |_| String::new());
+        let controller = gateway.node();
+        (nodes, gateway, controller)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_slow_heartbeat_does_not_move_it_to_a_worker() {
+        let (nodes, gateway, controller) = gateway();
+        nodes.serve(&gateway.services[1].to_string(), |_| String::new());
+        assert!(gateway.is_settled().await);
+        lock(&nodes.silent).insert(controller.clone());
+        assert!(!gateway.is_settled().await);
+        lock(&nodes.silent).clear();
+        gateway.fail_over().await;
+        assert_eq!(gateway.node(), controller);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_worker_stands_in_until_a_controller_reaches_services_again() {
+        let (nodes, gateway, controller) = gateway();
+        let moved = gateway.moved();
+        lock(&nodes.silent).insert(controller.clone());
+        gateway.fail_over().await;
+        assert!(gateway.node() == NodeName::worker(0) && moved.is_cancelled() && gateway.is_settled().await);
+        lock(&nodes.silent).clear();
+        assert!(gateway.is_settled().await, "the controller is still booting");
+        nodes.serve(&gateway.services[0].to_string(), |_| String::new());
+        assert!(!gateway.is_settled().await);
+        gateway.fail_over().await;
+        assert!(gateway.node() == controller && gateway.is_settled().await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn without_a_controller_a_partition_disconnects_us_instead_of_the_application() {
+        let (nodes, gateway, controller) = gateway();
+        let workers = [NodeName::worker(0), NodeName::worker(1)].into();
+        assert!(!gateway.avoid(&workers) && gateway.is_settled().await);
+        assert!(gateway.avoid(&[controller.clone()].into()) && gateway.is_settled().await);
+        lock(&nodes.silent).insert(controller);
+        assert!(gateway.avoid(&workers));
+        gateway.fail_over().await;
+        assert!(!gateway.is_settled().await);
+        lock(&nodes.silent).clear();
+        assert!(!gateway.is_settled().await, "the controller is still booting");
+        gateway.avoid(&BTreeSet::new());
+        gateway.fail_over().await;
+        assert!(gateway.is_settled().await);
+    }
+}

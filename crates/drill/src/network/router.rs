@@ -1,0 +1,197 @@
+//! Decides where the connections and the DNS queries of one probe, or of the clients, go.
+
+use super::dns::Lookup;
+use super::gateway::Gateway;
+use super::host;
+use super::names::{Key, Names, key};
+use super::resolver_files::HostResolver;
+use crate::history::failure::Failure;
+use crate::workload::lock;
+use ktcw_model::plan::NetworkPlan;
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{IpAddr, SocketAddr, SocketAddrV4};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+/// After this long, a connection without an answer is refused. Most programs give up sooner.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+pub struct Router {
+    pub names: watch::Receiver<Names>,
+    pub plan: NetworkPlan,
+    pub(super) host_resolver: HostResolver,
+    gateway: Arc<Gateway>,
+    steering: Mutex<Steering>,
+    has_left_cluster: AtomicBool,
+}
+
+/// Which endpoint a Service that [hides its endpoints](Names::hides_endpoints) leads to.
+#[derive(Default)]
+struct Steering {
+    /// `None`: as for a pod.
+    turn: Option<usize>,
+    /// Such Services that have been used so far.
+    services: BTreeSet<Key>,
+    /// The Services and ports whose endpoint of this turn has refused a connection. Programs then try the other addresses
+    /// of a headless Service, which would hide the failure.
+    refused: BTreeSet<(Key, u16)>,
+}
+
+impl Router {
+    pub fn new(gateway: Arc<Gateway>, names: watch::Receiver<Names>, plan: NetworkPlan) -> Router {
+        let host_resolver = HostResolver::parse(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default());
+        Router { names, plan, host_resolver, gateway, steering: Mutex::default(), has_left_cluster: AtomicBool::new(false) }
+    }
+
+    /// Leads new connections to this one of a Service's hidden endpoints, counted round. So a session keeps its affinity until the next call.
+    pub fn steer(&self, turn: Option<usize>) {
+        let mut steering = lock(&self.steering);
+        steering.turn = turn;
+        steering.refused.clear();
+    }
+
+    /// Whether a server outside the cluster has accepted a connection.
+    pub fn has_left_cluster(&self) -> bool {
+        self.has_left_cluster.load(Relaxed)
+    }
+
+    /// How many turns reach every hidden endpoint of the Services that have been used.
+    pub fn hidden_endpoints(&self) -> usize {
+        let services = lock(&self.steering).services.clone();
+        let names = self.names.borrow();
+        services
+            .iter()
+            .filter_map(|key| names.services.get(key))
+            .map(|it| names.ready_endpoints(it, 0).iter().filter(|it| it.is_serving).count())
+            .max()
+            .unwrap_or(0)
+    }
+
+    fn turn(&self) -> Option<usize> {
+        lock(&self.steering).turn
+    }
+
+    fn note_use(&self, service: Key) {
+        lock(&self.steering).services.insert(service);
+    }
+
+    /// Whether it is an address for Services or pods.
+    fn is_internal(&self, ip: IpAddr) -> bool {
+        matches!(ip, IpAddr::V4(ip) if self.plan.pod_cidr.contains(&ip) || self.plan.service_cidr.contains(&ip))
+    }
+
+    /// Nodes must be reached from our own namespace. In the user's, the addresses of a fork lead to the original cluster.
+    fn is_node(&self, ip: IpAddr) -> bool {
+        matches!(ip, IpAddr::V4(ip) if self.plan.subnet.contains(&ip))
+    }
+
+    pub fn is_in_cluster(&self, ip: IpAddr) -> bool {
+        self.is_internal(ip) || self.is_node(ip)
+    }
+
+    pub(super) fn is_name_server(&self, address: SocketAddr) -> bool {
+        address == (self.plan.dns_service, 53).into()
+    }
+
+    /// Is cancelled when a connection to `to` that begins now must be closed.
+    pub(super) fn closing(&self, to: SocketAddr) -> CancellationToken {
+        if self.is_internal(to.ip()) && !self.is_name_server(to) { self.gateway.moved() } else { CancellationToken::new() }
+    }
+
+    /// Returns when the other side has accepted the connection.
+    ///
+    /// # Errors
+    /// Ours if the gateway does not answer, and otherwise the application's.
+    pub async fn connect(self: &Arc<Self>, to: SocketAddr) -> Result<Box<dyn Stream>, Failure> {
+        let direct = match to {
+            _ if self.is_name_server(to) => {
+                let (ours, theirs) = tokio::io::duplex(host::MAX_DATAGRAM);
+                tokio::spawn(self.clone().serve_dns(ours));
+                return Ok(Box::new(theirs));
+            }
+            SocketAddr::V4(internal) if self.is_internal(to.ip()) => {
+                return self.connect_internal(internal).await;
+            }
+            _ if self.is_node(to.ip()) => TcpStream::connect(to).await,
+            _ => host::connect(to).await.inspect(|_| self.has_left_cluster.store(true, Relaxed)),
+        };
+        let stream = direct.map_err(Failure::application)?;
+        stream.set_nodelay(true).map_err(Failure::ours)?;
+        Ok(Box::new(stream))
+    }
+
+    async fn connect_internal(&self, to: SocketAddrV4) -> Result<Box<dyn Stream>, Failure> {
+        let (turn, services) = (self.turn(), self.steered_services(to));
+        if services.iter().any(|(service, is_due)| !is_due && lock(&self.steering).refused.contains(service)) {
+            return Err(Failure::application("another endpoint has refused the connection"));
+        }
+        let tunnel = self.gateway.connect(self.route(to)?.into(), CONNECT_TIMEOUT).await;
+        let mut steering = lock(&self.steering);
+        if steering.turn == turn {
+            for (service, _) in services.into_iter().filter(|(_, is_due)| *is_due) {
+                if tunnel.is_ok() {
+                    steering.refused.remove(&service)
+                } else {
+                    steering.refused.insert(service)
+                };
+            }
+        }
+        Ok(Box::new(tunnel?))
+    }
+
+    /// The steered Services that have `to` as an endpoint, each with the port, and whether it is the turn of `to`.
+    fn steered_services(&self, to: SocketAddrV4) -> Vec<((Key, u16), bool)> {
+        let Some(turn) = self.turn() else { return Vec::new() };
+        let services = lock(&self.steering).services.clone();
+        let names = self.names.borrow();
+        let position = |key: &Key| names.ready_endpoints(names.services.get(key)?, turn).iter().position(|it| it.ip == *to.ip());
+        services.into_iter().filter_map(|key| position(&key).map(|nth| ((key, to.port()), nth == 0))).collect()
+    }
+
+    fn route(&self, to: SocketAddrV4) -> Result<SocketAddrV4, Failure> {
+        let names = self.names.borrow();
+        let Some(service) = names.service_at(*to.ip()).filter(|service| names.hides_endpoints(service)) else { return Ok(to) };
+        self.note_use(key(&service.metadata));
+        names.route(service, to.port(), self.turn())
+    }
+
+    /// Fails for Services and pods, because SSH carries no datagrams.
+    pub(super) fn connect_udp(&self, to: SocketAddr) -> io::Result<UdpSocket> {
+        match to.ip() {
+            ip if self.is_internal(ip) => Err(io::ErrorKind::Unsupported.into()),
+            ip if self.is_node(ip) => UdpSocket::from_std(host::udp_socket(to)?),
+            _ => host::connect_udp(to),
+        }
+    }
+
+    /// `None`: the message is no query.
+    pub(super) async fn answer_dns(&self, message: &[u8], is_udp: bool) -> Option<Vec<u8>> {
+        // CoreDNS shuffles its answers too.
+        let turn = self.turn().unwrap_or_else(|| rand::random::<u16>().into());
+        let lookup = Lookup::new(message, &self.names.borrow(), &self.host_resolver.domains, turn)?;
+        if let Some(service) = &lookup.headless {
+            self.note_use(service.clone());
+        }
+        let external = match lookup.external_query() {
+            Some(query) => host::ask_name_servers(&self.host_resolver.servers, &query, is_udp).await,
+            None => None,
+        };
+        lookup.reply(external.as_deref(), is_udp)
+    }
+
+    async fn serve_dns(self: Arc<Self>, mut stream: DuplexStream) -> Option<()> {
+        loop {
+            let query = host::read_dns_message(&mut stream).await.ok()?;
+            host::write_dns_message(&mut stream, &self.answer_dns(&query, false).await?).await.ok()?;
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Asks the client for one read, one write and another read, so that mistakes show without a run.
+
+use super::{Conversation, READ, Reply, Request};
+use crate::file::drill::Drill;
+use crate::history::failure::{Blame, Failure};
+use crate::history::ops::Outcome;
+use crate::history::writes::{Add, ReplicaValues, Writes};
+use crate::workload::application::Watch;
+use crate::workload::world::Application;
+use ktcw_fault::model::clock::{Clock, human};
+use ktcw_fault::model::time_bounds::Timing;
+use ktcw_model::cluster_time::{Instant, sleep};
+use ktcw_model::plural::counted;
+use ktcw_model::sanitize::one_line;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// Receives what was tried, and its answer. Both are for the terminal only.
+pub type OnAnswer<'a> = &'a mut dyn FnMut(&str, Result<String, Failure>);
+
+/// Returns the values that the application should have now. `fallback_value` is written if the existing values cannot be read.
+/// Nothing is written if `check_server` fails after the first read.
+pub async fn rehearse(
+    application: Arc<dyn Application>,
+    drill: &Drill,
+    timing: &Timing,
+    fallback_value: u64,
+    check_server: impl Fn() -> Result<(), Failure>,
+    on_answer: OnAnswer<'_>,
+) -> Vec<u64> {
+    let (Some(client), mut values) = (&drill.client, Vec::new()) else { return Vec::new() };
+    let (show, history) = (Arc::new(|_: &str| ()), Mutex::default());
+    let watch = Watch { application, drill: drill.clone(), timing: timing.clone(), clock: Clock::start(), show, history };
+    let mut copy = match Conversation::start(&watch, client, 0) {
+        Ok(copy) => copy,
+        Err(failure) => {
+            on_answer("client", Err(failure));
+            return values;
+        }
+    };
+
+    let read = copy.read_once(client.start_timeout(timing)).await;
+    on_answer("client: read", read.as_ref().map(describe).map_err(Failure::clone));
+    let value = match read.map(|replicas| Writes::after(&replicas)) {
+        Ok(writes) => {
+            values.extend(writes.acknowledged());
+            writes.first_value()
+        }
+        Err(failure) if failure.blame == Blame::Application => fallback_value,
+        Err(_) => return values,
+    };
+    if let Err(failure) = check_server() {
+        on_answer("client: add", Err(failure));
+        return values;
+    }
+
+    watch.history().writes.adds.push(Add { sent: watch.clock.now(), answered: None, outcome: Outcome::Unknown });
+    let added = copy.ask_once(Request::Add(0), &format!(r#""op": "add", "value": {value}"#), client.timeout.of(timing)).await;
+    on_answer(&format!("client: add {value}"), added.as_ref().map(|_| "acknowledged".to_owned()).map_err(Failure::clone));
+    if added.is_ok() {
+        values.push(value);
+        on_answer("client: read", copy.await_value(value).await);
+    }
+    values
+}
+
+impl Conversation<'_> {
+    /// Any answer except `ok` is an error.
+    async fn ask_once(&mut self, request: Request, fields: &str, timeout: Duration) -> Result<Reply, Failure> {
+        let mut failure = match self.ask(request, fields, timeout).await {
+            Ok(Some(reply @ Reply { result: Outcome::Ok, .. })) => return Ok(reply),
+            Ok(Some(Reply { result, error, .. })) => {
+                let reason = one_line(error.as_deref().unwrap_or("no reason given"));
+                return Err(Failure::application(format!("it answered {}: {reason}", serde_json::json!(result))));
+            }
+            Ok(None) => Failure::user(format!(
+                "no answer within {}; it must flush each line, and have a shorter timeout itself",
+                human(timeout)
+            )),
+            Err(failure) => failure,
+        };
+        failure.output += &Failure::user("").with_output(&self.last_words().await).output;
+        Err(failure)
+    }
+
+    async fn read_once(&mut self, timeout: Duration) -> Result<ReplicaValues, Failure> {
+        self.ask_once(Request::Read, READ, timeout).await?.take_values()
+    }
+
+    /// Replicas get their usual time to catch up.
+    async fn await_value(&mut self, value: u64) -> Result<String, Failure> {
+        let (began, settle) = (Instant::now(), self.client.settle.of(&self.watch.timing));
+        loop {
+            let replicas = self.read_once(settle).await?;
+            if replicas.values().all(|values| values.iter().filter(|it| **it == value).count() == 1) {
+                return Ok(describe(&replicas));
+            } else if began.elapsed() >= settle {
+                return Err(Failure::application(format!("expected {value} exactly once, but got {}", describe(&replicas))));
+            }
+            sleep(Duration::from_millis(500)).await;
+        }
+    }
+}
+
+fn describe(replicas: &ReplicaValues) -> String {
+    let one = |(replica, values): (&String, &Vec<u64>)| {
+        let highest = values.iter().max().map(|value| format!(" (highest: {value})")).unwrap_or_default();
+        let source = if replica.is_empty() { String::new() } else { format!(" from {}", one_line(replica)) };
+        format!("{}{highest}{source}", counted(values.len(), "value"))
+    };
+    replicas.iter().map(one).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,31 @@
+//! `ktcw-vm drill try`: one line for each answer.
+
+use crate::cli::args::{Format, Global};
+use crate::cli::{exit, render};
+use ktcw_commands::practice::drill::choose::drills;
+use ktcw_commands::practice::drill::rehearse::rehearse;
+use ktcw_drill::history::failure::Failure;
+use ktcw_engine::OpError;
+use serde_json::json;
+
+pub async fn run(global: &Global, file: &str) -> Result<u8, OpError> {
+    let (mut attempts, mut failures) = (0, 0);
+    let mut print = |name: &str, answer: Result<String, Failure>| {
+        let is_ok = answer.is_ok();
+        let text = answer.unwrap_or_else(|failure| failure.with_its_output());
+        (attempts, failures) = (attempts + 1, failures + usize::from(!is_ok));
+        render::print_line(&match global.format {
+            Format::Json => json!({ "name": name, "ok": is_ok, "answer": text }).to_string(),
+            Format::Text => {
+                format!("{:<7} {name}{}{text}", if is_ok { "ok" } else { "FAILED" }, if text.is_empty() { "" } else { ": " })
+            }
+        });
+    };
+    for drill in drills(file)? {
+        rehearse(&global.env()?, &drill, &mut print).await?;
+    }
+    match failures {
+        0 => Ok(exit::OK),
+        _ => Err(OpError::failed(format!("{failures} of {attempts} failed"))),
+    }
+}

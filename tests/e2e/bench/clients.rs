@@ -1,0 +1,61 @@
+//! 32 clients in the cluster's network, compared with the last commit that gave them local ports. Both drill the same Redis in turn.
+
+use super::{judged, median};
+use crate::evidence::Remove;
+use crate::examples::example;
+use crate::rig::{Rig, command, step, timeout_flag, two_vms};
+use ktcw_drill::history::ops::Outcome;
+use ktcw_drill::report::Report;
+use serde_json::json;
+use std::path::Path;
+
+const ROUNDS: usize = 3;
+const DRILL: &str =
+    "name = 'clients'\nfault.type = 'pause-pod'\ntarget.pod = 'redis-0'\nhold = '500 ms'\nrecovery.observe = '3 s'
+    client = { command = 'python3 client.py', count = 32 }\nafter_restore = 'python3 clear.py'";
+/// Works with both programs.
+const ADDRESS: &str = r#"(os.environ["REDIS_SERVICE_HOST"], int(os.environ["REDIS_SERVICE_PORT"]))"#;
+
+/// Writes per second of cluster time, and the CPU seconds of the program and its clients.
+fn measure(program: &str, rig: &Rig, file: &str) -> (f64, f64) {
+    // In a PID namespace, `time` also counts the clients that the program has killed without waiting for them.
+    let timed = ["--pid", "--fork", "--mount-proc", "bash", "-c", "TIMEFORMAT='%U %S'; time \"$@\"", "bash", program];
+    let run = command("unshare", &[&timed[..], &["-c", rig.cluster, "--format=json", "drill", "run", file, "--seed=1"]].concat())
+        .exits(0);
+    let cpu_s = run.err.split_whitespace().rev().take(2).map(|seconds| seconds.parse::<f64>().expect("a time")).sum();
+    let writes = Report::from_json("the output", &run.out).expect("a report").record.application.expect("a history").writes;
+    let length = writes.adds.last().expect("a write").sent.since(writes.adds[0].sent);
+    let rate = writes.count(Outcome::Ok) as f64 / length.as_secs_f64();
+    step(&format!("{program}: {rate:.0} writes a second, {cpu_s:.1} s of CPU time"));
+    (rate, cpu_s)
+}
+
+#[test]
+fn the_clusters_network_costs_no_more_than_local_ports() {
+    let old_program = std::env::var("KTCW_LOCAL_PORTS_PROGRAM").expect("started by setup/e2e.sh");
+    let (rig, directory) = (&Rig::native("bench"), tempfile::tempdir().expect("a directory"));
+    let _guard = Remove(rig);
+    let of_redis = |name| Path::new(&example("redis/everysec")).with_file_name(name).display().to_string();
+    rig.up(&two_vms()).exits(0);
+    rig.run(&["image", "load", &of_redis("image.tar")]).exits(0);
+    rig.kubectl(&format!("apply -f {} -f {}", of_redis("everysec.yaml"), of_redis("redis.yaml")));
+    rig.kubectl(&format!("rollout status statefulset/redis {}", timeout_flag(180)));
+
+    let client = std::fs::read_to_string(of_redis("client.py")).expect("the example").replace(r#"("redis", 6379)"#, ADDRESS);
+    let clear = format!(
+        "import os, socket\nredis = socket.create_connection({ADDRESS})\nredis.sendall(b'DEL values\\r\\n')\nredis.recv(9)"
+    );
+    for (name, text) in [("client.py", client.as_str()), ("clear.py", &clear), ("drill.toml", DRILL)] {
+        std::fs::write(directory.path().join(name), text).expect("written");
+    }
+    let file = directory.path().join("drill.toml").display().to_string();
+    let rounds = [(); ROUNDS].map(|()| [&old_program, env!("CARGO_BIN_EXE_ktcw-vm")].map(|program| measure(program, rig, &file)));
+    judged(
+        "clients",
+        json!({ "rounds": rounds }),
+        &[
+            ("the old rate of writes / the new one", median(&rounds.map(|[old, new]| old.0 / new.0)), 1.0, ""),
+            ("CPU time / the old one", median(&rounds.map(|[old, new]| new.1 / old.1)), 1.0, ""),
+        ],
+    );
+}
