@@ -7,7 +7,8 @@
     <permissions>
       <mode>{{ mode }}</mode>
     </permissions>
-{%- if let Some(_) = volume.backing %}
+{#- The default of libvirt is version 2, which cannot grow while it has a snapshot. #}
+{%- if format == "qcow2" %}
     <compat>1.1</compat>
 {%- endif %}
   </target>

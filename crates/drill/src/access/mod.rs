@@ -84,9 +84,9 @@ impl Access {
         })
     }
 
-    /// Whether a server outside the cluster has accepted a connection from the client or from a command.
-    pub fn has_left_cluster(&self) -> bool {
-        self.network.router.has_left_cluster()
+    /// Whether the client has connected only to servers outside the cluster.
+    pub fn has_missed_cluster(&self) -> bool {
+        self.network.router.has_missed_cluster()
     }
 
     /// One frame is read at a time, so that an old answer never replaces a newer one.

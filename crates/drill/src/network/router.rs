@@ -31,6 +31,7 @@ pub struct Router {
     pub(super) host_resolver: HostResolver,
     gateway: Arc<Gateway>,
     steering: Mutex<Steering>,
+    has_tried_cluster: AtomicBool,
     has_left_cluster: AtomicBool,
 }
 
@@ -49,7 +50,15 @@ struct Steering {
 impl Router {
     pub fn new(gateway: Arc<Gateway>, names: watch::Receiver<Names>, plan: NetworkPlan) -> Router {
         let host_resolver = HostResolver::parse(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default());
-        Router { names, plan, host_resolver, gateway, steering: Mutex::default(), has_left_cluster: AtomicBool::new(false) }
+        Router {
+            names,
+            plan,
+            host_resolver,
+            gateway,
+            steering: Mutex::default(),
+            has_tried_cluster: false.into(),
+            has_left_cluster: false.into(),
+        }
     }
 
     /// Leads new connections to this one of a Service's hidden endpoints, counted round. So a session keeps its affinity until the next call.
@@ -59,9 +68,9 @@ impl Router {
         steering.refused.clear();
     }
 
-    /// Whether a server outside the cluster has accepted a connection.
-    pub fn has_left_cluster(&self) -> bool {
-        self.has_left_cluster.load(Relaxed)
+    /// Whether a server outside the cluster has accepted a connection, and none inside was asked.
+    pub fn has_missed_cluster(&self) -> bool {
+        self.has_left_cluster.load(Relaxed) && !self.has_tried_cluster.load(Relaxed)
     }
 
     /// How many turns reach every hidden endpoint of the Services that have been used.
@@ -112,6 +121,7 @@ impl Router {
     /// # Errors
     /// Ours if the gateway does not answer, and otherwise the application's.
     pub async fn connect(self: &Arc<Self>, to: SocketAddr) -> Result<Box<dyn Stream>, Failure> {
+        self.has_tried_cluster.fetch_or(self.is_in_cluster(to.ip()), Relaxed);
         let direct = match to {
             _ if self.is_name_server(to) => {
                 let (ours, theirs) = tokio::io::duplex(host::MAX_DATAGRAM);

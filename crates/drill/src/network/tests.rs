@@ -104,7 +104,7 @@ async fn a_sticky_or_headless_service_can_be_steered_to_each_endpoint() {
         router.steer(turn);
         assert_eq!(python(&router, "print(ask('db', 7000))").await, answer);
     }
-    assert!(!router.has_left_cluster());
+    assert!(!router.has_missed_cluster());
 }
 
 #[tokio::test]
@@ -149,7 +149,7 @@ print(udp.recv(9).decode(), ask('{name}', {tcp_port}), own.accept()[0].recv(9).d
         );
         assert_eq!(python(&router, &program).await, "udp tcp own ConnectionRefusedError", "{ip}");
     }
-    assert!(router.has_left_cluster());
+    assert!(router.has_missed_cluster());
 }
 
 #[test]

@@ -43,8 +43,7 @@ async fn try_each(connection: &Connection<'_>, on_answer: OnAnswer<'_>) -> Resul
         env.status("after_restore is not run; if the client needs it, run it with: ktcw-vm drill exec");
     }
     let access = Arc::new(connection.access().await?);
-    let pods = access.frame().await.map_err(OpError::failed)?.pods;
-    if pods.is_empty() {
+    if access.frame().await.map_err(OpError::failed)?.pods.is_empty() {
         env.status(&format!(
             "nothing is installed in namespace {}, so the application's names and variables are missing; crashes and malformed answers still show",
             drill.namespace()
@@ -58,10 +57,8 @@ async fn try_each(connection: &Connection<'_>, on_answer: OnAnswer<'_>) -> Resul
     // No run counts this far.
     let unused_value = Timestamp::now().as_second().unsigned_abs();
     // Until the cluster has a `db`, that name may lead to the user's real database.
-    let check_server = || match pods.is_empty() && access.has_left_cluster() {
-        true => {
-            Err(Failure::user("not tried, because nothing is installed and the client has reached a server outside the cluster"))
-        }
+    let check_server = || match access.has_missed_cluster() {
+        true => Err(Failure::user("not tried, because the read has reached only servers outside the cluster")),
         false => Ok(()),
     };
     let values = rehearsal::rehearse(access.clone(), drill, timing, unused_value, check_server, on_answer).await;
