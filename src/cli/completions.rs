@@ -46,7 +46,7 @@ mod tests {
         assert!(verbs(&["ktcw-vm", ""]).contains(&"drill".to_owned()));
         assert_eq!(
             verbs(&["ktcw-vm", "drill", ""]),
-            ["list", "run", "new", "sweep", "search", "shrink", "repair", "report", "help"]
+            ["list", "run", "new", "try", "exec", "sweep", "search", "shrink", "repair", "report", "help"]
         );
         assert_eq!(verbs(&["ktcw-vm", "snapshot", "sa"]), ["save"]);
         assert_eq!(verbs(&["ktcw-vm", "plan", "--accel", ""]), ["auto", "kvm", "tcg"]);
@@ -59,7 +59,7 @@ mod tests {
             let below = command.get_subcommands().flat_map(hidden);
             below.chain(command.is_hide_set().then(|| command.get_name())).collect()
         }
-        assert_eq!(hidden(&Cli::command()), ["watch", "expire"], "the only hidden commands");
+        assert_eq!(hidden(&Cli::command()), ["watch", "send-sockets", "expire"], "the only hidden commands");
         assert!(hidden(&visible_commands()).is_empty());
     }
 }

@@ -149,7 +149,7 @@ mod tests {
             "http = 'me:sesame@web'",
             "http = 'http://web', basic-auth = 'me:sesame'",
             "http = 'http://web', headers = 'X-Key: sesame'",
-            "http = 'http://web/${sesame}'",
+            "http = 'http://me:sesame@web/${WORD}'",
             "tcp = 'me:sesame@web:80'",
             "tcp = 'web:80', basic_auth = 'me:sesame'",
             "http = 'http://web', basic_auth = 'sesame'",

@@ -119,7 +119,7 @@ fn without_root_a_correct_failover_passes_and_a_hidden_broken_replica_fails() {
         "{WITH_CLIENT}
         probe = [{OF_OPERATORS}, {WITH_LOGIN}, {{ http = 'http://sticky/' }}, {{ http = 'http://front/' }},
             {{ http = 'http://db-0/cgi-bin/leader' }}, {{ command = 'test $(id -u) = 1000; curl -fs primary:8080' }}]
-        check.command = 'test $(getent hosts primary db-0.{}.pod | cut -d\" \" -f1 | uniq -d)'
+        check.command = 'kubectl exec db-0 -- cat /tmp/leader || test $(getent hosts primary db-0.{}.pod | cut -d\" \" -f1 | uniq -d)'
         then = [{{ at = '0 s', command = '''kubectl -n kube-system scale deployment/coredns --replicas 0
             kubectl exec db-0 -- rm /tmp/leader; kubectl delete service front; kubectl apply -f after.json''' }}]",
         application.namespace
