@@ -7,9 +7,8 @@
     <permissions>
       <mode>{{ mode }}</mode>
     </permissions>
-{#- The default of libvirt is version 2, which cannot grow while it has a snapshot. #}
 {%- if format == "qcow2" %}
-    <compat>1.1</compat>
+    <compat>{{ self::QCOW2_COMPAT }}</compat>
 {%- endif %}
   </target>
 {%- if let Some(backing) = volume.backing %}

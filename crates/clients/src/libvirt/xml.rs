@@ -22,6 +22,9 @@ pub const NAMESPACE: &str = "https://ktcw-vm.invalid/ns/1";
 /// emulates byte by byte.
 pub const TCG_CPU: (&str, &str) = ("Haswell-noTSX-IBRS", "erms");
 
+/// Selects version 3 of qcow2. The default of libvirt is version 2, which cannot grow while it has a snapshot.
+pub const QCOW2_COMPAT: &str = "1.1";
+
 /// Storage paths on libvirt's host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Layout {

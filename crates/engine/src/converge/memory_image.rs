@@ -40,7 +40,7 @@ impl MemoryImage {
     fn of(dir: &Path, host: &str, storage: &StoragePlan, domain: &DomainPlan) -> MemoryImage {
         let DomainPlan { memory_mib, cpus, accel, dilation, cmdline, .. } = domain;
         let StoragePlan { base_volume, kernel_volume, initrd_volume, .. } = storage;
-        let disks: Vec<&DiskKind> = domain.disks.iter().map(|disk| &disk.kind).collect();
+        let disks: Vec<(&DiskKind, &str)> = domain.disks.iter().map(|disk| (&disk.kind, xml::QCOW2_COMPAT)).collect();
         let cpu = (cpus, accel, xml::TCG_CPU);
         let inputs = serde_json::json!([host, base_volume, kernel_volume, initrd_volume, memory_mib, cpu, cmdline, disks]);
         MemoryImage(dir.join(format!("{}-x{dilation}", hex(&Sha256::digest(inputs.to_string())[..8]))))
