@@ -121,9 +121,10 @@ fn every_kind_of_process_fault_is_covered() {
     let kind = |fault: &Fault| serde_json::to_value(fault).expect("json")["type"].to_string();
     let killed: BTreeSet<&str> = [&PROCESSES[..], &SERIES, &NETWORKS, &DATA, &LOSSES].concat().iter().map(|row| row.0).collect();
     let drills = built_in().expect("the catalogue");
-    let covered: BTreeSet<String> = drills.iter().filter(|d| killed.contains(d.name.as_str())).map(|d| kind(&d.fault)).collect();
+    let covered: BTreeSet<String> =
+        drills.iter().filter(|d| killed.contains(d.name.as_str())).flat_map(|d| &d.fault).map(kind).collect();
     let missing: Vec<String> =
-        drills.iter().map(|d| &d.fault).filter(|f| !needs_vms(f)).map(kind).filter(|kind| !covered.contains(kind)).collect();
+        drills.iter().flat_map(|d| &d.fault).filter(|f| !needs_vms(f)).map(kind).filter(|kind| !covered.contains(kind)).collect();
     assert!(missing.is_empty(), "no row covers the fault types {missing:?}");
 }
 

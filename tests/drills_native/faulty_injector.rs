@@ -5,7 +5,8 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::claim::Claim;
-use ktcw_fault::model::injector::{InjectError, Injector, Leftover, Proof, Scope};
+use ktcw_fault::model::error::FaultError;
+use ktcw_fault::model::injector::{Injector, Leftover, Proof, Scope};
 use ktcw_model::spec::NodeName;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -44,7 +45,7 @@ impl Flawed {
 }
 
 impl Injector for Flawed {
-    fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), InjectError>> {
+    fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), FaultError>> {
         match self.flaw {
             Flaw::LeavesOut | Flaw::DoesNotLast => self.native.perform(act),
             Flaw::Lies => async { Ok(()) }.boxed(),
@@ -53,7 +54,7 @@ impl Injector for Flawed {
     fn skips_injection(&self) -> bool {
         self.flaw == Flaw::LeavesOut
     }
-    fn prove<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Proof, InjectError>> {
+    fn prove<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Proof, FaultError>> {
         async move {
             match self.flaw {
                 Flaw::LeavesOut => self.native.prove(claim).await,
@@ -72,19 +73,19 @@ impl Injector for Flawed {
         }
         .boxed()
     }
-    fn arm<'a>(&'a self, undo: &'a [Act], after: Duration) -> BoxFuture<'a, Result<(), InjectError>> {
+    fn arm<'a>(&'a self, undo: &'a [Act], after: Duration) -> BoxFuture<'a, Result<(), FaultError>> {
         self.native.arm(undo, after)
     }
-    fn disarm<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<(), InjectError>> {
+    fn disarm<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<(), FaultError>> {
         self.native.disarm(scope)
     }
-    fn leftovers<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, InjectError>> {
+    fn leftovers<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>> {
         self.native.leftovers(scope)
     }
-    fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, InjectError>> {
+    fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, FaultError>> {
         self.native.alarming_logs()
     }
-    fn incarnation<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<String, InjectError>> {
+    fn incarnation<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<String, FaultError>> {
         self.native.incarnation(node)
     }
 }

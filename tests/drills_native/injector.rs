@@ -7,8 +7,9 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::claim::Claim;
+use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::fault::Process;
-use ktcw_fault::model::injector::{InjectError, Injector, Leftover, Proof, Scope};
+use ktcw_fault::model::injector::{Injector, Leftover, Proof, Scope};
 use ktcw_fault::model::packets::{TABLE, dropped, ruleset};
 use ktcw_model::spec::NodeName;
 use nix::sys::signal::Signal;
@@ -91,7 +92,7 @@ impl Native {
                 Ok(())
             }
             Act::Cut { node, rules } => {
-                let text = ruleset(rules, &|node| Some(self.address(node)))?;
+                let text = ruleset(rules, &|node| Some(self.address(node))).map_err(|error| error.message)?;
                 self.nft(node, &["-f", "-"], &text).map(|_| ())
             }
             Act::Uncut { node } => self.nft(node, &["-f", "-"], &format!("table {TABLE}\ndelete table {TABLE}\n")).map(|_| ()),
@@ -189,23 +190,20 @@ impl Native {
 }
 
 impl Injector for Native {
-    fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), InjectError>> {
-        async move {
-            tokio::task::block_in_place(|| self.act(act)).map_err(|reason| InjectError::Act { act: act.to_string(), reason })
-        }
-        .boxed()
+    fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), FaultError>> {
+        async move { tokio::task::block_in_place(|| self.act(act)).map_err(|reason| FaultError::ours(reason).performing(act)) }
+            .boxed()
     }
 
-    fn prove<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Proof, InjectError>> {
+    fn prove<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Proof, FaultError>> {
         async move {
-            tokio::task::block_in_place(|| self.check_claim(claim))
-                .map_err(|reason| InjectError::Look { what: claim.to_string(), reason })
+            tokio::task::block_in_place(|| self.check_claim(claim)).map_err(|reason| FaultError::ours(reason).checking(claim))
         }
         .boxed()
     }
 
     /// Starts an independent shell per act, which survives this process.
-    fn arm<'a>(&'a self, undo: &'a [Act], after: Duration) -> BoxFuture<'a, Result<(), InjectError>> {
+    fn arm<'a>(&'a self, undo: &'a [Act], after: Duration) -> BoxFuture<'a, Result<(), FaultError>> {
         async move {
             for act in undo {
                 let line = match act {
@@ -219,7 +217,7 @@ impl Injector for Native {
                     },
                     _ => continue,
                 };
-                let reason = |error: std::io::Error| InjectError::Act { act: format!("arm {act}"), reason: error.to_string() };
+                let reason = |error: std::io::Error| FaultError::ours(error).performing(format!("arm {act}"));
                 self.cluster.start_timer(after, &line).map_err(reason)?;
             }
             Ok(())
@@ -227,7 +225,7 @@ impl Injector for Native {
         .boxed()
     }
 
-    fn disarm<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<(), InjectError>> {
+    fn disarm<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<(), FaultError>> {
         async move {
             self.cluster.stop_timers();
             Ok(())
@@ -235,7 +233,7 @@ impl Injector for Native {
         .boxed()
     }
 
-    fn leftovers<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, InjectError>> {
+    fn leftovers<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>> {
         async move {
             let mut all = Vec::new();
             for (i, member) in self.cluster.members.iter().enumerate().filter(|(_, member)| scope.includes(&member.node)) {
@@ -259,7 +257,7 @@ impl Injector for Native {
         .boxed()
     }
 
-    fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, InjectError>> {
+    fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, FaultError>> {
         async move {
             let mut lines = Vec::new();
             for (i, offset) in self.offsets.iter().enumerate() {
@@ -276,10 +274,10 @@ impl Injector for Native {
         .boxed()
     }
 
-    fn incarnation<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<String, InjectError>> {
+    fn incarnation<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<String, FaultError>> {
         async move {
             let i = self.cluster.index(node);
-            let gone = || InjectError::Look { what: format!("etcd on {node} has restarted"), reason: "no process".to_owned() };
+            let gone = || FaultError::ours("no process").checking(format!("etcd on {node} has restarted"));
             self.cluster.process(i).map(|process| process.identity()).ok_or_else(gone)
         }
         .boxed()

@@ -68,7 +68,7 @@ fn quiet_watches_survive_a_compaction() {
     let cluster = Arc::new(Cluster::start(3));
     let native = Native::new(cluster.clone());
     let etcd_cluster = cluster.etcd_cluster();
-    let full_quota = Drill { hold: "6 s".parse().expect("a bound"), ..drill("full-quota") };
+    let full_quota = Drill { hold: "6 s".parse().ok(), ..drill("full-quota") };
     let (record, judgement) = cluster.block_on(async || {
         await_healthy(&etcd_cluster, Duration::from_secs(30)).await.expect("healthy");
         let (link, timeout) = (etcd_cluster.link(0).expect("a member"), Duration::from_secs(10));

@@ -42,9 +42,9 @@ pub fn options(cluster: &Cluster) -> Options {
         application: None,
         is_control: false,
         is_shared: false,
-        handover: None,
+        healthy: Default::default(),
         control: Vec::new(),
-        contention: ktcw_drill::workload::host::of_this_computer(),
+        contention: ktcw_drill::workload::host::of_this_computer(Vec::new()),
         progress: Arc::new(|_, text| {
             if std::env::var_os("KTCW_DRILL").is_some() {
                 eprintln!("· {text}");

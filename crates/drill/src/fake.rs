@@ -12,7 +12,8 @@ use ktcw_fault::etcd::{Endpoint, EtcdCluster};
 use ktcw_fault::kube::{ApiEndpoint, Kube, KubeSample, KubeView, ObservedPod};
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::claim::Claim;
-use ktcw_fault::model::injector::{Environment, InjectError, Injector, Leftover, Proof, Scope};
+use ktcw_fault::model::error::FaultError;
+use ktcw_fault::model::injector::{Environment, Injector, Leftover, Proof, Scope};
 use ktcw_fault::model::time_bounds::Timing;
 use ktcw_model::cluster_time;
 use ktcw_model::cluster_time::sleep;
@@ -161,9 +162,9 @@ pub fn options(progress: impl Fn(Stage) + Send + Sync + 'static) -> Options {
         application: None,
         is_control: false,
         is_shared: false,
-        handover: None,
+        healthy: Default::default(),
         control: Vec::new(),
-        contention: Arc::new(|| 0),
+        contention: Arc::new(|| (0, 0)),
         progress: Arc::new(move |stage, _| progress(stage)),
     }
 }
@@ -202,33 +203,33 @@ impl Vms {
 }
 
 impl Injector for Vms {
-    fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), InjectError>> {
+    fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), FaultError>> {
         self.note(act.to_string());
         async { Ok(()) }.boxed()
     }
-    fn prove<'a>(&'a self, _: &'a Claim) -> BoxFuture<'a, Result<Proof, InjectError>> {
+    fn prove<'a>(&'a self, _: &'a Claim) -> BoxFuture<'a, Result<Proof, FaultError>> {
         async { Ok(Proof { held: true, evidence: String::new() }) }.boxed()
     }
-    fn arm<'a>(&'a self, _: &'a [Act], after: Duration) -> BoxFuture<'a, Result<(), InjectError>> {
+    fn arm<'a>(&'a self, _: &'a [Act], after: Duration) -> BoxFuture<'a, Result<(), FaultError>> {
         self.note("arm".to_owned());
         *self.armed.lock().expect("free") = Some(after);
         async { Ok(()) }.boxed()
     }
-    fn disarm<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<(), InjectError>> {
+    fn disarm<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<(), FaultError>> {
         self.note("disarm".to_owned());
         async { Ok(()) }.boxed()
     }
-    fn leftovers<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, InjectError>> {
+    fn leftovers<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>> {
         self.searched.lock().expect("free").push(scope.clone());
         if self.silent { futures::future::pending().boxed() } else { async { Ok(vec![]) }.boxed() }
     }
-    fn restore_space<'a>(&'a self, _: &'a [NodeName]) -> BoxFuture<'a, Result<Option<u64>, InjectError>> {
+    fn restore_space<'a>(&'a self, _: &'a [NodeName]) -> BoxFuture<'a, Result<Option<u64>, FaultError>> {
         async { Ok(self.room) }.boxed()
     }
-    fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, InjectError>> {
+    fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, FaultError>> {
         async { Ok(vec![]) }.boxed()
     }
-    fn incarnation<'a>(&'a self, _: &'a NodeName) -> BoxFuture<'a, Result<String, InjectError>> {
+    fn incarnation<'a>(&'a self, _: &'a NodeName) -> BoxFuture<'a, Result<String, FaultError>> {
         async { Ok(String::new()) }.boxed()
     }
 }
@@ -243,28 +244,28 @@ pub struct Kubernetes {
 }
 
 impl Kube for Kubernetes {
-    fn view(&self) -> BoxFuture<'_, Result<KubeView, String>> {
+    fn view(&self) -> BoxFuture<'_, Result<KubeView, FaultError>> {
         cluster_time::sleep(self.late).map(|()| Ok(self.view.clone())).boxed()
     }
-    fn unready(&self) -> BoxFuture<'_, Result<Vec<String>, String>> {
+    fn unready(&self) -> BoxFuture<'_, Result<Vec<String>, FaultError>> {
         self.view().map(|view| Ok(view?.unready)).boxed()
     }
     fn endpoints(&self) -> Vec<ApiEndpoint> {
         vec![]
     }
-    fn probe<'a>(&'a self, _: &'a ApiEndpoint, _: bool, _: bool) -> BoxFuture<'a, Result<(), String>> {
+    fn probe<'a>(&'a self, _: &'a ApiEndpoint, _: bool, _: bool) -> BoxFuture<'a, Result<(), FaultError>> {
         async { Ok(()) }.boxed()
     }
-    fn sample(&self) -> BoxFuture<'_, Result<KubeSample, String>> {
-        async { Err("not asked".to_owned()) }.boxed()
+    fn sample(&self) -> BoxFuture<'_, Result<KubeSample, FaultError>> {
+        async { Err(FaultError::unhealthy("not asked")) }.boxed()
     }
-    fn pods(&self) -> BoxFuture<'_, Result<Vec<ObservedPod>, String>> {
+    fn pods(&self) -> BoxFuture<'_, Result<Vec<ObservedPod>, FaultError>> {
         let mut refusals = self.refusals.lock().expect("refusals left");
-        let answer = if *refusals == 0 { Ok(vec![]) } else { Err("connection timed out".to_owned()) };
+        let answer = if *refusals == 0 { Ok(vec![]) } else { Err(FaultError::unhealthy("connection timed out")) };
         *refusals = refusals.saturating_sub(1);
         async { answer }.boxed()
     }
-    fn forget(&self) -> BoxFuture<'_, Result<(), String>> {
+    fn forget(&self) -> BoxFuture<'_, Result<(), FaultError>> {
         async { Ok(()) }.boxed()
     }
 }

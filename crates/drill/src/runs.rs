@@ -39,9 +39,11 @@ pub fn options(context: &DrillContext, drill: &Drill, seed: u64, cancel: &Cancel
         application: None,
         is_control: false,
         is_shared: false,
-        handover: None,
+        healthy: Default::default(),
         control: Vec::new(),
-        contention: crate::workload::host::of_this_computer(),
+        contention: crate::workload::host::of_this_computer(
+            context.plan.workers().map(|node| node.domain.name.clone()).collect(),
+        ),
         progress: {
             let env = context.env.clone();
             Arc::new(move |_, text| env.status(&format!("  · {text}")))

@@ -3,7 +3,7 @@
 //! 1. A guarantee is violated: FAIL. Missing evidence cannot undo a proof.
 //! 2. The run ended early, or a premise does not hold: INVALID.
 //! 3. Something did not come back, or exceeded a limit: FAIL. In a control run that is INVALID, because no fault caused it.
-//! 4. A check has no data, or the host or our connection can explain its failure: INVALID.
+//! 4. A step could not be done, a check has no data, or the host or our connection can explain its failure: INVALID.
 //! 5. PASS.
 
 use crate::check;
@@ -11,6 +11,7 @@ use crate::check::availability::Availability;
 use crate::check::etcd::EtcdResults;
 use crate::check::etcd::upgrade::v1_versions_changed;
 use crate::check::fault;
+use crate::check::restarts::Restart;
 use crate::check::result::{Check, Weight};
 use crate::history::failure::Blame;
 use crate::history::record::Record;
@@ -53,6 +54,9 @@ pub struct Judgement {
     pub availability: Vec<Availability>,
     /// What the client's final reads have shown.
     pub data: Option<Findings>,
+    /// The restarts that no fault has caused.
+    #[serde(default)]
+    pub restarts: Vec<Restart>,
     /// `None`: the run did not watch etcd.
     #[serde(flatten)]
     pub etcd: Option<EtcdResults>,
@@ -70,13 +74,15 @@ pub fn judge(record: &Record) -> Judgement {
     let repaired = fault::repaired(record);
     let (mut checks, mut availability, mut data, mut etcd) = (Vec::new(), Vec::new(), None, None);
     if !record.is_control {
-        checks.push(
+        checks.extend(
             record
                 .upgrade
                 .as_ref()
-                .map_or_else(|| fault::proven(record), |upgrade| v1_versions_changed(upgrade).weighing(Weight::Premise)),
+                .map_or_else(|| fault::proven(record), |upgrade| Some(v1_versions_changed(upgrade).weighing(Weight::Premise))),
         );
     }
+    checks.extend(record.steps.iter().filter_map(|step| fault::failed_step(record, step)));
+    let restarts = record.application.as_ref().map(|application| check::restarts::find(record, application)).unwrap_or_default();
     if record.watches_etcd() {
         let (own, results) = check::etcd::check(record, checks.iter().all(|proof| proof.verdict == Verdict::Pass));
         checks.extend(own);
@@ -88,12 +94,14 @@ pub fn judge(record: &Record) -> Judgement {
             checks.extend(own);
             let since = if record.is_control { At::ZERO } else { record.marks.inject };
             checks.extend(client.reads.map(|consistency| check::data::interim_reads(&application.writes, consistency, since)));
+            checks.extend(check::data::all_replicas(record, application, &client.may_leave));
             data = findings;
         }
         checks.extend(record.drill.check.as_ref().map(|_| check::data::final_check(record, application)));
         let (own, figures) = check::availability::check(record, application);
         checks.extend(own.into_iter().chain(check::pods::check(record, application)));
         checks.extend(fault::missed_the_application(record, application).filter(|_| record.marks.inject != At::ZERO));
+        checks.extend(check::restarts::check(record, &restarts));
         availability = figures;
     }
     checks.extend((!record.is_control).then_some(repaired));
@@ -102,7 +110,12 @@ pub fn judge(record: &Record) -> Judgement {
     if record.aborted.is_some() && record.marks.end == At::ZERO {
         checks.clear();
     }
+    // The command may have been what should end the outage, such as a promotion.
+    let failed_command = record.steps.iter().find(|step| step.fault.is_none() && step.failure.is_some());
     for check in &mut checks {
+        if check.too_slow || check.id == "failures" {
+            *check = check.clone().unless_explained(failed_command.map(|step| format!("{} has failed", step.title)));
+        }
         check.waived |= record.drill.expect.waive.contains(&check.id);
         check.blame = match check.verdict {
             Verdict::Pass => None,
@@ -112,7 +125,7 @@ pub fn judge(record: &Record) -> Judgement {
     }
     let (result, causes) = decide(record, &checks);
     let (blame, reasons) = (causes.first().and_then(|(blame, _)| *blame), causes.into_iter().map(|(_, reason)| reason).collect());
-    Judgement { result, reasons, blame, checks, availability, data, etcd }
+    Judgement { result, reasons, blame, checks, availability, data, restarts, etcd }
 }
 
 fn decide(record: &Record, checks: &[Check]) -> (DrillOutcome, Vec<(Option<Blame>, String)>) {

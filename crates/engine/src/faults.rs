@@ -102,7 +102,7 @@ impl DrillContext {
 
     /// Deletes the objects that probes created. After a fault, waits for the API. If it does not answer, only reports that they may remain.
     pub async fn forget_probes(&self, after_a_fault: bool) {
-        let mut gone = self.kube.forget().await;
+        let mut gone = self.kube.forget().await.map_err(|error| error.message);
         if gone.is_err() && after_a_fault {
             let again = || self.kube.forget();
             let timeout = self.plan.timers.apiserver_deadline() / 3;

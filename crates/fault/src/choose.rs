@@ -1,5 +1,6 @@
 //! Chooses the targets of a fault from the observed cluster. The same observation and seed give the same targets.
 
+use crate::model::error::FaultError;
 use crate::model::fault::Fault;
 use crate::model::target::{Chosen, FaultTarget, LOAD_BALANCER, NoHost, NoTarget, TargetPod};
 use crate::model::view::{ClusterView, HostView, PodView, WorkerView, leader_among};
@@ -66,7 +67,7 @@ pub fn choose(drill: &Request, view: &ClusterView, seed: u64) -> Result<Chosen, 
         | FaultTarget::Pod(_)
         | FaultTarget::NodeOf(_)
         | FaultTarget::Replicas { .. } => {
-            pods = choose_pods(&drill.target, &view.pods, seed).map_err(|seen| missing("a pod", &seen))?;
+            pods = choose_pods(&drill.target, &view.pods, seed).map_err(|seen| missing("a pod", &seen.message))?;
             let nodes: BTreeSet<NodeName> = pods.iter().map(|pod| pod.node.clone()).collect();
             let names: Vec<&str> = pods.iter().map(|pod| pod.name.as_str()).collect();
             (nodes.into_iter().collect(), format!("with {}", names.join(", ")))
@@ -179,11 +180,11 @@ pub fn choose(drill: &Request, view: &ClusterView, seed: u64) -> Result<Chosen, 
 }
 
 /// The error says why there is none.
-fn choose_pods(target: &FaultTarget, pods: &[PodView], seed: u64) -> Result<Vec<TargetPod>, String> {
+fn choose_pods(target: &FaultTarget, pods: &[PodView], seed: u64) -> Result<Vec<TargetPod>, FaultError> {
     if let FaultTarget::Replicas { of, numbers } = target
         && let Some(missing) = numbers.iter().find(|number| pods.iter().all(|pod| pod.replica != Some(**number)))
     {
-        return Err(format!("replica {missing} of {of:?} does not run; the first one has the number 0"));
+        return Err(FaultError::unhealthy(format!("replica {missing} of {of:?} does not run; the first one has the number 0")));
     }
     let is_match = |PodView { pod, is_match, replica, .. }: &&PodView| match target {
         FaultTarget::Replicas { numbers, .. } => replica.is_some_and(|number| numbers.contains(&number)),
@@ -196,10 +197,14 @@ fn choose_pods(target: &FaultTarget, pods: &[PodView], seed: u64) -> Result<Vec<
         if permanent.is_empty() { of_jobs } else { permanent }.iter().map(|pod| pod.pod.clone()).collect();
     matching.sort_by(|a, b| a.name.cmp(&b.name));
     match target {
-        FaultTarget::Pod(name) if matching.is_empty() => Err(format!("no running pod has the name {name}")),
-        _ if matching.is_empty() => Err(format!("no running pod matches {:?}", target.selector().unwrap_or_default())),
+        FaultTarget::Pod(name) if matching.is_empty() => {
+            Err(FaultError::unhealthy(format!("no running pod has the name {name}")))
+        }
+        _ if matching.is_empty() => {
+            Err(FaultError::unhealthy(format!("no running pod matches {:?}", target.selector().unwrap_or_default())))
+        }
         FaultTarget::Pod(name) if matching.len() > 1 => {
-            Err(format!("several namespaces have a pod {name}; use {name}.NAMESPACE"))
+            Err(FaultError::user(format!("several namespaces have a pod {name}; use {name}.NAMESPACE")))
         }
         FaultTarget::Pods(_) | FaultTarget::Replicas { .. } => Ok(matching),
         _ => Ok(Vec::from_iter(in_turn(matching, seed))),

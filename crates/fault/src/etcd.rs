@@ -1,5 +1,6 @@
 //! The cluster's etcd members: their addresses, whether they agree on a leader, and the keys that drills write.
 
+use crate::model::error::FaultError;
 use crate::model::injector::Environment;
 use crate::model::time_bounds::Timing;
 use crate::model::view::MemberView;
@@ -161,7 +162,7 @@ pub fn recovery_timeout(etcd_cluster: &EtcdCluster) -> Duration {
 }
 
 /// Waits until every member follows one leader.
-pub async fn await_healthy(etcd_cluster: &EtcdCluster, deadline: Duration) -> Result<(), String> {
+pub async fn await_healthy(etcd_cluster: &EtcdCluster, deadline: Duration) -> Result<(), FaultError> {
     let probe = || async {
         match disagreement(etcd_cluster, &statuses(etcd_cluster).await) {
             None => Readiness::Ready(()),
@@ -170,11 +171,11 @@ pub async fn await_healthy(etcd_cluster: &EtcdCluster, deadline: Duration) -> Re
     };
     wait::until("all etcd members to follow one leader", deadline, Duration::from_millis(100), |_| (), probe)
         .await
-        .map_err(|error| error.to_string())
+        .map_err(FaultError::unhealthy)
 }
 
 /// All active alarms: member ID and kind.
-pub async fn list_alarms(etcd_cluster: &EtcdCluster) -> Result<Vec<(Id, String)>, String> {
+pub async fn list_alarms(etcd_cluster: &EtcdCluster) -> Result<Vec<(Id, String)>, FaultError> {
     let mut last = "no member".to_owned();
     for i in 0..etcd_cluster.members.len() {
         let link = link(etcd_cluster, i)?;
@@ -195,7 +196,7 @@ pub async fn list_alarms(etcd_cluster: &EtcdCluster) -> Result<Vec<(Id, String)>
             Err(error) => last = error.to_string(),
         }
     }
-    Err(last)
+    Err(FaultError::unhealthy(last))
 }
 
 /// Whether a member's status reports an alarm.
@@ -227,18 +228,22 @@ pub async fn delete_keys(etcd_cluster: &EtcdCluster, prefixes: &[String]) -> i64
     removed
 }
 
-pub(crate) fn index(etcd_cluster: &EtcdCluster, node: &NodeName) -> Result<usize, String> {
-    etcd_cluster.members.iter().position(|member| member.node == *node).ok_or_else(|| format!("{node} is not an etcd member"))
+pub(crate) fn index(etcd_cluster: &EtcdCluster, node: &NodeName) -> Result<usize, FaultError> {
+    etcd_cluster
+        .members
+        .iter()
+        .position(|member| member.node == *node)
+        .ok_or_else(|| FaultError::ours(format!("{node} is not an etcd member")))
 }
 
-pub(crate) fn link(etcd_cluster: &EtcdCluster, member: usize) -> Result<Arc<Link>, String> {
-    etcd_cluster.link(member).ok_or_else(|| format!("there is no member {member}"))
+pub(crate) fn link(etcd_cluster: &EtcdCluster, member: usize) -> Result<Arc<Link>, FaultError> {
+    etcd_cluster.link(member).ok_or_else(|| FaultError::ours(format!("there is no member {member}")))
 }
 
-pub(crate) async fn until<F, Fut>(what: &str, deadline: Duration, probe: F) -> Result<(), String>
+pub(crate) async fn until<F, Fut>(what: &str, deadline: Duration, probe: F) -> Result<(), FaultError>
 where
     F: FnMut() -> Fut,
     Fut: Future<Output = Readiness<()>>,
 {
-    wait::until(what, deadline, Duration::from_millis(200), |_| (), probe).await.map_err(|error| error.to_string())
+    wait::until(what, deadline, Duration::from_millis(200), |_| (), probe).await.map_err(FaultError::unhealthy)
 }

@@ -2,6 +2,7 @@
 
 use crate::model::act::Act;
 use crate::model::disk::{DataDisk, FilledDisk};
+use crate::model::error::FaultError;
 use crate::model::fault::Fault;
 use crate::model::injector::Pending;
 use crate::model::script::Script;
@@ -38,16 +39,19 @@ impl fmt::Display for ActiveFault {
 ///
 /// # Errors
 /// It is not valid in a drill file either, or only a drill can prove it.
-pub fn parse(kind: &str, options: &[String]) -> Result<Fault, String> {
+pub fn parse(kind: &str, options: &[String]) -> Result<Fault, FaultError> {
     let mut table = Map::from_iter([("type".to_owned(), Value::from(kind))]);
     for option in options {
-        let (key, value) = option.split_once('=').ok_or_else(|| format!("{option:?} is not an option; accepted: KEY=VALUE"))?;
-        if table.insert(key.to_owned(), value.parse::<i64>().map_or_else(|_| value.into(), Value::from)).is_some() {
-            return Err(format!("{key} is set twice"));
+        let (key, value) = option
+            .split_once('=')
+            .ok_or_else(|| FaultError::user(format!("{option:?} is not an option; accepted: KEY=VALUE")))?;
+        let typed = value.parse::<i64>().map(Value::from).or_else(|_| value.parse::<bool>().map(Value::from));
+        if table.insert(key.to_owned(), typed.unwrap_or_else(|_| value.into())).is_some() {
+            return Err(FaultError::user(format!("{key} is set twice")));
         }
     }
     use Fault::{ExpireCert, FillQuota, Flap, MoveLeader, ReplaceMember, Restore, RollingRestart, Upgrade};
-    match serde_json::from_value(table.into()).map_err(|error| error.to_string())? {
+    match serde_json::from_value(table.into()).map_err(FaultError::user)? {
         MoveLeader {}
         | RollingRestart {}
         | Upgrade {}
@@ -55,7 +59,9 @@ pub fn parse(kind: &str, options: &[String]) -> Result<Fault, String> {
         | FillQuota { .. }
         | ReplaceMember {}
         | Restore {}
-        | ExpireCert { .. } => Err(format!("{kind} is a procedure on etcd that only a drill can prove; see ktcw-vm drill list")),
+        | ExpireCert { .. } => {
+            Err(FaultError::user(format!("{kind} is a procedure on etcd that only a drill can prove; see ktcw-vm drill list")))
+        }
         fault => Ok(fault),
     }
 }
@@ -139,7 +145,7 @@ mod tests {
     use crate::model::fault::Sides;
     use crate::model::time_bounds::Timing;
 
-    fn words(line: &str) -> Result<Fault, String> {
+    fn words(line: &str) -> Result<Fault, FaultError> {
         let mut words = line.split(' ').map(str::to_owned);
         parse(&words.next().expect("a type"), &words.collect::<Vec<_>>())
     }
@@ -155,7 +161,8 @@ mod tests {
 
     #[test]
     fn faults_have_the_names_and_options_of_drill_files() {
-        assert_eq!(words("partition from=peers-and-api"), Ok(Fault::Partition { from: Sides::PeersAndApi }));
+        assert_eq!(words("partition from=peers-and-api"), Ok(Fault::partition(Sides::PeersAndApi)));
+        assert_eq!(words("delete-pod force=true"), Ok(Fault::DeletePod { force: true }));
         assert_eq!(words("skew-clock seconds=-60"), Ok(Fault::SkewClock { seconds: -60 }));
         for bad in ["explode", "partition", "partition api", "power-off now=1", "slow delay_ms=x", "slow type=drain", "restore"] {
             assert!(words(bad).is_err(), "{bad}");

@@ -12,6 +12,7 @@
 mod catalogue;
 pub mod choose;
 pub mod etcd;
+pub mod harm;
 pub mod inject;
 pub mod injected;
 pub mod journal;

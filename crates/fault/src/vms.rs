@@ -1,5 +1,6 @@
 //! The VMs of a cluster, and the few ways in which faults reach them: scripts over SSH, calls to libvirt, and the API.
 
+use crate::model::error::FaultError;
 use crate::model::injector::Proof;
 use crate::model::target::TargetPod;
 use crate::model::view::HostView;
@@ -73,8 +74,8 @@ pub struct Vms {
 }
 
 impl Vms {
-    pub(crate) fn node(&self, name: &NodeName) -> Result<&NodePlan, String> {
-        self.plan.node(name).ok_or_else(|| format!("the cluster has no node {name}"))
+    pub(crate) fn node(&self, name: &NodeName) -> Result<&NodePlan, FaultError> {
+        self.plan.node(name).ok_or_else(|| FaultError::ours(format!("the cluster has no node {name}")))
     }
 
     pub(crate) fn switched_on(&self) -> MutexGuard<'_, BTreeSet<NodeName>> {
@@ -92,45 +93,51 @@ impl Vms {
     }
 
     /// Runs a script that must succeed.
-    pub(crate) async fn on(&self, node: &NodeName, script: String) -> Result<Output, String> {
+    pub(crate) async fn on(&self, node: &NodeName, script: String) -> Result<Output, FaultError> {
         self.within(self.deadline(), node, script).await
     }
 
     /// Like `on`, with another timeout.
-    pub(crate) async fn within(&self, deadline: Duration, node: &NodeName, script: String) -> Result<Output, String> {
-        run_ok(&*self.guest, node, Cmd::script(script, deadline)).await.map_err(|error| error.to_string())
+    pub(crate) async fn within(&self, deadline: Duration, node: &NodeName, script: String) -> Result<Output, FaultError> {
+        run_ok(&*self.guest, node, Cmd::script(script, deadline)).await.map_err(FaultError::ours)
     }
 
-    pub(crate) fn plans_of<'a>(&self, nodes: impl Iterator<Item = &'a NodeName>) -> Result<Vec<&NodePlan>, String> {
+    pub(crate) fn plans_of<'a>(&self, nodes: impl Iterator<Item = &'a NodeName>) -> Result<Vec<&NodePlan>, FaultError> {
         nodes.map(|node| self.node(node)).collect()
     }
 
-    pub(crate) fn api(&self) -> Result<&Api, String> {
-        self.api.as_ref().ok_or_else(|| "there is no connection to the API".to_owned())
+    pub(crate) fn api(&self) -> Result<&Api, FaultError> {
+        self.api.as_ref().ok_or_else(|| FaultError::ours("there is no connection to the API"))
     }
 
     /// Runs a script that stops at its first error.
-    pub(crate) async fn change(&self, node: &NodeName, script: String) -> Result<(), String> {
+    pub(crate) async fn change(&self, node: &NodeName, script: String) -> Result<(), FaultError> {
         self.on(node, format!("set -e\n{script}")).await.map(drop)
     }
 
     /// What a script prints, whatever its exit code is.
-    pub(crate) async fn output(&self, node: &NodeName, script: String) -> Result<String, String> {
+    pub(crate) async fn output(&self, node: &NodeName, script: String) -> Result<String, FaultError> {
         let output = self.guest.run(node, Cmd::script(script, self.deadline())).await;
-        output.map(|output| output.stdout_text()).map_err(|error| error.to_string())
+        output.map(|output| output.stdout_text()).map_err(FaultError::ours)
     }
 
-    /// How many containers of a pod have this line in their `cgroup.events`.
-    pub(crate) async fn count_containers(&self, pod: &TargetPod, event: &str) -> Result<usize, String> {
-        let events = self.on(&pod.node, for_containers(pod, "cat $group/cgroup.events || true")).await?;
-        Ok(events.stdout_text().lines().filter(|line| *line == event).count())
+    /// For how many containers of a pod this command succeeds. It finds their cgroup in `$group`.
+    pub(crate) async fn count_containers(&self, pod: &TargetPod, command: &str) -> Result<usize, FaultError> {
+        let output = self.on(&pod.node, for_containers(pod, &format!("if {command}; then echo; fi"))).await?;
+        Ok(output.stdout_text().lines().count())
+    }
+
+    /// Runs such a command for each container. Fails without any, because containers that had already ended must not count as hit.
+    pub(crate) async fn change_containers(&self, pod: &TargetPod, command: &str) -> Result<(), FaultError> {
+        let output = self.on(&pod.node, format!("set -e\n{}", for_containers(pod, &format!("{command}; echo")))).await?;
+        if output.stdout_text().is_empty() { Err(FaultError::unhealthy("its containers have already ended")) } else { Ok(()) }
     }
 
     pub(crate) async fn with_domain<T: Send + 'static>(
         &self,
         node: &NodeName,
         work: impl FnOnce(&dyn Host, &DomainPlan, &Owner) -> Result<T, HostError> + Send + 'static,
-    ) -> Result<(), String> {
+    ) -> Result<(), FaultError> {
         let (host, domain, owner) = (self.host.clone(), self.node(node)?.domain.clone(), self.owner.clone());
         let guard = self.lock_domain(node).await?;
         let done = blocking(move || {
@@ -139,25 +146,27 @@ impl Vms {
             drop(guard);
             done
         });
-        done.await.map(|_| ()).map_err(|error| error.to_string())
+        done.await.map(|_| ()).map_err(FaultError::ours)
     }
 
     /// Waits for the previous libvirt call about this VM. After Ctrl-C during a power-off, the call continues in the
     /// background: without the lock, the repair would find the VM running, and it would go off afterwards.
-    async fn lock_domain(&self, node: &NodeName) -> Result<OwnedMutexGuard<()>, String> {
+    async fn lock_domain(&self, node: &NodeName) -> Result<OwnedMutexGuard<()>, FaultError> {
         let lock = self.domain_locks.lock().unwrap_or_else(PoisonError::into_inner).entry(node.clone()).or_default().clone();
         let waited = host_time::timeout(CALL_TIMEOUT, lock.lock_owned()).await;
-        waited.map_err(|_| format!("{node}: an earlier call to libvirt has not ended within {} s", CALL_TIMEOUT.as_secs()))
+        waited.map_err(|_| {
+            FaultError::ours(format!("{node}: an earlier call to libvirt has not ended within {} s", CALL_TIMEOUT.as_secs()))
+        })
     }
 
     /// State of each node's VM. VMs missing in libvirt are left out.
-    pub(crate) async fn states(&self) -> Result<BTreeMap<NodeName, DomainState>, String> {
+    pub(crate) async fn states(&self) -> Result<BTreeMap<NodeName, DomainState>, FaultError> {
         let host = self.host.clone();
-        let seen = blocking(move || host.observe()).await.map_err(|error| error.to_string())?;
+        let seen = blocking(move || host.observe()).await.map_err(FaultError::ours)?;
         Ok(self.plan.nodes.iter().filter_map(|node| Some((node.name.clone(), seen.state_of(&node.domain)?))).collect())
     }
 
-    pub(crate) async fn prove_state(&self, node: &NodeName, wanted: DomainState) -> Result<Proof, String> {
+    pub(crate) async fn prove_state(&self, node: &NodeName, wanted: DomainState) -> Result<Proof, FaultError> {
         let state = self.states().await?.remove(node);
         let evidence = state.map_or("no VM".to_owned(), |state| format!("libvirt says {state:?}"));
         Ok(Proof { held: state == Some(wanted), evidence })

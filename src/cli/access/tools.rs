@@ -10,7 +10,7 @@ use ktcw_engine::OpError;
 use ktcw_engine::cluster::session::Session;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::os::unix::process::CommandExt;
 use std::process::Command;
 use tokio::sync::watch;
 
@@ -80,8 +80,7 @@ async fn run_child(command: Command, mut stop: watch::Receiver<bool>) -> Result<
         }
     }
     .map_err(failed)?;
-    let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
-    Ok(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(exit::FAILED))
+    Ok(exit::of_program(status))
 }
 
 /// Opens the cluster. Without a cluster there is no kubectl or etcdctl to run, so a request for help prints this command's own help and

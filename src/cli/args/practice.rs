@@ -189,6 +189,9 @@ pub struct DrillRun {
     /// Show all checks, not only failed ones
     #[arg(long)]
     pub checks: bool,
+    /// Run the setup again, even if nothing seems to have changed
+    #[arg(long)]
+    pub fresh_setup: bool,
     /// Also write the results as JUnit XML
     #[arg(long, value_name = "FILE")]
     pub junit: Option<PathBuf>,
@@ -211,6 +214,9 @@ pub struct DrillSweep {
     /// Directory for the progress, and for a drill file of each failure
     #[arg(long, value_name = "DIR", default_value = "sweep")]
     pub out: PathBuf,
+    /// Run the setup again, even if nothing seems to have changed
+    #[arg(long)]
+    pub fresh_setup: bool,
     /// Also write the matrix as JUnit XML
     #[arg(long, value_name = "FILE")]
     pub junit: Option<PathBuf>,
@@ -238,6 +244,9 @@ pub struct DrillSearch {
     /// Directory for the progress, the page, and a drill file of each failure
     #[arg(long, value_name = "DIR", default_value = "search")]
     pub out: PathBuf,
+    /// Run the setup again, even if nothing seems to have changed
+    #[arg(long)]
+    pub fresh_setup: bool,
     /// Also write the results as JUnit XML
     #[arg(long, value_name = "FILE")]
     pub junit: Option<PathBuf>,

@@ -9,7 +9,6 @@ use ktcw_engine::snapshot::lookup::millis;
 use ktcw_model::event::Verdict;
 use ktcw_model::host_time;
 use serde_json::json;
-use std::os::unix::process::ExitStatusExt as _;
 
 pub async fn fork(global: &Global, args: &ForkArgs) -> Result<u8, OpError> {
     let (env, snapshot) = (global.env()?, &args.name);
@@ -59,7 +58,5 @@ pub async fn run(global: &Global, args: &RunArgs) -> Result<u8, OpError> {
     let options = Options { verify: !args.no_verify, share_memory: !args.no_ksm, ..Options::default() };
     let request = RunRequest { snapshot: args.from.clone(), program, args: words.collect(), options };
     let status = run::run(&global.env()?, request).await?;
-    // As shells report a signal.
-    let code = status.code().or(status.signal().map(|signal| 128 + signal));
-    Ok(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(exit::FAILED))
+    Ok(exit::of_program(status))
 }

@@ -3,11 +3,13 @@
 use super::objects::{full_name, grace_period, has_ended};
 use super::{Api, ApiError, if_exists};
 use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use ktcw_model::cluster_time::{self, Instant};
 use ktcw_model::spec::NodeName;
 use ktcw_model::wait::TimedOut;
 use kube::ResourceExt as _;
-use kube::api::{DeleteParams, EvictParams, Patch, PatchParams, Preconditions};
+use kube::api::{DeleteParams, EvictParams, ListParams, Patch, PatchParams, Preconditions};
+use kube::core::{Selector, SelectorExt as _};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +22,9 @@ const CORDON_TAINT: &str = "node.kubernetes.io/unschedulable";
 /// A drain changes this annotation while it waits for that taint. The controller manager tries to add the taint only once for each change
 /// of the Node, and its first request fails if its token has expired, as it has after the restore of an old snapshot.
 const REMINDER: &str = "ktcw-vm/awaiting-taint";
+
+/// Parts of the API's answer to an eviction that no retry can change: the pod has two budgets, or a webhook or a policy forbids it.
+const PERMANENT: [&str; 3] = ["more than one PodDisruptionBudget", "denied the request", "denied request"];
 
 /// Which pods to evict from a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,12 +44,32 @@ pub struct Drain {
 }
 
 /// A pod that a drain still waits for.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Remaining {
     /// Names the pod, and says why.
     pub status: String,
     /// Its grace period, once it is terminating.
     pub grace_period: Option<Duration>,
+    /// Set if the API has refused to evict it.
+    pub refusal: Option<Refusal>,
+}
+
+/// An eviction that the API has refused.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Refusal {
+    pub pod: Box<Pod>,
+    /// In the API's words.
+    pub why: String,
+    /// Waiting does not help, and `kubectl drain` would give up.
+    pub is_permanent: bool,
+}
+
+/// The PodDisruptionBudgets of one pod.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Budgets {
+    pub names: Vec<String>,
+    /// All pods that they cover, except those that have ended.
+    pub pods: Vec<Pod>,
 }
 
 impl Drain {
@@ -115,7 +140,8 @@ impl Api {
         if_exists(self.patch_node(node, patch).await).map(drop)
     }
 
-    pub(super) async fn pods_on(&self, node: &NodeName) -> Result<Vec<Pod>, ApiError> {
+    /// The pods of all namespaces on this node.
+    pub async fn pods_on(&self, node: &NodeName) -> Result<Vec<Pod>, ApiError> {
         self.pods(&format!("spec.nodeName={node}")).await
     }
 
@@ -158,12 +184,19 @@ impl Api {
                 }
             };
             match evicted {
-                Ok(()) => {
-                    left.push(Remaining { status: format!("{name} is terminating"), grace_period: Some(grace_period(&pod)) })
-                }
-                // Not allowed by a PodDisruptionBudget now.
-                Err(ApiError::Status { status: 429, body, .. }) => {
-                    left.push(Remaining { status: format!("{name} cannot be evicted yet: {body}"), grace_period: None });
+                Ok(()) => left.push(Remaining {
+                    status: format!("{name} is terminating"),
+                    grace_period: Some(grace_period(&pod)),
+                    refusal: None,
+                }),
+                // 429: a PodDisruptionBudget does not allow it now.
+                Err(ApiError::Status { status, body, .. })
+                    if status == 429 || PERMANENT.iter().any(|part| body.contains(part)) =>
+                {
+                    let is_permanent = status != 429;
+                    let status = format!("{name} cannot be evicted{}: {body}", if is_permanent { "" } else { " yet" });
+                    let refusal = Some(Refusal { pod: Box::new(pod), why: body, is_permanent });
+                    left.push(Remaining { status, grace_period: None, refusal });
                 }
                 Err(ApiError::Status { status: 404, .. }) => {}
                 Err(error) => return Err(error),
@@ -172,13 +205,30 @@ impl Api {
         Ok(left)
     }
 
+    /// The budgets whose selectors match the pod.
+    pub async fn budgets_of(&self, pod: &Pod) -> Result<Budgets, ApiError> {
+        let namespace = pod.namespace().unwrap_or_default();
+        let all = self.send(self.namespaced::<PodDisruptionBudget>(&namespace).list(&ListParams::default())).await?;
+        let all =
+            all.into_iter().filter_map(|budget| Some((budget.name_any(), Selector::try_from(budget.spec?.selector?).ok()?)));
+        let (names, selectors): (Vec<_>, Vec<_>) = all.filter(|(_, selector)| selector.matches(pod.labels())).unzip();
+        let mut pods = self.pods_in(&namespace, "").await?;
+        pods.retain(|other| !has_ended(other) && selectors.iter().any(|selector| selector.matches(other.labels())));
+        Ok(Budgets { names, pods })
+    }
+
+    /// Removes a pod from the API without waiting for its kubelet, like `kubectl delete --force`. Succeeds if it does not exist.
+    pub async fn delete_pod_now(&self, namespace: &str, name: &str) -> Result<(), ApiError> {
+        if_exists(self.send(self.namespaced::<Pod>(namespace).delete(name, &DeleteParams::default().grace_period(0))).await)
+            .map(drop)
+    }
+
     /// Deletes the node and its remaining pods (of DaemonSets): until Kubernetes garbage-collects them, Services would still send
     /// requests there. Succeeds if the node does not exist.
     pub async fn unregister(&self, node: &NodeName) -> Result<(), ApiError> {
         self.delete(&json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": node } })).await?;
         for pod in self.pods_on(node).await? {
-            let pods = self.namespaced::<Pod>(&pod.namespace().unwrap_or_default());
-            if_exists(self.send(pods.delete(&pod.name_any(), &DeleteParams::default().grace_period(0))).await)?;
+            self.delete_pod_now(&pod.namespace().unwrap_or_default(), &pod.name_any()).await?;
         }
         Ok(())
     }
@@ -224,6 +274,7 @@ mod tests {
             let remaining = |(end, grace): &(u64, Option<u64>)| Remaining {
                 status: end.to_string(),
                 grace_period: grace.map(Duration::from_secs),
+                refusal: None,
             };
             let evict = || async { Ok(pods.iter().filter(|(end, _)| start.elapsed().as_secs() < *end).map(remaining).collect()) };
             (drain.finish(Duration::from_secs(100), |_| (), evict).await.is_ok(), start.elapsed().as_secs())

@@ -12,7 +12,7 @@ mod servers;
 mod user_edits;
 mod workloads;
 
-pub use drain::{Drain, Pods, Remaining};
+pub use drain::{Budgets, Drain, Pods, Refusal, Remaining};
 pub use node_data::NodeData;
 pub use pull_policy::ImageSet;
 pub use requests::{WaitingRequest, Written};

@@ -218,6 +218,10 @@ mod tests {
         assert!(test.fetch(&[("/shop", 302, "http://db/login?token=1")]).await.is_ok());
         assert!(test.fetch(&[("/shop", 302, "/login?token=2")]).await.is_ok());
         assert_eq!(
+            test.fetch(&[("/shop", 302, "/install")]).await,
+            Err("it leads to db:80/install instead of db:80/login".to_owned())
+        );
+        assert_eq!(
             test.fetch(&[("/shop", 302, "/login"), ("/login", 404, "")]).await,
             Err("HTTP 404 Not Found for db:80/login".to_owned())
         );

@@ -2,16 +2,17 @@
 //!
 //! It looks at the application's namespaces, and at whatever the setup has created elsewhere, such as an operator.
 
+use super::owners::{Resources, condition, references, text};
 use super::pods::{WORKLOADS, obstacle};
 use super::scope::Scope;
 use crate::history::failure::Failure;
-use futures::future::{join_all, try_join_all};
+use futures::future::try_join_all;
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_clients::kube::objects::has_ended;
 use ktcw_clients::kube::{Api, ApiError};
 use ktcw_model::sanitize::one_line;
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// The objects of an installation at one moment.
 #[derive(Debug, Default)]
@@ -21,7 +22,7 @@ pub struct Installation {
     workloads: Vec<Vec<Value>>,
     jobs: Vec<Value>,
     /// The custom resources that own any of the above.
-    owners: Vec<Value>,
+    owners: Resources,
     /// The UIDs of the pods that are not ready by design.
     unready: BTreeSet<String>,
 }
@@ -33,21 +34,6 @@ pub enum Progress {
     Waiting(String),
     /// Waiting would not help.
     Failed(String),
-}
-
-fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
-}
-
-fn references(object: &Value) -> impl Iterator<Item = &Value> {
-    object["metadata"]["ownerReferences"].as_array().into_iter().flatten()
-}
-
-/// The reason and the message of the first of these conditions that has this status.
-fn condition(object: &Value, types: &[&str], status: &str) -> Option<String> {
-    let mut all = object["status"]["conditions"].as_array().into_iter().flatten();
-    let found = all.find(|condition| types.contains(&text(condition, "/type")) && condition["status"] == status)?;
-    Some(one_line(&format!("{}: {}", text(found, "/reason"), text(found, "/message"))))
 }
 
 impl Installation {
@@ -64,20 +50,7 @@ impl Installation {
         all.narrow(scope, earlier);
         all.unready = scope.unready_pods(api).await?;
         let pods: Vec<Value> = all.pods.iter().map(|pod| json!({ "metadata": pod.metadata })).collect();
-        let mut owners = BTreeMap::new();
-        for object in pods.iter().chain(all.workloads.iter().flatten()).chain(&all.jobs) {
-            // Only the groups of custom resources have a dot.
-            for owner in references(object).filter(|owner| text(owner, "/apiVersion").contains('.')) {
-                let metadata = json!({ "namespace": object["metadata"]["namespace"], "name": owner["name"] });
-                owners.insert(
-                    text(owner, "/uid"),
-                    json!({ "apiVersion": owner["apiVersion"], "kind": owner["kind"], "metadata": metadata }),
-                );
-            }
-        }
-        // An owner without a namespace is not found. Its pods and the probes must then speak for it.
-        let found = join_all(owners.values().map(|owner| api.find(owner))).await;
-        all.owners = found.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>().map_err(Failure::ours)?;
+        all.owners.refresh(api, [pods, all.workloads.concat(), all.jobs.clone()].concat()).await.map_err(Failure::ours)?;
         Ok(all)
     }
 
@@ -123,7 +96,8 @@ impl Installation {
         let pods = pods.into_iter().map(|(pod, state)| {
             format!("pod {} is not ready ({})", state.name, obstacle(pod).unwrap_or_else(|| state.status.clone()))
         });
-        let workloads = scope.name_workloads(&self.workloads).filter_map(|(name, workload)| {
+        let owners = scope.describe_owners(&self.workloads, &self.owners);
+        let workloads = owners.workloads.into_iter().filter_map(|(name, workload)| {
             let ready = states.iter().filter(|(_, pod)| pod.ready && pod.owner.as_ref() == Some(&name)).count();
             (ready < workload.replicas).then(|| format!("{name} has {ready} of {} replicas ready", workload.replicas))
         });
@@ -133,16 +107,10 @@ impl Installation {
             self.pods.iter().filter(of_job).any(|pod| pod.metadata.uid.as_ref().is_some_and(|uid| self.unready.contains(uid)))
         };
         let jobs = self.jobs.iter().filter(|job| condition(job, &["Complete"], "True").is_none() && !never_ends(job));
-        let owners = self.owners.iter().filter_map(|owner| {
-            Some(format!(
-                "{} {} is not ready ({})",
-                text(owner, "/kind"),
-                name(owner),
-                condition(owner, &["Ready", "Available"], "False")?
-            ))
-        });
-        let mut missing =
-            pods.chain(workloads).chain(jobs.map(|job| format!("Job {} is still running", name(job)))).chain(owners);
+        let mut missing = pods
+            .chain(workloads)
+            .chain(jobs.map(|job| format!("Job {} is still running", name(job))))
+            .chain(owners.incomplete.into_values());
         missing.next().map_or(Progress::Complete, Progress::Waiting)
     }
 }
@@ -200,7 +168,8 @@ mod tests {
     #[test]
     fn it_waits_for_an_operator_that_calls_its_resource_not_ready() {
         let with_owner = |conditions| {
-            let (pods, owners) = (vec![pod("shop", "db-1", "Cluster/db", "True")], vec![object("shop", "db", "", conditions)]);
+            let (pods, mut owners) = (vec![pod("shop", "db-1", "Cluster/db", "True")], Resources::default());
+            owners.objects.insert("db".to_owned(), object("shop", "db", "", conditions));
             progress(Installation { pods, owners, ..Installation::default() })
         };
         assert!(with_owner(&[("Ready", "False")]).contains("db is not ready"));

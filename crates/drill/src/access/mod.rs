@@ -3,6 +3,7 @@
 pub mod cluster_network;
 mod http_probe;
 pub mod installation;
+pub(crate) mod owners;
 pub mod pods;
 mod probes;
 pub mod scope;
@@ -10,6 +11,7 @@ pub mod shell;
 mod variables;
 
 use crate::access::cluster_network::ClusterNetwork;
+use crate::access::owners::Resources;
 use crate::access::probes::Prober;
 use crate::access::scope::Scope;
 use crate::access::shell::Shell;
@@ -17,15 +19,19 @@ use crate::file::application::Probe;
 use crate::file::drill::Drill;
 use crate::file::request::Secrets;
 use crate::history::failure::Failure;
-use crate::history::pods::Frame;
+use crate::history::pods::{Exit, Frame, PodState};
 use crate::workload::world::{Application, ClientPipes};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use ktcw_clients::kube::Api;
 use ktcw_engine::user_files::UserFiles;
+use ktcw_fault::model::error::FaultError;
+use ktcw_fault::model::fault::Fault;
+use ktcw_fault::model::target::Chosen;
 use ktcw_fault::model::view::PodView;
 use ktcw_fault::vms::Vms;
 use ktcw_model::cluster_time;
+use ktcw_model::sanitize::one_line;
 use ktcw_model::spec::NodeName;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,8 +49,14 @@ pub struct Access {
     api: Api,
     scope: Scope,
     has_setup: bool,
-    /// A frame without pods, and when it was read.
-    workloads: tokio::sync::Mutex<Option<(cluster_time::Instant, Frame)>>,
+    cache: tokio::sync::Mutex<Cache>,
+}
+
+#[derive(Default)]
+struct Cache {
+    /// The last frame whose owners and nodes were read, and when.
+    frame: Option<(cluster_time::Instant, Frame)>,
+    resources: Resources,
 }
 
 impl Access {
@@ -66,7 +78,7 @@ impl Access {
             api: api.within(Duration::from_secs(5)),
             scope: Scope::of(drill),
             has_setup: drill.setup.is_some(),
-            workloads: tokio::sync::Mutex::default(),
+            cache: tokio::sync::Mutex::default(),
         })
     }
 
@@ -91,14 +103,17 @@ impl Access {
 
     /// One frame is read at a time, so that an old answer never replaces a newer one.
     async fn read_frame(&self) -> Result<Frame, Failure> {
-        let (Access { api, scope, .. }, mut cache) = (self, self.workloads.lock().await);
-        let workloads = match cache.take().filter(|(read, _)| read.elapsed() < WORKLOADS_MAX_AGE) {
-            Some(fresh) => fresh,
-            None => (cluster_time::Instant::now(), scope.workloads_and_nodes(api).await.map_err(Failure::ours)?),
-        };
-        let frame = cache.insert(workloads).1.clone();
-        let (pods, unready) = (scope.pods(api, "").await.map_err(Failure::ours)?, scope.unready_pods(api).await?);
-        Ok(Frame { pods: pods.iter().map(|pod| scope.state(pod, &unready)).collect(), ..frame })
+        let (Access { api, scope, .. }, mut cache) = (self, self.cache.lock().await);
+        let (objects, unready) = (scope.pods(api, "").await.map_err(Failure::ours)?, scope.unready_pods(api).await?);
+        let pods: Vec<PodState> = objects.iter().map(|pod| scope.state(pod, &unready)).collect();
+        // A pod that is scaled away must not appear beside the old number of replicas, so the owners are read after any change.
+        if let Some((_, frame)) =
+            cache.frame.as_ref().filter(|(read, frame)| read.elapsed() < WORKLOADS_MAX_AGE && frame.pods == pods)
+        {
+            return Ok(frame.clone());
+        }
+        let owners = scope.owners_and_nodes(api, &objects, &mut cache.resources).await.map_err(Failure::ours)?;
+        Ok(cache.frame.insert((cluster_time::Instant::now(), Frame { pods, ..owners })).1.clone())
     }
 }
 
@@ -118,7 +133,7 @@ impl Application for Access {
     }
 
     fn run_command<'a>(&'a self, command: &'a str, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>> {
-        self.shell.run(command, timeout).map(|result| result.map(drop)).boxed()
+        self.shell.run_step(command, timeout).map(|result| result.map(drop)).boxed()
     }
 
     fn hidden_endpoints(&self) -> usize {
@@ -137,9 +152,14 @@ impl Application for Access {
         self.scope.views(&self.api, selector).boxed()
     }
 
-    fn check_drain<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<(), Failure>> {
-        let obstacle = ktcw_fault::kinds::drain::obstacle(&self.api, node, self.has_setup);
-        async { obstacle.await.map_err(Failure::ours)?.map_or(Ok(()), |why| Err(Failure::user(why))) }.boxed()
+    fn check_harm<'a>(&'a self, fault: &'a Fault, chosen: &'a Chosen, hold: Duration) -> BoxFuture<'a, Result<(), FaultError>> {
+        ktcw_fault::harm::check(&self.api, fault, chosen, hold, self.has_setup).boxed()
+    }
+
+    fn exit_log<'a>(&'a self, pod: &'a str, exit: &'a Exit) -> BoxFuture<'a, Option<Vec<String>>> {
+        let (name, namespace) = self.scope.split(pod);
+        let log = self.api.log_tail(namespace, name, &exit.container, pods::LOG_LINES, true);
+        async { Some(self.secrets.mask(&log.await.ok()?).lines().map(one_line).collect()) }.boxed()
     }
 
     fn watch_events<'a>(&'a self, on_event: &'a (dyn Fn(String) + Sync)) -> BoxFuture<'a, ()> {

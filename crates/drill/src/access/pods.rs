@@ -1,7 +1,7 @@
 //! Reads what Kubernetes reports about the application: its pods, their owners, their events, and their last log lines.
 
 use crate::file::request::Secrets;
-use crate::history::pods::PodState;
+use crate::history::pods::{Exit, PodState};
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Event, Pod};
 use ktcw_clients::kube::Api;
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 const MAX_LOGS: usize = 6;
-const LOG_LINES: i64 = 8;
+pub(super) const LOG_LINES: i64 = 8;
 /// The kinds of owners that say how many replicas they want, and where.
 pub(super) const WORKLOADS: [(&str, &str); 3] =
     [("Deployment", "/spec/replicas"), ("StatefulSet", "/spec/replicas"), ("DaemonSet", "/status/desiredNumberScheduled")];
@@ -53,6 +53,17 @@ fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     pod.status.iter().flat_map(|status| status.container_statuses.iter().chain(&status.init_container_statuses).flatten())
 }
 
+/// `None` for an init container that has done its work: it runs again after a reboot.
+fn exit(pod: &Pod, container: &ContainerStatus) -> Option<Exit> {
+    let end = container.last_state.as_ref()?.terminated.as_ref()?;
+    let mut init_containers = pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten());
+    let has_finished =
+        end.exit_code == 0 && init_containers.any(|init| init.name == container.name && init.restart_policy.is_none());
+    let (id, reason) =
+        (end.container_id.as_ref()?.split_once("://")?.1.to_owned(), one_line(end.reason.as_deref().unwrap_or_default()));
+    (!has_finished).then(|| Exit { container: container.name.clone(), id, code: end.exit_code, reason })
+}
+
 pub(crate) fn state(pod: &Pod) -> PodState {
     let status = pod.status.clone().unwrap_or_default();
     let states = status.container_statuses.iter().flatten().filter_map(|container| container.state.clone());
@@ -60,7 +71,6 @@ pub(crate) fn state(pod: &Pod) -> PodState {
         states.filter_map(|state| state.waiting.and_then(|it| it.reason).or(state.terminated.and_then(|it| it.reason)));
     let terminating = pod.metadata.deletion_timestamp.as_ref().map(|_| "Terminating".to_owned());
     let running = containers(pod).filter(|container| container.state.as_ref().is_some_and(|state| state.running.is_some()));
-    let mut last_ends = containers(pod).filter_map(|container| container.last_state.as_ref()?.terminated.as_ref());
     PodState {
         name: pod.metadata.name.clone().unwrap_or_default(),
         uid: pod.metadata.uid.clone().unwrap_or_default(),
@@ -70,8 +80,7 @@ pub(crate) fn state(pod: &Pod) -> PodState {
         active: !has_ended(pod) && terminating.is_none(),
         status: one_line(&terminating.or(status.reason).or(reasons.next()).or(status.phase).unwrap_or_default()),
         restarts: containers(pod).map(|container| container.restart_count).sum(),
-        // SIGKILL or SIGTERM.
-        was_killed: last_ends.any(|end| [137, 143].contains(&end.exit_code) && end.reason.as_deref() != Some("OOMKilled")),
+        exits: containers(pod).filter_map(|container| exit(pod, container)).collect(),
         containers: running
             .filter_map(|container| Some(container.container_id.as_ref()?.split_once("://")?.1.to_owned()))
             .collect(),

@@ -31,7 +31,7 @@ impl Prober {
     pub async fn new(probe: &Probe, network: &ClusterNetwork, shell: &Shell) -> Result<Prober, Failure> {
         let router = network.new_router();
         let shell = if probe.command.is_some() { network.attach_to(&router, shell).await? } else { shell.clone() };
-        let http = probe.request(&|name| std::env::var(name).ok()).map_err(Failure::user)?;
+        let http = probe.request(&ktcw_engine::cluster::tools::var).map_err(Failure::user)?;
         let http = http.map(|request| HttpProbe::new(request, router.clone()));
         Ok(Prober { probe: probe.clone(), router, shell, http, turns: AtomicUsize::new(0), has_passed: AtomicBool::new(false) })
     }

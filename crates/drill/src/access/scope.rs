@@ -1,5 +1,6 @@
 //! Which pods belong to the application, and what they are called in a run's history.
 
+use super::owners::{Resources, condition, is_managed, outdated_pods, size, text};
 use super::pods::{self, WORKLOADS};
 use crate::file::drill::Drill;
 use crate::history::failure::Failure;
@@ -9,7 +10,8 @@ use k8s_openapi::api::core::v1::Pod;
 use ktcw_clients::kube::objects::{node_name, ready_condition};
 use ktcw_clients::kube::{Api, ApiError, retry_read};
 use ktcw_fault::model::view::PodView;
-use serde_json::Value;
+use ktcw_model::plural::counted;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 #[derive(Debug, Clone)]
@@ -37,6 +39,13 @@ impl Scope {
         namespace
             .filter(|namespace| *namespace != self.namespaces[0])
             .map_or_else(|| name.to_owned(), |other| format!("{name}.{other}"))
+    }
+
+    /// The reverse of `qualify`: the name and the namespace.
+    pub(super) fn split<'a>(&'a self, name: &'a str) -> (&'a str, &'a str) {
+        name.rsplit_once('.')
+            .filter(|(_, last)| self.namespaces[1..].iter().any(|other| other == last))
+            .unwrap_or((name, &self.namespaces[0]))
     }
 
     /// The pods that match a label selector, which may be empty.
@@ -87,24 +96,48 @@ impl Scope {
         }
     }
 
-    /// Each workload with a name such as `Deployment/web`. `lists`: in the order of `WORKLOADS`.
-    pub(super) fn name_workloads<'a>(&'a self, lists: &'a [Vec<Value>]) -> impl Iterator<Item = (String, Workload)> {
-        WORKLOADS.into_iter().zip(lists).flat_map(move |((kind, path), list)| {
-            list.iter().map(move |object| {
+    /// A frame without pods and nodes. `lists`: the workloads, in the order of `WORKLOADS`.
+    pub(crate) fn describe_owners(&self, lists: &[Vec<Value>], resources: &Resources) -> Frame {
+        let name_of = |kind: &str, object: &Value| {
+            format!("{kind}/{}", self.qualify(text(object, "/metadata/name"), object["metadata"]["namespace"].as_str()))
+        };
+        let mut frame = Frame::default();
+        let mut add = |name: &str, object: &Value, problem: Option<String>| {
+            frame.roots.extend(resources.root_of(object).map(|root| (name.to_owned(), name_of(text(root, "/kind"), root))));
+            frame.incomplete.extend(problem.map(|problem| (name.to_owned(), format!("{name} {problem}"))));
+        };
+        for ((kind, path), list) in WORKLOADS.into_iter().zip(lists) {
+            for object in list {
                 let replicas = object.pointer(path).and_then(Value::as_u64).and_then(|count| count.try_into().ok()).unwrap_or(0);
-                let metadata = &object["metadata"];
-                let name = self.qualify(metadata["name"].as_str().unwrap_or_default(), metadata["namespace"].as_str());
-                (format!("{kind}/{name}"), Workload { replicas, is_managed: metadata["ownerReferences"].is_array() })
-            })
-        })
+                let (name, outdated) = (name_of(kind, object), outdated_pods(kind, object) as usize);
+                add(
+                    &name,
+                    object,
+                    (outdated > 0).then(|| format!("has not finished its rollout ({} left)", counted(outdated, "old pod"))),
+                );
+                frame.workloads.insert(name, Workload { replicas, is_managed: is_managed(object) });
+            }
+        }
+        for resource in resources.objects.values() {
+            let name = name_of(text(resource, "/kind"), resource);
+            add(
+                &name,
+                resource,
+                condition(resource, &["Ready", "Available"], "False").map(|why| format!("is not ready ({why})")),
+            );
+            frame.resources.insert(name, size(&resource["spec"]));
+        }
+        frame
     }
 
-    /// A frame without its pods.
-    pub(super) async fn workloads_and_nodes(&self, api: &Api) -> Result<Frame, ApiError> {
+    /// A frame without its pods. Brings `resources` up to date.
+    pub(super) async fn owners_and_nodes(&self, api: &Api, pods: &[Pod], resources: &mut Resources) -> Result<Frame, ApiError> {
         let (lists, nodes) = tokio::try_join!(self.workloads(api), api.nodes())?;
+        let replicas = pods.iter().filter(|pod| pods::owner(pod).is_some()).map(|pod| json!({ "metadata": pod.metadata }));
+        let children = replicas.chain(lists.concat()).collect();
+        resources.refresh(api, children).await?;
         let not_ready = nodes.iter().filter(|node| ready_condition(node).is_none_or(|ready| ready.status != "True"));
-        let (not_ready_nodes, workloads) = (not_ready.filter_map(node_name).collect(), self.name_workloads(&lists).collect());
-        Ok(Frame { not_ready_nodes, workloads, ..Frame::default() })
+        Ok(Frame { not_ready_nodes: not_ready.filter_map(node_name).collect(), ..self.describe_owners(&lists, resources) })
     }
 }
 

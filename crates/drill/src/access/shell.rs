@@ -1,6 +1,6 @@
 //! Runs the user's commands on this computer. No error has the text of a command, which may hold a password.
 
-use crate::history::failure::{Blame, Failure};
+use crate::history::failure::Failure;
 use crate::network::sandbox::Sandbox;
 use crate::workload::world::{ClientPipes, keep_end};
 use ktcw_engine::caller::Caller;
@@ -74,15 +74,27 @@ impl Shell {
 
     /// Returns the end of the standard output. The error has the exit status and the last lines of output.
     pub async fn run(&self, line: &str, timeout: Duration) -> Result<String, Failure> {
-        self.execute(line, String::new(), timeout, Blame::User).await
+        self.execute(line, String::new(), timeout, |_| false).await
     }
 
     /// Like `run`, but exit code 1 means that the command has found a failure of the application.
     pub async fn check(&self, line: &str, input: String, timeout: Duration) -> Result<String, Failure> {
-        self.execute(line, input, timeout, Blame::Application).await
+        self.execute(line, input, timeout, |code| code == Some(1)).await
     }
 
-    async fn execute(&self, line: &str, input: String, timeout: Duration, blame_for_1: Blame) -> Result<String, Failure> {
+    /// Like `run`, for a command that works on the application. Only a program that the shell cannot start (126, 127) is the user's fault.
+    pub(super) async fn run_step(&self, line: &str, timeout: Duration) -> Result<String, Failure> {
+        self.execute(line, String::new(), timeout, |code| !matches!(code, Some(126 | 127))).await
+    }
+
+    /// `blames_application` gets the exit code, or `None` after a signal or the timeout.
+    async fn execute(
+        &self,
+        line: &str,
+        input: String,
+        timeout: Duration,
+        blames_application: fn(Option<i32>) -> bool,
+    ) -> Result<String, Failure> {
         let (mut process, stdout, stderr) = self.spawn(line)?;
         let mut stdin = process.child.stdin.take().ok_or_else(|| Failure::ours("it has no pipes"))?;
         // The command need not read its input.
@@ -95,12 +107,12 @@ impl Shell {
             status
         };
         let all = async { tokio::join!(status, feeding, keep_end(stdout, &mut output), keep_end(stderr, &mut errors)).0 };
-        let failure = match cluster_time::timeout(timeout, all).await {
+        let (code, message) = match cluster_time::timeout(timeout, all).await {
             Ok(Ok(status)) if status.success() => return Ok(String::from_utf8_lossy(&output).into_owned()),
-            Ok(Ok(status)) if status.code() == Some(1) => Failure { blame: blame_for_1, ..Failure::user(status) },
-            Ok(status) => status.map_or_else(Failure::ours, Failure::user),
-            Err(_) => Failure::user(format!("it did not end within {}", human(timeout))),
+            Ok(status) => status.map(|status| (status.code(), status.to_string())).map_err(Failure::ours)?,
+            Err(_) => (None, format!("it did not end within {}", human(timeout))),
         };
+        let failure = if blames_application(code) { Failure::application(message) } else { Failure::user(message) };
         Err(failure.with_output(if errors.is_empty() { &output } else { &errors }))
     }
 }
@@ -108,6 +120,7 @@ impl Shell {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::failure::Blame;
 
     #[tokio::test]
     async fn a_command_ends_at_its_first_error_and_takes_its_background_processes_along() {
@@ -128,6 +141,9 @@ mod tests {
         assert_eq!(blame("false", minute).await, Some(Blame::Application));
         for crash in ["exit 2", "kill -KILL $$", "no-such-program"] {
             assert_eq!(blame(crash, minute).await, Some(Blame::User), "{crash}");
+        }
+        for (step, blame) in [("exit 2", Blame::Application), ("no-such-program", Blame::User)] {
+            assert_eq!(shell.run_step(step, minute).await.expect_err(step).blame, blame);
         }
         assert_eq!(blame("sleep 600", Duration::from_millis(10)).await, Some(Blame::User));
     }

@@ -111,6 +111,18 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
+    fn a_pod_that_declares_no_port_gets_those_of_its_services() {
+        let mut names = names();
+        names.add_service("web", json!({ "selector": { "app": "web" } }), &[]);
+        let ports = |app| {
+            let pod =
+                serde_json::from_value(json!({ "metadata": { "namespace": "shop", "labels": { "app": app } } })).expect("a pod");
+            pod_ports(&names, &pod).iter().map(|(number, _)| *number).collect::<Vec<_>>()
+        };
+        assert_eq!([ports("web"), ports("other")], [vec![8080], vec![]]);
+    }
+
+    #[test]
     fn variables_have_names_and_the_ports_that_work_with_them() {
         let (mut names, scope) = (names(), Scope { namespaces: vec!["shop".to_owned()], unready: None });
         names.add_service("db-0", json!({ "clusterIP": "10.96.0.9" }), &["db-0"]);

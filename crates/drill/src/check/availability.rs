@@ -7,7 +7,7 @@ use crate::file::application::SeriesLimits;
 use crate::history::application::{ApplicationHistory, Wait};
 use crate::history::attempts::{Attempt, Tally, is_unreliable, is_worse, recovered_at, within};
 use crate::history::failure::Blame;
-use crate::history::host::{merged, overlap};
+use crate::history::host::{HostHistory, merged, overlap};
 use crate::history::record::{Record, StepRecord};
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::clock::{At, Gap, human};
@@ -46,6 +46,7 @@ pub fn check(record: &Record, application: &ApplicationHistory) -> (Vec<Check>, 
         if let Some(observation) = application.observation {
             own.extend((!record.is_control).then(|| series.recovery(observation)));
             own.push(series.gap(observation));
+            own.extend(series.limits.max_failures.map(|most| series.failures(most)));
         }
         let mut own_figures = application.observation.map(|observation| series.figures(observation));
         if index > record.drill.probes.len() {
@@ -139,8 +140,10 @@ impl Series<'_> {
         let (after, usual) = (human(waited.length()), self.usual);
         let seen = format!("it has not recovered {after} after the fault: {}; without a fault: {usual}", describe(observed));
         let timeout = self.limits.timeout.of(&self.record.environment.timing);
+        // An application that is still down after the whole wait may keep its workers busy by itself.
+        let delay = if self.application.probes_wait == Wait::TimedOut { HostHistory::foreign_delay } else { HostHistory::delay };
         let on_a_quiet_host: Vec<&Attempt> =
-            observed.iter().copied().filter(|attempt| self.record.host.delay(attempt.time()) * 2 < timeout).collect();
+            observed.iter().copied().filter(|attempt| delay(&self.record.host, attempt.time()) * 2 < timeout).collect();
         let explanation = match self.application.probes_wait {
             Wait::Starved if overlap(waited, disconnected) > self.record.host.delay(waited) => {
                 Some(format!("{DISCONNECTED} for most of that time"))
@@ -191,6 +194,37 @@ impl Series<'_> {
                 self.limit(bound).check("gap", &title, &self.gaps(observation).into_iter().map(counted).collect::<Vec<_>>())
             }
             None => Check::new("gap", &title, Verdict::Pass, human(self.outage(observation).length())),
+        }
+    }
+
+    /// Counts every failure from the first step on, even a single hiccup. The exceptions are those of `max_gap`.
+    fn failures(&self, most: usize) -> Check {
+        let Record { steps, host, environment, is_control, marks, .. } = self.record;
+        let period = Gap { from: if *is_control { marks.baseline } else { self.record.first_fault() }, to: marks.end };
+        let is_excused = |attempt: &Attempt| {
+            steps.iter().filter_map(StepRecord::stalled).any(|stall| (stall.from..stall.to).contains(&attempt.ended))
+                || self.excused_from(attempt.time()).is_some()
+        };
+        let attempts = || self.attempts.iter().filter(|attempt| attempt.ended >= period.from);
+        let failed: Vec<_> =
+            attempts().filter(|attempt| !is_excused(attempt)).filter_map(|it| Some((it.time(), it.failure.as_ref()?))).collect();
+        let first =
+            failed.first().map(|(time, why)| format!(", first at {:.1} s: {why}", time.from.seconds())).unwrap_or_default();
+        let seen = format!("{} of {}{first}", failed.len(), attempts().count());
+        let check = |verdict, seen: &str| Check {
+            expected: Some(format!("≤ {most}")),
+            ..Check::new("failures", &self.title("failed attempts"), verdict, seen)
+        };
+        if failed.len() > most {
+            // A slow host explains only timeouts.
+            let timeout = self.limits.timeout.of(&environment.timing);
+            let on_a_quiet_host = failed.iter().filter(|(time, _)| host.delay(*time) * 2 < timeout).count();
+            check(Verdict::Fail, &seen)
+                .unless_explained((on_a_quiet_host <= most).then(|| format!("{OVERLOADED} during these attempts: {TOO_SLOW}")))
+        } else if overlap(period, &self.blind_spots).is_zero() {
+            check(Verdict::Pass, &seen)
+        } else {
+            check(Verdict::Unknown, &format!("{seen}, but {DISCONNECTED} for a part of the run"))
         }
     }
 

@@ -10,7 +10,7 @@ use crate::history::host::overlap;
 use crate::history::ops::Outcome;
 use crate::history::record::Record;
 use crate::history::writes::{Findings, Known, StaleRead, Writes};
-use ktcw_fault::model::clock::At;
+use ktcw_fault::model::clock::{At, Gap};
 use ktcw_model::event::Verdict;
 use ktcw_model::plural::counted;
 use ktcw_model::sanitize::one_line;
@@ -24,7 +24,7 @@ const SHORTEST_TIMEOUT: Duration = Duration::from_secs(1);
 pub fn check(record: &Record, writes: &Writes, is_repaired: bool) -> (Vec<Check>, Option<Findings>) {
     let findings = writes.findings();
     let mut checks = vec![client(writes).unless_explained(writes.failed_read.and_then(|period| starved(record, period)))];
-    checks.extend(findings.iter().flat_map(|findings| guarantees(writes, findings, is_repaired)));
+    checks.extend(findings.iter().flat_map(|findings| guarantees(record, writes, findings, is_repaired)));
     (checks, findings)
 }
 
@@ -77,12 +77,45 @@ fn client(writes: &Writes) -> Check {
     }
 }
 
-fn guarantees(writes: &Writes, findings: &Findings, is_repaired: bool) -> Vec<Check> {
+/// From the last write to the last read.
+fn time_to_catch_up(writes: &Writes) -> Option<Gap> {
+    Some(Gap { from: writes.adds.last()?.sent, to: writes.reads.last()?.answered })
+}
+
+/// Whether the lost values are just the newest ones, from after the faults. Every read may then have reached a replica that lags.
+fn lacks_only_newest(record: &Record, writes: &Writes, lost: &[u64]) -> bool {
+    lost.first().is_none_or(|first| {
+        writes.add_of(*first).is_some_and(|add| add.sent > record.faults_ended())
+            && writes.acknowledged().filter(|value| value >= first).count() == lost.len()
+    })
+}
+
+/// A client may leave out a replica that does not answer, which would hide what that one has lost. `None`: it names no replicas.
+pub fn all_replicas(record: &Record, application: &ApplicationHistory, may_leave: &[String]) -> Option<Check> {
+    let writes = Some(&application.writes).filter(|writes| writes.is_finished && !writes.first_replicas.is_empty())?;
+    let (absent, time) = (application.absent_replicas(may_leave), time_to_catch_up(writes)?);
+    let (verdict, seen) = match absent.is_empty() {
+        true => (Verdict::Pass, "none is missing".to_owned()),
+        false => (
+            Verdict::Fail,
+            format!("no final read names {}; if that is right, list it in client.may_leave", one_line(&absent.join(", "))),
+        ),
+    };
+    let check = Check::new("absent", "the replicas of the first read still answer", verdict, seen)
+        .unless_explained(starved(record, time));
+    Some(check.unless_explained((!overlap(time, &application.disconnected).is_zero()).then_some(DISCONNECTED)))
+}
+
+fn guarantees(record: &Record, writes: &Writes, findings: &Findings, is_repaired: bool) -> Vec<Check> {
+    let starvation = time_to_catch_up(writes).and_then(|time| starved(record, time));
     let check = |id, title, is_right: bool, seen: String| {
         // A replica that a fault still cuts off cannot catch up.
         let is_only_behind = id == "replicas" || id == "lost" && findings.lost.is_empty();
         let weight = if is_only_behind && !is_repaired { Weight::Expectation } else { Weight::Guarantee };
-        Check::new(id, title, if is_right { Verdict::Pass } else { Verdict::Fail }, seen).weighing(weight)
+        let may_lag = id == "replicas" || id == "lost" && lacks_only_newest(record, writes, &findings.lost);
+        Check::new(id, title, if is_right { Verdict::Pass } else { Verdict::Fail }, seen)
+            .weighing(weight)
+            .unless_explained(starvation.as_ref().filter(|_| may_lag))
     };
     let none_of = |id, title, values: &[u64], of: &str| {
         check(id, title, values.is_empty(), format!("{}{of}{}", values.len(), ranges(values)))

@@ -2,27 +2,31 @@
 
 use crate::check::etcd::figures::{observed, silence};
 use crate::check::etcd::targets::{cluster_at_fault, target_changed};
-use crate::check::host::MAX_STALL;
+use crate::check::host::{MAX_STALL, starved};
 use crate::check::result::{Check, Weight};
 use crate::history::application::ApplicationHistory;
 use crate::history::failure::Blame;
 use crate::history::record::{Record, StepRecord};
 use ktcw_fault::model::claim::Claim;
-use ktcw_fault::model::clock::At;
+use ktcw_fault::model::clock::{At, Gap};
+use ktcw_fault::model::error::{Cause, FaultError};
 use ktcw_model::event::Verdict;
 use ktcw_model::plural::examples;
 use ktcw_model::spec::{NodeName, Role};
 
 /// V1: every effect of each fault was observed, after the injection and again before the repair, and the first targets still matched
-/// the drill's rule when the fault began.
-pub fn proven(record: &Record) -> Check {
+/// the drill's rule when the fault began. `None`: the run has only commands, or faults that have failed.
+pub fn proven(record: &Record) -> Option<Check> {
+    if !record.steps.is_empty() && record.steps.iter().all(|step| step.fault.is_none() || step.failure.is_some()) {
+        return None;
+    }
     let (mut held, mut missing) = (Vec::new(), Vec::new());
-    if record.marks.inject != At::ZERO && record.watches_etcd() {
+    if let Some(target) = record.drill.target.as_ref().filter(|_| record.marks.inject != At::ZERO && record.watches_etcd()) {
         let then = cluster_at_fault(record, silence(record).max(MAX_STALL));
-        let why = target_changed(&record.drill.target, &record.first_step().chosen.nodes, &then);
+        let why = target_changed(target, &record.first_step().chosen.nodes, &then);
         missing.extend(why.map(|why| format!("wrong target just before the fault: {why}")));
     }
-    for step in &record.steps {
+    for step in record.steps.iter().filter(|step| step.failure.is_none()) {
         for claim in &step.script.claims {
             match if claim.observed() { observed(record, step, claim) } else { confirmed(step, claim) } {
                 (true, evidence) => held.push(format!("{claim} ({evidence})")),
@@ -37,7 +41,40 @@ pub fn proven(record: &Record) -> Check {
     };
     // If the cluster did not recover from the first part of a fault, the rest was not injected and cannot be proven.
     let weight = if record.unmet.is_some() { Weight::Expectation } else { Weight::Premise };
-    Check::new("V1", "the fault took effect", verdict, seen).weighing(weight)
+    Some(Check::new("V1", "the fault took effect", verdict, seen).weighing(weight))
+}
+
+/// A step that could not be done keeps the run from passing, but not from failing: a broken application may be the reason.
+pub fn failed_step(record: &Record, step: &StepRecord) -> Option<Check> {
+    let failure = step.failure.as_ref()?;
+    let incomplete = |seen: String| Check::new("schedule", "each step is done", Verdict::Unknown, seen).blaming(Blame::User);
+    Some(match failure.cause {
+        Cause::Defect => refused_drain(record, step, failure),
+        // An outage from a drain that has no room for its pods is not the application's.
+        Cause::NotApplicable if step.inject != At::ZERO => {
+            incomplete(format!("not applicable: {failure}")).weighing(Weight::Premise)
+        }
+        _ => incomplete(failure.to_string()),
+    })
+}
+
+/// Nobody could maintain the nodes under such an application.
+fn refused_drain(record: &Record, step: &StepRecord, failure: &FaultError) -> Check {
+    let (check, time) =
+        (Check::new("drain", "the pods can be evicted", Verdict::Fail, failure), Gap { from: step.inject, to: step.injected });
+    let is_other = |other: &&StepRecord| !std::ptr::eq(*other, step) && other.fault.is_some() && other.failure.is_none();
+    let other_fault = record.steps.iter().filter(is_other).find(|other| other.began() <= time.to && other.ended() >= time.to);
+    let frame = record.application.iter().flat_map(|history| &history.frames).rfind(|frame| frame.at <= time.to);
+    let mut pods = frame.iter().flat_map(|frame| &frame.pods);
+    let has_stayed = pods.any(|pod| {
+        let is_agent = pod.owner.as_ref().is_some_and(|owner| owner.starts_with("DaemonSet/"));
+        pod.active && !is_agent && step.chosen.nodes.iter().any(|node| node.to_string() == pod.node)
+    });
+    match other_fault {
+        Some(other) => check.unless_explained(Some(format!("another fault was active ({})", other.title))).blaming(Blame::User),
+        None if !has_stayed => check.unless_explained(Some("that pod is not part of the application")).blaming(Blame::User),
+        None => check.unless_explained(starved(record, time)),
+    }
 }
 
 /// Whether the injector confirmed an effect, after the injection and, if it had to last, before the repair. And the evidence.
@@ -65,7 +102,7 @@ pub fn missed_the_application(record: &Record, application: &ApplicationHistory)
     let names: Vec<String> = record.touched().iter().map(NodeName::to_string).collect();
     let seen = format!("no pod in namespace {} runs on {}", record.drill.namespaces().join(" or "), names.join(" or "));
     let check = Check::new("effect", "the fault reaches the application", Verdict::Unknown, seen).blaming(Blame::User);
-    (!record.touched().iter().any(matters)).then_some(check)
+    (!names.is_empty() && !record.touched().iter().any(matters)).then_some(check)
 }
 
 /// While a fault is still active, nothing can be expected to recover.

@@ -7,4 +7,5 @@ pub mod fault;
 pub mod host;
 pub mod limit;
 pub mod pods;
+pub mod restarts;
 pub mod result;

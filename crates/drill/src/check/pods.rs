@@ -4,6 +4,8 @@ use crate::check::host::starved;
 use crate::check::limit::{OVERLOADED, TOO_SLOW};
 use crate::check::result::Check;
 use crate::history::application::{ApplicationHistory, Wait};
+use crate::history::attempts::STEADY;
+use crate::history::pods::Exit;
 use crate::history::record::Record;
 use ktcw_fault::model::clock::{At, Gap};
 use ktcw_model::event::Verdict;
@@ -17,21 +19,25 @@ pub fn check(record: &Record, application: &ApplicationHistory) -> Option<Check>
         return Some(check(Verdict::Unknown, "the API did not answer at the end of the observation".to_owned()));
     }
     let pods = record.pod_history(&application.frames);
-    // The API shows a restart a moment later, so the frames after the observation count too.
+    // The final reads and the check belong to the run, so the frames after the observation count too.
     let period = Gap { from: if record.is_control { record.marks.baseline } else { observation.from }, to: At(u64::MAX) };
-    let (lacking, restarted) = (pods.lacking(period), pods.restarted(period));
-    let mut problems: Vec<String> = lacking.iter().map(ToString::to_string).collect();
+    let (mut problems, restarted) = (pods.problems(period), pods.restarted(period));
     problems.extend(restarted.iter().map(|pod| format!("{} has restarted during the observation", pod.name)));
     if problems.is_empty() {
         let all = pods.replicas(period.to).into_iter().map(|one| format!("{} of {} of {}", one.ready, one.wanted, one.owner));
         let ignored = pods.ignored().into_iter().map(|owner| format!("not counting {owner}, which had none before"));
-        let seen: Vec<String> = all.chain(ignored).collect();
+        let incomplete =
+            pods.incomplete_before().map(|name| format!("not counting the state of {name}, which was incomplete before"));
+        let seen: Vec<String> = all.chain(ignored).chain(incomplete).collect();
         return Some(check(
             Verdict::Pass,
             if seen.is_empty() { "the namespace has no pods".to_owned() } else { seen.join(", ") },
         ));
     }
-    let has_crashed = restarted.iter().any(|pod| !pod.was_killed);
+    let has_crashed = restarted.iter().any(|pod| !pod.exits.iter().any(Exit::was_killed));
+    let was_observed = !pods.problems(observation).is_empty() || !pods.restarted(observation).is_empty();
+    let troubled =
+        if was_observed { observation } else { Gap { from: observation.to.minus(STEADY), to: application.last_frame_at } };
     let explanation = match application.pods_wait {
         _ if has_crashed => None,
         Wait::TimedOut => None,
@@ -40,7 +46,7 @@ pub fn check(record: &Record, application: &ApplicationHistory) -> Option<Check>
         }
         Wait::Starved => Some(format!("{OVERLOADED} for most of the wait: {TOO_SLOW}")),
         // Kubernetes' own probes time out on a starved host.
-        Wait::Skipped | Wait::Recovered => starved(record, observation).or_else(|| {
+        Wait::Skipped | Wait::Recovered => starved(record, troubled).or_else(|| {
             // Kubernetes may notice a silent node only after the repair.
             let mut not_ready =
                 application.frames.iter().filter(|frame| frame.at >= period.from).flat_map(|frame| &frame.not_ready_nodes);

@@ -2,12 +2,14 @@
 
 use crate::file::drill::{Drill, one};
 use ktcw_fault::model::fault::Fault;
+use ktcw_fault::model::selector::{self, is_dns_name};
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::{Bound, Timing};
 use ktcw_model::sanitize::one_line;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::Duration;
 use url::{Position, Url};
@@ -60,6 +62,8 @@ pub struct Probe {
     pub timeout: Bound,
     /// The longest accepted time between two successes. Default: no limit.
     pub max_gap: Option<Bound>,
+    /// How many attempts may fail from the first step on, down to 0. Default: no limit.
+    pub max_failures: Option<usize>,
     /// The longest accepted time from the end of a fault until the probe keeps passing.
     #[serde(default = "seconds::<90>")]
     pub recover: Bound,
@@ -79,6 +83,11 @@ pub struct Client {
     pub settle: Bound,
     /// The longest accepted time between two acknowledged writes. Default: no limit.
     pub max_gap: Option<Bound>,
+    /// How many writes of each copy may fail or time out from the first step on, down to 0. Default: no limit.
+    pub max_failures: Option<usize>,
+    /// The replicas of the first `read` that the final reads need not name, such as a standby that gets promoted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub may_leave: Vec<String>,
     /// The longest accepted time from the end of a fault until writes keep succeeding. Default: the longest of the probes, or 90 s.
     pub recover: Option<Bound>,
     /// How many copies of the program write at once, 1 to 64. Each is judged by itself, and finds its number in `KTCW_CLIENT`.
@@ -120,7 +129,8 @@ pub struct FinalCheck {
     pub timeout: Bound,
 }
 
-/// An application has recovered when its probes pass, each owner of pods has its ready replicas, and that lasts.
+/// An application has recovered when its probes pass, each owner of pods has its ready replicas, no rollout is stuck, no
+/// operator calls its resource not ready, and that lasts.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Recovery {
@@ -128,11 +138,13 @@ pub struct Recovery {
     pub pods: Bound,
     /// For how long no pod may restart, and probes must fail no more often than in the control run. At least 1 s.
     pub observe: Bound,
+    /// How many restarts of containers a run may have that no fault has caused, down to 0. Default: they are only listed.
+    pub max_restarts: Option<usize>,
 }
 
 impl Default for Recovery {
     fn default() -> Recovery {
-        Recovery { pods: seconds::<180>(), observe: seconds::<10>() }
+        Recovery { pods: seconds::<180>(), observe: seconds::<10>(), max_restarts: None }
     }
 }
 
@@ -148,6 +160,7 @@ pub struct SeriesLimits {
     pub name: String,
     pub timeout: Bound,
     pub max_gap: Option<Bound>,
+    pub max_failures: Option<usize>,
     pub recover: Bound,
     /// How many attempts an observation needs.
     pub min_attempts: usize,
@@ -160,13 +173,15 @@ const MIN_ATTEMPTS: usize = 50;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Then {
-    /// Counted from the moment at which the first fault is confirmed.
+    /// Counted from the moment at which the first fault is confirmed. Without a first fault, from the end of the baseline.
     pub at: Bound,
     pub fault: Option<Fault>,
     pub target: Option<FaultTarget>,
     pub hold: Option<Bound>,
-    /// A shell command, which runs on this computer. It must succeed within two minutes.
+    /// A shell command, which runs on this computer.
     pub command: Option<String>,
+    /// For the command. Default: 2 m.
+    pub timeout: Option<Bound>,
     /// What reports call the command.
     pub name: Option<String>,
     /// Leaves out the replicas that an earlier fault keeps out of reach, instead of making the run INVALID. Only with the target
@@ -255,6 +270,16 @@ impl Probe {
         (words.len() > 1).then(|| (words.remove(0), words))
     }
 
+    /// The label selector in its `condition`.
+    fn selector(&self) -> Option<String> {
+        let mut words = self.condition()?.1.into_iter();
+        let attached = words.find_map(|word| Some(word.strip_prefix("--selector").or(word.strip_prefix("-l"))?.to_owned()))?;
+        let first =
+            if attached.is_empty() { words.next().unwrap_or_default() } else { attached.trim_start_matches('=').to_owned() };
+        // `app: web` is two words.
+        Some(if first.ends_with(':') { format!("{first} {}", words.next().unwrap_or_default()) } else { first })
+    }
+
     fn subjects(&self) -> impl Iterator<Item = &String> {
         [&self.http, &self.tcp, &self.command, &self.condition].into_iter().flatten()
     }
@@ -267,6 +292,7 @@ impl Probe {
     }
 
     fn problem(&self) -> Option<&'static str> {
+        let (address, condition) = (self.address(), self.condition());
         let rules = [
             (self.subjects().count() != 1, "needs exactly one of http, tcp, command and condition"),
             (
@@ -275,7 +301,15 @@ impl Probe {
             ),
             (self.http.is_none() && (self.basic_auth.is_some() || !self.headers.is_empty()), "headers and basic_auth need http"),
             (self.tcp.is_some() && self.address().is_none(), "accepted: NAME:PORT"),
-            (self.condition.is_some() && self.condition().is_none(), "accepted: CONDITION KIND/NAME"),
+            (address.as_ref().is_some_and(|address| address.port == 0), "its port must be above 0"),
+            (
+                address.is_some_and(|address| !can_be_in_cluster(&address.host)),
+                "its host must be the name of a Service or a pod, such as web or db-0.db; for this computer, use a command",
+            ),
+            (
+                self.condition.is_some() && !condition.is_some_and(|(name, _)| is_condition(&name)),
+                "accepted: CONDITION KIND/NAME, such as \"Available deployment/web\"",
+            ),
             (self.contains.is_some() && self.http.is_none() && self.command.is_none(), "contains needs http or command"),
             (self.timeout.of(&Timing::native()).is_zero(), "its timeout must be above 0"),
         ];
@@ -283,21 +317,34 @@ impl Probe {
     }
 }
 
+fn can_be_in_cluster(host: &str) -> bool {
+    let is_local = host == "localhost" || host.parse::<Ipv4Addr>().is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified());
+    !is_local && is_dns_name(&host.trim_end_matches('.').to_lowercase())
+}
+
+/// Whether it is `TYPE` or `TYPE=STATUS`. A type may have a domain as its prefix, which tells it from `deployment/web`.
+fn is_condition(text: &str) -> bool {
+    let (name, status) = text.split_once('=').unwrap_or((text, "true"));
+    name.starts_with(char::is_alphabetic)
+        && name.split_once('/').is_none_or(|(prefix, _)| prefix.contains('.'))
+        && ["true", "false", "unknown"].contains(&status.to_lowercase().as_str())
+}
+
 impl Drill {
     /// Each probe, and then the writes of each client.
     pub fn series(&self) -> Vec<SeriesLimits> {
         let of_probe = |(index, probe): (usize, &Probe)| {
-            let Probe { timeout, max_gap, recover, .. } = probe.clone();
+            let Probe { timeout, max_gap, max_failures, recover, .. } = probe.clone();
             // A condition is a state, so asking more often shows nothing new.
             let min_attempts = if probe.condition.is_some() { 1 } else { MIN_ATTEMPTS };
-            SeriesLimits { name: probe.label(index), timeout, max_gap, recover, min_attempts }
+            SeriesLimits { name: probe.label(index), timeout, max_gap, max_failures, recover, min_attempts }
         };
         let longest = self.probes.iter().map(|probe| &probe.recover).max_by_key(|bound| bound.of(&Timing::native()));
         let of_client = |(number, client): (u8, &Client)| {
-            let Client { timeout, max_gap, recover, count, .. } = client.clone();
+            let Client { timeout, max_gap, max_failures, recover, count, .. } = client.clone();
             let name = if count == 1 { "the client's writes".to_owned() } else { format!("the writes of client {number}") };
             let recover = recover.or(longest.cloned()).unwrap_or_else(seconds::<90>);
-            SeriesLimits { name, timeout, max_gap, recover, min_attempts: MIN_ATTEMPTS }
+            SeriesLimits { name, timeout, max_gap, max_failures, recover, min_attempts: MIN_ATTEMPTS }
         };
         let clients = self.client.iter().flat_map(|client| (0..client.count).map(move |number| (number, client)));
         self.probes.iter().enumerate().map(of_probe).chain(clients.map(of_client)).collect()
@@ -310,7 +357,7 @@ impl Drill {
 }
 
 pub fn is_namespace(name: &str) -> bool {
-    !name.is_empty() && name.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '-'))
+    is_dns_name(name) && name.len() <= 63 && !name.contains('.')
 }
 
 /// What is wrong with the keys that describe the application.
@@ -324,16 +371,25 @@ pub(super) fn problems(drill: &Drill) -> Vec<String> {
     }
     for (nth, _) in drill.namespaces().iter().enumerate().filter(|(_, name)| !is_namespace(name)) {
         let key = if nth == 0 { "namespace" } else { "other_namespaces" };
-        problems.push(format!("{key}: accepted: lower-case letters a-z, digits and '-'"));
+        problems.push(format!("{key}: accepted: up to 63 lower-case letters a-z and digits, with '-' between them"));
     }
-    if drill.unready.as_ref().is_some_and(|selector| selector.trim().is_empty()) {
-        problems.push("unready: the selector is empty".to_owned());
+    problems.extend(drill.unready.iter().filter_map(|text| selector::check(text).err()).map(|why| format!("unready: {why}")));
+    if drill.commands().iter().any(|command| command.trim().is_empty()) {
+        problems.push("a command is empty".to_owned());
+    }
+    if drill.series().iter().filter_map(|limits| limits.max_gap.as_ref()).any(|gap| gap.of(&Timing::native()).is_zero()) {
+        problems.push(
+            "max_gap: there is always a pause between two attempts; to allow no failure, write max_failures = 0".to_owned(),
+        );
     }
     if let Some(Client { count, .. }) = drill.client.as_ref().filter(|client| !(1..=MAX_CLIENTS).contains(&client.count)) {
         problems.push(format!("client.count: {count} is out of range; accepted: 1 to {MAX_CLIENTS}"));
     }
     let timeouts = drill.client.iter().flat_map(|client| [&client.timeout, &client.settle, &client.read_interval]);
     let timeouts = timeouts.chain(drill.check.iter().map(|check| &check.timeout));
+    let of_commands =
+        drill.then.iter().map(|then| &then.timeout).chain(drill.search.actions.iter().map(|action| &action.timeout));
+    let timeouts = timeouts.chain(of_commands.flatten());
     if timeouts.chain(drill.setup.iter().map(|setup| &setup.timeout)).any(|bound| bound.of(&Timing::native()).is_zero()) {
         problems.push("timeout, settle and read_interval must be above 0".to_owned());
     }
@@ -343,14 +399,15 @@ pub(super) fn problems(drill: &Drill) -> Vec<String> {
     for (index, probe) in drill.probes.iter().enumerate() {
         // Whether a variable is set is not a property of the file.
         let problem = probe.problem().map(str::to_owned).or_else(|| probe.request(&|_| Some("any:value".to_owned())).err());
+        let problem = problem.or_else(|| Some(selector::check(&probe.selector()?).err()?.message));
         problems.extend(problem.map(|problem| format!("probe {:?}: {problem}", probe.label(index))));
     }
-    for Then { at, fault, target, hold, command, name, optional } in &drill.then {
+    for Then { at, fault, target, hold, command, timeout, name, optional } in &drill.then {
         if *optional && !matches!(target, Some(FaultTarget::Replicas { .. })) {
             problems.push(format!("then at {at}: optional needs the target replicas"));
         }
-        if name.is_some() && command.is_none() {
-            problems.push(format!("then at {at}: only a command has a name"));
+        if (name.is_some() || timeout.is_some()) && command.is_none() {
+            problems.push(format!("then at {at}: only a command has a name or a timeout"));
         }
         if [fault.is_some(), target.is_some(), hold.is_some()] != [command.is_none(); 3] {
             problems.push(format!("then at {at}: accepted: either fault, target and hold, or command"));

@@ -106,7 +106,8 @@ pub fn parse(text: &str) -> Result<Drill, String> {
     }
 }
 
-/// The error goes into JUnit files, so it quotes neither a line that may have a login or a command, nor a value from such a line.
+/// Does not quote a line that looks like a login or a command, because the error may end up in the log of a CI job. JUnit files get only
+/// the first line of an error, which never quotes the file.
 fn describe_without_secrets(error: &toml::de::Error, text: &str) -> String {
     let number = error.span().and_then(|span| text.get(..span.start)).map_or(0, |before| before.matches('\n').count());
     let line = text.lines().nth(number).unwrap_or_default().to_lowercase();

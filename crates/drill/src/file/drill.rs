@@ -27,13 +27,14 @@ pub struct Drill {
     /// What happens and what you can learn from it.
     #[serde(default)]
     pub story: String,
-    pub fault: Fault,
-    pub target: FaultTarget,
+    /// The first fault, with its `target` and `hold`. A drill for an application may have only `then`, and a file for a search neither.
+    pub fault: Option<Fault>,
+    pub target: Option<FaultTarget>,
     #[serde(default)]
     pub load: Load,
     /// How long the fault lasts after it is confirmed. At least half a second if it is confirmed by members that do not respond,
     /// or by an alarm.
-    pub hold: Bound,
+    pub hold: Option<Bound>,
     #[serde(default)]
     pub expect: Expect,
     /// Minimum number of etcd members.
@@ -58,8 +59,8 @@ pub struct Drill {
     /// A program that writes to the application, to find out whether it loses data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client: Option<Client>,
-    /// A shell command that runs at the start of each run, unless a search continues from the run before. It can create data that
-    /// must be young, which a setup cannot. It must succeed within two minutes.
+    /// A shell command that runs at the start of each run. It can create data that must be young, which a setup cannot.
+    /// It must succeed within two minutes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after_restore: Option<String>,
     /// Checks the application's own rules at the end of each run.

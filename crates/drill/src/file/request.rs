@@ -90,6 +90,16 @@ impl Secrets {
         Secrets(secrets)
     }
 
+    /// Adds the words of these commands, because programs often quote their own arguments.
+    pub fn and_words_of(mut self, commands: &[String]) -> Secrets {
+        let words = commands.iter().flat_map(|command| command.split(|c: char| " \t\n'\"=:@/;".contains(c)));
+        // As in `mysql -pSECRET`.
+        let values = words.clone().filter_map(|word| word.strip_prefix('-')?.get(1..));
+        self.0.extend(words.chain(values).filter(|word| word.len() >= MIN_SECRET_LEN).map(str::to_owned));
+        self.0.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+        self
+    }
+
     /// Replaces each secret with `***`.
     pub fn mask(&self, text: &str) -> String {
         self.0.iter().fold(text.to_owned(), |text, secret| text.replace(secret, "***"))

@@ -2,9 +2,9 @@
 
 use crate::file::application::Then;
 use crate::file::drill::{Drill, Expect};
-use ktcw_fault::choose::Request;
+use ktcw_fault::choose::{Request, check_size};
 use ktcw_fault::model::fault::{DEFAULT_STALL_MS, Fault};
-use ktcw_fault::model::target::FaultTarget;
+use ktcw_fault::model::target::{FaultTarget, NoTarget};
 use ktcw_fault::model::time_bounds::{Bound, Timing};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -15,7 +15,7 @@ const HIDDEN: &str = "(hidden)";
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Step {
-    /// Counted from the proof of the first step.
+    /// See [`Then::at`].
     pub at: Bound,
     pub action: Action,
 }
@@ -32,6 +32,7 @@ pub enum Action {
     Command {
         text: String,
         name: Option<String>,
+        timeout: Option<Bound>,
     },
 }
 
@@ -50,42 +51,66 @@ impl Step {
     }
 
     fn to_then(&self) -> Then {
-        let empty =
-            Then { at: self.at.clone(), fault: None, target: None, hold: None, command: None, name: None, optional: false };
+        let empty = Then {
+            at: self.at.clone(),
+            fault: None,
+            target: None,
+            hold: None,
+            command: None,
+            name: None,
+            timeout: None,
+            optional: false,
+        };
         match self.action.clone() {
             Action::Fault { fault, target, hold, is_optional } => {
                 Then { fault: Some(fault), target: Some(target), hold: Some(hold), optional: is_optional, ..empty }
             }
-            Action::Command { text, name } => Then { command: Some(text), name, ..empty },
+            Action::Command { text, name, timeout } => Then { command: Some(text), name, timeout, ..empty },
         }
     }
 }
 
 impl Drill {
-    /// The first fault, and then the steps of `then`, which may overlap.
+    /// The fault at the top of the file, with its target and its hold.
+    pub fn first_fault(&self) -> Option<(&Fault, &FaultTarget, &Bound)> {
+        Some((self.fault.as_ref()?, self.target.as_ref()?, self.hold.as_ref()?))
+    }
+
+    /// The first fault, and then the steps of `then`, which may overlap. Empty in a file that is only meant for searches.
     pub fn schedule(&self) -> Vec<Step> {
-        let (fault, target, hold) = (self.fault.clone(), self.target.clone(), self.hold.clone());
-        let first = Step { at: Bound::seconds(0.0), action: Action::Fault { fault, target, hold, is_optional: false } };
-        let later = self.then.iter().cloned().filter_map(|then| {
+        let first = self.first_fault().map(|(fault, target, hold)| Step {
+            at: Bound::seconds(0.0),
+            action: Action::Fault { fault: fault.clone(), target: target.clone(), hold: hold.clone(), is_optional: false },
+        });
+        first.into_iter().chain(self.later_steps()).collect()
+    }
+
+    /// The steps of `then`.
+    pub fn later_steps(&self) -> impl Iterator<Item = Step> {
+        self.then.iter().cloned().filter_map(|then| {
             let action = match then {
                 Then { fault: Some(fault), target: Some(target), hold: Some(hold), optional, .. } => {
                     Action::Fault { fault, target, hold, is_optional: optional }
                 }
-                Then { command, name, .. } => Action::Command { text: command?, name },
+                Then { command, name, timeout, .. } => Action::Command { text: command?, name, timeout },
             };
             Some(Step { at: then.at, action })
-        });
-        std::iter::once(first).chain(later).collect()
+        })
     }
 
-    /// The same application with another schedule, which is moved so that its earliest fault starts at 0 s. `None`: it has no fault.
+    /// The same application with another schedule, which is moved so that its earliest step starts at 0 s. `None`: it is empty.
     pub fn with_schedule(&self, steps: &[Step]) -> Option<Drill> {
         let start = |step: &Step| step.at.of(&Timing::native());
         let mut later = steps.to_vec();
         later.sort_by_key(start);
-        let first = later.remove(later.iter().position(|step| step.fault().is_some())?);
-        let offset = start(&first).as_secs_f64();
-        let Action::Fault { fault, target, hold, .. } = first.action else { return None };
+        let offset = start(later.first()?).as_secs_f64();
+        let (fault, target, hold) = match later[0].action.clone() {
+            Action::Fault { fault, target, hold, .. } => {
+                later.remove(0);
+                (Some(fault), Some(target), Some(hold))
+            }
+            Action::Command { .. } => (None, None, None),
+        };
         // Times that depend on the cluster's timers stay as they are, if possible.
         let then = later.iter().map(|step| if offset > 0.0 { step.shifted(-offset).to_then() } else { step.to_then() }).collect();
         Some(Drill { fault, target, hold, then, ..self.clone() })
@@ -103,7 +128,7 @@ impl Drill {
     /// The first fault and those of `then`.
     pub fn faults(&self) -> impl Iterator<Item = (&Fault, &FaultTarget)> {
         let later = self.then.iter().filter_map(|step| step.fault.as_ref().zip(step.target.as_ref()));
-        std::iter::once((&self.fault, &self.target)).chain(later)
+        self.fault.iter().zip(&self.target).chain(later)
     }
 
     /// The stall of power cuts that do not set one, in milliseconds. Only a client can show what it makes a cut lose.
@@ -126,7 +151,7 @@ impl Drill {
             Action::Fault { fault: Fault::PowerOff { .. }, hold, .. } => Some(other.at.of(timing) + hold.of(timing)),
             _ => None,
         });
-        let mut events = steps.iter().skip(1).map(|other| other.at.of(timing)).chain(power_returns);
+        let mut events = self.then.iter().map(|other| other.at.of(timing)).chain(power_returns);
         if events.any(|time| stall.contains(&time)) { Duration::ZERO } else { due - stall.start }
     }
 
@@ -147,6 +172,14 @@ impl Drill {
             min_control_planes,
             min_workers,
         }
+    }
+
+    /// # Errors
+    /// A cluster with these numbers of nodes is too small for the drill, or for one of its faults.
+    pub fn check_size(&self, members: usize, control_planes: usize, workers: usize) -> Result<(), NoTarget> {
+        // Any cluster is large enough for this fault, so it stands for the drill's own minimums.
+        let mut faults = self.faults().chain([(&Fault::KillPod {}, &FaultTarget::Worker)]);
+        faults.try_for_each(|(fault, target)| check_size(&self.request(fault, target), members, control_planes, workers))
     }
 
     /// Whether a run watches the user's application, and therefore needs a control run.

@@ -1,6 +1,7 @@
 //! The table `[search]` of a drill file. Its doc comments are part of the published JSON schema.
 
 use ktcw_fault::kinds::PRESETS;
+use ktcw_fault::model::time_bounds::Bound;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -26,8 +27,10 @@ pub struct SearchSettings {
 pub struct UserAction {
     /// For reports.
     pub name: String,
-    /// A shell command, which runs on this computer. It must wait until its work is done, and succeed within two minutes.
+    /// A shell command, which runs on this computer. It must wait until its work is done.
     pub command: String,
+    /// For the command. Default: 2 m.
+    pub timeout: Option<Bound>,
 }
 
 impl SearchSettings {

@@ -155,6 +155,43 @@ fn mistakes_in_a_drill_file_are_explained() {
 }
 
 #[test]
+fn what_the_file_alone_shows_is_refused_beside_its_correct_twin() {
+    let drill = r#"name = "web"
+        fault = { type = "slow", delay_ms = 100 }
+        target = { node = "worker-0" }
+        hold = "1m30s"
+        unready = "role=standby"
+        probe = [{ tcp = "web:80", max_failures = 0 }, { condition = "Ready pods -l tier=web" }]
+        then = [
+            { at = "91 s", fault = { type = "slow", delay_ms = 5 }, target = "all-workers", hold = "1 s" },
+            { at = "1 s", fault = { type = "pause-pod" }, target = { pod = "db-0" }, hold = "5 s" },
+            { at = "2 s", fault = { type = "pause-pod" }, target = { pod = "db-1" }, hold = "5 s" },
+            { at = "3 s", fault = { type = "stall-disk" }, target = { node = "worker-0" }, hold = "1 s" },
+            { at = "4 s", fault = { type = "kill-pod" }, target = { pods = "app=web" }, hold = "1 s" },
+            { at = "5 s", command = "true", timeout = "5m" },
+        ]"#;
+    parse(drill).expect("valid");
+    let changes = [
+        ("91 s", "89 s"),
+        ("db-1", "db-0"),
+        ("db-1", "pod/db-1"),
+        ("\"slow\", delay_ms = 100", "'power-off'"),
+        ("app=web", "app: web"),
+        ("role=standby", "{role: standby}"),
+        ("tier=web", "tier: web"),
+        ("Ready pods", "condition=Ready pods"),
+        ("Ready pods", "pod/web Ready"),
+        ("web:80", "localhost:80"),
+        ("web:80", "my_web:80"),
+        ("max_failures = 0", "max_gap = '0 s'"),
+        ("true", " "),
+        ("5m", "0m"),
+        ("hold = \"1m30s\"", ""),
+    ];
+    insta::assert_snapshot!(changes.map(|(from, to)| parse(&drill.replace(from, to)).expect_err(to)).join("\n"));
+}
+
+#[test]
 fn the_examples_are_valid() {
     let entries = |directory: &Path| std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples");

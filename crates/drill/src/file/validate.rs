@@ -2,11 +2,12 @@
 //! Reports all problems at once, each with the accepted values.
 
 use crate::file::drill::{Drill, Keys, MAX_INTERVAL_MS, MAX_NAME_LEN, MIN_INTERVAL_MS};
-use crate::file::schedule::Action;
-use ktcw_fault::kinds::script;
+use crate::file::schedule::{Action, Step};
+use ktcw_fault::injected::share_a_repair;
+use ktcw_fault::kinds::{Scene, script};
 use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::fault::Fault;
-use ktcw_fault::model::target::FaultTarget;
+use ktcw_fault::model::target::{FaultTarget, TargetPod};
 use ktcw_fault::model::time_bounds::{Bound, Timing};
 use ktcw_model::spec::{MAX_ETCD, MAX_WORKERS, NodeName, Role};
 use std::time::Duration;
@@ -24,6 +25,7 @@ pub fn problems(drill: &Drill) -> Vec<String> {
     } else if !valid_name {
         problems.push(format!("name: {:?} is not valid; accepted: lower-case letters a-z, digits and '-'", drill.name));
     }
+    problems.extend(first_fault_problem(drill));
     problems.extend(size_problems(drill));
     problems.extend(load_problems(drill));
     for waived in &drill.expect.waive {
@@ -33,6 +35,7 @@ pub fn problems(drill: &Drill) -> Vec<String> {
     }
     for (index, step) in drill.schedule().iter().enumerate() {
         let Action::Fault { fault, target, hold, .. } = &step.action else { continue };
+        let is_first = index == 0 && drill.first_fault().is_some();
         let mut own = fault.problems(target);
         own.extend(hold_problem(fault, target, hold).filter(|_| drill.watches_etcd()));
         if fault.stall_ms() > 0 && drill.watches_etcd() && !hits_workers(target) {
@@ -42,17 +45,73 @@ pub fn problems(drill: &Drill) -> Vec<String> {
             );
         }
         // One needs a preparation before the baseline, and the other divides the history into two.
-        if index > 0 && matches!(fault, Fault::FillQuota { .. } | Fault::Restore {}) {
+        if !is_first && matches!(fault, Fault::FillQuota { .. } | Fault::Restore {}) {
             own.push("fault: this type can only be the first fault".to_owned());
         }
         problems
-            .extend(own.into_iter().map(|problem| if index == 0 { problem } else { format!("then at {}: {problem}", step.at) }));
+            .extend(own.into_iter().map(|problem| if is_first { problem } else { format!("then at {}: {problem}", step.at) }));
+    }
+    // The script of an invalid fault means nothing.
+    if problems.is_empty() {
+        problems.extend(overlap_problems(drill));
     }
     problems.extend(super::application::problems(drill));
     problems.extend(drill.search.problems());
     problems.extend(gate_problems(drill));
     problems.extend(alarm_problem(drill));
     problems.extend(window_problem(drill));
+    problems
+}
+
+/// The expectations about etcd describe the first fault.
+fn first_fault_problem(drill: &Drill) -> Option<String> {
+    let keys = [("fault", drill.fault.is_some()), ("target", drill.target.is_some()), ("hold", drill.hold.is_some())];
+    let missing: Vec<&str> = keys.iter().filter(|(_, is_set)| !is_set).map(|(key, _)| *key).collect();
+    match missing.len() {
+        0 => None,
+        3 => drill.watches_etcd().then(|| {
+            "missing fault, target and hold; only a drill that judges nothing but an application can omit them".to_owned()
+        }),
+        _ => Some(format!("missing {}; the first fault needs fault, target and hold", missing.join(" and "))),
+    }
+}
+
+/// Faults that get in each other's way on a node or a pod that the file names. Other targets are only known during the run.
+fn overlap_problems(drill: &Drill) -> Vec<String> {
+    let timing = &Timing::native();
+    let compile = |Step { at, action }: Step| {
+        let Action::Fault { fault, target, hold, .. } = action else { return None };
+        let (nodes, pods) = match target.clone() {
+            FaultTarget::Node(node) => (vec![node], Vec::new()),
+            FaultTarget::AllWorkers => ((0..MAX_WORKERS).map(NodeName::worker).collect(), Vec::new()),
+            FaultTarget::Pod(name) => {
+                // The repair of a pod is identified by its UID, so any node will do.
+                let (namespace, containers, node) = (String::new(), Vec::new(), NodeName::worker(0));
+                (Vec::new(), vec![TargetPod { namespace, uid: name.clone(), name, node, containers }])
+            }
+            _ => return None,
+        };
+        let scene = Scene { target: &target, nodes: &nodes, pods: &pods, members: &nodes, hosts: &[], timing, snapshot: "" };
+        let script = fault.kind().script(&scene);
+        Some((at.of(timing)..at.of(timing) + hold.of(timing), at, nodes, script))
+    };
+    let mut faults: Vec<_> = drill.schedule().into_iter().filter_map(compile).collect();
+    faults.sort_by_key(|(time, ..)| time.start);
+    let mut problems = Vec::new();
+    for (index, (time, at, nodes, script)) in faults.iter().enumerate() {
+        for (earlier_time, earlier_at, _, earlier) in faults[..index].iter().filter(|(earlier, ..)| earlier.contains(&time.start))
+        {
+            let shared = earlier.repair.iter().find(|act| script.repair.iter().any(|own| share_a_repair(own, act)));
+            let off = earlier.inject.iter().flat_map(|act| act.powers_off()).find(|node| nodes.contains(node));
+            let why = shared
+                .map(|act| format!("they would share one repair ({act})"))
+                .or(off.map(|node| format!("{node} is off then")));
+            let end = earlier_time.end.as_secs_f64();
+            problems.extend(why.map(|why| {
+                format!("then at {at}: it overlaps with the fault at {earlier_at}, and {why}; accepted: a start after {end} s")
+            }));
+        }
+    }
     problems
 }
 
@@ -79,7 +138,7 @@ fn load_problems(drill: &Drill) -> Vec<String> {
     if interval > MAX_INTERVAL_MS {
         problems.push(format!("load.interval_ms: {interval} is too long, the baseline needs at least 20 writes; {accepted}"));
     }
-    if matches!(drill.fault, Fault::Restore {}) && drill.load.keys != Keys::Append {
+    if matches!(drill.fault, Some(Fault::Restore {})) && drill.load.keys != Keys::Append {
         problems.push(
             "load.keys: a restore deletes the history of keys, so each write needs its own key; accepted with this fault: append"
                 .to_owned(),
@@ -106,7 +165,7 @@ fn hold_problem(fault: &Fault, target: &FaultTarget, hold: &Bound) -> Option<Str
 
 /// Expectations that the drill cannot check.
 fn gate_problems(drill: &Drill) -> Vec<String> {
-    let expect = &drill.expect;
+    let (expect, Some(target)) = (&drill.expect, &drill.target) else { return Vec::new() };
     let mut problems = Vec::new();
     let needs_api = [
         ("api_gap", expect.api_gap.is_some()),
@@ -117,18 +176,18 @@ fn gate_problems(drill: &Drill) -> Vec<String> {
     for (gate, _) in needs_api.iter().filter(|(_, is_set)| *is_set && !drill.load.api) {
         problems.push(format!("expect.{gate}: this needs load.api = true, otherwise the API is not probed"));
     }
-    if expect.takeover.is_some() && drill.target.lease().is_none() {
+    if expect.takeover.is_some() && target.lease().is_none() {
         problems.push(
             "expect.takeover: the target does not hold a lease; accepted with target controller-manager-holder, scheduler-holder, \
              load-balancer-holder"
                 .to_owned(),
         );
     }
-    if expect.not_ready.is_some() && !hits_workers(&drill.target) {
+    if expect.not_ready.is_some() && !hits_workers(target) {
         problems
             .push("expect.not_ready: only workers are Kubernetes nodes; accepted with target worker, busiest-worker, load-balancer-holder".to_owned());
     }
-    if expect.pods.is_some() && !hits_workers(&drill.target) && drill.target != FaultTarget::Everything {
+    if expect.pods.is_some() && !hits_workers(target) && *target != FaultTarget::Everything {
         problems.push(
             "expect.pods: only workers run pods; accepted with target worker, busiest-worker, load-balancer-holder, everything"
                 .to_owned(),
@@ -146,7 +205,7 @@ fn hits_workers(target: &FaultTarget) -> bool {
 /// An alarm that the fault does not raise.
 fn alarm_problem(drill: &Drill) -> Option<String> {
     let alarm = drill.expect.alarm.as_deref()?;
-    let raised = alarm == "NOSPACE" && matches!(drill.fault, Fault::FillQuota { .. });
+    let raised = alarm == "NOSPACE" && matches!(drill.fault, Some(Fault::FillQuota { .. }));
     (!raised).then(|| format!("expect.alarm: this fault does not raise {alarm:?}; accepted with fault fill-quota: NOSPACE"))
 }
 
@@ -196,7 +255,7 @@ mod tests {
             ("kubelet-stop", Leader),
         ] {
             let message = changed(name, |drill| {
-                drill.target = target.clone();
+                drill.target = Some(target.clone());
                 drill.expect.takeover = None;
                 drill.expect.not_ready = None;
             });
@@ -204,9 +263,9 @@ mod tests {
             messages.push(format!("{name} on {}: {message}", target.as_str()));
         }
         insta::assert_snapshot!(messages.join("\n"));
-        assert_eq!(changed("replace-member", |drill| drill.target = Leader), "");
-        assert_eq!(changed("leader-kill", |drill| drill.target = VipHolder), "");
-        assert_eq!(changed("leader-kill", |drill| drill.target = Minority), "");
+        assert_eq!(changed("replace-member", |drill| drill.target = Some(Leader)), "");
+        assert_eq!(changed("leader-kill", |drill| drill.target = Some(VipHolder)), "");
+        assert_eq!(changed("leader-kill", |drill| drill.target = Some(Minority)), "");
     }
 
     #[test]
@@ -233,7 +292,7 @@ mod tests {
             ("worker-power-off", Fault::PowerOff { stall_ms: Some(30_001) }, "fault.stall_ms"),
             ("leader-power-off", Fault::PowerOff { stall_ms: Some(1) }, "fault.stall_ms"),
         ] {
-            let message = changed(name, |drill| drill.fault = fault.clone());
+            let message = changed(name, |drill| drill.fault = Some(fault.clone()));
             assert!(message.starts_with(&format!("{field}:")), "{fault:?}: {message:?}");
             messages.push(message);
         }
@@ -249,7 +308,7 @@ mod tests {
             ("full-quota", fill(256)),
         ];
         for (name, fault) in fine {
-            assert_eq!(changed(name, |drill| drill.fault = fault.clone()), "", "{fault:?}");
+            assert_eq!(changed(name, |drill| drill.fault = Some(fault.clone())), "", "{fault:?}");
         }
     }
 
@@ -258,7 +317,7 @@ mod tests {
     fn the_database_is_not_filled_beyond_the_disk() {
         let mut messages = Vec::new();
         for room_mib in [257, 4096, u32::MAX] {
-            let message = changed("full-quota", |drill| drill.fault = Fault::FillQuota { room_mib });
+            let message = changed("full-quota", |drill| drill.fault = Some(Fault::FillQuota { room_mib }));
             assert!(message.starts_with("fault.room_mib:"), "{message:?}");
             messages.push(message);
         }
@@ -305,7 +364,7 @@ mod tests {
 
     #[test]
     fn a_fault_that_is_too_short_to_be_confirmed_is_refused() {
-        let held = |name: &str, hold: &str| changed(name, |drill| drill.hold = hold.parse().expect("a bound"));
+        let held = |name: &str, hold: &str| changed(name, |drill| drill.hold = Some(hold.parse().expect("a bound")));
         for name in ["leader-kill", "leader-pause", "leader-freeze", "blackout", "quorum-loss", "cert-expiry", "full-quota"] {
             for hold in ["0 s", "499 ms", "1 latency", "0 grace"] {
                 let hold: ktcw_fault::model::time_bounds::Bound = hold.parse().expect("a bound");
@@ -323,7 +382,7 @@ mod tests {
         {
             assert_eq!(held(name, "0 s"), "", "{name}");
         }
-        assert_eq!(changed("apiserver-kill", |drill| drill.hold = ktcw_fault::model::time_bounds::Bound::seconds(0.0)), "");
+        assert_eq!(changed("apiserver-kill", |drill| drill.hold = Some(ktcw_fault::model::time_bounds::Bound::seconds(0.0))), "");
     }
 
     /// The name becomes part of file names.
@@ -342,7 +401,7 @@ mod tests {
             (&["expect.api_gap"], changed("leader-kill", |drill| drill.expect.api_gap = "1 ms".parse().ok())),
             (&["expect.takeover"], changed("lease-holder-kill", |drill| drill.load.api = false)),
             (&["expect.not_ready", "expect.pods"], changed("kubelet-stop", |drill| drill.load.api = false)),
-            (&["expect.takeover"], changed("lease-holder-kill", |drill| drill.target = FaultTarget::VipHolder)),
+            (&["expect.takeover"], changed("lease-holder-kill", |drill| drill.target = Some(FaultTarget::VipHolder))),
             (&["expect.not_ready"], changed("apiserver-kill", |drill| drill.expect.not_ready = not_ready)),
         ];
         for (fields, message) in &rows {

@@ -2,13 +2,13 @@
 
 use crate::history::attempts::{Attempt, Tally};
 use crate::history::host::merged;
-use crate::history::pods::Frame;
+use crate::history::pods::{Frame, PodState};
 use crate::history::writes::Writes;
 use ktcw_fault::model::clock::{At, Gap};
 use ktcw_model::spec::NodeName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ApplicationHistory {
@@ -27,6 +27,9 @@ pub struct ApplicationHistory {
     pub events: Vec<Note>,
     /// `POD/CONTAINER (STATUS)` → its last lines.
     pub logs: BTreeMap<String, Vec<String>>,
+    /// The ID of a container that has ended during the run → its last lines.
+    #[serde(default)]
+    pub exit_logs: BTreeMap<String, Vec<String>>,
     /// The nodes whose kubelets were restarted before the run, to reset their back-off.
     pub back_off_reset: Vec<NodeName>,
     pub probes_wait: Wait,
@@ -88,8 +91,59 @@ impl ApplicationHistory {
         merged(ours.chain(self.disconnected.iter().copied()).collect())
     }
 
+    /// The replicas of the first read that no final read names, although they should still exist. `may_leave`: see [`Client`].
+    ///
+    /// [`Client`]: crate::file::application::Client
+    pub fn absent_replicas(&self, may_leave: &[String]) -> Vec<&str> {
+        let Writes { first_replicas, reads, .. } = &self.writes;
+        // A replica that was behind in an early read must not get away by vanishing.
+        let has_settled = reads.iter().any(|read| read.is_settled);
+        let named: BTreeSet<&String> =
+            reads.iter().filter(|read| read.is_settled == has_settled).flat_map(|read| read.replicas.keys()).collect();
+        let [before, after] = [self.frames.first(), self.frames.last()].map(|frame| {
+            frame.iter().flat_map(|frame| &frame.pods).filter(|pod| pod.active && pod.owner.is_some()).collect::<Vec<&PodState>>()
+        });
+        // Such as `db-0`, or `db-0.db:5432`.
+        let is_a_pod = |replica: &&str| after.iter().any(|pod| replica.split(['.', ':']).next() == pod.name.split('.').next());
+        let absent = first_replicas.iter().filter(|name| !named.contains(name) && !may_leave.contains(name));
+        let (mut absent, others): (Vec<&str>, Vec<&str>) = absent.map(String::as_str).partition(is_a_pod);
+        // The others may have been scaled away, or have returned with another name or address.
+        let successors = named.iter().filter(|name| !name.is_empty() && !first_replicas.contains(**name)).count();
+        if others.len() > successors + before.len().saturating_sub(after.len()) {
+            absent.extend(others);
+        }
+        absent
+    }
+
     /// All series of a control run, to which the runs with faults are compared.
     pub fn tallies(&self) -> Vec<Tally> {
         (0..self.attempts.len()).map(|series| self.usual(series, At(u64::MAX))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::writes::Read;
+
+    #[test]
+    fn a_replica_may_change_its_name_or_be_scaled_away_but_not_vanish() {
+        let absent = |pods: [&str; 2], reads: [&str; 2]| {
+            let pod = |name: &str| PodState {
+                name: name.to_owned(),
+                owner: Some("db".to_owned()),
+                active: true,
+                ..PodState::default()
+            };
+            let frames = pods.map(|names| Frame { pods: names.split(' ').map(pod).collect(), ..Frame::default() }).to_vec();
+            let [first, replicas] = reads.map(|names| names.split(' ').map(|name| (name.to_owned(), Vec::new())).collect());
+            let writes = Writes { reads: vec![Read { answered: At::ZERO, is_settled: true, replicas }], ..Writes::after(&first) };
+            ApplicationHistory { frames, writes, ..ApplicationHistory::default() }.absent_replicas(&[]).join(" ")
+        };
+        assert_eq!(absent(["a b", "a c"], ["a b", "a c"]), "");
+        assert_eq!(absent(["a b", "a c"], ["a b", "a"]), "b");
+        assert_eq!(absent(["a b", "a b"], ["10.0.0.1 10.0.0.2", "10.0.0.1 10.0.0.3"]), "");
+        assert_eq!(absent(["a b", "a b"], ["10.0.0.1 10.0.0.2", "10.0.0.1"]), "10.0.0.2");
+        assert_eq!(absent(["a b c", "a b"], ["a.db b.db c.db", "a.db"]), "b.db");
     }
 }

@@ -1,5 +1,6 @@
 //! Errors that say whose they are. The verdict depends on that: only the application's own failures can be a FAIL.
 
+use ktcw_fault::model::error::{Cause, FaultError};
 use ktcw_model::sanitize::one_line;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -24,6 +25,16 @@ pub struct Failure {
     /// The last lines that a command of the user has printed. They may repeat a password, so only the terminal gets them.
     #[serde(skip)]
     pub output: String,
+}
+
+impl From<FaultError> for Failure {
+    fn from(error: FaultError) -> Failure {
+        match error.cause {
+            Cause::Ours => Failure::ours(error),
+            Cause::User | Cause::NotApplicable => Failure::user(error),
+            Cause::Unhealthy | Cause::Defect => Failure::application(error),
+        }
+    }
 }
 
 impl Failure {

@@ -18,14 +18,26 @@ pub struct Overload {
     pub time: Gap,
     /// The share of that time in which a thread that wanted to run had to wait, 1 to 100.
     pub waiting_percent: u8,
+    /// The part of `waiting_percent` that the cluster's own workers have caused. A livelock in the application looks like that.
+    #[serde(default)]
+    pub workers_percent: u8,
 }
 
 impl HostHistory {
     /// By how much the host can have delayed work that was going on throughout `period`.
     pub fn delay(&self, period: Gap) -> Duration {
+        self.sum(period, |overload| overload.waiting_percent)
+    }
+
+    /// The part of `delay` that the application cannot have caused. Only this part can excuse an application that never recovers.
+    pub fn foreign_delay(&self, period: Gap) -> Duration {
+        self.sum(period, |overload| overload.waiting_percent.saturating_sub(overload.workers_percent))
+    }
+
+    fn sum(&self, period: Gap, percent: fn(&Overload) -> u8) -> Duration {
         let first = self.overload.partition_point(|overload| overload.time.to <= period.from);
         let within = self.overload[first..].iter().take_while(|overload| overload.time.from < period.to);
-        let waiting = within.map(|overload| overlap(period, &[overload.time]) * u32::from(overload.waiting_percent) / 100);
+        let waiting = within.map(|overload| overlap(period, &[overload.time]) * u32::from(percent(overload)) / 100);
         overlap(period, &self.stalls) + waiting.sum::<Duration>()
     }
 
@@ -61,9 +73,14 @@ mod tests {
     #[test]
     fn only_the_parts_of_stalls_and_overload_inside_a_period_delay_it() {
         let ms = |from: u64, to: u64| Gap { from: At(from * 1000), to: At(to * 1000) };
-        let overload = [(ms(0, 50), 90), (ms(500, 900), 50)].map(|(time, waiting_percent)| Overload { time, waiting_percent });
+        let overload = [(ms(0, 50), 90), (ms(500, 900), 50)].map(|(time, waiting_percent)| Overload {
+            time,
+            waiting_percent,
+            workers_percent: 25,
+        });
         let host = HostHistory { stalls: vec![ms(50, 250), ms(300, 400)], overload: overload.to_vec() };
         assert_eq!(host.delay(ms(100, 700)), Duration::from_millis(150 + 100 + 100));
+        assert_eq!(host.foreign_delay(ms(100, 700)), Duration::from_millis(150 + 100 + 50));
         assert_eq!(host.delay(ms(250, 300)), Duration::ZERO);
         assert!(host.was_starved(ms(100, 700)) && !host.was_starved(ms(400, 1000)));
     }

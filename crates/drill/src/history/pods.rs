@@ -20,12 +20,21 @@ pub struct Frame {
     pub pods: Vec<PodState>,
     /// The owners that say how many replicas they want, by names such as `Deployment/web`.
     pub workloads: BTreeMap<String, Workload>,
+    /// The custom resources above the pods, such as `Cluster/db` → the sum of the sizes in their specification.
+    #[serde(default)]
+    pub resources: BTreeMap<String, usize>,
+    /// A workload or a resource → the topmost resource above it, which is the one that the user edits.
+    #[serde(default)]
+    pub roots: BTreeMap<String, String>,
+    /// A workload with an unfinished rollout, or a resource that says it is not ready → a sentence about that.
+    #[serde(default)]
+    pub incomplete: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Workload {
     pub replicas: usize,
-    /// An operator controls it. Scaling it down is then a reaction of the application, not the user's wish.
+    /// An operator has set `replicas`. Scaling it down is then a reaction of the application, unless the resource has shrunk too.
     pub is_managed: bool,
 }
 
@@ -43,10 +52,46 @@ pub struct PodState {
     /// As in `kubectl get pods`.
     pub status: String,
     pub restarts: i32,
-    /// The last run of a container ended by a signal, as after a failed liveness probe.
-    pub was_killed: bool,
+    /// The previous run of each container that has one.
+    #[serde(default)]
+    pub exits: Vec<Exit>,
     /// The IDs of its running containers.
     pub containers: Vec<String>,
+}
+
+/// How one run of a container has ended.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Exit {
+    /// Its name in the pod.
+    pub container: String,
+    /// containerd's ID of that run.
+    pub id: String,
+    pub code: i32,
+    /// Such as `Error` or `OOMKilled`.
+    pub reason: String,
+}
+
+impl Exit {
+    /// By SIGKILL or SIGTERM, as after a failed liveness probe.
+    pub fn was_killed(&self) -> bool {
+        [137, 143].contains(&self.code) && self.reason != "OOMKilled"
+    }
+
+    /// containerd has found it gone after a boot.
+    pub fn ended_with_its_node(&self) -> bool {
+        self.reason == "Unknown"
+    }
+}
+
+/// The containers that have ended since the first frame, each with the time and the pod of the frame that first shows it.
+pub fn new_exits(frames: &[Frame]) -> Vec<(At, &PodState, &Exit)> {
+    let (mut seen, mut exits) = (BTreeSet::new(), Vec::new());
+    for (index, frame) in frames.iter().enumerate() {
+        for pod in frame.pods.iter().filter(|pod| pod.active && pod.owner.is_some()) {
+            exits.extend(pod.exits.iter().filter(|exit| seen.insert(&exit.id) && index > 0).map(|exit| (frame.at, pod, exit)));
+        }
+    }
+    exits
 }
 
 /// The replicas of one owner at one moment.
@@ -76,7 +121,24 @@ impl Frame {
     }
 
     fn has(&self, owner: &str) -> bool {
-        self.workloads.contains_key(owner) || owner.starts_with("Pod/") && self.pods_of(owner).any(|pod| pod.active)
+        self.workloads.contains_key(owner)
+            || self.resources.contains_key(owner)
+            || owner.starts_with("Pod/") && self.pods_of(owner).any(|pod| pod.active)
+    }
+
+    /// What a run that began now would not judge, because it is broken already: a name → a sentence about it.
+    pub fn broken(&self) -> BTreeMap<String, String> {
+        let wants_pods = |owner: &&String| {
+            self.workloads.get(*owner).map_or_else(|| self.pods_of(owner).any(|pod| pod.active), |workload| workload.replicas > 0)
+        };
+        let down = self.owners().filter(wants_pods).filter(|owner| !self.pods_of(owner).any(|pod| pod.ready));
+        down.map(|owner| (owner.clone(), format!("{owner} has no ready pod"))).chain(self.incomplete.clone()).collect()
+    }
+
+    /// The names of all other owners and resources.
+    pub fn healthy(&self) -> BTreeSet<String> {
+        let broken = self.broken();
+        self.owners().chain(self.resources.keys()).filter(|name| !broken.contains_key(*name)).cloned().collect()
     }
 }
 
@@ -85,6 +147,8 @@ pub struct PodHistory<'a> {
     frames: &'a [Frame],
     /// Owner → its most ready replicas at any time before the first fault.
     before: BTreeMap<&'a str, usize>,
+    /// The workloads and resources that were incomplete at all times before the first fault.
+    incomplete_before: BTreeSet<&'a str>,
     /// Containers that a fault has ended. The API calls their pods ready until the kubelet reports again.
     dead: BTreeSet<&'a str>,
     /// When the user's commands ran.
@@ -94,8 +158,10 @@ pub struct PodHistory<'a> {
 impl<'a> PodHistory<'a> {
     /// `acts`: each injected act, with its time.
     pub fn new(frames: &'a [Frame], first_fault: At, acts: &[(At, &'a Act)], commands: Vec<Gap>) -> PodHistory<'a> {
-        let mut history = PodHistory { frames, before: BTreeMap::new(), dead: BTreeSet::new(), commands };
+        let incomplete_before = frames.iter().take(1).flat_map(|frame| frame.incomplete.keys().map(String::as_str)).collect();
+        let mut history = PodHistory { frames, before: BTreeMap::new(), incomplete_before, dead: BTreeSet::new(), commands };
         for frame in frames.iter().take_while(|frame| frame.at <= first_fault) {
+            history.incomplete_before.retain(|name| frame.incomplete.contains_key(*name));
             // A pod that will finish its work is no replica.
             let stays = |pod: &&PodState| {
                 frames.iter().flat_map(|frame| &frame.pods).all(|later| later.uid != pod.uid || later.owner.is_some())
@@ -132,18 +198,44 @@ impl<'a> PodHistory<'a> {
         self.before.iter().filter(|(_, ready)| **ready == 0).map(|(owner, _)| *owner).collect()
     }
 
+    /// The rollouts and resources of which nothing is expected either.
+    pub fn incomplete_before(&self) -> impl Iterator<Item = &str> {
+        self.incomplete_before.iter().copied()
+    }
+
+    /// By how many replicas the user or an autoscaler has scaled in the resource above this owner.
+    fn scaled_in(&self, owner: &str, frame: &Frame) -> Option<usize> {
+        let first = self.frames.first()?;
+        let root = first.roots.get(owner).map_or(owner, String::as_str);
+        first.resources.get(root)?.checked_sub(*frame.resources.get(root)?).filter(|fewer| *fewer > 0)
+    }
+
+    /// The replicas of a workload that must be ready. Those that an autoscaler has added may still be starting.
+    fn due(&self, owner: &str, frame: &Frame, replicas: usize) -> usize {
+        let last_command = self.commands.iter().map(|command| command.to.plus(COMMAND_LAG)).max().unwrap_or_default();
+        let since = self.during(Gap { from: last_command.min(frame.at), to: frame.at });
+        let sizes = since.iter().filter_map(|frame| Some((frame.workloads.get(owner)?.replicas, frame)));
+        let Some((least, then)) = sizes.rev().min_by_key(|(replicas, _)| *replicas) else { return replicas };
+        // A new replica must not hide an old one that is broken, nor its own crashes.
+        let is_due =
+            |pod: &&PodState| pod.ready || pod.restarts > 0 || then.pods_of(owner).any(|old| old.active && old.name == pod.name);
+        frame.pods_of(owner).filter(|pod| pod.active).filter(is_due).count().max(least).min(replicas)
+    }
+
     fn wanted(&self, owner: &str, frame: &Frame) -> usize {
         let before = self.before.get(owner).copied();
         let was_deleted_by_user = |command: &Gap| {
             let has = |at| self.at(at).is_some_and(|frame| frame.has(owner));
             has(command.from) && !has(command.to.plus(COMMAND_LAG))
         };
-        match (frame.workloads.get(owner), before) {
-            (_, Some(0)) => 0,
-            (Some(workload), before) if workload.is_managed => workload.replicas.max(before.unwrap_or(0)),
-            (Some(workload), _) => workload.replicas,
-            (None, _) if !frame.has(owner) && self.commands.iter().any(was_deleted_by_user) => 0,
-            (None, before) => before.unwrap_or(0),
+        let scaled_in = self.scaled_in(owner, frame);
+        let kept = before.unwrap_or(0).saturating_sub(scaled_in.unwrap_or(0));
+        match frame.workloads.get(owner) {
+            _ if before == Some(0) => 0,
+            Some(workload) if workload.is_managed => self.due(owner, frame, workload.replicas).max(kept),
+            Some(workload) => self.due(owner, frame, workload.replicas),
+            None if !frame.has(owner) && (scaled_in.is_some() || self.commands.iter().any(was_deleted_by_user)) => 0,
+            None => kept,
         }
     }
 
@@ -179,6 +271,14 @@ impl<'a> PodHistory<'a> {
         let last: BTreeMap<String, Replicas> =
             all.filter(|replicas| replicas.ready < replicas.wanted).map(|replicas| (replicas.owner.clone(), replicas)).collect();
         last.into_values().collect()
+    }
+
+    /// The same as sentences, followed by the rollouts and resources that are incomplete at any time in `period`.
+    pub fn problems(&self, period: Gap) -> Vec<String> {
+        let counts = |name: &str| !self.incomplete_before.contains(name) && self.before.get(name) != Some(&0);
+        let incomplete: BTreeMap<_, _> =
+            self.during(period).iter().flat_map(|frame| &frame.incomplete).filter(|(name, _)| counts(name)).collect();
+        self.lacking(period).iter().map(Replicas::to_string).chain(incomplete.into_values().cloned()).collect()
     }
 
     /// The pods whose containers restart in `period`, in their last state.

@@ -15,6 +15,7 @@ use ktcw_fault::model::act::Act;
 use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::clock::{At, Gap};
 use ktcw_fault::model::disk::Stall;
+use ktcw_fault::model::error::{Cause, FaultError};
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::injector::{Environment, Leftover, ObservedProcess, Proof};
 use ktcw_fault::model::script::Script;
@@ -94,6 +95,9 @@ pub struct StepRecord {
     /// The acts of its repair that have cut a node's power, and when they were done.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub power_cycles: Vec<(At, Act)>,
+    /// Why the step could not be done. No further step begins then, but the application must still recover.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<FaultError>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -130,10 +134,15 @@ impl StepRecord {
     pub fn ended(&self) -> At {
         match self.fault {
             // Its injection lasts until the pod is gone, but clients lose the pod at once.
-            Some(Fault::DeletePod {}) => self.inject,
+            Some(Fault::DeletePod { .. }) => self.inject,
             _ if self.script.repair.is_empty() => self.injected,
             _ => self.repaired,
         }
+    }
+
+    /// Why the fault cannot be tried on this cluster, if that is why it has failed.
+    pub fn not_applicable(&self) -> Option<&str> {
+        self.failure.as_ref().filter(|failure| failure.cause == Cause::NotApplicable).map(|failure| failure.message.as_str())
     }
 
     pub fn needs_second_proof(&self, claim: &Claim) -> bool {
@@ -143,7 +152,7 @@ impl StepRecord {
     /// The nodes that should not carry our connections during the step.
     pub fn disturbed_nodes(&self, cluster: &ClusterView) -> BTreeSet<NodeName> {
         // No worker reaches both sides of a partition, and one without the API has outdated Services.
-        let is_partition = self.script.inject.iter().any(|act| matches!(act, Act::Partition { .. }));
+        let is_partition = self.script.inject.iter().any(|act| matches!(act, Act::Partition(_)));
         let workers = cluster.workers.iter().map(|worker| &worker.node).filter(|_| is_partition);
         self.script.inject.iter().filter(|act| act.disturbs_connections()).flat_map(Act::nodes).chain(workers).cloned().collect()
     }
@@ -151,7 +160,7 @@ impl StepRecord {
 
 /// The acts of the steps that have begun, and the power cuts of their repairs, each with its time.
 pub fn injected_acts(steps: &[StepRecord]) -> Vec<(At, &Act)> {
-    let begun = steps.iter().filter(|step| step.inject != At::ZERO);
+    let begun = steps.iter().filter(|step| step.inject != At::ZERO && step.not_applicable().is_none());
     let power_cycles = steps.iter().flat_map(|step| &step.power_cycles).map(|(at, act)| (*at, act));
     begun.flat_map(|step| step.script.inject.iter().map(|act| (step.inject, act))).chain(power_cycles).collect()
 }

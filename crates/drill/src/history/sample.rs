@@ -37,7 +37,7 @@ pub fn leader_kill() -> Record {
     let members: Vec<Endpoint> = (0..3).map(endpoint).collect();
     let nodes: Vec<NodeName> = members.iter().map(|m| m.node.clone()).collect();
     let timing = Timing::native();
-    let script = script(&drill.fault, &nodes[..1], &nodes, &timing, "");
+    let script = script(drill.fault.as_ref().expect("a fault"), &nodes[..1], &nodes, &timing, "");
     let (ops, log) = load();
     let log_revision = log.last().map_or(0, |change| change.revision);
     let claim = Claim::Down { node: nodes[0].clone(), process: Process::Etcd };
@@ -75,7 +75,7 @@ pub fn leader_kill() -> Record {
         nodes: nodes.clone(),
         steps: vec![StepRecord {
             title: "kill etcd on controller-0".to_owned(),
-            fault: Some(drill.fault.clone()),
+            fault: drill.fault.clone(),
             chosen: Chosen { nodes: nodes[..1].to_vec(), pods: Vec::new(), why: "the leader".to_owned() },
             script,
             proofs: vec![look(2015, false), look(4990, true)],
@@ -264,8 +264,8 @@ pub fn power_cut() -> Record {
         events: vec![Note { at: at(11), text: "worker-0: Rebooted".to_owned() }],
         ..ApplicationHistory::default()
     };
-    let script = script(&drill.fault, &nodes, &[], &Timing::native(), "");
-    let (title, fault) = (script.inject[0].to_string(), Some(drill.fault.clone()));
+    let script = script(drill.fault.as_ref().expect("a fault"), &nodes, &[], &Timing::native(), "");
+    let (title, fault) = (script.inject[0].to_string(), drill.fault.clone());
     Record {
         nodes: vec![NodeName::controller(0), NodeName::worker(0), NodeName::worker(1)],
         steps: vec![StepRecord { title, fault, script, inject: at(5), repaired: at(8), ..StepRecord::default() }],

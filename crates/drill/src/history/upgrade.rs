@@ -38,12 +38,12 @@ pub fn drill(name: &str, title: String) -> Drill {
         title,
         story: "The nodes change their versions one at a time. Meanwhile, test clients write to etcd and use the Kubernetes API."
             .to_owned(),
-        fault: Fault::Upgrade {},
-        target: FaultTarget::Everything,
+        fault: Some(Fault::Upgrade {}),
+        target: Some(FaultTarget::Everything),
         // Much slower than in a drill, because this load competes with starting servers for minutes. The writers take turns, so
         // a cluster of three still gets ten writes a second.
         load: Load { interval_ms: 400, api: true, ..Load::default() },
-        hold: Bound::seconds(1.0),
+        hold: Some(Bound::seconds(1.0)),
         expect: Expect::default(),
         min_members: 1,
         min_control_planes: 1,

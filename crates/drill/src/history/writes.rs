@@ -90,10 +90,10 @@ pub struct StaleRead<'a> {
 pub struct Writes {
     /// Value → its number of copies before the run. These values must stay too.
     pub existing: BTreeMap<u64, u8>,
-    /// The values that earlier runs of a chain have added without a clear answer. Each may appear, at any time.
+    /// The replicas that the first read has named.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub undecided: BTreeSet<u64>,
-    /// They add consecutive values, which start above the existing and the undecided ones.
+    pub first_replicas: BTreeSet<String>,
+    /// They add consecutive values, which start above the existing ones.
     pub adds: Vec<Add>,
     /// The reads during the run that succeeded.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -136,28 +136,17 @@ impl Writes {
                 *most = u8::try_from(copies.len()).unwrap_or(u8::MAX).max(*most);
             }
         }
-        Writes { existing, ..Writes::default() }
-    }
-
-    /// The start of a run that follows this one without a restore.
-    pub fn for_next_run(&self) -> Writes {
-        let existing = self.added(Outcome::Ok).map(|value| (value, 1)).chain(self.existing.clone()).collect();
-        Writes { existing, undecided: self.unanswered().collect(), ..Writes::default() }
+        Writes { existing, first_replicas: read.keys().filter(|name| !name.is_empty()).cloned().collect(), ..Writes::default() }
     }
 
     /// The value of the first `add`.
     pub fn first_value(&self) -> u64 {
-        self.existing.keys().next_back().max(self.undecided.last()).map_or(1, |last| last.saturating_add(1))
+        self.existing.keys().next_back().map_or(1, |last| last.saturating_add(1))
     }
 
     /// The values of this run's writes with this outcome, in ascending order.
     fn added(&self, outcome: Outcome) -> impl Iterator<Item = u64> {
         self.adds.iter().zip(self.first_value()..=u64::MAX).filter(move |(add, _)| add.outcome == outcome).map(|(_, value)| value)
-    }
-
-    /// The values of all writes without a clear answer.
-    fn unanswered(&self) -> impl Iterator<Item = u64> {
-        self.undecided.iter().copied().chain(self.added(Outcome::Unknown))
     }
 
     /// Whether the value was acknowledged in this run, or existed before it.
@@ -183,7 +172,7 @@ impl Writes {
             let read = self.interim_reads.iter().find(|read| read.replicas.values().any(|ranges| contains(ranges, value)))?;
             Some((value, Known::Read(read.answered)))
         };
-        let due: Vec<(u64, Known)> = acknowledged.chain(self.unanswered().filter_map(first_read)).collect();
+        let due: Vec<(u64, Known)> = acknowledged.chain(self.added(Outcome::Unknown).filter_map(first_read)).collect();
         let mut stale = Vec::new();
         for read in &self.interim_reads {
             for (replica, ranges) in &read.replicas {
@@ -236,9 +225,7 @@ impl Writes {
     /// Takes linear time for the values of this run.
     fn check_read(&self, read: &Read) -> Findings {
         let first = self.first_value();
-        let existing = self.existing.iter().map(|(&value, &allowed)| (value, Outcome::Ok, allowed));
-        let mut old: Vec<_> = existing.chain(self.undecided.iter().map(|&value| (value, Outcome::Unknown, 1))).collect();
-        old.sort_by_key(|(value, ..)| *value);
+        let old: Vec<_> = self.existing.iter().map(|(&value, &allowed)| (value, Outcome::Ok, allowed)).collect();
         let known = old.len() + self.adds.len();
         let position = |value: u64| match value.checked_sub(first) {
             None => old.binary_search_by_key(&value, |(value, ..)| *value).ok(),
@@ -339,16 +326,6 @@ mod tests {
         assert_eq!(history.stale_reads(), [], "the last two overlap");
         history.interim_reads.push(read(8, &[]));
         assert!(matches!(history.stale_reads()[..], [StaleRead { value: 1, known: Known::Read(At(7)), .. }]));
-    }
-
-    #[test]
-    fn the_next_run_of_a_chain_knows_the_outcomes_of_this_one() {
-        let next = writes(&[Outcome::Unknown, Outcome::Ok, Outcome::Failed, Outcome::Unknown], &[]).for_next_run().for_next_run();
-        assert_eq!(next.first_value(), 5);
-        let check = |values: &[u64]| Writes { reads: writes(&[], &[&[values]]).reads, ..next.clone() }.findings();
-        assert_eq!([check(&[2]), check(&[1, 2, 4])], [Some(Findings::default()), Some(Findings::default())]);
-        let wrong = Findings { lost: vec![2], duplicated: vec![4], unexpected: vec![3], ..Findings::default() };
-        assert_eq!(check(&[3, 4, 4]), Some(wrong));
     }
 
     #[test]

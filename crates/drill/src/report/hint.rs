@@ -59,6 +59,9 @@ fn failed(report: &Report, saved: &str) -> String {
 fn invalid(report: &Report) -> String {
     let cluster = &report.record.environment.cluster;
     match report.judgement.blame {
+        Some(Blame::User) if report.record.steps.iter().any(|step| step.not_applicable().is_some()) => {
+            return "the fault does not apply to the application on this cluster. Choose another fault or target, or add a worker".to_owned();
+        }
         Some(Blame::User) => {
             return "the cause is in the drill file, its commands or its client. Correct that, and repeat the run".to_owned();
         }

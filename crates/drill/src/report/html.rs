@@ -59,7 +59,7 @@ pub fn html(report: &Report) -> Result<String, ReportError> {
     let mut facts = vec![
         ("run", format!("{} · {}", record.run, record.started)),
         ("cluster", format!("{} · {} etcd members", environment.cluster, record.members.len())),
-        ("target", if record.is_control { "none".to_owned() } else { format!("{} ({})", chosen.names(), chosen.why) }),
+        ("target", if chosen.nodes.is_empty() { "none".to_owned() } else { format!("{} ({})", chosen.names(), chosen.why) }),
         ("seed", record.seed.to_string()),
         (
             "versions",
@@ -74,6 +74,7 @@ pub fn html(report: &Report) -> Result<String, ReportError> {
     facts.extend(judgement.etcd.iter().map(|_| ("baseline", describe_baseline(&record.baseline))));
     facts.push(("host", format!("load {:.1} on {} CPUs", environment.host_load, environment.host_cpus)));
     facts.extend(notes(report).map(|note| ("note", note)));
+    facts.extend(report.judgement.restarts.iter().map(|restart| ("restart that no fault caused", restart.with_log())));
     facts.extend(latency(report).map(|what| ("latency", format!("in the limits: {what}"))));
     let check = |check: &Check| CheckRow {
         verdict: if check.waived { "waived".to_owned() } else { check.verdict.to_string() },

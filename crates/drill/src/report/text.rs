@@ -24,11 +24,16 @@ pub fn text(report: &Report, all: bool) -> String {
     let Record { environment, baseline, .. } = record;
     let _ = writeln!(out, "{}", format!("{}{id}: {}", record.drill.name, title(record)).trim_end_matches(": "));
     // A built-in drill has a title that names its fault.
-    if record.drill.id.is_empty() && record.upgrade.is_none() && !record.steps.is_empty() {
-        let _ = writeln!(out, "  fault     {} · hold {}", record.first_step().title, record.drill.hold);
+    if let Some(hold) = &record.drill.hold
+        && record.drill.id.is_empty()
+        && record.upgrade.is_none()
+        && !record.steps.is_empty()
+    {
+        let _ = writeln!(out, "  fault     {} · hold {hold}", record.first_step().title);
     }
     for (index, step) in record.steps.iter().enumerate() {
         let _ = match index {
+            0 if record.drill.fault.is_none() => writeln!(out, "  first     {}", step.title),
             0 => writeln!(out, "  target    {} ({}) · seed {}", step.chosen.names(), step.chosen.why, record.seed),
             _ => writeln!(out, "  then      {}", step.title),
         };
@@ -94,6 +99,9 @@ pub fn text(report: &Report, all: bool) -> String {
     }
     let passed = judgement.checks.iter().filter(|check| check.verdict == Verdict::Pass).count();
     let _ = writeln!(out, "  {passed} of {} checks passed", judgement.checks.len());
+    for restart in &judgement.restarts {
+        let _ = writeln!(out, "  a restart that no fault caused: {}", restart.with_log());
+    }
     let is_down =
         |check: &Check| check.verdict != Verdict::Pass && ["baseline", "recovery", "pods", "client"].contains(&check.id.as_str());
     out.extend(record.application.iter().filter(|_| judgement.checks.iter().any(is_down)).map(|seen| quote_logs(&seen.logs)));

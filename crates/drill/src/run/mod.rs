@@ -4,7 +4,6 @@
 //! Ctrl-C) ends with a repair.
 
 mod baseline;
-pub mod chain;
 mod load_backoff;
 pub mod options;
 pub mod overlap;
@@ -54,7 +53,9 @@ pub async fn run(
         return Ok(phases.record);
     }
     if !phases.record.is_control {
-        phases.announce_targets(Stage::TargetsChosen, &format!("{} targets", drill.name));
+        if drill.fault.is_some() {
+            phases.announce_targets(Stage::TargetsChosen, &format!("{} targets", drill.name));
+        }
         // Write the repair script to the journal before changing anything.
         log.record(&phases.pending(&phases.record.first_step().script.repair))?;
     }
@@ -80,7 +81,7 @@ pub async fn run(
     // A preparation that could not be undone counts as a fault that is still active.
     let mut repaired = repaired.and(tidied);
     if repaired.is_ok() && !record.is_control {
-        // A node that hangs for another reason must not be blamed on the application, nor be passed on to the next run of a chain.
+        // A node that hangs for another reason must not be blamed on the application.
         let checked = undo_leftovers(etcd_cluster, injector, &Scope::AllNodes, &[], &mut Vec::new()).await;
         repaired = checked.map_err(|error| error.to_string());
     }

@@ -3,14 +3,14 @@
 use crate::history::attempts::Tally;
 use crate::history::failure::Failure;
 use crate::history::record::Record;
-use crate::run::chain::Handover;
 use crate::workload::host::Contention;
 use crate::workload::world::Application;
 use ktcw_fault::kube::Kube;
 use ktcw_fault::model::act::Act;
-use ktcw_fault::model::injector::{FaultLogError, InjectError};
+use ktcw_fault::model::error::FaultError;
+use ktcw_fault::model::injector::FaultLogError;
 use ktcw_fault::model::target::NoTarget;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -33,8 +33,8 @@ pub struct Options {
     pub is_control: bool,
     /// This control run also serves other faults, so it runs even if its own would have no effect.
     pub is_shared: bool,
-    /// Set if the run continues from the one before, without a restore.
-    pub handover: Option<Handover>,
+    /// The owners of pods and the resources that worked in the control run. The run begins only when they do.
+    pub healthy: BTreeSet<String>,
     /// What the control run has seen of each probe, and of the client.
     pub control: Vec<Tally>,
     pub contention: Contention,
@@ -72,7 +72,7 @@ pub enum RunError {
     #[error("no fault was injected: found {0}, probably left by an earlier drill")]
     Leftovers(String),
     #[error("no fault was injected: {0}")]
-    Injector(#[from] InjectError),
+    Injector(#[from] FaultError),
     /// The drill names something that the cluster does not have, or the API did not answer.
     #[error("no fault was injected: {0}")]
     Unusable(Failure),

@@ -15,10 +15,12 @@ use ktcw_fault::etcd::{EtcdCluster, PROBE_KEYS, WARM_KEYS};
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::clock::{Clock, human};
 use ktcw_fault::model::injector::{FaultLog, Injector, Pending};
+use ktcw_fault::model::time_bounds::Bound;
 use ktcw_model::spec::NodeName;
 use std::sync::Mutex;
 use std::time::Duration;
 
+/// For a command without a timeout of its own.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The load on etcd and on the API.
@@ -56,12 +58,11 @@ impl<'a> Phases<'a> {
         options: &'a Options,
         found: Prechecked,
     ) -> Phases<'a> {
-        let Prechecked { view, first, no_effect, back_off_reset } = found;
+        let Prechecked { view, first, back_off_reset } = found;
+        let no_effect = first.as_ref().and_then(|first| first.failure.clone()).map(Failure::from);
         // If the fault cannot have an effect, there is nothing to compare a control run with.
         let is_control = options.is_control && no_effect.is_none();
-        let writes = options.handover.as_ref().map(|handover| handover.writes.clone()).unwrap_or_default();
-        let history =
-            ApplicationHistory { control: options.control.clone(), writes, back_off_reset, ..ApplicationHistory::default() };
+        let history = ApplicationHistory { control: options.control.clone(), back_off_reset, ..ApplicationHistory::default() };
         let record = Record {
             run: options.run.clone(),
             started: options.started.to_string(),
@@ -70,7 +71,7 @@ impl<'a> Phases<'a> {
             nodes: etcd_cluster.nodes().into_iter().chain(view.workers.iter().map(|worker| worker.node.clone())).collect(),
             members: etcd_cluster.members.clone(),
             before: view,
-            steps: Vec::from_iter((!is_control).then_some(first)),
+            steps: Vec::from_iter(first.filter(|_| !is_control)),
             application: options.application.as_ref().map(|_| history),
             aborted: no_effect,
             ..Record::new(drill, etcd_cluster.environment.clone())
@@ -123,11 +124,11 @@ impl<'a> Phases<'a> {
     }
 
     /// Runs a command of the drill file. Only the terminal gets its output.
-    pub async fn run_command(&self, title: &str, command: &str) -> Result<(), Failure> {
+    pub async fn run_command(&self, title: &str, command: &str, timeout: Option<&Bound>) -> Result<(), Failure> {
+        let timeout = timeout.map_or(COMMAND_TIMEOUT, |timeout| timeout.of(&self.record.environment.timing));
         self.report_progress(&format!("run {title}"));
         let application = self.options.application.as_ref().ok_or_else(|| Failure::ours("there is no shell"))?;
-        let result =
-            application.run_command(command, COMMAND_TIMEOUT).await.map_err(|failure| failure.during(format!("{title} failed")));
+        let result = application.run_command(command, timeout).await.map_err(|failure| failure.during(format!("{title} failed")));
         result.inspect_err(|failure| (self.options.progress)(Stage::Other, &failure.with_its_output()))
     }
 

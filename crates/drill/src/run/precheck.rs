@@ -8,12 +8,11 @@ use crate::history::attempts::STEADY;
 use crate::history::failure::{Blame, Failure};
 use crate::history::pods::Frame;
 use crate::history::record::{StallRecord, StepRecord};
-use crate::run::chain::nodes_in_back_off;
 use crate::run::options::{Options, RunError, Stage};
 use crate::workload::application::await_working;
 use crate::workload::world::Application;
 use futures::future::try_join_all;
-use ktcw_fault::choose::{check_size, choose};
+use ktcw_fault::choose::choose;
 use ktcw_fault::etcd::{EtcdCluster, disagreement, list_alarms, statuses, views};
 use ktcw_fault::kinds::Scene;
 use ktcw_fault::kinds::disk::volumes_elsewhere;
@@ -22,6 +21,7 @@ use ktcw_fault::kinds::restore::{SNAPSHOT, ensure_restorable};
 use ktcw_fault::kube::{Kube, KubeView};
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::disk::DataDisk;
+use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::injector::{Injector, Scope};
 use ktcw_fault::model::target::{Chosen, FaultTarget, NoTarget};
@@ -30,6 +30,7 @@ use ktcw_model::cluster_time::{describe, sleep};
 use ktcw_model::spec::NodeName;
 use ktcw_model::wait;
 use ktcw_model::wait::Readiness;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How long Kubernetes may take to become healthy. A scheduler that lost its lease in the previous drill exits only some seconds later,
@@ -40,9 +41,8 @@ pub(super) const RECHECK_ELECTIONS: u32 = 10;
 
 pub struct Prechecked {
     pub view: ClusterView,
-    pub first: StepRecord,
-    /// Why the first fault would have no effect.
-    pub no_effect: Option<Failure>,
+    /// The first fault, with a failure if it would have no effect. `None`: the drill has none.
+    pub first: Option<StepRecord>,
     /// See `ApplicationHistory`.
     pub back_off_reset: Vec<NodeName>,
 }
@@ -56,10 +56,6 @@ pub async fn precheck(
 ) -> Result<Prechecked, RunError> {
     // The search waits up to a boot timeout for VMs that do not respond, so the health is checked and reported meanwhile.
     let no_leftovers = async {
-        // The run before has passed, which includes this check.
-        if options.handover.is_some() {
-            return Ok(());
-        }
         (options.progress)(Stage::Precheck, "checking for leftovers of earlier drills");
         injector.leftovers(&Scope::AllNodes).await?.first().map_or(Ok(()), |left| Err(RunError::Leftovers(left.to_string())))
     };
@@ -69,7 +65,7 @@ pub async fn precheck(
     if let Some(application) = &options.application {
         let frame = await_application(application.as_ref(), drill, etcd_cluster, options).await?;
         if !options.is_control {
-            back_off_reset.extend(nodes_in_back_off(drill, &frame, options.handover.as_ref()));
+            back_off_reset.extend(nodes_in_back_off(drill, &frame));
         }
         if !back_off_reset.is_empty() {
             let acts: Vec<Act> = back_off_reset.iter().map(|node| Act::ResetBackOff { node: node.clone() }).collect();
@@ -80,25 +76,38 @@ pub async fn precheck(
             await_application(application.as_ref(), drill, etcd_cluster, options).await?;
         }
         check_optional_steps(application.as_ref(), drill, &view).await?;
-        view.pods = application.pods(drill.target.selector().unwrap_or_default()).await.map_err(RunError::Unusable)?;
+        view.pods = application
+            .pods(drill.target.as_ref().and_then(FaultTarget::selector).unwrap_or_default())
+            .await
+            .map_err(RunError::Unusable)?;
     }
     // The pods and roles of later faults may not exist yet.
     for (fault, target) in drill.faults() {
-        check_size(&drill.request(fault, target), view.members.len(), view.control_planes.len(), view.workers.len())?;
         if matches!(target, FaultTarget::Node(_) | FaultTarget::AllWorkers) {
             choose(&drill.request(fault, target), &view, options.seed)?;
         }
     }
-    let first = plan(drill, (&drill.fault, &drill.target), &view, etcd_cluster, options)?;
-    ensure_fill_fits(&drill.name, &drill.fault, view.database_size(), etcd_cluster.quota_mib)?;
-    if matches!(drill.fault, Fault::Restore {}) {
+    drill.check_size(view.members.len(), view.control_planes.len(), view.workers.len())?;
+    let Some((fault, target, hold)) = drill.first_fault() else { return Ok(Prechecked { view, first: None, back_off_reset }) };
+    let mut first = plan(drill, (fault, target), &view, etcd_cluster, options)?;
+    ensure_fill_fits(&drill.name, fault, view.database_size(), etcd_cluster.quota_mib)?;
+    if matches!(fault, Fault::Restore {}) {
         ensure_restorable(&drill.name, view.database_size(), injector.restore_space(&first.chosen.nodes).await?)?;
     }
     if drill.watches_etcd() {
         injector.begin().await?;
     }
-    let no_effect = check_effect(&first, &view, options).await.err().filter(|_| !options.is_shared);
-    Ok(Prechecked { view, first, no_effect, back_off_reset })
+    let hold = hold.of(&etcd_cluster.environment.timing);
+    first.failure = check_effect(&first, hold, &view, options).await.err().filter(|_| !options.is_shared);
+    Ok(Prechecked { view, first: Some(first), back_off_reset })
+}
+
+/// A kubelet waits longer after each restart of a container, and forgets that only after ten minutes. Without a reset of these nodes,
+/// each run of a series would be slower than the one before. A power cut resets the back-off by itself.
+fn nodes_in_back_off(drill: &Drill, frame: &Frame) -> BTreeSet<NodeName> {
+    let matters = drill.faults().any(|(fault, _)| !fault.kind().profile().is_some_and(|profile| profile.cuts_power));
+    let restarted = frame.pods.iter().filter(|pod| matters && pod.ready && pod.restarts > 0);
+    restarted.filter_map(|pod| NodeName::parse(&pod.node).ok()).collect()
 }
 
 /// An optional fault may be left out because of an earlier one, but not because of a mistake in its target.
@@ -149,14 +158,17 @@ fn plan_stall(drill: &Drill, fault: &Fault, chosen: &Chosen, view: &ClusterView)
 }
 
 /// Fails if the fault would prove nothing on these targets, or destroy the user's work.
-pub(super) async fn check_effect(step: &StepRecord, view: &ClusterView, options: &Options) -> Result<(), Failure> {
+pub(super) async fn check_effect(
+    step: &StepRecord,
+    hold: Duration,
+    view: &ClusterView,
+    options: &Options,
+) -> Result<(), FaultError> {
     let StepRecord { fault: Some(fault), chosen, .. } = step else { return Ok(()) };
-    fault.kind().applies(chosen, view).map_err(Failure::user)?;
-    match (fault, &options.application) {
-        (Fault::Drain {}, Some(application)) => {
-            try_join_all(chosen.nodes.iter().map(|node| application.check_drain(node))).await.map(drop)
-        }
-        _ => Ok(()),
+    fault.kind().applies(chosen, view)?;
+    match &options.application {
+        Some(application) => application.check_harm(fault, chosen, hold).await,
+        None => Ok(()),
     }
 }
 
@@ -173,7 +185,7 @@ async fn await_application(
         let line = format!("the application does not work; waiting up to {}: {}", describe(deadline), problem.with_its_output());
         (options.progress)(Stage::Other, &line);
     };
-    match await_working(application, drill, timing, deadline, say).await {
+    match await_working(application, drill, timing, &options.healthy, deadline, say).await {
         Ok(frame) => Ok(frame),
         Err(failure) if failure.blame == Blame::User => Err(RunError::Unusable(failure)),
         Err(failure) => Err(RunError::ApplicationDown { failure, logs: application.logs().await }),
@@ -191,12 +203,13 @@ pub async fn recheck(
 ) -> Result<ClusterView, String> {
     let timeout = etcd_cluster.environment.timing.election() * RECHECK_ELECTIONS;
     let mut now = view.clone();
-    let holders = |seen: &KubeView| match target_role(&drill.target) {
+    let role = || drill.target.as_ref().map_or(TargetRole::Nothing, target_role);
+    let holders = |seen: &KubeView| match role() {
         TargetRole::Lease(lease) if !seen.lease_holders.contains_key(lease) => Some(format!("the lease {lease} has no holder")),
         TargetRole::VirtualAddress if seen.vip_holder.is_none() => Some("no node holds the VIP".to_owned()),
         _ => None,
     };
-    match (target_role(&drill.target), kube) {
+    match (role(), kube) {
         (TargetRole::Leadership, _) => {
             let look = || {
                 let seen = ClusterView { members: members(), ..ClusterView::default() };
@@ -210,7 +223,7 @@ pub async fn recheck(
             let look = || async {
                 match kube.view().await {
                     Ok(seen) => holders(&seen).map_or_else(|| Readiness::Ready(seen), Readiness::NotYet),
-                    Err(error) => Readiness::NotYet(error),
+                    Err(error) => Readiness::NotYet(error.message),
                 }
             };
             let waited = wait::until("the lease or virtual IP to have one holder", timeout, Duration::from_secs(1), |_| (), look);
@@ -241,7 +254,7 @@ async fn healthy_members(etcd_cluster: &EtcdCluster) -> Result<Vec<MemberView>, 
     if let Some(why) = etcd_problem(&view).map(|problem| problem.to_string()).or_else(|| disagreement(etcd_cluster, &statuses)) {
         return Err(why);
     }
-    match list_alarms(etcd_cluster).await?.first() {
+    match list_alarms(etcd_cluster).await.map_err(|error| error.message)?.first() {
         Some((id, alarm)) => Err(format!("etcd member {id} has raised the alarm {alarm}")),
         None => Ok(view.members),
     }
@@ -253,7 +266,7 @@ async fn healthy_kubernetes(kube: &dyn Kube, on_problem: impl FnMut(&str)) -> Re
         match kube.view().await {
             Ok(view) if view.unready.is_empty() => Readiness::Ready(view),
             Ok(view) => Readiness::NotYet(view.unready.join("; ")),
-            Err(error) => Readiness::NotYet(error),
+            Err(error) => Readiness::NotYet(error.message),
         }
     };
     let waited = wait::until("all API servers and nodes to be ready", HEALTH_TIMEOUT, Duration::from_secs(1), on_problem, look);

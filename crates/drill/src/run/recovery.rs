@@ -52,7 +52,7 @@ impl Phases<'_> {
         let pods_are_steady = |history: &ApplicationHistory| {
             let last = Gap { from: history.last_frame_at.minus(STEADY), to: At(u64::MAX) };
             let pods = self.record.pod_history(&history.frames);
-            last.from >= ended && pods.lacking(last).is_empty() && pods.restarted(last).is_empty()
+            last.from >= ended && pods.problems(last).is_empty() && pods.restarted(last).is_empty()
         };
 
         let limit = self.drill.recovery_limit(timing);
@@ -66,9 +66,9 @@ impl Phases<'_> {
         }
         let pods_limit = self.drill.recovery.pods.of(timing);
         let now = Gap { from: self.clock.now(), to: self.clock.now() };
-        let lacking = self.record.pod_history(&load.history().frames).lacking(now);
-        if !lacking.is_empty() {
-            self.report_progress(&format!("waiting up to {}: {}", describe(pods_limit), examples(&lacking)));
+        let problems = self.record.pod_history(&load.history().frames).problems(now);
+        if !problems.is_empty() {
+            self.report_progress(&format!("waiting up to {}: {}", describe(pods_limit), examples(&problems)));
         }
         let pods_wait = self.wait(load, self.clock.now(), pods_limit + STEADY, pods_are_steady).await;
         load.history().pods_wait = pods_wait;
@@ -86,11 +86,12 @@ impl Phases<'_> {
             }
             let waited = Gap { from, to: self.clock.now() };
             if waited.length() >= limit {
-                let taken = self.host.history().delay(waited) + overlap(waited, &load.history().disconnected);
-                if waited.length() >= limit + taken {
+                let (host, needed) = (self.host.history(), limit + overlap(waited, &load.history().disconnected));
+                if waited.length() >= needed + host.delay(waited) {
                     return Wait::TimedOut;
                 } else if waited.length() >= limit * MAX_WAIT_FACTOR {
-                    return Wait::Starved;
+                    // The workers' own load has extended the wait, but must not excuse a livelock.
+                    return if waited.length() >= needed + host.foreign_delay(waited) { Wait::TimedOut } else { Wait::Starved };
                 }
             }
             sleep(POLL).await;

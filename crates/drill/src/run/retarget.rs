@@ -4,11 +4,11 @@
 
 use crate::check::etcd::figures::silence;
 use crate::check::etcd::targets::{TargetChange, TargetRole, members_between, target_changed, target_role};
-use crate::history::failure::Failure;
 use crate::history::record::StepRecord;
 use crate::run::options::Stage;
 use crate::run::phases::{Phases, Running};
 use crate::run::precheck::{RECHECK_ELECTIONS, check_effect, plan, recheck};
+use ktcw_fault::model::error::FaultError;
 use ktcw_fault::model::fault::{Fault, Sides};
 use ktcw_fault::model::profile::Effect;
 use ktcw_fault::model::target::{FaultTarget, NoTarget};
@@ -26,6 +26,7 @@ impl Phases<'_> {
     /// Measures the baseline until the targets match the drill's rule at its end. The error says why no fault was injected.
     pub(super) async fn confirm_target(&mut self) -> Result<(), String> {
         let not_injected = |why: String| format!("no fault was injected: {why}");
+        let (fault, target, _) = self.drill.first_fault().ok_or_else(|| not_injected("the drill has none".to_owned()))?;
         let mut choices = 1;
         loop {
             self.baseline().await?;
@@ -33,13 +34,13 @@ impl Phases<'_> {
             let view = recheck(self.drill, &self.etcd_cluster, kube, &self.record.before, members).await.map_err(not_injected)?;
             self.record.before = view;
             let first = self.record.first_step();
-            let Some(why) = target_changed(&self.drill.target, &first.chosen.nodes, &self.record.before) else { return Ok(()) };
+            let Some(why) = target_changed(target, &first.chosen.nodes, &self.record.before) else { return Ok(()) };
             // A preparation was made for the first target only. It is undone at the end of the run.
             if choices == MAX_CHOICES || !first.script.prepare.is_empty() {
                 return Err(not_injected(why.to_string()));
             }
             choices += 1;
-            self.choose_new_target(&why).map_err(|error| not_injected(error.to_string()))?;
+            self.choose_new_target((fault, target), &why).map_err(|error| not_injected(error.to_string()))?;
         }
     }
 
@@ -52,9 +53,9 @@ impl Phases<'_> {
     }
 
     /// Chooses other targets by the same rule and seed.
-    fn choose_new_target(&mut self, why: &TargetChange) -> Result<(), NoTarget> {
+    fn choose_new_target(&mut self, rule: (&Fault, &FaultTarget), why: &TargetChange) -> Result<(), NoTarget> {
         let Phases { drill, options, .. } = *self;
-        self.record.steps = vec![plan(drill, (&drill.fault, &drill.target), &self.record.before, &self.etcd_cluster, options)?];
+        self.record.steps = vec![plan(drill, rule, &self.record.before, &self.etcd_cluster, options)?];
         self.announce_targets(Stage::TargetsChanged, &format!("{why}; {} now targets", drill.name));
         if let Some(running) = &self.running {
             running.load.prefer_member(self.untargeted_member());
@@ -63,31 +64,31 @@ impl Phases<'_> {
     }
 
     /// Plans a fault for the cluster as it is now. Waits for an election that an earlier fault has caused.
-    pub(super) async fn plan_now(&self, fault: &Fault, target: &FaultTarget) -> Result<StepRecord, Failure> {
+    pub(super) async fn plan_now(&self, fault: &Fault, target: &FaultTarget, hold: Duration) -> Result<StepRecord, FaultError> {
         let may_wait = target_role(target) != TargetRole::Nothing;
         let end = self.clock.now().plus(self.etcd_cluster.environment.timing.election() * RECHECK_ELECTIONS);
         loop {
             let view = self.view_for(fault, target).await?;
             match plan(self.drill, (fault, target), &view, &self.etcd_cluster, self.options) {
-                Ok(step) => return check_effect(&step, &view, self.options).await.map(|()| step),
+                Ok(step) => return check_effect(&step, hold, &view, self.options).await.map(|()| step),
                 Err(_) if may_wait && self.clock.now() < end => sleep(Duration::from_millis(100)).await,
-                Err(no_target) => return Err(Failure::user(no_target)),
+                Err(no_target) => return Err(FaultError::unhealthy(no_target)),
             }
         }
     }
 
     /// Asks the API only for what the fault needs, because an earlier fault may have stopped it.
-    pub(super) async fn view_for(&self, fault: &Fault, target: &FaultTarget) -> Result<ClusterView, Failure> {
+    pub(super) async fn view_for(&self, fault: &Fault, target: &FaultTarget) -> Result<ClusterView, FaultError> {
         let mut view = ClusterView { members: self.members_now(), ..self.record.before.clone() };
         if let (TargetRole::Lease(_) | TargetRole::VirtualAddress, Some(kube)) = (target_role(target), &self.options.kube) {
-            view = kube.view().await.map_err(Failure::ours)?.complete(view);
+            view = kube.view().await.map_err(FaultError::ours)?.complete(view);
         }
         if let Some(application) = &self.options.application
             && (target.needs_pods()
                 || *target == FaultTarget::Worker
-                || matches!(fault, Fault::Partition { from } if *from != Sides::Api))
+                || matches!(fault, Fault::Partition { from, .. } if *from != Sides::Api))
         {
-            view.pods = application.pods(target.selector().unwrap_or_default()).await?;
+            view.pods = application.pods(target.selector().unwrap_or_default()).await.map_err(FaultError::ours)?;
         } else if let Some(application) = self.options.application.as_ref().filter(|_| self.depends_on_volumes(fault))
             && let Ok(Ok(pods)) = timeout(REFRESH_TIMEOUT, application.pods("")).await
             && !pods.is_empty()

@@ -87,7 +87,7 @@ const PUT: Duration = Duration::from_millis(2);
 /// The drill with the shortest possible times.
 fn leader_kill() -> Drill {
     let mut drill = find("leader-kill").expect("there");
-    drill.hold = "10 latency".parse().expect("a bound");
+    drill.hold = Some("10 latency".parse().expect("a bound"));
     drill.load.baseline = "0.2 s".parse().expect("a bound");
     drill
 }
@@ -170,14 +170,14 @@ async fn a_fault_is_held_as_long_as_the_limits_of_its_checks() {
     let record = run(&leader_kill(), &etcd_cluster, &vms, &log, &options).await.expect("a record");
     let timing = &record.environment.timing;
     assert!(timing.latency_ms >= 30 && timing.latency_ms > etcd_cluster.environment.timing.latency_ms, "{timing:?}");
-    let hold = record.drill.hold.of(timing);
+    let hold = record.drill.hold.as_ref().expect("a hold").of(timing);
     let reported: Vec<Stage> =
         heard.lock().expect("free").iter().filter(|stage| matches!(stage, Stage::Hold(_))).cloned().collect();
     assert_eq!(reported, [Stage::Hold(hold)]);
     assert!(record.marks.repair.since(record.marks.proven) >= hold);
     // The timers are only for a run that has died. They must not fire during a normal run.
     let armed = vms.armed().expect("armed");
-    assert_eq!(armed, dead_man_timeout(&record.drill.hold, &record.first_step().script, timing));
+    assert_eq!(armed, dead_man_timeout(record.drill.hold.as_ref().expect("a hold"), &record.first_step().script, timing));
     assert!(armed > record.marks.repair.since(record.marks.inject) && armed >= hold + Duration::from_secs(30), "{armed:?}");
 }
 

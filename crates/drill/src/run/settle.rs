@@ -66,7 +66,7 @@ impl Phases<'_> {
             }
             Ok(()) => (),
             // Continue: a cluster that does not recover is a result of the drill.
-            Err(why) => self.report_progress(&why),
+            Err(why) => self.report_progress(&why.message),
         }
     }
 
@@ -110,7 +110,7 @@ impl Phases<'_> {
             match kube.unready().await {
                 Ok(unready) if unready.is_empty() => (),
                 Ok(unready) => return Readiness::NotYet(unready.join("; ")),
-                Err(error) => return Readiness::NotYet(error),
+                Err(error) => return Readiness::NotYet(error.message),
             }
             let now = if killed_pods.is_empty() { vec![] } else { kube.pods().await.unwrap_or_default() };
             let restarted = |pod: &&ObservedPod| now.iter().any(|n| n.uid == pod.uid && n.restarts > pod.restarts);

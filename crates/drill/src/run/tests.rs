@@ -15,7 +15,8 @@ use ktcw_fault::inject::repair::{RepairError, repair};
 use ktcw_fault::kinds::script;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::clock::At;
-use ktcw_fault::model::injector::{Environment, InjectError, Leftover, MemoryLog, Pending, Proof, Scope};
+use ktcw_fault::model::error::FaultError;
+use ktcw_fault::model::injector::{Environment, Leftover, MemoryLog, Pending, Proof, Scope};
 use ktcw_fault::model::script::Script;
 use ktcw_fault::model::target::Chosen;
 use ktcw_fault::model::time_bounds::Timing;
@@ -41,39 +42,39 @@ fn node() -> NodeName {
 }
 
 impl Injector for Node {
-    fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), InjectError>> {
+    fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), FaultError>> {
         async move {
             if is(&self.silent) {
-                return Err(InjectError::Act { act: act.to_string(), reason: "timed out after 30 s".to_owned() });
+                return Err(FaultError::ours("timed out after 30 s").performing(act));
             }
             self.cut.store(false, Ordering::SeqCst);
             Ok(())
         }
         .boxed()
     }
-    fn prove<'a>(&'a self, claim: &'a ktcw_fault::model::claim::Claim) -> BoxFuture<'a, Result<Proof, InjectError>> {
+    fn prove<'a>(&'a self, claim: &'a ktcw_fault::model::claim::Claim) -> BoxFuture<'a, Result<Proof, FaultError>> {
         let reason = "not supported".to_owned();
-        async move { Err(InjectError::Look { what: claim.to_string(), reason }) }.boxed()
+        async move { Err(FaultError::ours(reason).checking(claim)) }.boxed()
     }
-    fn arm<'a>(&'a self, _: &'a [Act], _: Duration) -> BoxFuture<'a, Result<(), InjectError>> {
+    fn arm<'a>(&'a self, _: &'a [Act], _: Duration) -> BoxFuture<'a, Result<(), FaultError>> {
         async { Ok(()) }.boxed()
     }
     /// The node responds again at this point, so disarming after a failed repair would remove the timer.
-    fn disarm<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<(), InjectError>> {
+    fn disarm<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<(), FaultError>> {
         async move {
             self.armed.store(false, Ordering::SeqCst);
             Ok(())
         }
         .boxed()
     }
-    fn leftovers<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, InjectError>> {
+    fn leftovers<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>> {
         let rules = Leftover { node: node(), what: "packet rules".to_owned(), undo: Act::Uncut { node: node() } };
         async move { Ok(if is(&self.cut) { vec![rules] } else { vec![] }) }.boxed()
     }
-    fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, InjectError>> {
+    fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, FaultError>> {
         async { Ok(vec![]) }.boxed()
     }
-    fn incarnation<'a>(&'a self, _: &'a NodeName) -> BoxFuture<'a, Result<String, InjectError>> {
+    fn incarnation<'a>(&'a self, _: &'a NodeName) -> BoxFuture<'a, Result<String, FaultError>> {
         async { Ok("one".to_owned()) }.boxed()
     }
 }
@@ -95,13 +96,13 @@ fn etcd_cluster() -> EtcdCluster {
 fn cut() -> (Drill, Chosen, Script) {
     let drill = find("isolate-leader").expect("in the catalogue");
     let members: Vec<NodeName> = (0..3).map(NodeName::controller).collect();
-    let script = script(&drill.fault, &members[..1], &members, &Timing::native(), "");
+    let script = script(drill.fault.as_ref().expect("a fault"), &members[..1], &members, &Timing::native(), "");
     (drill, Chosen { nodes: vec![node()], pods: Vec::new(), why: "leads".to_owned() }, script)
 }
 
 fn before(chosen: Chosen, script: Script) -> Prechecked {
     let first = StepRecord { chosen, script, ..StepRecord::default() };
-    Prechecked { view: ClusterView::default(), first, no_effect: None, back_off_reset: Vec::new() }
+    Prechecked { view: ClusterView::default(), first: Some(first), back_off_reset: Vec::new() }
 }
 
 fn options() -> Options {
@@ -191,8 +192,11 @@ async fn a_cluster_that_did_not_recover_gets_no_second_timeout() {
 #[test]
 fn the_dead_man_timer_grows_with_the_election_timeout() {
     let (drill, _, script) = cut();
-    let margin =
-        |timing: &Timing| dead_man_timeout(&drill.hold, &script, timing) - drill.hold.of(timing) - script.allowance(timing);
+    let margin = |timing: &Timing| {
+        dead_man_timeout(drill.hold.as_ref().expect("a hold"), &script, timing)
+            - drill.hold.as_ref().expect("a hold").of(timing)
+            - script.allowance(timing)
+    };
     let native = Timing::native();
     let slow = Timing { election_ms: 5000, ..native.clone() };
     assert_eq!(margin(&native), Duration::from_secs(40));

@@ -10,8 +10,8 @@ use crate::run::overlap::can_hit;
 use crate::run::phases::Phases;
 use crate::run::precheck::{check_effect, plan};
 use crate::workload::etcd_keys::read_prefix;
-use futures::FutureExt as _;
 use futures::future::{LocalBoxFuture, Shared, join_all, try_join_all};
+use futures::{FutureExt as _, TryFutureExt as _};
 use ktcw_fault::inject::repair::{disarm_if_repaired, leftovers, undo};
 use ktcw_fault::inject::{PROOF_TIMEOUT, await_proof, perform, stall_for};
 use ktcw_fault::injected::{is_needless_after_power_cut, share_a_repair};
@@ -19,8 +19,9 @@ use ktcw_fault::model::act::Act;
 use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::clock::{At, Clock};
 use ktcw_fault::model::disk::DataDisk;
+use ktcw_fault::model::error::{Cause, FaultError};
 use ktcw_fault::model::fault::Fault;
-use ktcw_fault::model::injector::{InjectError, Injector, Leftover, Scope};
+use ktcw_fault::model::injector::{Injector, Leftover, Scope};
 use ktcw_fault::model::script::Script;
 use ktcw_fault::model::target::FaultTarget;
 use ktcw_fault::model::time_bounds::{Bound, Timing};
@@ -57,6 +58,12 @@ impl From<Failure> for Stop {
     }
 }
 
+impl From<FaultError> for Stop {
+    fn from(error: FaultError) -> Stop {
+        Stop::Failed(error.into())
+    }
+}
+
 /// What a timeline adds to the record.
 pub(super) struct Done {
     steps: Vec<StepRecord>,
@@ -78,7 +85,7 @@ impl Done {
     }
 }
 
-type Performing<'a> = Shared<LocalBoxFuture<'a, Result<(), InjectError>>>;
+type Performing<'a> = Shared<LocalBoxFuture<'a, Result<(), FaultError>>>;
 
 pub(super) struct Timeline<'a> {
     phases: &'a Phases<'a>,
@@ -110,7 +117,8 @@ impl<'a> Timeline<'a> {
         *time(&mut self.steps.borrow_mut()[index]) = self.phases.clock.now();
     }
 
-    /// Ends at the first error. In every case, `repair` must follow.
+    /// Ends at the first error. A step that the application may have made impossible is no error: it records its failure, and the active
+    /// faults run to their end. In every case, `repair` must follow.
     pub async fn run(&self) -> Result<(), Stop> {
         let Phases { drill, record, .. } = self.phases;
         if record.is_control {
@@ -120,13 +128,24 @@ impl<'a> Timeline<'a> {
             sleep(length).await;
             return Ok(());
         }
+        let later = try_join_all(drill.later_steps().map(|step| self.later(step))).map_ok(drop);
+        let Some((fault, target, hold)) = drill.first_fault() else { return later.await };
         // Containers may have restarted during the baseline. Other targets have just been confirmed.
-        if drill.target.needs_pods() || self.phases.depends_on_volumes(&drill.fault) && !drill.watches_etcd() {
-            self.steps.replace(vec![self.phases.plan_now(&drill.fault, &drill.target).await?]);
+        if target.needs_pods() || self.phases.depends_on_volumes(fault) && !drill.watches_etcd() {
+            self.steps.replace(vec![self.phases.plan_now(fault, target, hold.of(self.timing())).await?]);
         }
-        self.inject(0, &drill.hold).await?;
-        let later = try_join_all(drill.schedule().into_iter().skip(1).map(|step| self.later(step)));
-        tokio::try_join!(biased; self.hold(0, &drill.hold), later).map(drop)
+        self.inject(0, hold).await?;
+        tokio::try_join!(biased; self.hold(0, hold), later).map(drop)
+    }
+
+    /// Returns its index.
+    fn add(&self, step: StepRecord) -> usize {
+        self.steps.borrow_mut().push(step);
+        self.steps.borrow().len() - 1
+    }
+
+    fn has_failed_step(&self) -> bool {
+        self.steps.borrow().iter().any(|step| step.failure.is_some())
     }
 
     async fn later(&self, step: Step) -> Result<(), Stop> {
@@ -134,15 +153,12 @@ impl<'a> Timeline<'a> {
         let Step { at, action } = step;
         let due = self.phases.clock.now().plus(at.of(self.timing()));
         sleep(at.of(self.timing()) - lead_time).await;
-        let add = |step| {
-            self.steps.borrow_mut().push(step);
-            self.steps.borrow().len() - 1
-        };
         match action {
+            Action::Fault { .. } if self.has_failed_step() => {}
             Action::Fault { fault, target, hold, is_optional } => {
                 let plan = async || match is_optional {
-                    true => self.plan_optional(&fault, target.clone()).await,
-                    false => self.phases.plan_now(&fault, &target).await.map(Some),
+                    true => self.plan_optional(&fault, target.clone(), hold.of(self.timing())).await,
+                    false => self.phases.plan_now(&fault, &target, hold.of(self.timing())).await.map(Some),
                 };
                 let mut step = plan().await;
                 // The target may not exist yet, or have no disk to stall.
@@ -150,26 +166,55 @@ impl<'a> Timeline<'a> {
                     sleep(due.since(self.phases.clock.now())).await;
                     step = plan().await;
                 }
-                let Some(index) = step?.map(add) else {
-                    self.phases
-                        .report_progress(&format!("leaving out the optional fault at {at}, which can reach no replica now"));
-                    return Ok(());
-                };
-                self.inject(index, &hold).await?;
-                self.hold(index, &hold).await
+                match step {
+                    Ok(Some(step)) => {
+                        let index = self.add(step);
+                        self.inject(index, &hold).await?;
+                        self.hold(index, &hold).await?;
+                    }
+                    Ok(None) => self
+                        .phases
+                        .report_progress(&format!("leaving out the optional fault at {at}, which can reach no replica now")),
+                    Err(error) if error.cause == Cause::Ours => return Err(error.into()),
+                    Err(error) => {
+                        let (title, failure) =
+                            (format!("the fault at {at}"), error.performing(format!("begin the fault at {at}")));
+                        self.phases.report_progress(&failure.message);
+                        self.add(StepRecord { title, fault: Some(fault), failure: Some(failure), ..StepRecord::default() });
+                    }
+                }
             }
-            Action::Command { text, name } => {
+            Action::Command { text, name, timeout } => {
                 let title = name.map_or_else(|| format!("the command at {at}"), |name| one_line(&name));
-                let index = add(StepRecord { title: title.clone(), inject: self.phases.clock.now(), ..StepRecord::default() });
-                self.phases.run_command(&title, &text).await?;
-                self.end(index);
-                Ok(())
+                self.run_command(&title, &text, timeout.as_ref()).await?;
             }
         }
+        Ok(())
+    }
+
+    async fn run_command(&self, title: &str, text: &str, timeout: Option<&Bound>) -> Result<(), Failure> {
+        let earlier_failure = self.steps.borrow().iter().find_map(|step| step.failure.clone());
+        if let Some(failure) = earlier_failure {
+            // It may be meant to undo an earlier command, and the application cannot be expected to recover without it.
+            let has_run_one = self.steps.borrow().iter().any(|step| step.fault.is_none() && step.failure.is_none());
+            return if has_run_one { Err(Failure::user(format!("{failure}, so {title} was left out"))) } else { Ok(()) };
+        }
+        let index = self.add(StepRecord { title: title.to_owned(), inject: self.phases.clock.now(), ..StepRecord::default() });
+        match self.phases.run_command(title, text, timeout).await {
+            Err(failure) if failure.blame != Blame::Application => return Err(failure),
+            result => self.steps.borrow_mut()[index].failure = result.err().map(FaultError::unhealthy),
+        }
+        self.end(index);
+        Ok(())
     }
 
     /// Plans the fault for those of its replicas that the steps so far leave within reach. `None`: it would have no effect.
-    async fn plan_optional(&self, fault: &Fault, mut target: FaultTarget) -> Result<Option<StepRecord>, Failure> {
+    async fn plan_optional(
+        &self,
+        fault: &Fault,
+        mut target: FaultTarget,
+        hold: Duration,
+    ) -> Result<Option<StepRecord>, FaultError> {
         let Phases { drill, etcd_cluster, options, application, .. } = self.phases;
         let view = self.phases.view_for(fault, &target).await?;
         if let (FaultTarget::Replicas { numbers, .. }, Some(load)) = (&mut target, application) {
@@ -179,8 +224,8 @@ impl<'a> Timeline<'a> {
             *numbers = reachable.filter_map(|pod| pod.replica).filter(|number| numbers.contains(number)).collect();
         }
         let Ok(step) = plan(drill, (fault, &target), &view, etcd_cluster, options) else { return Ok(None) };
-        match check_effect(&step, &view, options).await {
-            Err(failure) if failure.blame == Blame::User => Ok(None),
+        match check_effect(&step, hold, &view, options).await {
+            Err(error) if error.cause == Cause::NotApplicable => Ok(None),
             checked => checked.map(|()| Some(step)),
         }
     }
@@ -197,14 +242,15 @@ impl<'a> Timeline<'a> {
             if together.iter().any(|act| matches!(act, Act::SaveSnapshot { .. })) {
                 self.note_snapshot_revision().await?;
             }
-            match try_join_all(together.iter().map(|act| self.start(act))).await {
-                Ok(_) => {}
-                Err(unmet @ InjectError::Cluster { .. }) => {
-                    self.phases.report_progress(&unmet.to_string());
-                    return Err(Stop::Unmet(unmet.to_string()));
-                }
-                Err(error) => return Err(Failure::ours(error).into()),
+            let errors = join_all(together.iter().map(|act| self.start(act))).await.into_iter().filter_map(Result::err);
+            let Some(error) = errors.min_by_key(|error| error.cause) else { continue };
+            self.phases.report_progress(&error.message);
+            let step = &mut self.steps.borrow_mut()[index];
+            if error.cause != Cause::Ours && step.fault.as_ref().is_some_and(Fault::is_for_pods) {
+                (step.failure, step.injected) = (Some(error), self.phases.clock.now());
+                return Ok(());
             }
+            return Err(if error.cause == Cause::Defect { Stop::Unmet(error.message) } else { error.into() });
         }
         self.mark(index, |step| &mut step.injected);
         let is_proven = self.prove(index, false).await;
@@ -241,7 +287,7 @@ impl<'a> Timeline<'a> {
         };
         let results = join_all(stall.plan.disks.iter().map(stall_one)).await;
         for ((node, disk), has_stalled) in std::mem::take(&mut stall.plan.disks).into_iter().zip(results) {
-            match has_stalled.map_err(Failure::ours)? {
+            match has_stalled? {
                 true => stall.plan.disks.push((node, disk)),
                 false => stall.missed.push(format!("the {disk} of {node}, which an earlier fault had stopped")),
             }
@@ -319,9 +365,11 @@ impl<'a> Timeline<'a> {
         let real = self.phases.record.environment.time_dilation.to_host(hold);
         let which =
             if self.phases.drill.then.is_empty() { String::new() } else { format!(": {}", self.steps.borrow()[index].title) };
-        self.phases.report_stage(Stage::Hold(real), &format!("{HOLDING} {}{which}", self.phases.in_real_time(hold)));
-        sleep(hold).await;
-        self.prove(index, true).await;
+        if self.steps.borrow()[index].failure.is_none() {
+            self.phases.report_stage(Stage::Hold(real), &format!("{HOLDING} {}{which}", self.phases.in_real_time(hold)));
+            sleep(hold).await;
+            self.prove(index, true).await;
+        }
         self.mark(index, |step| &mut step.repair);
         let repair = self.steps.borrow()[index].script.repair.clone();
         for act in &repair {
@@ -337,7 +385,7 @@ impl<'a> Timeline<'a> {
         Ok(())
     }
 
-    async fn repair_with(&self, index: usize, act: &Act) -> Result<(), InjectError> {
+    async fn repair_with(&self, index: usize, act: &Act) -> Result<(), FaultError> {
         self.interrupt_other_faults(index, std::slice::from_ref(act));
         self.phases.with_load_backoff(self.start(act)).await?;
         if !act.powers_off().is_empty() {
@@ -393,7 +441,7 @@ impl<'a> Timeline<'a> {
             if undone.is_err() {
                 left = leftovers(*injector, &scope, tidy).await.map_err(|error| error.to_string());
             }
-            repaired = disarm_if_repaired(*injector, &scope, undone).await;
+            repaired = disarm_if_repaired(*injector, &scope, undone).await.map_err(|error| error.message);
         }
         let snapshot_revision = self.snapshot_revision.get();
         (repaired, Done { steps: self.steps.take(), snapshot_revision, leftovers: left, ended: clock.now() })

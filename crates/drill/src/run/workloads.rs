@@ -1,7 +1,7 @@
 //! Starts the workloads before the schedule, and ends them after it.
 
 use crate::history::attempts::Attempt;
-use crate::history::failure::Failure;
+use crate::history::failure::{Blame, Failure};
 use crate::history::record::{LogSource, Record};
 use crate::run::options::Stage;
 use crate::run::phases::{Phases, Running};
@@ -29,14 +29,18 @@ impl Phases<'_> {
     pub(super) async fn prepare(&mut self) -> Result<(), Failure> {
         for act in &self.record.first_step().script.prepare {
             self.report_act(act);
-            perform(&self.etcd_cluster, self.injector, act).await.map_err(Failure::ours)?;
+            perform(&self.etcd_cluster, self.injector, act).await?;
         }
         // This is the run's only flush: what `after_restore` writes must be as young as the client's writes.
         let delays: Vec<Act> = self.nodes_with_delayed_writeback().map(|node| Act::DelayWriteback { node }).collect();
         delays.iter().for_each(|act| self.report_act(act));
-        try_join_all(delays.iter().map(|act| self.injector.perform(act))).await.map_err(Failure::ours)?;
-        if let Some(command) = self.drill.after_restore.as_ref().filter(|_| self.options.handover.is_none()) {
-            self.run_command("after_restore", command).await?;
+        try_join_all(delays.iter().map(|act| self.injector.perform(act))).await?;
+        if let Some(command) = &self.drill.after_restore {
+            self.run_command("after_restore", command, None).await.map_err(|failure| match failure.blame {
+                // The application has just been found to work.
+                Blame::Application => Failure::user(failure),
+                _ => failure,
+            })?;
         }
         self.record.marks.baseline = self.clock.now();
         self.start_application().await?;
@@ -109,7 +113,7 @@ impl Phases<'_> {
             // Start with a member that is not a target, so that this client only fails over when it has to.
             first: self.untargeted_member(),
         };
-        let is_upgrade = matches!(drill.fault, Fault::Upgrade {});
+        let is_upgrade = matches!(drill.fault, Some(Fault::Upgrade {}));
         let sampling = if is_upgrade { telemetry::SLOWEST_PACE } else { telemetry::pace(median, election) };
         self.record.baseline.interval = interval;
         self.record.baseline.sampling = sampling;

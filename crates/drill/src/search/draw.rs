@@ -25,11 +25,12 @@ const AFTERMATH: u16 = 5;
 pub struct Schedule {
     /// From 1.
     pub number: u64,
-    /// The name of its pattern, or "random faults".
+    /// Follows the name of the drill in those of its runs and files.
+    pub suffix: String,
+    /// The name of its pattern, "random faults", or the cell of a sweep.
     pub origin: String,
     /// One to four faults, and at most one action.
     pub steps: Vec<Step>,
-    pub needs_young_data: bool,
 }
 
 /// What a search can draw from.
@@ -49,8 +50,11 @@ fn fault_step(at: u16, fault: &Fault, role: &Role, replicas: &[usize], hold: u16
     }
 }
 
-fn action_step(at: u16, UserAction { name, command }: &UserAction) -> Step {
-    Step { at: Bound::seconds(at.into()), action: Action::Command { text: command.clone(), name: Some(name.clone()) } }
+fn action_step(at: u16, UserAction { name, command, timeout }: &UserAction) -> Step {
+    Step {
+        at: Bound::seconds(at.into()),
+        action: Action::Command { text: command.clone(), name: Some(name.clone()), timeout: timeout.clone() },
+    }
 }
 
 fn shuffled(role: &Role, random: &mut StdRng) -> Vec<usize> {
@@ -94,15 +98,15 @@ impl Space {
         let schedule = if number.is_multiple_of(3) {
             Schedule {
                 number,
+                suffix: number.to_string(),
                 origin: "random faults".to_owned(),
                 steps: self.random_steps(&mut random)?,
-                needs_young_data: false,
             }
         } else {
             let nth = usize::try_from(number - number / 3 - 1).ok()?;
             let pattern = &PATTERNS[nth % PATTERNS.len()];
             let steps = self.pattern_steps(pattern, nth / PATTERNS.len(), &mut random)?;
-            Schedule { number, origin: pattern.name.to_owned(), steps, needs_young_data: pattern.needs_young_data }
+            Schedule { number, suffix: number.to_string(), origin: pattern.name.to_owned(), steps }
         };
         self.layout.admits(&self.drill, &schedule.steps).then_some(schedule)
     }

@@ -131,7 +131,7 @@ impl Layout {
     ) -> Option<Vec<&'a str>> {
         let chosen = choose(&drill.request(fault, target), &aimed_at.view, 0).ok()?;
         fault.kind().applies(&chosen, &aimed_at.view).ok()?;
-        let hits_nodes = fault.kind().accepts(&FaultTarget::AllWorkers).is_ok();
+        let hits_nodes = fault.kind().accepts(&FaultTarget::Worker).is_ok();
         self.roles.iter().chain([aimed_at]).map(|role| role.pods_among(&chosen, hits_nodes)).max_by_key(Vec::len)
     }
 }

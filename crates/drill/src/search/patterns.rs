@@ -30,8 +30,6 @@ pub struct Pattern {
     pub name: &'static str,
     pub min_replicas: usize,
     pub moves: &'static [Move],
-    /// It starts from the snapshot.
-    pub needs_young_data: bool,
     /// No replica is left to catch up, so its power cut is first tried with a stall. Other patterns begin without one.
     pub tests_flushes: bool,
     /// One of the user's actions starts at this second.
@@ -39,7 +37,7 @@ pub struct Pattern {
 }
 
 const fn pattern(name: &'static str, min_replicas: usize, moves: &'static [Move]) -> Pattern {
-    Pattern { name, min_replicas, moves, needs_young_data: false, tests_flushes: false, action_at: None }
+    Pattern { name, min_replicas, moves, tests_flushes: false, action_at: None }
 }
 
 const CRASHES: &[&str] = &["kill-pod", "power-off"];
@@ -49,9 +47,9 @@ const IS_AWAY: &[&str] = &["pause-pod", "partition-peers"];
 const IS_CUT_OFF: &[&str] = &["partition-peers"];
 
 /// The most productive ones first.
-pub const PATTERNS: [Pattern; 17] = [
+pub const PATTERNS: [Pattern; 22] = [
     Pattern { tests_flushes: true, ..pattern("all forget", 1, &[Move(0, FORGETS, All, 1)]) },
-    Pattern { needs_young_data: true, ..pattern("all crash while the data is young", 1, &[Move(0, CRASHES, All, 1)]) },
+    pattern("all crash while the data is young", 1, &[Move(0, CRASHES, All, 1)]),
     pattern("one forgets", 1, &[Move(0, FORGETS, Nth(0), 1)]),
     pattern("one is cut off", 2, &[Move(0, IS_CUT_OFF, Nth(0), 15)]),
     // The first two then form a majority that lacks the latest writes. The third must stay away until the second has booted.
@@ -90,4 +88,10 @@ pub const PATTERNS: [Pattern; 17] = [
     pattern("one's disk fails", 1, &[Move(0, &["fail-disk"], Nth(0), 10)]),
     pattern("one's disk is full", 1, &[Move(0, &["fill-disk"], Nth(0), 20)]),
     pattern("one's disk is slow, then it crashes", 1, &[Move(0, &["slow-disk"], Nth(0), 15), Move(10, CRASHES, Nth(0), 1)]),
+    // Some programs survive a crash, but not a second one after the repair of the first.
+    pattern("one crashes again after its recovery", 1, &[Move(0, CRASHES, Nth(0), 1), Move(60, CRASHES, Nth(0), 1)]),
+    pattern("one is cut off in one direction", 2, &[Move(0, &["partition-in", "partition-out"], Nth(0), 20)]),
+    pattern("the replicas split into two groups", 4, &[Move(0, &["partition-groups"], Majority, 20)]),
+    pattern("one runs beside its successor", 1, &[Move(0, &["force-delete-pod"], Nth(0), 1)]),
+    pattern("one's node reboots", 1, &[Move(0, &["reboot"], Nth(0), 1)]),
 ];

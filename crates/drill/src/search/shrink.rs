@@ -20,13 +20,12 @@ const MISS: f64 = 0.05;
 const MAX_TRIES: usize = 8;
 /// One invalid run may be bad luck. This many reject a candidate, which may lack a step that another one needs.
 const MAX_INVALID: usize = 2;
-/// A schedule with more steps is a chain, of which a whole half may be unnecessary.
+/// Of a schedule with more steps, a whole half may be unnecessary.
 const SHORT: usize = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// Runs the original until it fails. If the check is known, a chain takes turns with its second half, which runs faster: a search
-    /// also keeps the chain if the repeat of its last schedule has only passed by chance.
+    /// Runs the original until it fails.
     Reproduce,
     DropSteps,
     ShortenFaults,
@@ -76,7 +75,7 @@ impl Shrinker {
     /// `check_id`: that of the check to keep failing; by default, the first that fails. `final_runs`: how often the result runs in all.
     pub fn new(drill: Drill, check_id: Option<String>, final_runs: usize) -> Shrinker {
         let (check, failed_ids, candidates, earlier, invalid) = Default::default();
-        let mut shrinker = Shrinker {
+        Shrinker {
             best: Candidate::new(drill),
             check,
             check_id,
@@ -86,9 +85,7 @@ impl Shrinker {
             earlier,
             final_runs,
             invalid,
-        };
-        shrinker.enter(Phase::Reproduce);
-        shrinker
+        }
     }
 
     /// The drill to run from the snapshot. `None`: the shrinker is done.
@@ -157,12 +154,7 @@ impl Shrinker {
     fn turn(&self) -> Option<usize> {
         // Laplace's rule of succession, because a few failures in a row do not prove that every run fails.
         let rate = (self.earlier.0 + self.best.failures + 1) as f64 / (self.earlier.1 + self.best.runs + 2) as f64;
-        let tries = match self.phase {
-            Phase::Reproduce if self.check.is_some() => return None,
-            // The half gets as much time as the whole.
-            Phase::Reproduce => 2 * (self.best.runs + 1),
-            _ => (MISS.ln() / (1.0 - rate).ln()).ceil().clamp(2.0, MAX_TRIES as f64) as usize,
-        };
+        let tries = (MISS.ln() / (1.0 - rate).ln()).ceil().clamp(2.0, MAX_TRIES as f64) as usize;
         let open = self
             .candidates
             .iter()
@@ -176,7 +168,6 @@ impl Shrinker {
         // `expect` describes the first fault.
         let kept = usize::from(drill.expect != Expect::default());
         let schedules = match phase {
-            Phase::Reproduce if self.check_id.is_some() && steps.len() > SHORT => vec![without(&steps, kept..steps.len() / 2)],
             Phase::DropSteps => fewer_steps(&steps, kept),
             Phase::ShortenFaults => each_changed(&steps, shorter),
             Phase::DropTargets => each_changed(&steps, narrower),

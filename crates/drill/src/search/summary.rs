@@ -1,5 +1,6 @@
 //! The result of a search: what failed, and how often each fault and each pair was tried. It never says "safe".
 
+use crate::check::restarts::Restart;
 use crate::file::drill::Drill;
 use crate::file::schedule::{Action, Step};
 use crate::report::ReportError;
@@ -29,6 +30,8 @@ pub struct Summary {
     pub failures: Vec<Failure>,
     pub coverage: Vec<Coverage>,
     pub runs: Vec<Run>,
+    /// The number of each schedule that has turned out not to apply → why.
+    pub not_applicable: BTreeMap<u64, String>,
 }
 
 /// All runs that have failed the same check.
@@ -39,7 +42,7 @@ pub struct Failure {
     pub found_after: usize,
     /// The numbers of the schedules.
     pub schedules: BTreeSet<u64>,
-    /// The run with the fewest steps since its restore.
+    /// The run with the fewest steps.
     pub smallest: Run,
 }
 
@@ -47,25 +50,14 @@ pub struct Failure {
 pub struct Run {
     pub schedule: u64,
     pub origin: String,
-    /// As planned; the report of the run shows what was left out. For a failed run, all steps since the restore.
+    /// As planned; the report of the run shows what was left out.
     pub steps: Vec<String>,
-    /// The numbers of the schedules that ran before it since the restore.
-    pub chain: Vec<u64>,
-    pub is_repeat: bool,
     pub run: String,
     pub result: DrillOutcome,
     pub reasons: Vec<String>,
+    pub restarts: Vec<Restart>,
     /// The drill file that repeats a failed run.
     pub file: Option<String>,
-}
-
-impl Run {
-    /// Explains why a failure has more steps than one schedule may have.
-    fn chain_note(&self) -> Option<String> {
-        let (earlier, last) = (self.chain.iter().map(u64::to_string).collect::<Vec<_>>().join(", "), self.schedule);
-        let note = format!("These are schedules {earlier} and {last} in a row. Schedule {last} has not failed alone so far.");
-        (!self.chain.is_empty()).then_some(note)
-    }
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -106,31 +98,22 @@ pub fn failure_file(directory: &Path, repetition: &Drill) -> std::path::PathBuf 
 impl Summary {
     /// `directory`: where the files of the failures are.
     pub fn of(search: &Search, drill: &Drill, directory: &Path) -> Summary {
-        let run = |tried @ Tried { attempt, trial }: &Tried| {
-            let repetition = search.repetition(drill, tried);
-            Run {
-                schedule: attempt.schedule.number,
-                origin: format!(
-                    "{}{}",
-                    attempt.schedule.origin,
-                    if attempt.is_repeat { ", again from the snapshot" } else { "" }
-                ),
-                steps: repetition.as_ref().map_or(attempt.schedule.steps.clone(), Drill::schedule).iter().map(describe).collect(),
-                chain: attempt.chain.iter().filter_map(|index| Some(search.tried.get(*index)?.attempt.schedule.number)).collect(),
-                is_repeat: attempt.is_repeat,
-                run: trial.run.clone(),
-                result: trial.result,
-                reasons: trial.reasons.clone(),
-                file: repetition.map(|repetition| failure_file(directory, &repetition).display().to_string()),
-            }
+        let run = |tried @ Tried { schedule, trial }: &Tried| Run {
+            schedule: schedule.number,
+            origin: schedule.origin.clone(),
+            steps: schedule.steps.iter().map(describe).collect(),
+            run: trial.run.clone(),
+            result: trial.result,
+            reasons: trial.reasons.clone(),
+            restarts: trial.restarts.clone(),
+            file: search.repetition(drill, tried).map(|repetition| failure_file(directory, &repetition).display().to_string()),
         };
-        let runs: Vec<Run> = search.tried.iter().map(run).collect();
-        let (mut failures, mut results) = (Vec::<Failure>::new(), BTreeMap::new());
-        for (tried, run) in search.tried.iter().zip(&runs) {
-            // A repeat that passes takes nothing back.
-            results.entry(run.schedule).or_insert(run.result);
+        let (applied, skipped): (Vec<&Tried>, Vec<_>) =
+            search.tried.iter().partition(|tried| tried.trial.not_applicable.is_none());
+        let runs: Vec<Run> = applied.iter().copied().map(run).collect();
+        let mut failures = Vec::<Failure>::new();
+        for (index, (tried, run)) in applied.iter().zip(&runs).enumerate() {
             let Some(check) = tried.trial.failed.first() else { continue };
-            results.insert(run.schedule, DrillOutcome::Fail);
             match failures.iter_mut().find(|failure| failure.check.id == check.id) {
                 Some(failure) => {
                     failure.schedules.insert(run.schedule);
@@ -140,15 +123,17 @@ impl Summary {
                 }
                 None => {
                     let (check, schedules) = (check.clone(), [run.schedule].into());
-                    failures.push(Failure { check, found_after: results.len(), schedules, smallest: run.clone() });
+                    failures.push(Failure { check, found_after: index + 1, schedules, smallest: run.clone() });
                 }
             }
         }
         let [failed, passed, invalid] = [DrillOutcome::Fail, DrillOutcome::Pass, DrillOutcome::Invalid]
-            .map(|wanted| results.values().filter(|result| **result == wanted).count());
-        let headline = format!("{}: {failed} failed, {passed} passed, {invalid} invalid", counted(results.len(), "schedule"));
+            .map(|wanted| runs.iter().filter(|run| run.result == wanted).count());
+        let headline = format!("{}: {failed} failed, {passed} passed, {invalid} invalid", counted(runs.len(), "schedule"));
         let (drill, shard) = (drill.name.clone(), search.shard.to_string());
-        Summary { drill, seed: search.seed, shard, headline, failures, coverage: coverage(search), runs }
+        let not_applicable =
+            skipped.iter().filter_map(|it| Some((it.schedule.number, it.trial.not_applicable.clone()?))).collect();
+        Summary { drill, seed: search.seed, shard, headline, failures, coverage: coverage(search), runs, not_applicable }
     }
 
     fn options(&self) -> String {
@@ -170,7 +155,7 @@ impl Summary {
         for Failure { check, schedules, found_after, smallest, .. } in &self.failures {
             let (count, after) = (counted(schedules.len(), "schedule"), counted(*found_after, "schedule"));
             let _ = writeln!(out, "\nFAIL in {count}, first after {after}: {}", smallest.reasons.join("; "));
-            out.extend(smallest.steps.iter().chain(&smallest.chain_note()).map(|line| format!("  {line}\n")));
+            out.extend(smallest.steps.iter().map(|line| format!("  {line}\n")));
             out.extend(
                 smallest
                     .file
@@ -180,6 +165,16 @@ impl Summary {
         }
         for run in self.runs.iter().filter(|run| run.result == DrillOutcome::Invalid) {
             let _ = writeln!(out, "\nINVALID, schedule {}: {}", run.schedule, run.reasons.join("; "));
+        }
+        for (schedule, why) in &self.not_applicable {
+            let _ = writeln!(out, "\nschedule {schedule} is not applicable: {why}");
+        }
+        for Run { schedule, restarts, .. } in &self.runs {
+            out.extend(
+                restarts
+                    .iter()
+                    .map(|it| format!("\na restart that no fault caused, in schedule {schedule}: {}\n", it.with_log())),
+            );
         }
         let (tested, untested): (Vec<_>, Vec<_>) = self.coverage.iter().enumerate().partition(|(_, row)| row.runs > 0);
         let width = tested.iter().map(|(_, row)| row.fault.chars().count()).max().unwrap_or(0);

@@ -1,9 +1,13 @@
 //! What a search or a shrinker keeps of a run.
 
+use crate::check::restarts::Restart;
+use crate::history::attempts::Tally;
+use crate::history::pods::Frame;
 use crate::history::record::StepRecord;
 use crate::report::Report;
 use crate::verdict::DrillOutcome;
 use ktcw_fault::model::clock::At;
+use ktcw_fault::model::target::{Chosen, FaultTarget};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -26,9 +30,31 @@ pub struct Trial {
     pub failed: Vec<FailedCheck>,
     /// The names of the faults that took effect, and of the actions that ran. Empty for an invalid run.
     pub tested: BTreeSet<String>,
-    /// Cluster time.
-    pub seconds_before_fault: f64,
-    pub seconds_after_fault: f64,
+    pub seed: u64,
+    /// The pod or the node that the seed has chosen for the first fault. `None`: its rule leaves no choice.
+    pub target: Option<FaultTarget>,
+    /// Set if the run is invalid because its fault cannot be tried on this cluster, which only the run could show.
+    pub not_applicable: Option<String>,
+    pub restarts: Vec<Restart>,
+}
+
+/// What the runs with faults need to know about a control run that has passed.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Control {
+    /// For each probe, and for each client.
+    pub tallies: Vec<Tally>,
+    /// The owners of pods and the resources that worked at its end.
+    pub healthy: BTreeSet<String>,
+}
+
+impl Control {
+    /// `None`: it is no control run, or has not passed.
+    pub fn of(report: &Report) -> Option<Control> {
+        let last_frame = report.record.application.as_ref().and_then(|history| history.frames.last());
+        report
+            .is_passing_control()
+            .then(|| Control { tallies: report.tallies(), healthy: last_frame.map(Frame::healthy).unwrap_or_default() })
+    }
 }
 
 impl Trial {
@@ -40,28 +66,42 @@ impl Trial {
             Some(fault) => fault.preset_name().filter(|_| step.proven != At::ZERO).map(str::to_owned),
             None => Some(step.title.clone()),
         };
+        let Chosen { nodes, pods, .. } = &record.first_step().chosen;
+        let target = match (&record.drill.target, &nodes[..], &pods[..]) {
+            (Some(FaultTarget::OnePod(_)), _, [pod]) => Some(FaultTarget::Pod(pod.name.clone())),
+            (Some(FaultTarget::NodeOf(_)), [node], _) => Some(FaultTarget::Node(node.clone())),
+            _ => None,
+        };
         Trial {
             run: record.run.clone(),
             result: judgement.result,
             reasons: judgement.reasons.clone(),
             failed: failed.map(|check| FailedCheck { id: check.id.clone(), title: check.title.clone() }).collect(),
             tested: record.steps.iter().filter_map(name).filter(|_| judgement.result != DrillOutcome::Invalid).collect(),
-            seconds_before_fault: record.marks.inject.seconds(),
-            seconds_after_fault: record.marks.end.since(record.marks.inject).as_secs_f64(),
+            seed: record.seed,
+            target,
+            not_applicable: record
+                .first_step()
+                .not_applicable()
+                .filter(|_| judgement.result == DrillOutcome::Invalid)
+                .map(str::to_owned),
+            restarts: judgement.restarts.clone(),
         }
     }
 
     /// For a run that has ended without a verdict.
     pub fn invalid(why: &str) -> Trial {
-        let (run, failed, tested, seconds_before_fault, seconds_after_fault) = Default::default();
+        let (run, failed, tested, seed, target, not_applicable, restarts) = Default::default();
         Trial {
             run,
             result: DrillOutcome::Invalid,
             reasons: vec![why.to_owned()],
             failed,
             tested,
-            seconds_before_fault,
-            seconds_after_fault,
+            seed,
+            target,
+            not_applicable,
+            restarts,
         }
     }
 }
@@ -88,6 +128,7 @@ pub(super) struct InvalidStreak(Vec<String>);
 impl InvalidStreak {
     pub fn record(&mut self, trial: &Trial) {
         match trial.result {
+            DrillOutcome::Invalid if trial.not_applicable.is_some() => {}
             DrillOutcome::Invalid => self.0.push(trial.reasons.join("; ")),
             DrillOutcome::Pass | DrillOutcome::Fail => self.0.clear(),
         }

@@ -1,7 +1,7 @@
 //! The four disk faults, and the stall before a power cut.
 
 use super::world::Trait::*;
-use super::{CLIENT, PAUSE, POWER, SERVICE, Scenario, assert_right_verdicts, simulate};
+use super::{CLIENT, PAUSE, POWER, SEEDS, SERVICE, Scenario, assert_right_verdicts, simulate};
 use crate::report::{html, text};
 use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
 
@@ -45,7 +45,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
 
 #[test]
 fn each_disk_fault_tells_a_defect_from_its_healthy_twin() {
-    assert_right_verdicts(SCENARIOS);
+    assert_right_verdicts(SCENARIOS, SEEDS);
 }
 
 #[test]

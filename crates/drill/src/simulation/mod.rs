@@ -4,7 +4,9 @@
 
 mod disks;
 mod quorum;
+mod recovery;
 mod searches;
+mod traits;
 pub mod world;
 
 use crate::fake::{Kubernetes, etcd_cluster, options};
@@ -13,6 +15,7 @@ use crate::file::drill::Drill;
 use crate::history::failure::Blame;
 use crate::report::{Report, html, text};
 use crate::run::options::{Options, RunError};
+use crate::search::trial::Control;
 use crate::verdict::DrillOutcome;
 use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
 use crate::workload::world::Application;
@@ -103,7 +106,7 @@ const DEFECTIVE: &[Scenario] = &[
     Scenario(&[CrashLoop], RESTARTS, SERVICE, Fail, "db-1 is CrashLoopBackOff"),
     Scenario(&[CrashesUnseen], RESTARTS, SERVICE, Fail, "db-1 has restarted"),
     Scenario(&[NeverReplaced], &[DELETE], SERVICE, Fail, "StatefulSet/db has 1 of 2"),
-    Scenario(&[NeverReplaced, OperatorScalesDown], &[DELETE], SERVICE, Fail, "StatefulSet/db has 1 of 2"),
+    Scenario(&[NeverReplaced, HasOperator, OperatorScalesDown], &[DELETE], SERVICE, Fail, "StatefulSet/db has 1 of 2"),
     Scenario(&[NeverStarts], RESTARTS, SERVICE, Fail, "StatefulSet/db has 1 of 2"),
     Scenario(&[NeverStarts, KubeletIsSilent], &[KILL, POWER], SERVICE, Fail, "db-1 is not restarted yet"),
     Scenario(&[ReturnsEmpty], RESTARTS, CLIENT, Fail, "acknowledged writes missing"),
@@ -170,16 +173,22 @@ async fn run_on(world: &dyn Injector, drill: &Drill, options: &Options) -> Repor
 /// Runs the control run and, if that passes, the run with the fault. Returns the last report.
 fn simulate(Scenario(traits, faults, rest, ..): &Scenario, seed: u64) -> Report {
     let fault = faults[seed as usize % faults.len()];
-    let text = format!("name = 'db'\nload = {{ interval_ms = 100 }}\nrecovery = {{ pods = '20 s' }}\n{fault}\n{rest}");
+    let text = format!("name = 'db'\nload = {{ interval_ms = 100 }}\nrecovery.pods = '20 s'\n{fault}\n{rest}");
     let drill = parse(&text).expect("a valid drill");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
-    let one_run = async |world: &World, is_control, control| {
-        run_on(world, &drill, &Options { seed, is_control, control, contention: world.contention(), ..options_for(world) }).await
+    let one_run = async |world: &World, is_control, Control { tallies: control, healthy }| {
+        run_on(
+            world,
+            &drill,
+            &Options { seed, is_control, control, healthy, contention: world.contention(), ..options_for(world) },
+        )
+        .await
     };
     runtime.block_on(async {
         let world = World::new(traits, seed);
-        let control = one_run(&world, true, Vec::new()).await;
-        let report = if control.is_passing_control() { one_run(&world, false, control.tallies()).await } else { control };
+        let control = one_run(&world, true, Control::default()).await;
+        world.restore();
+        let report = if let Some(passed) = Control::of(&control) { one_run(&world, false, passed).await } else { control };
         assert!(!world.has_delayed_writeback(), "the setting must end with the run");
         report
     })
@@ -189,8 +198,8 @@ const SEEDS: u64 = 35;
 const _: () = assert!((HEALTHY.len() + DEFECTIVE.len() + WITHOUT_EVIDENCE.len()) as u64 * SEEDS >= 2000);
 
 /// `KTCW_SIMULATION_SEEDS` tries more seeds.
-fn assert_right_verdicts(scenarios: &[Scenario]) {
-    let seeds = std::env::var("KTCW_SIMULATION_SEEDS").map_or(SEEDS, |seeds| seeds.parse().expect("a number"));
+fn assert_right_verdicts(scenarios: &[Scenario], seeds: u64) {
+    let seeds = std::env::var("KTCW_SIMULATION_SEEDS").map_or(seeds, |seeds| seeds.parse().expect("a number"));
     let first_wrong_run = |scenario: &Scenario| {
         let Scenario(traits, _, _, verdict, reason) = scenario;
         let is_right =
@@ -204,17 +213,17 @@ fn assert_right_verdicts(scenarios: &[Scenario]) {
 
 #[test]
 fn healthy_applications_pass() {
-    assert_right_verdicts(HEALTHY);
+    assert_right_verdicts(HEALTHY, SEEDS);
 }
 
 #[test]
 fn each_defect_fails() {
-    assert_right_verdicts(DEFECTIVE);
+    assert_right_verdicts(DEFECTIVE, SEEDS);
 }
 
 #[test]
 fn only_missing_evidence_is_invalid() {
-    assert_right_verdicts(WITHOUT_EVIDENCE);
+    assert_right_verdicts(WITHOUT_EVIDENCE, SEEDS);
 }
 
 #[tokio::test(start_paused = true)]
@@ -281,6 +290,9 @@ fn one_run() {
         .chain(DEFECTIVE)
         .chain(WITHOUT_EVIDENCE)
         .chain(disks::SCENARIOS)
+        .chain(recovery::OWNERS)
+        .chain(recovery::EVIDENCE)
+        .chain(recovery::STEPS)
         .filter(|it| format!("{:?}", it.0).contains(name))
     {
         println!("{:?}\n{}", scenario.0, text(&simulate(scenario, seed.parse().expect("a seed")), true));

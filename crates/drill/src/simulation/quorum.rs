@@ -3,16 +3,18 @@
 use crate::access::pods::view_among;
 use crate::file::application::Probe;
 use crate::history::failure::Failure;
-use crate::history::pods::{Frame, Workload};
+use crate::history::pods::{Exit, Frame, Workload};
 use crate::workload::world::{Application, ClientPipes};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Pod;
-use ktcw_fault::model::act::Act;
+use ktcw_fault::model::act::{Act, Barrier};
 use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::clock::{At, Clock};
-use ktcw_fault::model::fault::Side;
-use ktcw_fault::model::injector::{InjectError, Injector, Leftover, Proof, Scope};
+use ktcw_fault::model::error::FaultError;
+use ktcw_fault::model::fault::{Fault, Side};
+use ktcw_fault::model::injector::{Injector, Leftover, Proof, Scope};
+use ktcw_fault::model::target::Chosen;
 use ktcw_fault::model::view::PodView;
 use ktcw_model::cluster_time::sleep;
 use ktcw_model::spec::NodeName;
@@ -107,10 +109,6 @@ impl Quorum {
         self.state.lock().expect("free")
     }
 
-    pub fn lose_last_value(&self) {
-        self.state().log.pop();
-    }
-
     pub fn all_pods(&self) -> Vec<Pod> {
         let (replicas, now) = (self.state().replicas.clone(), self.clock.now());
         let of = |(number, replica): (usize, &Replica)| {
@@ -164,13 +162,17 @@ impl Quorum {
         match act {
             Act::PowerOn { .. } => replica.runs_from = replica.runs_from.min(now.plus(BOOT)),
             _ if replica.runs_from > now.plus(START) => return Err("no route to host".to_owned()),
+            Act::ShutDown { .. } => {
+                *replica =
+                    Replica { length: replica.length, runs_from: NEVER, restarts: replica.restarts + 1, ..Replica::default() }
+            }
             Act::CutPower { .. } | Act::RecoverDisk { .. } => {
                 let runs_from = if matches!(act, Act::CutPower { .. }) { NEVER } else { now.plus(BOOT) };
                 let length = replica.length.saturating_sub(if self.has(Defect::FlushesLate) { 5 } else { 0 });
                 *replica = Replica { length, runs_from, restarts: replica.restarts + 1, ..Replica::default() };
             }
             Act::KillPod { .. } | Act::PausePod { .. } if replica.runs_from > now => return Err("no container".to_owned()),
-            Act::KillPod { .. } | Act::DeletePod { .. } => {
+            Act::KillPod { .. } | Act::DeletePod { .. } | Act::ForceDeletePod { .. } => {
                 (replica.runs_from, replica.restarts, *kills) = (now.plus(START), replica.restarts + 1, *kills + 1);
                 if self.has(Defect::WearsOut) && *kills == 2 || self.has(Defect::RacesUnderLoad) && writers.len() >= 8 {
                     log.pop();
@@ -182,7 +184,7 @@ impl Quorum {
             }
             Act::PausePod { .. } => replica.is_paused = true,
             Act::ContinuePod { .. } => replica.is_paused = false,
-            Act::Partition { from: Side::Peers, .. } => replica.is_cut_off = true,
+            Act::Partition(Barrier { from: Side::Peers, .. }) => replica.is_cut_off = true,
             Act::Reconnect { from: Side::Peers, .. } => replica.is_cut_off = false,
             _without_effect_on_the_log => {}
         }
@@ -191,30 +193,28 @@ impl Quorum {
 }
 
 impl Injector for Quorum {
-    fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), InjectError>> {
+    fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), FaultError>> {
         let done = act.nodes().into_iter().try_for_each(|node| self.apply(act, number_of(node)));
-        sleep(Duration::from_millis(10))
-            .map(|()| done.map_err(|reason| InjectError::Act { act: act.to_string(), reason }))
-            .boxed()
+        sleep(Duration::from_millis(10)).map(move |()| done.map_err(|reason| FaultError::ours(reason).performing(act))).boxed()
     }
-    fn prove<'a>(&'a self, _: &'a Claim) -> BoxFuture<'a, Result<Proof, InjectError>> {
+    fn prove<'a>(&'a self, _: &'a Claim) -> BoxFuture<'a, Result<Proof, FaultError>> {
         async { Ok(Proof { held: true, evidence: "simulated".to_owned() }) }.boxed()
     }
-    fn arm<'a>(&'a self, _: &'a [Act], _: Duration) -> BoxFuture<'a, Result<(), InjectError>> {
+    fn arm<'a>(&'a self, _: &'a [Act], _: Duration) -> BoxFuture<'a, Result<(), FaultError>> {
         async { Ok(()) }.boxed()
     }
-    fn disarm<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<(), InjectError>> {
+    fn disarm<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<(), FaultError>> {
         async { Ok(()) }.boxed()
     }
     /// Like the real one, it waits for nodes that boot.
-    fn leftovers<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, InjectError>> {
+    fn leftovers<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>> {
         let last_start = self.state().replicas.iter().map(|replica| replica.runs_from).max().unwrap_or_default();
         sleep(last_start.since(self.clock.now()).min(BOOT)).map(|()| Ok(Vec::new())).boxed()
     }
-    fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, InjectError>> {
+    fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, FaultError>> {
         async { Ok(Vec::new()) }.boxed()
     }
-    fn incarnation<'a>(&'a self, _: &'a NodeName) -> BoxFuture<'a, Result<String, InjectError>> {
+    fn incarnation<'a>(&'a self, _: &'a NodeName) -> BoxFuture<'a, Result<String, FaultError>> {
         async { Ok(String::new()) }.boxed()
     }
 }
@@ -259,8 +259,11 @@ impl Application for Quorum {
         let views = pods.iter().filter_map(|pod| view_among(pod, &pods.iter().collect::<Vec<_>>())).collect();
         async { Ok(views) }.boxed()
     }
-    fn check_drain<'a>(&'a self, _: &'a NodeName) -> BoxFuture<'a, Result<(), Failure>> {
+    fn check_harm<'a>(&'a self, _: &'a Fault, _: &'a Chosen, _: Duration) -> BoxFuture<'a, Result<(), FaultError>> {
         async { Ok(()) }.boxed()
+    }
+    fn exit_log<'a>(&'a self, _: &'a str, _: &'a Exit) -> BoxFuture<'a, Option<Vec<String>>> {
+        async { None }.boxed()
     }
     fn watch_events<'a>(&'a self, _: &'a (dyn Fn(String) + Sync)) -> BoxFuture<'a, ()> {
         std::future::pending().boxed()

@@ -7,7 +7,6 @@ use crate::file::catalogue::parse;
 use crate::file::drill::Drill;
 use crate::file::schedule::Step;
 use crate::report::{Report, text};
-use crate::run::chain::Handover;
 use crate::run::options::Options;
 use crate::search::draw::Space;
 use crate::search::layout::Layout;
@@ -48,38 +47,28 @@ fn space(drill: &Drill, faults: &[&str]) -> Space {
     space_of(drill, &Quorum::new(&[]).all_pods(), faults)
 }
 
-/// `previous`: the run before it in a chain.
-async fn run(world: &Quorum, drill: &Drill, previous: Option<&Report>) -> Report {
-    let handover = previous.map(|report| Handover::after(&report.record));
-    run_on(world, drill, &Options { handover, seed: drill.seed.unwrap_or(1), ..options_for(world) }).await
+async fn run(world: &Quorum, drill: &Drill) -> Report {
+    run_on(world, drill, &Options { seed: drill.seed.unwrap_or(1), ..options_for(world) }).await
 }
 
 /// The verdict and the IDs of the checks that decide it.
 async fn verdict(defects: &[Defect], drill: &Drill) -> (crate::verdict::DrillOutcome, String) {
-    let judgement = run(&Quorum::new(defects), drill, None).await.judgement;
+    let judgement = run(&Quorum::new(defects), drill).await.judgement;
     (judgement.result, judgement.reasons.iter().filter_map(|reason| reason.split(' ').next()).collect::<Vec<_>>().join(" "))
 }
 
-/// Goes on until `count` schedules have run, or with `until_found`, until a failure needs no repeat.
+/// Goes on until `count` schedules have run, or with `until_found`, until one fails.
 async fn search_on(search: &mut Search, space: &Space, defects: &[Defect], count: usize, until_found: bool) -> Result<(), Stuck> {
-    let (mut world, mut previous) = (Quorum::new(defects), None);
-    loop {
-        let (attempt, drill) = search.next(space)?;
-        let is_found = until_found && search.tried.iter().any(|tried| tried.trial.result == Fail);
-        if !attempt.is_repeat && (search.count() == count || is_found) {
-            return Ok(());
-        }
-        if attempt.chain.is_empty() {
-            (world, previous) = (Quorum::new(defects), None);
-        }
-        let report = run(&world, &drill, previous.as_ref()).await;
-        search.record(attempt, Trial::of(&report));
-        previous = Some(report);
+    while search.tried.len() < count && !(until_found && search.tried.iter().any(|tried| tried.trial.result == Fail)) {
+        let schedule = search.next(space)?;
+        let report = run(&Quorum::new(defects), &search.drill(&space.drill, &schedule).expect("a drill")).await;
+        search.record(schedule, Trial::of(&report))?;
     }
+    Ok(())
 }
 
 async fn first_failure(space: &Space, defects: &[Defect], seed: u64, within: usize) -> (Search, Drill) {
-    let mut search = Search::new(space, seed, Shard::ALL);
+    let mut search = Search::new(space.vocabulary(), seed, Shard::ALL);
     search_on(&mut search, space, defects, within, true).await.expect("it goes on");
     let repetitions = search.tried.iter().filter_map(|tried| search.repetition(&space.drill, tried));
     let repetition =
@@ -93,7 +82,7 @@ async fn shrink(drill: Drill, defects: impl Fn(usize) -> Vec<Defect>) -> Result<
     let mut shrinker = Shrinker::new(drill, None, 6);
     for nth in 0..300 {
         let Some(drill) = shrinker.next()?.cloned() else { return Ok(shrinker) };
-        shrinker.record(&Trial::of(&run(&Quorum::new(&defects(nth)), &drill, None).await));
+        shrinker.record(&Trial::of(&run(&Quorum::new(&defects(nth)), &drill).await));
     }
     panic!("the shrinker does not end");
 }
@@ -108,7 +97,7 @@ async fn some_losses_need_many_clients_and_each_client_must_recover() {
     assert_eq!(verdict(&[RacesUnderLoad], &one).await, (Pass, String::new()));
     assert_eq!(verdict(&[RacesUnderLoad], &many).await, (Fail, "lost".into()));
     assert_eq!(verdict(&[], &many).await, (Pass, String::new()));
-    let report = run(&Quorum::new(&[ForgetsAClient]), &many, None).await;
+    let report = run(&Quorum::new(&[ForgetsAClient]), &many).await;
     assert!(
         matches!(&report.judgement.reasons[..], [only] if only.contains("the writes of client 2")),
         "{}",
@@ -123,7 +112,7 @@ async fn a_stale_read_fails_only_if_reads_must_be_linearizable() {
     let reads = |promise: &str| drill(&format!(", count = 3, reads = '{promise}'"), partition);
     assert_eq!(verdict(&[], &reads("linearizable")).await, (Pass, String::new()));
     assert_eq!(verdict(&[ReadsLocally], &reads("eventual")).await, (Pass, String::new()));
-    insta::assert_snapshot!(run(&Quorum::new(&[ReadsLocally]), &reads("linearizable"), None).await.judgement.reasons.concat());
+    insta::assert_snapshot!(run(&Quorum::new(&[ReadsLocally]), &reads("linearizable")).await.judgement.reasons.concat());
     assert_eq!(verdict(&[ReadsSlowly], &reads("linearizable")).await, (Pass, String::new()));
     assert_eq!(verdict(&[ReadsSlowly, ReadsLocally], &reads("linearizable")).await, (Fail, "stale".into()), "late answers count");
     let too_rare = drill(", reads = 'linearizable', read_interval = '10 m'", partition);
@@ -148,48 +137,23 @@ async fn a_starved_host_explains_a_failed_read_or_check_but_no_loss() {
     for (defects, drill, expected) in cases {
         assert_eq!(verdict(defects, &drill).await.0, Fail);
         let world = Quorum::new(defects);
-        let report = run_on(&world, &drill, &Options { contention: Arc::new(|| 95), ..options_for(&world) }).await;
+        let report = run_on(&world, &drill, &Options { contention: Arc::new(|| (95, 0)), ..options_for(&world) }).await;
         assert_eq!(report.judgement.result, expected, "{}", text(&report, true));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_loss_between_two_runs_of_a_chain_fails_the_second() {
-    let (world, drill) = (Quorum::new(&[]), drill("", ""));
-    let first = run(&world, &drill, None).await;
-    let second = run(&world, &drill, Some(&first)).await;
-    world.lose_last_value();
-    let third = run(&world, &drill, Some(&second)).await;
-    assert_eq!([&first, &second, &third].map(|report| report.judgement.result), [Pass, Pass, Fail]);
-    assert_eq!(third.judgement.data.expect("findings").lost.len(), 1);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_chain_resets_the_back_off_only_after_new_restarts() {
-    let (world, mut previous, mut resets) = (Quorum::new(&[]), None, Vec::new());
-    let (pod, node) = ("pod = 'db-0'", "node = 'worker-1'");
-    for (fault, target) in [("kill-pod", pod), ("power-off", node), ("pause-pod", pod), ("kill-pod", pod), ("pause-pod", pod)] {
-        let drill = drill("", &format!("fault = {{ type = '{fault}' }}\ntarget = {{ {target} }}\nhold = '1 s'"));
-        let report = run(&world, &drill, previous.as_ref()).await;
-        resets.push(report.record.application.as_ref().expect("a history").back_off_reset.len());
-        previous = Some(report);
-    }
-    assert_eq!(resets, [0, 0, 2, 0, 1]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_invalid_run_costs_neither_a_chained_schedule_nor_a_smaller_drill() {
+async fn an_invalid_run_does_not_reject_a_smaller_drill() {
     let two_steps = drill("", "check = { command = 'reject' }\nthen = [{ at = '1 s', command = 'true' }]");
-    let (failed, invalid) = (Trial::of(&run(&Quorum::new(&[]), &two_steps, None).await), Trial::invalid("a stall"));
+    let (failed, invalid) = (Trial::of(&run(&Quorum::new(&[]), &two_steps).await), Trial::invalid("a stall"));
     let mut shrinker = Shrinker::new(two_steps, None, 1);
     assert_eq!([&failed, &invalid, &failed].map(|trial| shrinker.record(trial)), [true, false, true]);
+}
 
-    let space = space(&drill("", ""), &["kill-pod"]);
-    let mut search = Search::new(&space, 1, Shard::ALL);
-    for trial in [Trial { result: Pass, ..Trial::invalid("") }, invalid, failed] {
-        search.record(search.next(&space).expect("a schedule").0, trial);
-    }
-    assert_eq!(Summary::of(&search, &space.drill, Path::new("")).headline, "2 schedules: 1 failed, 1 passed, 0 invalid");
+#[tokio::test(start_paused = true)]
+async fn a_file_for_a_search_needs_no_fault() {
+    let file = parse("name = 'db'\nclient.command = 'client'\nload.interval_ms = 500").expect("valid");
+    first_failure(&space(&file, &[]), &[FlushesLate], 1, 1).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -198,8 +162,7 @@ async fn a_fault_that_a_power_cut_has_ended_does_not_block_a_later_one() {
     let power_cut = "{ at = '2 s', fault = { type = 'power-off' }, target = { node = 'worker-0' }, hold = '5 s' }";
     let kill =
         "fault = { type = 'kill-pod' }, target = { replicas = { of = 'app=db', numbers = [0] } }, hold = '1 s', optional = true";
-    let report =
-        run(&Quorum::new(&[]), &drill("", &format!("{pause}\nthen = [{power_cut}, {{ at = '30 s', {kill} }}]")), None).await;
+    let report = run(&Quorum::new(&[]), &drill("", &format!("{pause}\nthen = [{power_cut}, {{ at = '30 s', {kill} }}]"))).await;
     assert_eq!((report.judgement.result, report.record.steps.len()), (Pass, 3));
 }
 
@@ -221,7 +184,7 @@ async fn only_an_optional_fault_may_miss_a_replica_whose_node_is_off() {
         drill("", &format!("{power_cut}\nthen = [{{ {kill}, optional = {optional} }}]"))
     };
     assert_eq!(verdict(&[], &after_a_power_cut(false)).await.0, Invalid);
-    let report = run(&Quorum::new(&[]), &after_a_power_cut(true), None).await;
+    let report = run(&Quorum::new(&[]), &after_a_power_cut(true)).await;
     assert_eq!((report.judgement.result, report.record.steps[1].chosen.why.as_str()), (Pass, "with db-1"));
 }
 
@@ -231,18 +194,13 @@ async fn a_healthy_application_survives_every_schedule_and_each_is_valid() {
         &drill(", reads = 'linearizable', read_interval = '5 s'", &format!("after_restore = 'create'\n{ONE_POWER_CUT}")),
         &[],
     );
-    let mut search = Search::new(&space, 1, Shard::ALL);
+    let mut search = Search::new(space.vocabulary(), 1, Shard::ALL);
     search_on(&mut search, &space, &[], 60, false).await.expect("it goes on");
     let summary = Summary::of(&search, &space.drill, Path::new("search"));
     assert_eq!(summary.headline, "60 schedules: 0 failed, 60 passed, 0 invalid", "{}", summary.text(""));
     assert!(
         !summary.text("").contains("safe") && !(summary.html().expect("a page") + &json!(summary).to_string()).contains("sesame")
     );
-    assert!(search.tried.iter().filter(|tried| tried.attempt.chain.is_empty()).count() < 36, "many runs are chained");
-    for pair in search.tried.windows(2).filter(|pair| !pair[1].attempt.chain.is_empty()) {
-        let has_moved_a_clock = pair[0].trial.tested.iter().any(|name| name.contains("clock"));
-        assert!(pair[1].attempt.chain.len() < 5 && !has_moved_a_clock);
-    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -266,11 +224,9 @@ async fn stale_reads_and_the_loss_of_young_data_are_found() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failure_that_needs_the_runs_before_it_keeps_them_as_its_schedule() {
+async fn a_failure_that_needs_a_second_crash_is_found_in_one_longer_schedule() {
     let space = space(&drill("", "search = { at_most = { any = 1 } }"), &["kill-pod"]);
-    let (search, repetition) = first_failure(&space, &[WearsOut], 1, 10).await;
-    assert_eq!(search.tried.iter().map(|tried| tried.trial.result).collect::<Vec<_>>(), [Pass, Fail, Pass]);
-    assert_eq!(Summary::of(&search, &space.drill, Path::new("")).failures[0].smallest.chain.len(), 1);
+    let (_, repetition) = first_failure(&space, &[WearsOut], 1, 15).await;
     assert_eq!((repetition.then.len(), verdict(&[WearsOut], &repetition).await), (1, (Fail, "lost".into())));
 }
 
@@ -297,27 +253,9 @@ async fn the_shrinker_keeps_the_three_faults_of_a_loss_even_if_only_every_second
         assert_eq!((result.then.len(), verdict(&[FlushesLate], &result).await), (2, (Fail, "lost".into())));
     }
     let mut for_another_check = Shrinker::new(noisy.clone(), Some("stale".to_owned()), 6);
-    assert!(!for_another_check.record(&Trial::of(&run(&Quorum::new(&[FlushesLate]), &noisy, None).await)));
+    assert!(!for_another_check.record(&Trial::of(&run(&Quorum::new(&[FlushesLate]), &noisy).await)));
     assert_eq!(for_another_check.why_not_reproduced(), Stuck::OtherFailure { wanted: "stale".into(), others: "lost".into() });
     assert_eq!(shrink(drill("", ""), |_| Vec::new()).await.err(), Some(Stuck::NoFailure(8)));
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_chain_takes_turns_with_its_second_half_until_one_of_them_fails() {
-    let kill = |at| format!("{{ at = '{at} s', fault = {{ type = 'kill-pod' }}, target = {{ pod = 'db-0' }}, hold = '1 s' }}");
-    let chain = drill("", &format!("then = [{}]", [10, 20, 30, 40, 50].map(kill).join(", ")));
-    let failed = Trial::of(&run(&Quorum::new(&[WearsOut]), &chain, None).await);
-    let lengths = |passes: usize| {
-        let mut shrinker = Shrinker::new(chain.clone(), Some("lost".to_owned()), 1);
-        let attempt = |nth| {
-            let length = shrinker.next().expect("it goes on").expect("a drill").schedule().len();
-            shrinker.record(&if nth == passes { failed.clone() } else { Trial { result: Pass, ..Trial::invalid("") } });
-            length
-        };
-        (0..6).map(attempt).collect::<Vec<_>>()
-    };
-    assert_eq!(lengths(2), [3, 3, 6, 3, 3, 5]);
-    assert_eq!(lengths(3), [3, 3, 6, 3, 2, 2]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -325,7 +263,7 @@ async fn a_broken_client_stops_the_search_which_keeps_its_findings_and_can_go_on
     let space = space(&drill("", "after_restore = 'create'"), &[]);
     let (mut search, _) = first_failure(&space, &[LosesYoungData], 1, 2).await;
     let stuck = search_on(&mut search, &space, &[ClientCrashes], 20, false).await.expect_err("it stops");
-    assert!(stuck.to_string().contains("it exited") && search.count() == 6, "{stuck}");
+    assert!(stuck.to_string().contains("it exited") && search.tried.len() == 6, "{stuck}");
     let mut resumed: Search = serde_json::from_str(&serde_json::to_string(&search).expect("JSON")).expect("readable");
     search_on(&mut resumed, &space, &[], 7, false).await.expect("it goes on");
     assert_eq!(Summary::of(&resumed, &space.drill, Path::new("")).headline, "7 schedules: 1 failed, 2 passed, 4 invalid");
@@ -336,8 +274,11 @@ fn a_search_begins_with_the_cut_of_all_replicas_and_draws_cuts_with_and_without_
     let pods = Quorum::new(&[]).all_pods();
     for (count, replicas) in [(1, "replica 0"), (3, "replicas 0, 1, 2")] {
         let space = space_of(&drill("", ""), &pods[..count], &[]);
-        let (_, first) = Search::new(&space, 7, Shard::ALL).next(&space).expect("a schedule");
-        assert_eq!(steps(&first), format!("at 0 s: power-off after a disk stall on {replicas} of app=db, for 1 s"));
+        let first = Search::new(space.vocabulary(), 7, Shard::ALL).next(&space).expect("a schedule");
+        assert_eq!(
+            first.steps.iter().map(describe).collect::<String>(),
+            format!("at 0 s: power-off after a disk stall on {replicas} of app=db, for 1 s")
+        );
         for origin in ["all forget", "one forgets", "random faults"] {
             let schedules = (1..200).filter_map(|number| space.draw(7, number)).filter(|schedule| schedule.origin == origin);
             let all: String = schedules.flat_map(|schedule| schedule.steps).map(|step| describe(&step)).collect();
@@ -350,11 +291,11 @@ fn a_search_begins_with_the_cut_of_all_replicas_and_draws_cuts_with_and_without_
 fn shards_divide_the_schedules_of_their_seed() {
     let space = space(&drill("", ""), &[]);
     let schedules = |seed, shard: &str| {
-        let mut search = Search::new(&space, seed, shard.parse().expect("a shard"));
+        let mut search = Search::new(space.vocabulary(), seed, shard.parse().expect("a shard"));
         let next = || {
-            let (attempt, _) = search.next(&space).expect("a schedule");
-            search.record(attempt.clone(), Trial { result: Pass, ..Trial::invalid("") });
-            Some(attempt.schedule).filter(|schedule| schedule.number <= 60)
+            let schedule = search.next(&space).expect("a schedule");
+            search.record(schedule.clone(), Trial { result: Pass, ..Trial::invalid("") }).expect("valid");
+            Some(schedule).filter(|schedule| schedule.number <= 60)
         };
         std::iter::from_fn(next).collect::<Vec<_>>()
     };

@@ -1,8 +1,11 @@
 //! A database with the replicas db-0 and db-1, its nodes, Kubernetes' view of them, and the way to it. The faults hit db-1.
 
+mod owners;
+
+pub use super::traits::Trait;
 use crate::file::application::Probe;
 use crate::history::failure::Failure;
-use crate::history::pods::{Frame, PodState, Workload};
+use crate::history::pods::{Exit, Frame, PodState};
 use crate::workload::host::Contention;
 use crate::workload::world::{Application, ClientPipes};
 use futures::FutureExt as _;
@@ -11,8 +14,10 @@ use ktcw_fault::model::act::Act;
 use ktcw_fault::model::claim::Claim;
 use ktcw_fault::model::clock::{At, Clock, Gap};
 use ktcw_fault::model::disk::Volume;
-use ktcw_fault::model::injector::{InjectError, Injector, Leftover, Proof, Scope};
-use ktcw_fault::model::target::TargetPod;
+use ktcw_fault::model::error::FaultError;
+use ktcw_fault::model::fault::Fault;
+use ktcw_fault::model::injector::{Injector, Leftover, Proof, Scope};
+use ktcw_fault::model::target::{Chosen, TargetPod};
 use ktcw_fault::model::view::PodView;
 use ktcw_model::cluster_time::sleep;
 use ktcw_model::spec::NodeName;
@@ -27,78 +32,6 @@ use tokio::task::JoinSet;
 
 const NEVER: At = At(u64::MAX);
 const BOOT: Duration = Duration::from_secs(4);
-
-/// How the world differs from a healthy one. Defects begin with the first fault, unless they say otherwise.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Trait {
-    /// A replica needs 9 s to start, instead of 1 or 2.
-    SlowStart,
-    /// 1 to 4 % of all attempts fail, also without a fault.
-    Noisy,
-    /// One attempt fails, some seconds after the replica is back.
-    OneHiccup,
-    /// Failing attempts take their whole timeout.
-    TimesOut,
-    /// Earlier runs have restarted the replica, so its kubelet waits 20 s.
-    InBackOff,
-    /// Reads from db-1 lack the writes of the last two seconds.
-    ReplicaLags,
-    /// The Service leads all of the client's connections to db-0.
-    StickyService,
-    /// The client keeps its first connection.
-    ConnectionPool,
-    UserScalesDown,
-    /// Each attempt of a probe takes 4 s.
-    SlowProbe,
-    /// A deleted pod stops serving at once, but needs 15 s to disappear.
-    EndsSlowly,
-    /// For 4 s in every 10 s.
-    KeepsHanging,
-    CrashLoop,
-    /// Like `CrashLoop`, but it restarts too quickly for the API to show it as not ready.
-    CrashesUnseen,
-    NeverReplaced,
-    OperatorScalesDown,
-    NeverStarts,
-    /// The API keeps showing the pod as it was before the fault.
-    KubeletIsSilent,
-    ReturnsEmpty,
-    Redirects,
-    LosesItsStream,
-    /// Writes need db-1.
-    NoFailover,
-    WritesOnce,
-    FailsOneInFive,
-    LosesWrites,
-    /// While db-1 runs, a write succeeds only if its disk does.
-    WaitsForItsDisk,
-    /// It flushes right after its answer, so only a disk that lags shows the difference.
-    AnswersBeforeFlush,
-    IgnoresDiskErrors,
-    /// It stays read-only after any trouble with its disk.
-    GivesUpOnItsDisk,
-    UsesEmptyDir,
-    /// Without any fault.
-    ForgetsByItself,
-    /// 20 s after its start, without any fault.
-    DiesByItself,
-    AlreadyBroken,
-    SameNode,
-    FaultHasNoEffect,
-    SecondProofFails,
-    RepairFails,
-    CommandFails,
-    ClientCrashes,
-    /// The node that carries our connections crashes within 12 s of the fault.
-    ControllerCrashes,
-    NoOtherController,
-    /// Our own tool for a probe fails for 9 s.
-    KubectlFails,
-    /// Threads wait for 60 % of the time.
-    HostIsStarved,
-    /// The host stands still for a second during the fault.
-    HostStalls,
-}
 
 #[derive(Clone)]
 pub struct World {
@@ -133,7 +66,11 @@ struct State {
     unreported: Gap,
     is_paused: bool,
     is_off: bool,
-    is_scaled_down: bool,
+    /// When the user's command has run.
+    command: At,
+    /// When the client has last read.
+    last_read: At,
+    restored: At,
     back_off: Duration,
     first_fault: At,
     hiccup: At,
@@ -164,7 +101,9 @@ impl World {
             unreported: Gap { from: NEVER, to: NEVER },
             is_paused: false,
             is_off: false,
-            is_scaled_down: false,
+            command: NEVER,
+            last_read: NEVER,
+            restored: NEVER,
             back_off: Duration::from_secs(if has(Trait::InBackOff) { 20 } else { 0 }),
             first_fault: NEVER,
             hiccup: NEVER,
@@ -178,7 +117,8 @@ impl World {
 
     pub fn contention(&self) -> Contention {
         let waiting_percent = if self.has(Trait::HostIsStarved) { 60 } else { 0 };
-        Arc::new(move || waiting_percent)
+        let percents = if self.has(Trait::WorkersAreBusy) { (75, 75) } else { (waiting_percent, 0) };
+        Arc::new(move || percents)
     }
 
     fn has(&self, it: Trait) -> bool {
@@ -280,12 +220,12 @@ impl World {
                 self.stop_replica(state);
                 self.start_replica(state, state.back_off);
             }
-            Act::DeletePod { .. } => {
+            Act::DeletePod { .. } | Act::ForceDeletePod { .. } => {
                 self.stop_replica(state);
                 (state.deletions, state.unreported.to) = ((state.deletions.0 + 1, state.lives.len()), now);
                 self.start_replica(state, Duration::ZERO);
             }
-            Act::CutPower { .. } => self.cut_power(state),
+            Act::CutPower { .. } | Act::ShutDown { .. } => self.cut_power(state),
             Act::StallDisk { .. } if state.is_off => return Err("no route to host".to_owned()),
             Act::StallDisk { .. } => state.disk = Disk::Stalled,
             Act::SlowDisk { .. } => state.disk = Disk::Slow,
@@ -326,17 +266,22 @@ impl World {
             containers,
             ..PodState::default()
         };
+        let exit = |id| Exit { container: "db".to_owned(), id, code: 2, reason: "Error".to_owned() };
+        let has_crashed = self.suffers(&state, Trait::PeerCrashes);
+        let primary = PodState {
+            restarts: has_crashed.into(),
+            exits: Vec::from_iter(has_crashed.then(|| exit("first primary".to_owned()))),
+            ..pod("db-0", NodeName::worker(0), vec!["primary".to_owned()])
+        };
         let replica = PodState {
             uid: format!("db-1-{}", state.deletions.0),
             restarts: i32::try_from(begun - state.deletions.1).expect("few").max(1) - 1,
+            exits: Vec::from_iter((begun - state.deletions.1 > 1).then(|| exit(format!("life-{}", begun - 1)))),
             ..pod("db-1", self.node_of_replica(), Vec::from_iter(ready.then(|| format!("life-{begun}"))))
         };
         let finished_job = PodState { owner: None, active: false, ..pod("migration", NodeName::worker(2), Vec::new()) };
-        let is_gone = state.is_scaled_down || self.suffers(&state, Trait::NeverReplaced);
-        [pod("db-0", NodeName::worker(0), vec!["primary".to_owned()]), finished_job]
-            .into_iter()
-            .chain((!is_gone).then_some(replica))
-            .collect()
+        let is_gone = self.scaled_in_by(&state).is_some() || self.suffers(&state, Trait::NeverReplaced);
+        [primary, finished_job].into_iter().chain((!is_gone).then_some(replica)).collect()
     }
 
     /// The rest of the client's answer. The error is the application's. `connection`: the replica behind a sticky Service.
@@ -347,18 +292,25 @@ impl World {
             return Err("no such stream; started with --password=sesame");
         }
         let Some(value) = value else {
+            state.last_read = now;
             let is_replica = self.replica_serves(state)
                 && if self.has(Trait::StickyService) { connection == 1 } else { state.random.random_bool(0.5) };
-            let is_there = |(value, written): &&(u64, At)| match is_replica {
+            let is_there = |(value, written): &(u64, At), is_replica| match is_replica {
                 _ if self.has(Trait::ForgetsByItself) => value % 100 != 7,
                 true if self.suffers(state, Trait::ReturnsEmpty) => *written > state.first_fault,
                 true if self.has(Trait::ReplicaLags) => now.since(*written) > Duration::from_secs(2),
+                true if self.suffers(state, Trait::FallsBehind) => now.since(*written) > Duration::from_secs(10),
                 _ => true,
             };
-            return Ok(format!(
-                r#", "values": {:?}"#,
-                state.values.iter().filter(is_there).map(|(value, _)| value).collect::<Vec<_>>()
-            ));
+            let values = |is_replica| {
+                state.values.iter().filter(|it| is_there(it, is_replica)).map(|(value, _)| value).collect::<Vec<_>>()
+            };
+            let is_left_out = self.suffers(state, Trait::ReplicaRefusesReads) || self.scaled_in_by(state).is_some();
+            return Ok(match self.has(Trait::NamesReplicas) {
+                true if is_left_out => format!(r#", "replicas": {{"db-0": {:?}}}"#, values(false)),
+                true => format!(r#", "replicas": {{"db-0": {:?}, "db-1": {:?}}}"#, values(false), values(true)),
+                false => format!(r#", "values": {:?}"#, values(is_replica)),
+            });
         };
         let has_written_once =
             state.values.last().is_some_and(|(_, written)| written.since(state.first_fault) > Duration::from_secs(3));
@@ -403,12 +355,17 @@ impl World {
 }
 
 impl Injector for World {
-    fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), InjectError>> {
-        let done = self.apply(act).map_err(|reason| InjectError::Act { act: act.to_string(), reason });
+    fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), FaultError>> {
+        let done = self.apply(act).map_err(|reason| FaultError::ours(reason).performing(act));
+        let done = match act {
+            Act::Drain { .. } if self.has(Trait::BudgetBlocks) => Err(FaultError::defect("budget strict keeps db-1")),
+            Act::Drain { .. } if self.has(Trait::NoRoom) => Err(FaultError::not_applicable("the cluster has no room")),
+            _ => done,
+        };
         let is_slow = self.has(Trait::EndsSlowly) && matches!(act, Act::DeletePod { .. });
         sleep(Duration::from_millis(if is_slow { 15_000 } else { 10 })).map(|()| done).boxed()
     }
-    fn prove<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Proof, InjectError>> {
+    fn prove<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Proof, FaultError>> {
         self.state().proofs += usize::from(!matches!(claim, Claim::DiskStalled { .. }));
         let held = !self.has(Trait::FaultHasNoEffect) && (self.state().proofs <= 1 || !self.has(Trait::SecondProofFails));
         async move {
@@ -419,13 +376,13 @@ impl Injector for World {
         }
         .boxed()
     }
-    fn arm<'a>(&'a self, _: &'a [Act], _: Duration) -> BoxFuture<'a, Result<(), InjectError>> {
+    fn arm<'a>(&'a self, _: &'a [Act], _: Duration) -> BoxFuture<'a, Result<(), FaultError>> {
         async { Ok(()) }.boxed()
     }
-    fn disarm<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<(), InjectError>> {
+    fn disarm<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<(), FaultError>> {
         async { Ok(()) }.boxed()
     }
-    fn leftovers<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, InjectError>> {
+    fn leftovers<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>> {
         let node = self.node_of_replica();
         let off = self.state().is_off.then(|| Leftover {
             node: node.clone(),
@@ -434,10 +391,10 @@ impl Injector for World {
         });
         async { Ok(Vec::from_iter(off)) }.boxed()
     }
-    fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, InjectError>> {
+    fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, FaultError>> {
         async { Ok(Vec::new()) }.boxed()
     }
-    fn incarnation<'a>(&'a self, _: &'a NodeName) -> BoxFuture<'a, Result<String, InjectError>> {
+    fn incarnation<'a>(&'a self, _: &'a NodeName) -> BoxFuture<'a, Result<String, FaultError>> {
         async { Ok(String::new()) }.boxed()
     }
 }
@@ -452,7 +409,9 @@ impl Application for World {
         if self.suffers(&state, Trait::KubectlFails) && since_fault < 9 {
             return sleep(timeout).map(|()| Err(Failure::ours("kubectl timed out"))).boxed();
         }
-        let is_silent = is_silent || self.suffers(&state, Trait::KeepsHanging) && since_fault % 10 >= 6;
+        let is_silent = is_silent
+            || self.suffers(&state, Trait::Livelock)
+            || self.suffers(&state, Trait::KeepsHanging) && since_fault % 10 >= 6;
         let (took, problem) = match () {
             () if is_silent || is_down && (state.is_paused || state.is_off) => (timeout, Some("no answer")),
             () if is_down => (Duration::from_millis(5), Some("connection refused")),
@@ -473,20 +432,27 @@ impl Application for World {
         let ((output, input), errors) = (tokio::io::split(ours), std::io::Cursor::new(format!("+ {command}")));
         Ok(ClientPipes { input: Box::pin(input), output: Box::pin(output), errors: Box::pin(errors), process: Box::new(process) })
     }
-    fn run_command<'a>(&'a self, command: &'a str, _: Duration) -> BoxFuture<'a, Result<(), Failure>> {
-        self.state().is_scaled_down = self.has(Trait::UserScalesDown);
-        let failure = self.has(Trait::CommandFails).then(|| Failure::user("exit status: 1").with_output(command.as_bytes()));
-        sleep(Duration::from_millis(200)).map(|()| failure.map_or(Ok(()), Err)).boxed()
+    fn run_command<'a>(&'a self, command: &'a str, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>> {
+        let (mut state, now) = (self.state(), self.clock.now());
+        (state.command, state.first_fault) = (now, state.first_fault.min(now));
+        if self.has(Trait::DropsARequest) {
+            state.hiccup = now;
+        }
+        let length = Duration::from_millis(if self.has(Trait::CommandIsSlow) { 180_000 } else { 200 });
+        let result = match () {
+            () if length > timeout => Err(Failure::application("it did not end")),
+            () if self.has(Trait::CommandHasTypo) => Err(Failure::user("exit status: 127")),
+            () if self.has(Trait::CommandFails) => Err(Failure::application("exit status: 1").with_output(command.as_bytes())),
+            () => Ok(()),
+        };
+        sleep(length.min(timeout)).map(|()| result).boxed()
     }
     fn run_check<'a>(&'a self, command: &'a str, _: String, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>> {
         self.run_command(command, timeout)
     }
     fn frame(&self) -> BoxFuture<'_, Result<Frame, Failure>> {
-        let (pods, state) = (self.pod_states(), self.state());
-        let replicas = if state.is_scaled_down || self.suffers(&state, Trait::OperatorScalesDown) { 1 } else { 2 };
-        let workloads =
-            [("StatefulSet/db".to_owned(), Workload { replicas, is_managed: self.has(Trait::OperatorScalesDown) })].into();
-        async { Ok(Frame { pods, workloads, ..Frame::default() }) }.boxed()
+        let frame = self.with_owners(self.pod_states());
+        async { Ok(frame) }.boxed()
     }
     fn pods<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<Vec<PodView>, Failure>> {
         let view = |PodState { name, uid, owner, node, containers, .. }| {
@@ -506,8 +472,12 @@ impl Application for World {
         let views = self.pod_states().into_iter().filter(|pod| pod.ready).map(view).collect();
         async { Ok(views) }.boxed()
     }
-    fn check_drain<'a>(&'a self, _: &'a NodeName) -> BoxFuture<'a, Result<(), Failure>> {
-        async { Ok(()) }.boxed()
+    fn check_harm<'a>(&'a self, fault: &'a Fault, _: &'a Chosen, _: Duration) -> BoxFuture<'a, Result<(), FaultError>> {
+        let is_lost = self.has(Trait::IsBarePod) && matches!(fault, Fault::DeletePod { .. });
+        async move { if is_lost { Err(FaultError::not_applicable("it has no controller")) } else { Ok(()) } }.boxed()
+    }
+    fn exit_log<'a>(&'a self, _: &'a str, _: &'a Exit) -> BoxFuture<'a, Option<Vec<String>>> {
+        async { Some(vec!["panic: the peer is gone".to_owned()]) }.boxed()
     }
     fn watch_events<'a>(&'a self, on_event: &'a (dyn Fn(String) + Sync)) -> BoxFuture<'a, ()> {
         on_event("db-1: Unhealthy: unexpected </script> in its answer".to_owned());

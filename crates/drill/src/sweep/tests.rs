@@ -1,6 +1,8 @@
 use super::*;
 use crate::file::TEMPLATE;
 use crate::file::catalogue::parse;
+use crate::search::Shard;
+use crate::search::trial::FailedCheck;
 use crate::verdict::DrillOutcome::{Fail, Invalid, Pass};
 use ktcw_fault::model::view::{MemberView, WorkerView};
 use serde_json::{Value, json};
@@ -35,26 +37,30 @@ fn shop_cells() -> Vec<Cell> {
     cells(&parse(TEMPLATE).expect("valid"), &shop(), &cluster())
 }
 
-fn run(result: DrillOutcome) -> RunResult {
-    RunResult { run: String::new(), result, reasons: Vec::new(), seed: 7, target: FaultTarget::Pod("web-1".to_owned()) }
+fn run(result: DrillOutcome) -> Trial {
+    let failed = Vec::from_iter((result == Fail).then(|| FailedCheck { id: "lost".to_owned(), title: String::new() }));
+    Trial { result, failed, target: Some(FaultTarget::Pod("web-1".to_owned())), ..Trial::invalid("") }
+}
+
+fn entries<'a>(drill: &'a Drill, cells: &'a [Cell], search: &'a Search) -> Vec<Entry<'a>> {
+    cells.iter().map(|cell| Entry { drill, cell, search }).collect()
 }
 
 #[test]
 fn a_sweep_runs_each_applicable_cell_once_before_it_repeats_one() {
-    let cells = shop_cells();
+    let (cells, mut search) = (shop_cells(), Search::new(Vec::new(), 0, Shard::ALL));
+    let file = Drill { name: "shop".to_owned(), ..parse(TEMPLATE).expect("valid") };
     for cell in &cells {
-        assert_eq!(parse(&toml::to_string(&cell.drill).expect("TOML")).as_ref(), Ok(&cell.drill), "an ordinary drill file");
+        let drill = search.drill(&file, &cell.schedule).expect("a drill");
+        assert_eq!(parse(&toml::to_string(&drill).expect("TOML")), Ok(drill), "an ordinary drill file");
     }
     let count = cells.iter().filter(|cell| cell.not_applicable.is_none()).count();
-    let column = Column { digest: String::new(), snapshot: String::new(), seed: 0, control: Vec::new(), cells };
-    let mut matrix = Matrix { columns: [("shop".to_owned(), column)].into(), spare_snapshot: None };
-    let selection = Selection { drills: vec!["shop".to_owned()], faults: Vec::new(), runs: 2 };
     for nth in 0..=count {
-        let (column, index) = matrix.next(&selection).expect("a cell");
-        column.cells[index].runs.push(run(if nth == count { Fail } else { Pass }));
+        let schedule = next(&entries(&file, &cells, &search), 2).expect("a cell").next_schedule();
+        search.record(schedule, run(if nth == count { Fail } else { Pass })).expect("valid");
     }
-    insta::assert_snapshot!(matrix.table(&selection));
-    assert_eq!(matrix.next(&Selection { runs: 1, ..selection }), None);
+    insta::assert_snapshot!(matrix(&entries(&file, &cells, &search)));
+    assert!(next(&entries(&file, &cells, &search), 1).is_none());
 }
 
 #[test]
@@ -83,21 +89,31 @@ fn a_role_means_exactly_its_own_pods() {
 
     // The selector of the first role also matches the pod of the Job.
     let matching = [&pods[4], &pods[2], &pods[1]].into_iter().filter_map(|pod| view(pod, true)).collect();
-    let (cluster, cell) = (ClusterView { pods: matching, ..cluster() }, &shop_cells()[0].drill);
-    let hit = |seed| choose(&cell.request(&cell.fault, &cell.target), &cluster, seed).expect("a pod").pods.remove(0).name;
+    let (cluster, cell) = (ClusterView { pods: matching, ..cluster() }, shop_cells().remove(0));
+    let (drill, (fault, target)) = (parse(TEMPLATE).expect("valid"), cell.schedule.steps[0].fault().expect("a fault"));
+    let hit = |seed| choose(&drill.request(fault, target), &cluster, seed).expect("a pod").pods.remove(0).name;
     assert_eq!([40, 41, 42].map(hit), ["db-1", "db-2", "db-1"], "consecutive runs take the replicas in turn");
 }
 
 #[test]
 fn the_file_of_a_failure_has_its_seed_and_its_target() {
-    let cell = |results: &[DrillOutcome]| Cell { runs: results.iter().copied().map(run).collect(), ..shop_cells().remove(0) };
-    assert_eq!(cell(&[Pass, Invalid]).repetition(), None);
-    let file = toml::to_string(&cell(&[Fail, Pass]).repetition().expect("a drill")).expect("TOML");
+    let (drill, cell) = (&parse(TEMPLATE).expect("valid"), &shop_cells()[0]);
+    let after = |runs: &[Trial]| {
+        let mut search = Search::new(Vec::new(), 5, Shard::ALL);
+        for trial in runs {
+            search.record(Entry { drill, cell, search: &search }.next_schedule(), trial.clone()).expect("it goes on");
+        }
+        let entry = Entry { drill, cell, search: &search };
+        (entry.repetition(), entry.tally())
+    };
+    assert_eq!(after(&[Pass, Invalid].map(run)).0, None);
+    let file = toml::to_string(&after(&[Pass, Fail, Pass].map(run)).0.expect("a drill")).expect("TOML");
     let drill = parse(&file).expect("an ordinary drill file");
-    assert_eq!((drill.seed, drill.target), (Some(7), FaultTarget::Pod("web-1".to_owned())));
+    assert_eq!((drill.seed, drill.target), (Some(7), Some(FaultTarget::Pod("web-1".to_owned()))));
 
-    assert_eq!(cell(&[Fail, Fail, Pass, Invalid, Fail]).tally(), "FAILED in 3 of 4 runs, 1 invalid");
-    assert_eq!([cell(&[Invalid]).tally(), cell(&[]).tally()], ["1 invalid", "not run yet"]);
+    assert_eq!(after(&[Fail, Fail, Pass, Invalid, Fail].map(run)).1, "FAILED in 3 of 4 runs, 1 invalid");
+    assert_eq!([after(&[run(Invalid)]).1, after(&[]).1], ["1 invalid", "not run yet"]);
+    assert_eq!(after(&[Trial { not_applicable: Some("no room".to_owned()), ..run(Invalid) }]).1, "not applicable");
 }
 
 #[test]

@@ -43,7 +43,7 @@ async fn median_response_time(kube: &dyn Kube, endpoint: &ApiEndpoint, write: bo
 /// Lists the pods. Retries until `timeout` has passed, because API servers need a while to reconnect to etcd after a fault.
 async fn list_pods(kube: &dyn Kube, timeout: Duration) -> Result<Vec<ObservedPod>, String> {
     if timeout.is_zero() {
-        return kube.pods().await;
+        return kube.pods().await.map_err(|error| error.message);
     }
     let attempt = || kube.pods();
     let listed = wait::until("the list of pods", timeout, RETRY_INTERVAL, |_| (), attempt).await;
@@ -160,7 +160,7 @@ async fn probes(
         let (kube, endpoint, record) = (kube.clone(), endpoint.clone(), record.clone());
         requests.spawn(async move {
             let sent = clock.now();
-            let error = kube.probe(&endpoint, fresh, write).await.err();
+            let error = kube.probe(&endpoint, fresh, write).await.err().map(|error| error.message);
             let probe = ApiProbe { endpoint, fresh, write, sent, at: clock.now(), error };
             lock(&record).probes.push(probe);
         });
@@ -174,7 +174,7 @@ async fn samples(kube: Arc<dyn Kube>, clock: Clock, record: Arc<Mutex<KubeRecord
         tick.tick().await;
         let sample = match kube.sample().await {
             Ok(sample) => KubeSample { at: clock.now(), ..sample },
-            Err(error) => KubeSample { at: clock.now(), error: Some(error), ..KubeSample::default() },
+            Err(error) => KubeSample { at: clock.now(), error: Some(error.message), ..KubeSample::default() },
         };
         lock(&record).samples.push(sample);
     }

@@ -6,7 +6,7 @@ use crate::file::drill::Drill;
 use crate::history::application::{ApplicationHistory, Note};
 use crate::history::attempts::Attempt;
 use crate::history::failure::{Blame, Failure};
-use crate::history::pods::{Frame, PodHistory};
+use crate::history::pods::{Frame, PodHistory, new_exits};
 use crate::workload::world::Application;
 use futures::future::try_join_all;
 use ktcw_fault::model::clock::{At, Clock, Gap};
@@ -67,6 +67,7 @@ impl ApplicationLoad {
             observers.spawn(watch.clone().keep_probing(index));
         }
         observers.spawn(watch.clone().follow_pods());
+        observers.spawn(watch.clone().follow_exits());
         observers.spawn(watch.clone().follow_events());
         observers.spawn(watch.clone().keep_connected());
         client.spawn(client::run(watch.clone(), stop_writing.clone()));
@@ -85,23 +86,17 @@ impl ApplicationLoad {
         }
     }
 
-    /// Takes a last look at the pods, lets the client do its final reads, and runs the user's check.
+    /// Lets the client do its final reads, runs the user's check, and takes a last look at the pods.
     pub async fn conclude(&mut self) {
         self.stop_writing.cancel();
-        // The checker reports what is missing.
-        let _ = retry("the pods", LAST_FRAME_TIMEOUT, || self.watch.add_frame()).await;
-        let seen = {
-            let history = self.history();
-            (history.frames.len(), history.last_frame_at)
-        };
         self.client.join_next().await;
         self.watch.run_final_check().await;
+        // The checker reports what is missing.
+        let _ = retry("the pods", LAST_FRAME_TIMEOUT, || self.watch.add_frame()).await;
         self.observers.shutdown().await;
+        self.watch.read_exit_logs().await;
         let logs = self.watch.application.logs().await;
-        // How long the reads take must not change the length of the observation.
-        let mut history = self.history();
-        history.frames.truncate(seen.0);
-        (history.last_frame_at, history.logs) = (seen.1, logs);
+        self.history().logs = logs;
     }
 }
 
@@ -162,6 +157,30 @@ impl Watch {
         }
     }
 
+    /// A kubelet keeps the log of a container only until its next restart.
+    async fn follow_exits(self: Arc<Self>) {
+        loop {
+            sleep(POLL_PAUSE * 2).await;
+            self.read_exit_logs().await;
+        }
+    }
+
+    async fn read_exit_logs(&self) {
+        let missing: Vec<_> = {
+            let ApplicationHistory { frames, exit_logs, .. } = &*self.history();
+            let is_latest = |exit| frames.last().iter().flat_map(|frame| &frame.pods).any(|pod| pod.exits.contains(exit));
+            let exits = new_exits(frames)
+                .into_iter()
+                .filter(|(.., exit)| !exit.ended_with_its_node() && !exit_logs.contains_key(&exit.id));
+            exits.filter(|(.., exit)| is_latest(*exit)).map(|(_, pod, exit)| (pod.name.clone(), exit.clone())).collect()
+        };
+        for (pod, exit) in missing {
+            if let Some(lines) = self.application.exit_log(&pod, &exit).await {
+                self.history().exit_logs.insert(exit.id, lines);
+            }
+        }
+    }
+
     async fn follow_events(self: Arc<Self>) {
         let on_event = |text| {
             let events = &mut self.history().events;
@@ -195,12 +214,16 @@ impl Watch {
 
 /// Waits until all probes pass and no owner lacks replicas. Calls `on_problem` as soon as there is one, and when it changes.
 ///
+/// A run does not judge what is broken at its start. So this also waits for what is known to have worked: everything after a setup,
+/// and otherwise the names in `healthy`.
+///
 /// # Errors
 /// The last problem after `deadline`. A mistake in the drill file ends the wait at once.
 pub async fn await_working(
     application: &dyn Application,
     drill: &Drill,
     timing: &Timing,
+    healthy: &BTreeSet<String>,
     deadline: Duration,
     on_problem: impl Fn(&Failure),
 ) -> Result<Frame, Failure> {
@@ -212,7 +235,8 @@ pub async fn await_working(
         let frames = [application.frame().await?];
         let lacking = PodHistory::new(&frames, At::ZERO, &[], Vec::new()).lacking(Gap { from: At::ZERO, to: At::ZERO });
         let [frame] = frames;
-        lacking.first().map_or(Ok(frame), |replicas| Err(Failure::application(replicas)))
+        let broken = frame.broken().into_iter().find(|(name, _)| drill.setup.is_some() || healthy.contains(name));
+        lacking.first().map(Failure::application).or(broken.map(|(_, why)| Failure::application(why))).map_or(Ok(frame), Err)
     };
     let (clock, mut last) = (Clock::start(), String::new());
     loop {

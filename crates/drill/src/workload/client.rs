@@ -79,6 +79,7 @@ struct Conversation<'a> {
     line: Vec<u8>,
     /// By ID.
     requests: Vec<Request>,
+    secrets: Secrets,
 }
 
 /// Runs all copies of the client. Notes in the history why they could not finish.
@@ -101,10 +102,7 @@ pub(super) async fn run(watch: Arc<Watch>, stop: CancellationToken) {
 async fn converse(copies: &mut [Conversation<'_>], stop: &CancellationToken) -> Result<(), (u8, Failure)> {
     let timeout = copies[0].client.start_timeout(&copies[0].watch.timing);
     let existing = copies[0].read("first", timeout).await.map_err(|failure| (0, failure))?;
-    // In a chain, the run before has handed over what must exist.
-    if copies[0].watch.history().writes.existing.is_empty() {
-        copies[0].watch.history().writes = Writes::after(&existing);
-    }
+    copies[0].watch.history().writes = Writes::after(&existing);
     let mut working = Vec::new();
     for copy in copies.iter_mut() {
         working.push(copy.work(stop));
@@ -126,7 +124,8 @@ impl<'a> Conversation<'a> {
             printed
         });
         let (output, process) = (BufReader::new(output), Some(process));
-        Conversation { watch, client, number, input, output, errors, process, line: Vec::new(), requests: Vec::new() }
+        let secrets = Secrets::of(&watch.drill.probes).and_words_of(&watch.drill.commands());
+        Conversation { watch, client, number, input, output, errors, process, line: Vec::new(), requests: Vec::new(), secrets }
     }
 
     /// Ends the program, and returns the end of its standard error.
@@ -197,11 +196,15 @@ impl<'a> Conversation<'a> {
         let end = clock.now().plus(self.client.settle.of(timing));
         for count in 1..=FINAL_READS {
             let replicas = self.read("final", self.client.settle.of(timing)).await?;
-            // A client that names the replicas has chosen them itself, so another read would show the same.
             let has_chosen = !replicas.contains_key("");
             let may_continue = self.record_final_read(replicas, is_settled);
-            if !may_continue || has_chosen {
-                return Ok(may_continue);
+            let lacks_a_replica = !self.watch.history().absent_replicas(&self.client.may_leave).is_empty();
+            if !may_continue || lacks_a_replica && !is_settled {
+                return Ok(false);
+            }
+            // A client that names the replicas has chosen them itself, so another read would show the same.
+            if has_chosen && (!lacks_a_replica || count == MIN_FINAL_READS) {
+                return Ok(true);
             }
             if count >= MIN_FINAL_READS && clock.now() >= end {
                 break;
@@ -265,17 +268,9 @@ impl<'a> Conversation<'a> {
         }
     }
 
-    /// The error in a reply. Clients often quote their own arguments, so the longer words of the drill's commands are masked.
+    /// The error in a reply.
     fn reason(&self, reply: &Reply) -> String {
-        let commands = self.watch.drill.commands();
-        let mut words: Vec<&str> =
-            commands.iter().flat_map(|command| command.split(|c: char| " \t\n'\"=:@/;".contains(c))).collect();
-        // As in `mysql -pSECRET`.
-        words.extend(words.clone().iter().filter_map(|word| word.strip_prefix('-')?.get(1..)));
-        words.sort_by_key(|word| std::cmp::Reverse(word.len()));
-        let error = reply.error.clone().unwrap_or_else(|| "no reason given".to_owned());
-        let error = Secrets::of(&self.watch.drill.probes).mask(&error);
-        one_line(&words.iter().filter(|word| word.len() >= 4).fold(error, |error, word| error.replace(word, "***")))
+        one_line(&self.secrets.mask(reply.error.as_deref().unwrap_or("no reason given")))
     }
 
     /// `None`: no answer in time. Late answers to earlier requests still count.

@@ -143,7 +143,7 @@ pub async fn read_members(etcd_cluster: &EtcdCluster, injector: &dyn Injector, a
         link.members(deadline).await.map_err(|error| error.to_string())
     });
     after.lists = join_all(lists).await;
-    after.alarms = list_alarms(etcd_cluster).await;
+    after.alarms = list_alarms(etcd_cluster).await.map_err(|error| error.message);
     after.alarming_logs = injector.alarming_logs().await.map_err(|error| error.to_string());
     after.incarnations = incarnations(etcd_cluster, injector).await;
     after.processes = injector.processes().await.map_err(|error| error.to_string());

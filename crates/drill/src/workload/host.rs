@@ -3,6 +3,7 @@
 use crate::history::host::{HostHistory, Overload};
 use ktcw_fault::model::clock::{Clock, Gap};
 use ktcw_model::cluster_time::sleep;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -11,8 +12,11 @@ use tokio::task::JoinSet;
 const BEAT: Duration = Duration::from_millis(50);
 const STALL: Duration = Duration::from_millis(130);
 
-/// Returns the share of the time since its last call in which a thread that wanted to run had to wait, in percent.
-pub type Contention = Arc<dyn Fn() -> u8 + Send + Sync>;
+/// A VM gets new threads when it is switched on. They are looked up again after this many beats with an overload.
+const BEATS_PER_LOOKUP: u32 = 40;
+
+/// Returns `waiting_percent` and `workers_percent` of an [`Overload`], for the time since its last call.
+pub type Contention = Arc<dyn Fn() -> (u8, u8) + Send + Sync>;
 
 /// Stops when it is dropped.
 pub struct HostMeter {
@@ -28,11 +32,11 @@ impl HostMeter {
             let mut from = clock.now();
             loop {
                 sleep(BEAT).await;
-                let (time, waiting_percent) = (Gap { from, to: clock.now() }, contention());
+                let (time, (waiting_percent, workers_percent)) = (Gap { from, to: clock.now() }, contention());
                 if time.length() > STALL {
                     super::lock(&shared).stalls.push(time);
                 } else if waiting_percent > 0 {
-                    super::lock(&shared).overload.push(Overload { time, waiting_percent });
+                    super::lock(&shared).overload.push(Overload { time, waiting_percent, workers_percent });
                 }
                 from = time.to;
             }
@@ -45,14 +49,42 @@ impl HostMeter {
     }
 }
 
-/// The contention on this computer, from `/proc/stat`. 0 where that cannot be read.
-pub fn of_this_computer() -> Contention {
+/// The contention on this computer, from `/proc/stat`. 0 where that cannot be read. `workers`: the names of their VMs in libvirt.
+pub fn of_this_computer(workers: Vec<String>) -> Contention {
     let read = || Processors::parse(&std::fs::read_to_string("/proc/stat").unwrap_or_default());
-    let last = Mutex::new(read());
+    let state = Mutex::new((read(), 0_u32, Vec::new()));
     Arc::new(move || {
-        let now = read();
-        now.waiting_percent(std::mem::replace(&mut super::lock(&last), now))
+        let (now, (last, beats, threads)) = (read(), &mut *super::lock(&state));
+        let earlier = std::mem::replace(last, now);
+        let waiting = now.waiting_percent(earlier);
+        if waiting == 0 || workers.is_empty() {
+            return (waiting, 0);
+        }
+        if beats.is_multiple_of(BEATS_PER_LOOKUP) {
+            *threads = virtual_cpus(&workers);
+        }
+        *beats += 1;
+        let own = threads.iter().filter(|thread| read_text(thread.join("stat")).contains(") R ")).count() as u64;
+        // One of them stands for the work that waits.
+        let without_workers = Processors { runnable_threads: now.runnable_threads.saturating_sub(own.saturating_sub(1)), ..now };
+        (waiting, waiting - without_workers.waiting_percent(earlier))
     })
+}
+
+/// Empty if the process has ended.
+fn read_text(file: PathBuf) -> String {
+    std::fs::read_to_string(file).unwrap_or_default()
+}
+
+/// The directories in `/proc` of the threads that run the processors of these VMs. QEMU gives them names such as `CPU 0/TCG`.
+fn virtual_cpus(vms: &[String]) -> Vec<PathBuf> {
+    let entries = |directory: PathBuf| std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    let is_vm = |process: &PathBuf| {
+        read_text(process.join("comm")).starts_with("qemu")
+            && vms.iter().any(|vm| read_text(process.join("cmdline")).contains(&format!("guest={vm},")))
+    };
+    let threads = entries("/proc".into()).filter(is_vm).flat_map(|process| entries(process.join("task")));
+    threads.filter(|thread| read_text(thread.join("comm")).contains("CPU")).collect()
 }
 
 /// See proc_stat(5).

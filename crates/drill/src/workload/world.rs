@@ -2,8 +2,11 @@
 
 use crate::file::application::Probe;
 use crate::history::failure::Failure;
-use crate::history::pods::Frame;
+use crate::history::pods::{Exit, Frame};
 use futures::future::BoxFuture;
+use ktcw_fault::model::error::FaultError;
+use ktcw_fault::model::fault::Fault;
+use ktcw_fault::model::target::Chosen;
 use ktcw_fault::model::view::PodView;
 use ktcw_model::spec::NodeName;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +30,7 @@ pub trait Application: Send + Sync {
     fn start_client(&self, command: &str, number: u8) -> Result<ClientPipes, Failure>;
     /// Only exit code 1 is the application's failure.
     fn run_check<'a>(&'a self, command: &'a str, input: String, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>>;
+    /// Any failure may be the application's, unless the shell could not start a program.
     fn run_command<'a>(&'a self, command: &'a str, timeout: Duration) -> BoxFuture<'a, Result<(), Failure>>;
 
     /// The most ready endpoints of any sticky or headless Service that the client has used. It may have seen only one of them.
@@ -38,8 +42,10 @@ pub trait Application: Send + Sync {
     fn frame(&self) -> BoxFuture<'_, Result<Frame, Failure>>;
     /// Its running pods, and whether each matches the label selector.
     fn pods<'a>(&'a self, selector: &'a str) -> BoxFuture<'a, Result<Vec<PodView>, Failure>>;
-    /// Fails if draining the node would destroy the user's work.
-    fn check_drain<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<(), Failure>>;
+    /// Fails if the fault would destroy the user's work.
+    fn check_harm<'a>(&'a self, fault: &'a Fault, chosen: &'a Chosen, hold: Duration) -> BoxFuture<'a, Result<(), FaultError>>;
+    /// The last lines of a container's previous run. `pod`: as in a frame. `None`: its kubelet does not answer.
+    fn exit_log<'a>(&'a self, pod: &'a str, exit: &'a Exit) -> BoxFuture<'a, Option<Vec<String>>>;
     /// Calls `on_event` for each new event of Kubernetes. Never returns.
     fn watch_events<'a>(&'a self, on_event: &'a (dyn Fn(String) + Sync)) -> BoxFuture<'a, ()>;
     /// `POD/CONTAINER (STATUS)` → its last lines, for the pods that look worst.

@@ -110,7 +110,7 @@ pub async fn restore_for(command: Command, env: &Env, snapshot: &EtcdSnapshot, v
         perform(Act::Start { node: node.clone(), process: Process::Etcd }).await?;
     }
     let timeout = plan.timers.etcd_deadline();
-    ktcw_fault::etcd::await_healthy(&context.etcd_cluster, timeout).await.map_err(failed)?;
+    ktcw_fault::etcd::await_healthy(&context.etcd_cluster, timeout).await.map_err(|error| failed(error.message))?;
     for node in &planes {
         perform(Act::Start { node: node.clone(), process: Process::KubeApiserver }).await?;
     }

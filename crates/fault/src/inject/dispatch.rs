@@ -3,11 +3,12 @@
 use crate::etcd::{EtcdCluster, await_healthy, recovery_timeout};
 use crate::kinds::{
     cut, delete_pod, disk, drain, expire_cert, fail_disk, fill_disk, fill_quota, flap, freeze, kill, kill_pod, move_leader,
-    partition, pause, pause_pod, power_off, replace_member, restore, skew_clock, slow, slow_disk, stall_disk, writeback,
+    partition, pause, pause_pod, power_off, reboot, replace_member, restore, skew_clock, slow, slow_disk, stall_disk, writeback,
 };
 use crate::model::act::Act;
 use crate::model::claim::Claim;
-use crate::model::injector::{InjectError, Injector, Proof};
+use crate::model::error::FaultError;
+use crate::model::injector::{Injector, Proof};
 use crate::model::packets::networks_of;
 use crate::model::target::TargetPod;
 use crate::vms::Vms;
@@ -17,9 +18,8 @@ use ktcw_model::spec::NodeName;
 use std::time::Duration;
 
 /// Performs one act: a request to etcd, or else through the injector.
-pub async fn perform(etcd_cluster: &EtcdCluster, injector: &dyn Injector, act: &Act) -> Result<(), InjectError> {
-    let failed = |reason: String| InjectError::Act { act: act.to_string(), reason };
-    let cluster = |reason: String| InjectError::Cluster { act: act.to_string(), reason };
+pub async fn perform(etcd_cluster: &EtcdCluster, injector: &dyn Injector, act: &Act) -> Result<(), FaultError> {
+    let failed = |error: FaultError| error.performing(act);
     match act {
         Act::MoveLeader { from, to } => move_leader::move_leader(etcd_cluster, from, to).await.map_err(failed),
         Act::RemoveMember { node } => replace_member::remove_member(etcd_cluster, node).await.map_err(failed),
@@ -27,8 +27,10 @@ pub async fn perform(etcd_cluster: &EtcdCluster, injector: &dyn Injector, act: &
         Act::Fill => fill_quota::fill(etcd_cluster).await.map_err(failed),
         Act::FreeSpace => fill_quota::free_space(etcd_cluster).await.map_err(failed),
         Act::SaveSnapshot { snapshot } => restore::save_snapshot(etcd_cluster, snapshot).await.map_err(failed),
-        Act::Flap { times } => flap::flap(etcd_cluster, injector, *times, cluster).await,
-        Act::AwaitHealthy => await_healthy(etcd_cluster, recovery_timeout(etcd_cluster)).await.map_err(cluster),
+        Act::Flap { times } => flap::flap(etcd_cluster, injector, *times).await,
+        Act::AwaitHealthy => await_healthy(etcd_cluster, recovery_timeout(etcd_cluster))
+            .await
+            .map_err(|why| FaultError::defect(format!("{act}: {why}"))),
         Act::Rest { ms } => {
             sleep(Duration::from_millis(u64::from(*ms))).await;
             Ok(())
@@ -37,7 +39,7 @@ pub async fn perform(etcd_cluster: &EtcdCluster, injector: &dyn Injector, act: &
     }
 }
 
-pub(super) async fn perform_on_vms(vms: &Vms, act: &Act) -> Result<(), String> {
+pub(super) async fn perform_on_vms(vms: &Vms, act: &Act) -> Result<(), FaultError> {
     match act {
         Act::Down { node, process, graceful } => vms.change(node, kill::down(*process, *graceful)).await,
         Act::Pause { node, process } => vms.change(node, pause::pause(*process)).await,
@@ -61,6 +63,7 @@ pub(super) async fn perform_on_vms(vms: &Vms, act: &Act) -> Result<(), String> {
         Act::Suspend { node } => freeze::suspend(vms, node).await,
         Act::Resume { node } => freeze::resume(vms, node).await,
         Act::CutPower { nodes } => power_off::cut_power(vms, nodes).await,
+        Act::ShutDown { node } => reboot::shut_down(vms, node).await,
         Act::PowerOn { node } => power_off::power_on(vms, node).await,
         Act::PowerOffHost { host, nodes } => vms.power_off_host(host, nodes).await,
         Act::PowerOnHost { host, .. } => vms.power_on_host(host).await,
@@ -73,12 +76,13 @@ pub(super) async fn perform_on_vms(vms: &Vms, act: &Act) -> Result<(), String> {
         Act::StartJoining { node } => vms.change(node, replace_member::start_joining()).await,
         Act::RestoreData { nodes, snapshot } => vms.restore(nodes, snapshot).await,
         Act::DeletePod { pod } => vms.delete_pod(pod).await,
-        Act::KillPod { pod } => vms.change(&pod.node, kill_pod::kill(pod)).await,
+        Act::ForceDeletePod { pod } => vms.api()?.delete_pod_now(&pod.namespace, &pod.name).await.map_err(FaultError::ours),
+        Act::KillPod { pod } => vms.change_containers(pod, kill_pod::KILL).await,
         Act::ResetBackOff { node } => vms.within(vms.deadline() * 3, node, kill_pod::reset_back_off()).await.map(drop),
-        Act::PausePod { pod } => vms.change(&pod.node, pause_pod::set_frozen(pod, true)).await,
+        Act::PausePod { pod } => vms.change_containers(pod, &pause_pod::pause()).await,
         Act::Drain { node } => vms.drain(node).await,
         Act::Uncordon { node } => vms.cordon(node, false).await,
-        Act::Partition { node, from } => vms.change(node, partition::disconnect(&vms.plan, node, *from)).await,
+        Act::Partition(barrier) => vms.change(&barrier.node, partition::disconnect(&vms.plan, barrier)).await,
         Act::Start { node, .. }
         | Act::Continue { node, .. }
         | Act::Uncut { node }
@@ -87,7 +91,7 @@ pub(super) async fn perform_on_vms(vms: &Vms, act: &Act) -> Result<(), String> {
         | Act::FreeDisk { node, .. }
         | Act::Reconnect { node, .. }
         | Act::ContinuePod { pod: TargetPod { node, .. } } => {
-            vms.change(node, undo_in_guest(act, node).ok_or("it has no script")?).await
+            vms.change(node, undo_in_guest(act, node).ok_or_else(|| FaultError::ours("it has no script"))?).await
         }
         Act::MoveLeader { .. }
         | Act::RemoveMember { .. }
@@ -97,7 +101,7 @@ pub(super) async fn perform_on_vms(vms: &Vms, act: &Act) -> Result<(), String> {
         | Act::SaveSnapshot { .. }
         | Act::Flap { .. }
         | Act::AwaitHealthy
-        | Act::Rest { .. } => Err("it is a request to etcd".to_owned()),
+        | Act::Rest { .. } => Err(FaultError::ours("it is a request to etcd")),
     }
 }
 
@@ -113,13 +117,13 @@ pub(super) fn undo_in_guest(act: &Act, node: &NodeName) -> Option<String> {
         Act::SetClock { .. } => skew_clock::unskew(),
         Act::RenewCert { .. } => expire_cert::restore_cert(expire_cert::SERVER_CERT),
         Act::Reconnect { from, .. } => partition::reconnect(*from),
-        Act::ContinuePod { pod } => pause_pod::set_frozen(pod, false),
+        Act::ContinuePod { pod } => pause_pod::resume(pod),
         _not_a_repair_in_the_guest => return None,
     };
     (act.nodes() == [node]).then_some(script)
 }
 
-pub(super) async fn prove(vms: &Vms, claim: &Claim) -> Result<Proof, String> {
+pub(super) async fn prove(vms: &Vms, claim: &Claim) -> Result<Proof, FaultError> {
     match claim {
         Claim::Down { node, process } => kill::prove(vms, node, *process, false).await,
         Claim::Running { node, process } => kill::prove(vms, node, *process, true).await,
@@ -142,13 +146,13 @@ pub(super) async fn prove(vms: &Vms, claim: &Claim) -> Result<Proof, String> {
         Claim::PodKilled { pod } => kill_pod::prove(vms, pod).await,
         Claim::PodPaused { pod } => pause_pod::prove(vms, pod).await,
         Claim::Drained { node } => drain::prove(vms, node).await,
-        Claim::Partitioned { node, from } => partition::prove(vms, node, *from).await,
+        Claim::Partitioned(barrier) => partition::prove(vms, barrier).await,
         Claim::Silent { .. }
         | Claim::LeaderMoved { .. }
         | Claim::Alarm { .. }
         | Claim::NewIdentity { .. }
         | Claim::Booted { .. }
         | Claim::Restarted { .. }
-        | Claim::Elections { .. } => Err("only the samples of etcd can show that".to_owned()),
+        | Claim::Elections { .. } => Err(FaultError::ours("only the samples of etcd can show that")),
     }
 }

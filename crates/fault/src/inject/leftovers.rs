@@ -4,11 +4,13 @@
 
 use crate::kinds::disk::SETTINGS_DIR;
 use crate::kinds::fill_disk::{self, SYSTEM_FILLER};
+use crate::kinds::reboot::SHUTDOWN_MARKER;
 use crate::kinds::skew_clock::{TIME_STOPPED, UNSKEW_SCRIPT, clock_limit_s};
 use crate::kinds::slow::IS_SLOWED;
 use crate::kinds::writeback;
 use crate::model::act::Act;
 use crate::model::disk::{DataDisk, FilledDisk};
+use crate::model::error::FaultError;
 use crate::model::fault::Process;
 use crate::model::injector::{Leftover, Scope};
 use crate::model::packets::TABLE;
@@ -71,7 +73,7 @@ fn script(node: &NodePlan) -> String {
     let processes = processes(node);
     let units: Vec<String> = processes.iter().map(|process| format!("{process}.service")).collect();
     let mut text = format!(
-        "{}{}shown=$(systemctl show --property=Id,ActiveState,Job,ActiveEnterTimestampMonotonic {} systemd-timesyncd.service) \
+        "[ ! -e {SHUTDOWN_MARKER} ] || exit\n{}{}shown=$(systemctl show --property=Id,ActiveState,Job,ActiveEnterTimestampMonotonic {} systemd-timesyncd.service) \
          || exit\n{UNITS}",
         PROCESSES,
         TIME_STOPPED,
@@ -100,7 +102,7 @@ fn script(node: &NodePlan) -> String {
 }
 
 /// Parses the output of `script`. The error says that it is incomplete.
-fn parse_leftovers(node: &NodeName, text: &str, cert: Option<&str>) -> Result<Vec<Leftover>, String> {
+fn parse_leftovers(node: &NodeName, text: &str, cert: Option<&str>) -> Result<Vec<Leftover>, FaultError> {
     let mut all = Vec::new();
     let mut push = |what: String, undo| all.push(Leftover { node: node.clone(), what, undo });
     let process = |word: &str| -> Option<Process> { serde_json::from_value(word.into()).ok() };
@@ -152,7 +154,10 @@ fn parse_leftovers(node: &NodeName, text: &str, cert: Option<&str>) -> Result<Ve
     if complete {
         Ok(all)
     } else {
-        Err(format!("{node}: incomplete response, ending in {:?}", one_line(text.lines().last().unwrap_or_default())))
+        Err(FaultError::ours(format!(
+            "{node}: incomplete response, ending in {:?}",
+            one_line(text.lines().last().unwrap_or_default())
+        )))
     }
 }
 
@@ -194,7 +199,7 @@ fn clock_problem(seen: ClockOffset, booted: bool) -> Option<ClockProblem> {
 
 impl Vms {
     /// Checks the VM states first, because guests that are not running cannot respond.
-    pub(super) async fn leftovers_in(&self, scope: &Scope) -> Result<Vec<Leftover>, String> {
+    pub(super) async fn leftovers_in(&self, scope: &Scope) -> Result<Vec<Leftover>, FaultError> {
         let states = self.states().await?;
         let mut all = Vec::new();
         let mut running = Vec::new();
@@ -212,7 +217,7 @@ impl Vms {
         Ok(all)
     }
 
-    async fn leftovers_of(&self, node: &NodePlan) -> Result<Vec<Leftover>, String> {
+    async fn leftovers_of(&self, node: &NodePlan) -> Result<Vec<Leftover>, FaultError> {
         let boot = self.plan.timers.boot_deadline();
         let sum = self.server_cert_sum(&node.name);
         let failures = AtomicU32::new(0);
@@ -236,7 +241,7 @@ impl Vms {
             }
         };
         let asked = wait::until(format!("{} to be reachable", node.name), boot, Duration::from_millis(500), |_| (), ask).await;
-        let mut all = match asked.map_err(|error| error.to_string())? {
+        let mut all = match asked.map_err(FaultError::ours)? {
             Ok(all) => all,
             Err(left) => return Ok(vec![left]),
         };
@@ -354,6 +359,6 @@ mod tests {
     fn a_unit_about_to_start_is_no_leftover_and_incomplete_output_is_an_error() {
         assert_eq!(leftovers("unit etcd inactive 57 -"), []);
         let error = parse_leftovers(&NodeName::controller(1), "unit etcd active 0 -\n", None).expect_err("incomplete");
-        assert!(error.contains("controller-1"), "{error}");
+        assert!(error.message.contains("controller-1"), "{error}");
     }
 }

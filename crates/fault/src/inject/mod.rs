@@ -10,8 +10,9 @@ pub use dispatch::perform;
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::disk::DataDisk;
+use crate::model::error::FaultError;
 use crate::model::fault::Process;
-use crate::model::injector::{InjectError, Injector, Leftover, ObservedProcess, Proof, Scope};
+use crate::model::injector::{Injector, Leftover, ObservedProcess, Proof, Scope};
 use crate::model::view::HostView;
 use crate::vms::Vms;
 use futures::FutureExt;
@@ -43,26 +44,24 @@ pub async fn await_proof(injector: &dyn Injector, claim: &Claim, timeout: Durati
 ///
 /// # Errors
 /// The node does not answer, or the disk did not stop.
-pub async fn stall_for(injector: &dyn Injector, node: &NodeName, disk: DataDisk, length: Duration) -> Result<(), InjectError> {
+pub async fn stall_for(injector: &dyn Injector, node: &NodeName, disk: DataDisk, length: Duration) -> Result<(), FaultError> {
     let (act, claim) = (Act::StallDisk { node: node.clone(), disk }, Claim::DiskStalled { node: node.clone(), disk });
     injector.perform(&act).await?;
     sleep(length).await;
     match await_proof(injector, &claim, Duration::ZERO).await {
         Proof { held: true, .. } => Ok(()),
-        Proof { evidence, .. } => {
-            Err(InjectError::Act { act: act.to_string(), reason: format!("no proof of its effect ({evidence})") })
-        }
+        Proof { evidence, .. } => Err(FaultError::ours(format!("no proof of its effect ({evidence})")).performing(act)),
     }
 }
 
 impl Injector for Vms {
-    fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), InjectError>> {
-        let failed = |reason: String| InjectError::Act { act: act.to_string(), reason };
+    fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), FaultError>> {
+        let failed = move |error: FaultError| error.performing(act);
         async move { dispatch::perform_on_vms(self, act).await.map_err(failed) }.boxed()
     }
 
-    fn prove<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Proof, InjectError>> {
-        let failed = |reason: String| InjectError::Look { what: claim.to_string(), reason };
+    fn prove<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Proof, FaultError>> {
+        let failed = move |error: FaultError| error.checking(claim);
         async move { dispatch::prove(self, claim).await.map_err(failed) }.boxed()
     }
 
@@ -70,37 +69,37 @@ impl Injector for Vms {
         self.host_views()
     }
 
-    fn arm<'a>(&'a self, undo: &'a [Act], after: Duration) -> BoxFuture<'a, Result<(), InjectError>> {
+    fn arm<'a>(&'a self, undo: &'a [Act], after: Duration) -> BoxFuture<'a, Result<(), FaultError>> {
         async move {
             let armed = join_all(self.plan.nodes.iter().map(|node| async {
                 let Some(script) = shell::arm(undo, &node.name, after) else { return Ok(()) };
                 self.on(&node.name, script).await.map(|_| ())
             }));
-            let failed = |reason: String| InjectError::Act { act: "start the timers that undo the fault".to_owned(), reason };
-            armed.await.into_iter().collect::<Result<Vec<()>, String>>().map(|_| ()).map_err(failed)
+            let failed = |error: FaultError| error.performing("start the timers that undo the fault");
+            armed.await.into_iter().collect::<Result<Vec<()>, FaultError>>().map(|_| ()).map_err(failed)
         }
         .boxed()
     }
 
-    fn disarm<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<(), InjectError>> {
+    fn disarm<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<(), FaultError>> {
         async move {
             let nodes = self.plan.nodes.iter().filter(|node| scope.includes(&node.name));
             let all = nodes.map(|node| self.on(&node.name, shell::disarm()));
-            let failed = |reason: String| InjectError::Act { act: "remove the timers that undo the fault".to_owned(), reason };
-            join_all(all).await.into_iter().collect::<Result<Vec<Output>, String>>().map(|_| ()).map_err(failed)
+            let failed = |error: FaultError| error.performing("remove the timers that undo the fault");
+            join_all(all).await.into_iter().collect::<Result<Vec<Output>, FaultError>>().map(|_| ()).map_err(failed)
         }
         .boxed()
     }
 
-    fn leftovers<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, InjectError>> {
-        let failed = |reason: String| InjectError::Look { what: "earlier faults left anything behind".to_owned(), reason };
+    fn leftovers<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>> {
+        let failed = |error: FaultError| error.checking("earlier faults left anything behind");
         async move { self.leftovers_in(scope).await.map_err(failed) }.boxed()
     }
 
-    fn begin(&self) -> BoxFuture<'_, Result<(), InjectError>> {
+    fn begin(&self) -> BoxFuture<'_, Result<(), FaultError>> {
         async move {
             let all = join_all(self.plan.controllers().map(|node| self.on(&node.name, shell::log_cursor()))).await;
-            let failed = |reason: String| InjectError::Look { what: "etcd's logs are readable".to_owned(), reason };
+            let failed = |error: FaultError| error.checking("etcd's logs are readable");
             let mut from = BTreeMap::new();
             for (node, output) in self.plan.controllers().zip(all) {
                 from.insert(node.name.clone(), output.map_err(failed)?.stdout_text().trim().to_owned());
@@ -113,7 +112,7 @@ impl Injector for Vms {
 
     /// API servers and kubelets. Excludes controller managers and schedulers, which exit by design when they cannot renew their
     /// leases.
-    fn processes(&self) -> BoxFuture<'_, Result<Vec<ObservedProcess>, InjectError>> {
+    fn processes(&self) -> BoxFuture<'_, Result<Vec<ObservedProcess>, FaultError>> {
         async move {
             let process = |node: &NodePlan| match node.role {
                 Role::Worker => Some(Process::Kubelet),
@@ -125,44 +124,44 @@ impl Injector for Vms {
                 let incarnation = text.split_whitespace().collect::<Vec<_>>().join(" ");
                 Ok(ObservedProcess { node: node.clone(), name: process.to_string(), incarnation })
             }));
-            let failed = |reason: String| InjectError::Look { what: "other processes have restarted".to_owned(), reason };
-            seen.await.into_iter().collect::<Result<Vec<ObservedProcess>, String>>().map_err(failed)
+            let failed = |error: FaultError| error.checking("other processes have restarted");
+            seen.await.into_iter().collect::<Result<Vec<ObservedProcess>, FaultError>>().map_err(failed)
         }
         .boxed()
     }
 
-    fn restore_space<'a>(&'a self, nodes: &'a [NodeName]) -> BoxFuture<'a, Result<Option<u64>, InjectError>> {
-        let failed =
-            |reason: String| InjectError::Look { what: "etcd's disks have enough room for a restore".to_owned(), reason };
+    fn restore_space<'a>(&'a self, nodes: &'a [NodeName]) -> BoxFuture<'a, Result<Option<u64>, FaultError>> {
+        let failed = |error: FaultError| error.checking("etcd's disks have enough room for a restore");
         async move {
             let asked = join_all(nodes.iter().map(|node| self.restore_space_on(node))).await;
-            let all = asked.into_iter().collect::<Result<Vec<u64>, String>>().map_err(failed)?;
+            let all = asked.into_iter().collect::<Result<Vec<u64>, FaultError>>().map_err(failed)?;
             Ok(all.into_iter().min())
         }
         .boxed()
     }
 
-    fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, InjectError>> {
+    fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, FaultError>> {
         async move {
             let from = self.logs_from().clone();
             let asked = self.plan.controllers().map(|node| {
                 let cursor = from.get(&node.name).cloned();
                 async move {
-                    let cursor = cursor.ok_or_else(|| format!("{}: the start of the run in its log is unknown", node.name))?;
+                    let cursor = cursor
+                        .ok_or_else(|| FaultError::ours(format!("{}: the start of the run in its log is unknown", node.name)))?;
                     let text = self.on(&node.name, shell::alarming_logs(&cursor)).await?.stdout_text();
                     parse_alarming_logs(&node.name, &text)
                 }
             });
-            let failed = |reason: String| InjectError::Look { what: "etcd has logged fatal errors".to_owned(), reason };
-            let all = join_all(asked).await.into_iter().collect::<Result<Vec<Vec<String>>, String>>();
+            let failed = |error: FaultError| error.checking("etcd has logged fatal errors");
+            let all = join_all(asked).await.into_iter().collect::<Result<Vec<Vec<String>>, FaultError>>();
             Ok(all.map_err(failed)?.concat())
         }
         .boxed()
     }
 
-    fn incarnation<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<String, InjectError>> {
+    fn incarnation<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<String, FaultError>> {
         async move {
-            let failed = |reason: String| InjectError::Look { what: format!("etcd on {node} has restarted"), reason };
+            let failed = |error: FaultError| error.checking(format!("etcd on {node} has restarted"));
             let text = self.on(node, shell::incarnation_of("etcd")).await.map_err(failed)?.stdout_text();
             Ok(text.split_whitespace().collect::<Vec<_>>().join(" "))
         }
@@ -171,13 +170,13 @@ impl Injector for Vms {
 }
 
 /// Parses the output of `shell::alarming_logs` and adds the node. Output without its last line is incomplete.
-fn parse_alarming_logs(node: &NodeName, text: &str) -> Result<Vec<String>, String> {
+fn parse_alarming_logs(node: &NodeName, text: &str) -> Result<Vec<String>, FaultError> {
     let mut lines: Vec<&str> = text.lines().collect();
     match lines.pop() {
         Some(last) if last.strip_prefix("read ").is_some_and(|count| count.parse::<u64>().is_ok()) => {
             Ok(lines.into_iter().map(|line| format!("{node}: {line}")).collect())
         }
-        other => Err(format!("{node}: incomplete log, ending in {:?}", other.unwrap_or_default())),
+        other => Err(FaultError::ours(format!("{node}: incomplete log, ending in {:?}", other.unwrap_or_default()))),
     }
 }
 

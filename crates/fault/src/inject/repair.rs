@@ -5,7 +5,8 @@
 use crate::etcd::{EtcdCluster, FILL_KEYS, PROBE_KEYS, WARM_KEYS, await_healthy, delete_keys, recovery_timeout};
 use crate::inject::perform;
 use crate::model::act::Act;
-use crate::model::injector::{FaultLog, FaultLogError, InjectError, Injector, Leftover, Pending, Scope};
+use crate::model::error::FaultError;
+use crate::model::injector::{FaultLog, FaultLogError, Injector, Leftover, Pending, Scope};
 use ktcw_model::cluster_time::sleep;
 use std::time::Duration;
 
@@ -39,8 +40,7 @@ pub async fn repair(etcd_cluster: &EtcdCluster, injector: &dyn Injector, log: &d
     // Leave these to their scripts, which undo things in the right order.
     let known: Vec<Act> = pending.iter().flat_map(|fault| fault.repair.iter().chain(&fault.tidy)).cloned().collect();
     let mut done = Vec::new();
-    let mut failed =
-        undo_leftovers(etcd_cluster, injector, &Scope::AllNodes, &known, &mut done).await.err().map(|error| error.to_string());
+    let mut failed = undo_leftovers(etcd_cluster, injector, &Scope::AllNodes, &known, &mut done).await.err();
     if pending.is_empty() {
         finish(injector, failed).await?;
         delete_keys_of_drills(etcd_cluster, &mut done).await;
@@ -62,7 +62,7 @@ pub async fn repair(etcd_cluster: &EtcdCluster, injector: &dyn Injector, log: &d
         }
     }
     if let Err(error) = undo_leftovers(etcd_cluster, injector, &Scope::AllNodes, &[], &mut done).await {
-        failed.get_or_insert(error.to_string());
+        failed.get_or_insert(error);
     }
     let ended = finish(injector, failed).await;
     // Clear the journal last: if this process dies earlier, the journal still shows that timers may be armed. If another fault
@@ -95,16 +95,20 @@ async fn delete_keys_of_drills(etcd_cluster: &EtcdCluster, done: &mut Vec<String
     }
 }
 
-async fn finish(injector: &dyn Injector, failed: Option<String>) -> Result<(), RepairError> {
+async fn finish(injector: &dyn Injector, failed: Option<FaultError>) -> Result<(), RepairError> {
     let ended = disarm_if_repaired(injector, &Scope::AllNodes, failed.map_or(Ok(()), Err)).await;
-    ended.map_err(RepairError::NotRepaired)
+    ended.map_err(|error| RepairError::NotRepaired(error.message))
 }
 
 /// Removes the timers inside the targets after a successful repair. After a failed one they stay, because they may still undo the
 /// fault on a node that cannot be reached.
-pub async fn disarm_if_repaired(injector: &dyn Injector, scope: &Scope, undone: Result<(), String>) -> Result<(), String> {
+pub async fn disarm_if_repaired(
+    injector: &dyn Injector,
+    scope: &Scope,
+    undone: Result<(), FaultError>,
+) -> Result<(), FaultError> {
     undone?;
-    injector.disarm(scope).await.map_err(|error| error.to_string())
+    injector.disarm(scope).await
 }
 
 /// Repairs one fault from the journal, however far it got.
@@ -113,10 +117,10 @@ async fn finish_one(
     injector: &dyn Injector,
     fault: &Pending,
     done: &mut Vec<String>,
-) -> Result<(), String> {
+) -> Result<(), FaultError> {
     undo(etcd_cluster, injector, &Scope::AllNodes, &fault.repair, &fault.tidy, done, &|_| ()).await?;
     await_healthy(etcd_cluster, recovery_timeout(etcd_cluster)).await?;
-    perform_each(etcd_cluster, injector, &fault.tidy, &|_| ()).await.map_err(|(_, error)| error.to_string())?;
+    perform_each(etcd_cluster, injector, &fault.tidy, &|_| ()).await.map_err(|(_, error)| error)?;
     delete_keys_of_drills(etcd_cluster, done).await;
     Ok(())
 }
@@ -130,12 +134,12 @@ pub async fn undo(
     tidy: &[Act],
     done: &mut Vec<String>,
     begin: BeforeAct<'_>,
-) -> Result<(), String> {
+) -> Result<(), FaultError> {
     let first = perform_each(etcd_cluster, injector, acts, begin).await;
     let seen = undo_leftovers(etcd_cluster, injector, scope, tidy, done).await;
-    let Err((again, _)) = first else { return seen.map_err(|error| error.to_string()) };
-    perform_each(etcd_cluster, injector, &again, begin).await.map_err(|(_, error)| error.to_string())?;
-    undo_leftovers(etcd_cluster, injector, scope, tidy, done).await.map_err(|error| error.to_string())
+    let Err((again, _)) = first else { return seen };
+    perform_each(etcd_cluster, injector, &again, begin).await.map_err(|(_, error)| error)?;
+    undo_leftovers(etcd_cluster, injector, scope, tidy, done).await
 }
 
 /// Performs all acts in order, even after a failure. The error has the failed acts and the first error.
@@ -144,8 +148,8 @@ pub async fn perform_each(
     injector: &dyn Injector,
     acts: &[Act],
     begin: BeforeAct<'_>,
-) -> Result<(), (Vec<Act>, InjectError)> {
-    let mut failed: Option<(Vec<Act>, InjectError)> = None;
+) -> Result<(), (Vec<Act>, FaultError)> {
+    let mut failed: Option<(Vec<Act>, FaultError)> = None;
     for act in acts {
         begin(act);
         if let Err(error) = perform(etcd_cluster, injector, act).await {
@@ -156,7 +160,7 @@ pub async fn perform_each(
 }
 
 /// Lists what faults have left behind, except what `later` undoes.
-pub async fn leftovers(injector: &dyn Injector, scope: &Scope, later: &[Act]) -> Result<Vec<Leftover>, InjectError> {
+pub async fn leftovers(injector: &dyn Injector, scope: &Scope, later: &[Act]) -> Result<Vec<Leftover>, FaultError> {
     let mut all = injector.leftovers(scope).await?;
     all.retain(|left| !later.contains(&left.undo));
     Ok(all)
@@ -169,8 +173,8 @@ pub async fn undo_leftovers(
     scope: &Scope,
     later: &[Act],
     done: &mut Vec<String>,
-) -> Result<(), InjectError> {
-    let mut last: Option<InjectError> = None;
+) -> Result<(), FaultError> {
+    let mut last: Option<FaultError> = None;
     // Undoing one leftover can reveal another: the clock of a VM is only visible when it is on.
     for _ in 0..ROUNDS {
         let found = leftovers(injector, scope, later).await?;
@@ -191,9 +195,6 @@ pub async fn undo_leftovers(
     }
     match leftovers(injector, scope, later).await?.first() {
         None => Ok(()),
-        Some(left) => {
-            Err(last
-                .unwrap_or_else(|| InjectError::Act { act: left.undo.to_string(), reason: format!("{left} is still present") }))
-        }
+        Some(left) => Err(last.unwrap_or_else(|| FaultError::ours(format!("{left} is still present")).performing(&left.undo))),
     }
 }

@@ -2,9 +2,10 @@
 
 use super::{NEEDS_MEMBERS, ONE_HOST, only, only_members};
 use crate::kinds::{Kind, Scene};
-use crate::model::act::{Act, Direction, Rule};
+use crate::model::act::{Act, Rule};
 use crate::model::claim::Claim;
-use crate::model::fault::{Ports, Shape};
+use crate::model::error::FaultError;
+use crate::model::fault::{Direction, Ports, Shape};
 use crate::model::injector::Proof;
 use crate::model::packets::{TABLE, dropped, ruleset, ruleset_for_all_ports};
 use crate::model::profile::Profile;
@@ -21,12 +22,14 @@ pub(super) struct Cut {
 }
 
 impl Kind for Cut {
-    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         use FaultTarget::{AllMembers, LeaderAndFollower, TwoFollowers, TwoHosts};
         match (self.shape, self.ports) {
             (Shape::Isolate, Ports::All) => only(target, "this fault isolates one host", &ONE_HOST),
             (Shape::Bridge, Ports::All) => only(target, "this fault cuts the link between two hosts", &[TwoHosts]),
-            (_, Ports::All) => Err("fault.shape: only hosts can be isolated on all ports; accepted: isolate, bridge".to_owned()),
+            (_, Ports::All) => {
+                Err(FaultError::user("fault.shape: only hosts can be isolated on all ports; accepted: isolate, bridge"))
+            }
             (Shape::Bridge, _) => only(target, "the shape bridge needs two members", &[LeaderAndFollower, TwoFollowers]),
             (Shape::SplitAll, _) => only(target, "the shape split-all affects all members", &[AllMembers]),
             (Shape::Isolate | Shape::Deaf | Shape::Mute, _) => only_members(target, NEEDS_MEMBERS),
@@ -102,7 +105,7 @@ pub(crate) fn remove_partition() -> String {
     load_rules(&format!("table {TABLE}\ndelete table {TABLE}\n"))
 }
 
-pub(crate) async fn inject(vms: &Vms, node: &NodeName, rules: &[Rule]) -> Result<(), String> {
+pub(crate) async fn inject(vms: &Vms, node: &NodeName, rules: &[Rule]) -> Result<(), FaultError> {
     let ruleset = if rules.iter().any(|rule| rule.ports == Ports::All) {
         let peers: BTreeSet<&NodeName> = rules.iter().filter_map(|rule| rule.peer.as_ref()).collect();
         ruleset_for_all_ports(&vms.plans_of(peers.into_iter())?)
@@ -112,7 +115,7 @@ pub(crate) async fn inject(vms: &Vms, node: &NodeName, rules: &[Rule]) -> Result
     vms.change(node, load_rules(&ruleset)).await
 }
 
-pub(crate) async fn prove(vms: &Vms, node: &NodeName) -> Result<Proof, String> {
+pub(crate) async fn prove(vms: &Vms, node: &NodeName) -> Result<Proof, FaultError> {
     let packets = dropped(&vms.output(node, format!("nft list table {TABLE} 2>/dev/null\n")).await?);
     Ok(Proof { held: packets > 0, evidence: format!("{packets} packets dropped") })
 }

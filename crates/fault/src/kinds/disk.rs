@@ -2,6 +2,7 @@
 
 use crate::kinds::Scene;
 use crate::model::disk::DataDisk;
+use crate::model::error::FaultError;
 use crate::model::target::{Chosen, TargetPod};
 use crate::model::view::{ClusterView, PodView};
 use ktcw_clients::ssh::quote;
@@ -29,18 +30,18 @@ impl Scene<'_> {
 }
 
 /// Fails unless etcd or the application has data on one of the targets' disks.
-pub(super) fn check_has_data(chosen: &Chosen, view: &ClusterView) -> Result<(), String> {
+pub(super) fn check_has_data(chosen: &Chosen, view: &ClusterView) -> Result<(), FaultError> {
     let hits_etcd = chosen.nodes.iter().any(|node| target_disk(node, &chosen.pods) == DataDisk::Etcd);
     if hits_etcd && !view.has_old_disks { Ok(()) } else { check_has_volumes(chosen, view) }
 }
 
 /// Fails unless all targets have a volume disk, and the application uses one of them. Without an application, the disks are enough.
-pub(super) fn check_has_volumes(chosen: &Chosen, view: &ClusterView) -> Result<(), String> {
+pub(super) fn check_has_volumes(chosen: &Chosen, view: &ClusterView) -> Result<(), FaultError> {
     if view.has_old_disks {
-        return Err(OLD_DISKS.to_owned());
+        return Err(FaultError::not_applicable(OLD_DISKS));
     }
     if let Some(node) = chosen.nodes.iter().find(|node| !view.kubelets().any(|kubelet| kubelet == *node)) {
-        return Err(format!("{node} runs no pods, so it has no volumes"));
+        return Err(FaultError::not_applicable(format!("{node} runs no pods, so it has no volumes")));
     }
     let is_target =
         |it: &&PodView| if chosen.pods.is_empty() { chosen.nodes.contains(&it.pod.node) } else { chosen.pods.contains(&it.pod) };
@@ -48,10 +49,10 @@ pub(super) fn check_has_volumes(chosen: &Chosen, view: &ClusterView) -> Result<(
     if view.pods.is_empty() || pods().any(|it| it.volumes.iter().any(|volume| view.is_on_volume_disk(&it.pod, volume))) {
         return Ok(());
     }
-    Err(match &volumes_elsewhere(pods(), view)[..] {
+    Err(FaultError::not_applicable(match &volumes_elsewhere(pods(), view)[..] {
         [] => format!("the target pods have no volume on {}", chosen.names()),
         others => format!("the target pods have nothing on the volume disk of {}, only {}", chosen.names(), examples(others)),
-    })
+    }))
 }
 
 /// The volumes of these pods that are not on a volume disk, each like `emptyDir data of db-0`.
@@ -119,6 +120,6 @@ mod tests {
             check_has_volumes(&on(&controller), &with(&[])),
             check_has_data(&on(&controller), &ClusterView { has_old_disks: true, ..with(&[]) }),
         ];
-        insta::assert_snapshot!(refusals.map(|result| result.expect_err("not applicable")).join("\n"));
+        insta::assert_snapshot!(refusals.map(|result| result.expect_err("not applicable").message).join("\n"));
     }
 }

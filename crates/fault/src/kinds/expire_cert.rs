@@ -6,6 +6,7 @@ use super::{NEEDS_MEMBERS, only_members};
 use crate::kinds::{Kind, Scene};
 use crate::model::act::{Act, RESTART_ELECTIONS};
 use crate::model::claim::Claim;
+use crate::model::error::FaultError;
 use crate::model::fault::{MAX_CERT_SECONDS, Process};
 use crate::model::injector::Proof;
 use crate::model::profile::Profile;
@@ -37,7 +38,7 @@ impl Kind for ExpireCert {
         Vec::from_iter((seconds > MAX_CERT_SECONDS).then_some(problem))
     }
 
-    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only_members(target, NEEDS_MEMBERS)
     }
 
@@ -60,7 +61,7 @@ impl Kind for ExpireCert {
     }
 }
 
-pub(crate) async fn prove(vms: &Vms, node: &NodeName) -> Result<Proof, String> {
+pub(crate) async fn prove(vms: &Vms, node: &NodeName) -> Result<Proof, FaultError> {
     let (plan, stem) = vms.server_cert(node)?;
     let pem = vms.output(node, format!("cat {stem}.pem\n")).await?;
     let findings = vms.keyring.check_cert(plan, &pem, (vms.clock)());
@@ -79,17 +80,18 @@ pub(crate) fn restore_cert(stem: &str) -> String {
 
 impl Vms {
     /// The planned server certificate of a member, and its path without extension.
-    pub(crate) fn server_cert(&self, node: &NodeName) -> Result<(&CertPlan, &str), String> {
+    pub(crate) fn server_cert(&self, node: &NodeName) -> Result<(&CertPlan, &str), FaultError> {
         let stem = SERVER_CERT;
         let found = self.plan.certs.iter().find(|cert| cert.node.as_ref() == Some(node) && cert.at.as_deref() == Some(stem));
-        found.map(|cert| (cert, stem)).ok_or_else(|| format!("{node} has no etcd server certificate"))
+        found.map(|cert| (cert, stem)).ok_or_else(|| FaultError::ours(format!("{node} has no etcd server certificate")))
     }
 
-    async fn put_cert(&self, node: &NodeName, stem: &str, pair: &KeyCert) -> Result<(), String> {
+    async fn put_cert(&self, node: &NodeName, stem: &str, pair: &KeyCert) -> Result<(), FaultError> {
         let deadline = self.deadline();
-        let text = |error: ktcw_clients::ssh::GuestError| error.to_string();
-        put(&*self.guest, node, &format!("{stem}-key.pem"), pair.key.expose().as_bytes(), 0o600, deadline).await.map_err(text)?;
-        put(&*self.guest, node, &format!("{stem}.pem"), pair.cert.as_bytes(), 0o644, deadline).await.map_err(text)
+        put(&*self.guest, node, &format!("{stem}-key.pem"), pair.key.expose().as_bytes(), 0o600, deadline)
+            .await
+            .map_err(FaultError::ours)?;
+        put(&*self.guest, node, &format!("{stem}.pem"), pair.cert.as_bytes(), 0o644, deadline).await.map_err(FaultError::ours)
     }
 
     /// SHA-256 of the server certificate that a member should have.
@@ -101,7 +103,7 @@ impl Vms {
 
     /// Installs a server certificate that expires after a few seconds, waits until it has expired, and restarts etcd to close
     /// existing connections. Returns when etcd serves again: a member that is still starting would be silent with any certificate.
-    pub(crate) async fn expire_cert(&self, node: &NodeName, seconds: u32) -> Result<(), String> {
+    pub(crate) async fn expire_cert(&self, node: &NodeName, seconds: u32) -> Result<(), FaultError> {
         let (plan, stem) = self.server_cert(node)?;
         let (backup, quoted) = (CERT_BACKUP, quote(stem));
         let keep = format!(
@@ -110,7 +112,7 @@ impl Vms {
         );
         self.on(node, keep).await?;
         let lifetime = Duration::from_secs(u64::from(seconds));
-        let pair = self.keyring.issue(plan, (self.clock)(), lifetime).map_err(|error| error.to_string())?;
+        let pair = self.keyring.issue(plan, (self.clock)(), lifetime).map_err(FaultError::ours)?;
         self.put_cert(node, stem, &pair).await?;
         let margin = Duration::from_secs_f64(1.0 + self.plan.resolved.dilation.wall_clock_error_s());
         sleep(cluster_time::from_host(lifetime + margin)).await;
@@ -119,9 +121,10 @@ impl Vms {
     }
 
     /// Needs no restart, because etcd reads its certificate for every connection.
-    pub(crate) async fn renew_cert(&self, node: &NodeName) -> Result<(), String> {
+    pub(crate) async fn renew_cert(&self, node: &NodeName) -> Result<(), FaultError> {
         let (plan, stem) = self.server_cert(node)?;
-        let pair = self.keyring.identity(&plan.id).ok_or_else(|| format!("{} is not in the key store", plan.id))?;
+        let pair =
+            self.keyring.identity(&plan.id).ok_or_else(|| FaultError::ours(format!("{} is not in the key store", plan.id)))?;
         self.put_cert(node, stem, &pair).await?;
         self.on(node, format!("rm -rf {}\n", CERT_BACKUP)).await.map(|_| ())
     }

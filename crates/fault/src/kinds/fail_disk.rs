@@ -8,6 +8,7 @@ use crate::kinds::{Kind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::disk::DataDisk;
+use crate::model::error::FaultError;
 use crate::model::fault::Fault;
 use crate::model::injector::Proof;
 use crate::model::profile::{Effect, Position, Preset, Profile};
@@ -23,11 +24,11 @@ pub(super) const PRESET: Preset = ("fail-disk", Fault::FailDisk {});
 pub(super) struct FailDisk;
 
 impl Kind for FailDisk {
-    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only_nodes(target)
     }
 
-    fn applies(&self, chosen: &Chosen, view: &ClusterView) -> Result<(), String> {
+    fn applies(&self, chosen: &Chosen, view: &ClusterView) -> Result<(), FaultError> {
         check_has_data(chosen, view)
     }
 
@@ -43,7 +44,6 @@ impl Kind for FailDisk {
             weight: 1,
             holds_s: &[5, 10],
             min_hold_s: 10,
-            needs_restore: false,
             cuts_power: true,
         })
     }
@@ -63,7 +63,7 @@ pub(crate) fn fail(disk: DataDisk) -> String {
 }
 
 /// Looks first, because a repair may be repeated, or follow an injection that never happened.
-pub(crate) async fn recover(vms: &Vms, node: &NodeName, disk: DataDisk) -> Result<(), String> {
+pub(crate) async fn recover(vms: &Vms, node: &NodeName, disk: DataDisk) -> Result<(), FaultError> {
     if vms.states().await?.get(node) == Some(&DomainState::Running) {
         if !vms.output(node, format!("dmsetup table {}\n", disk.name())).await?.contains("flakey") {
             return Ok(());
@@ -74,7 +74,7 @@ pub(crate) async fn recover(vms: &Vms, node: &NodeName, disk: DataDisk) -> Resul
 }
 
 /// Writes directly and without a flush. A flush would abort the journal, and the application should be the one to meet the error.
-pub(crate) async fn prove(vms: &Vms, node: &NodeName, disk: DataDisk) -> Result<Proof, String> {
+pub(crate) async fn prove(vms: &Vms, node: &NodeName, disk: DataDisk) -> Result<Proof, FaultError> {
     let file = format!("/var/lib/{}/.ktcw-drill", disk.name());
     let output =
         vms.output(node, format!("LC_ALL=C dd if=/dev/zero of={file} bs=4k count=1 oflag=direct 2>&1\nrm -f {file}\n")).await?;

@@ -6,6 +6,7 @@ use crate::kinds::{Kind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::disk::FilledDisk;
+use crate::model::error::FaultError;
 use crate::model::fault::Fault;
 use crate::model::injector::Proof;
 use crate::model::profile::{Effect, Position, Preset, Profile};
@@ -36,11 +37,11 @@ pub(super) struct FillDisk {
 }
 
 impl Kind for FillDisk {
-    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only_nodes(target)
     }
 
-    fn applies(&self, chosen: &Chosen, view: &ClusterView) -> Result<(), String> {
+    fn applies(&self, chosen: &Chosen, view: &ClusterView) -> Result<(), FaultError> {
         match self.disk {
             FilledDisk::Volumes => check_has_volumes(chosen, view),
             FilledDisk::System => Ok(()),
@@ -55,7 +56,6 @@ impl Kind for FillDisk {
             weight: 1,
             holds_s: &[10, 20],
             min_hold_s: 10,
-            needs_restore: self.disk == FilledDisk::System,
             cuts_power: false,
         })
     }
@@ -98,7 +98,7 @@ pub(crate) fn free(disk: FilledDisk) -> String {
     }
 }
 
-pub(crate) async fn prove(vms: &Vms, node: &NodeName, disk: FilledDisk) -> Result<Proof, String> {
+pub(crate) async fn prove(vms: &Vms, node: &NodeName, disk: FilledDisk) -> Result<Proof, FaultError> {
     let filler = if disk == FilledDisk::System { SYSTEM_FILLER } else { VOLUME_FILLER };
     // A write would make ext4 flush other files in search of space.
     let script = format!("LC_ALL=C fallocate --keep-size --offset 1T --length 1M {filler} 2>&1 && echo 'there is free space'\n");

@@ -5,13 +5,13 @@ use crate::etcd::{EtcdCluster, FILL_KEYS, await_healthy, has_alarm, link, list_a
 use crate::kinds::{Kind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
+use crate::model::error::FaultError;
 use crate::model::fault::{Fault, MAX_ROOM_MIB};
 use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::{FaultTarget, NoTarget};
 use crate::vms::{OVERRIDE, override_unit};
 use etcd_client::{AlarmAction, AlarmType, CompactionOptions, DeleteOptions};
-use ktcw_clients::etcd::link::EtcdError;
 use ktcw_model::wait::Readiness;
 
 /// Size of each of those values. etcd refuses requests above 1.5 MiB.
@@ -36,7 +36,7 @@ impl Kind for FillQuota {
         vec![format!("fault.room_mib: {} {why}; accepted: 1 to {MAX_ROOM_MIB}", self.room_mib)]
     }
 
-    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only(target, "the quota is set on all members", &[FaultTarget::AllMembers])
     }
 
@@ -82,7 +82,7 @@ pub(crate) fn quota(mib: Option<u32>) -> String {
 }
 
 /// Writes until etcd refuses, and waits until all members report the alarm.
-pub(crate) async fn fill(etcd_cluster: &EtcdCluster) -> Result<(), String> {
+pub(crate) async fn fill(etcd_cluster: &EtcdCluster) -> Result<(), FaultError> {
     let link = link(etcd_cluster, 0)?;
     let value = vec![b'x'; FILL_BYTES];
     let mut refused = None;
@@ -94,11 +94,11 @@ pub(crate) async fn fill(etcd_cluster: &EtcdCluster) -> Result<(), String> {
                 refused = Some(i);
                 break;
             }
-            Err(error) => return Err(format!("after {i} MiB: {error}")),
+            Err(error) => return Err(FaultError::unhealthy(format!("after {i} MiB: {error}"))),
         }
     }
     if refused.is_none() {
-        return Err(format!("etcd accepted {MAX_FILLS} MiB without reaching its quota"));
+        return Err(FaultError::ours(format!("etcd accepted {MAX_FILLS} MiB without reaching its quota")));
     }
     let probe = || async {
         let alarmed =
@@ -112,8 +112,7 @@ pub(crate) async fn fill(etcd_cluster: &EtcdCluster) -> Result<(), String> {
     until("every etcd member to report the NOSPACE alarm", recovery_timeout(etcd_cluster), probe).await
 }
 
-pub(crate) async fn free_space(etcd_cluster: &EtcdCluster) -> Result<(), String> {
-    let ask = |error: EtcdError| error.to_string();
+pub(crate) async fn free_space(etcd_cluster: &EtcdCluster) -> Result<(), FaultError> {
     // After an interrupted run a member may still be starting.
     await_healthy(etcd_cluster, recovery_timeout(etcd_cluster)).await?;
     let first = link(etcd_cluster, 0)?;
@@ -121,7 +120,7 @@ pub(crate) async fn free_space(etcd_cluster: &EtcdCluster) -> Result<(), String>
     let deleted = first
         .ask(deadline, |mut client| async move { client.delete(FILL_KEYS, Some(DeleteOptions::new().with_prefix())).await })
         .await
-        .map_err(ask)?;
+        .map_err(FaultError::unhealthy)?;
     let revision = deleted.header().map_or(0, |header| header.revision());
     // Waits until the compaction has finished. An earlier defragmentation would copy the old data.
     let physical = Some(CompactionOptions::new().with_physical());
@@ -130,11 +129,11 @@ pub(crate) async fn free_space(etcd_cluster: &EtcdCluster) -> Result<(), String>
         Ok(_) => (),
         // An earlier repair has already compacted.
         Err(error) if error.to_string().contains("has been compacted") => (),
-        Err(error) => return Err(error.to_string()),
+        Err(error) => return Err(FaultError::unhealthy(error)),
     }
     for i in 0..etcd_cluster.members.len() {
         let link = link(etcd_cluster, i)?;
-        link.ask(deadline * 2, |mut client| async move { client.defragment().await }).await.map_err(ask)?;
+        link.ask(deadline * 2, |mut client| async move { client.defragment().await }).await.map_err(FaultError::unhealthy)?;
     }
     for alarm in list_alarms(etcd_cluster).await? {
         first
@@ -144,7 +143,7 @@ pub(crate) async fn free_space(etcd_cluster: &EtcdCluster) -> Result<(), String>
                 client.alarm(AlarmAction::Deactivate, AlarmType::Nospace, Some(options)).await
             })
             .await
-            .map_err(ask)?;
+            .map_err(FaultError::unhealthy)?;
     }
     Ok(())
 }

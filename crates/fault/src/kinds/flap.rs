@@ -5,8 +5,9 @@ use crate::etcd::{EtcdCluster, await_healthy, recovery_timeout, statuses, until,
 use crate::kinds::{Kind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
+use crate::model::error::FaultError;
 use crate::model::fault::Process;
-use crate::model::injector::{InjectError, Injector};
+use crate::model::injector::Injector;
 use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
@@ -22,7 +23,7 @@ impl Kind for Flap {
         Vec::from_iter((self.times == 0).then(|| "fault.times: 0 does nothing; accepted: 1 to 255".to_owned()))
     }
 
-    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only(target, "this fault always kills the current leader", &[FaultTarget::Leader])
     }
 
@@ -45,16 +46,12 @@ impl Kind for Flap {
     }
 }
 
-/// Kills the current leader `times` times. `cluster` builds the error for a cluster that does not recover.
-pub(crate) async fn flap(
-    etcd_cluster: &EtcdCluster,
-    injector: &dyn Injector,
-    times: u8,
-    cluster: impl Fn(String) -> InjectError,
-) -> Result<(), InjectError> {
+/// Kills the current leader `times` times. A cluster that does not recover in between has a defect.
+pub(crate) async fn flap(etcd_cluster: &EtcdCluster, injector: &dyn Injector, times: u8) -> Result<(), FaultError> {
+    let defect = |why: FaultError| FaultError::defect(format!("{}: {why}", Act::Flap { times }));
     for i in 0..times {
         let members = views(etcd_cluster, &statuses(etcd_cluster).await);
-        let no_leader = || cluster(format!("no leader before kill {}", i + 1));
+        let no_leader = || defect(FaultError::unhealthy(format!("no leader before kill {}", i + 1)));
         let (leader, view) = leader_among(&members).ok_or_else(no_leader)?;
         let node = view.node.clone();
         injector.perform(&Act::Down { node: node.clone(), process: Process::Etcd, graceful: false }).await?;
@@ -65,9 +62,9 @@ pub(crate) async fn flap(
                 _ => Readiness::NotYet("no leader".to_owned()),
             }
         };
-        until("another etcd member to become the leader", recovery_timeout(etcd_cluster), probe).await.map_err(&cluster)?;
+        until("another etcd member to become the leader", recovery_timeout(etcd_cluster), probe).await.map_err(defect)?;
         injector.perform(&Act::Start { node, process: Process::Etcd }).await?;
-        await_healthy(etcd_cluster, recovery_timeout(etcd_cluster)).await.map_err(&cluster)?;
+        await_healthy(etcd_cluster, recovery_timeout(etcd_cluster)).await.map_err(defect)?;
     }
     Ok(())
 }

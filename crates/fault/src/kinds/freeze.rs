@@ -4,6 +4,7 @@ use super::only_nodes;
 use crate::kinds::{Kind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
+use crate::model::error::FaultError;
 use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
@@ -13,7 +14,7 @@ use ktcw_model::spec::NodeName;
 pub(super) struct Freeze;
 
 impl Kind for Freeze {
-    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only_nodes(target)
     }
 
@@ -30,11 +31,11 @@ impl Kind for Freeze {
     }
 }
 
-pub(crate) async fn suspend(vms: &Vms, node: &NodeName) -> Result<(), String> {
+pub(crate) async fn suspend(vms: &Vms, node: &NodeName) -> Result<(), FaultError> {
     vms.with_domain(node, |host, domain, owner| host.suspend(domain, owner)).await
 }
 
-pub(crate) async fn resume(vms: &Vms, node: &NodeName) -> Result<(), String> {
+pub(crate) async fn resume(vms: &Vms, node: &NodeName) -> Result<(), FaultError> {
     vms.with_domain(node, |host, domain, owner| host.resume(domain, owner)).await?;
     super::skew_clock::set_clock(vms, node, 0).await
 }

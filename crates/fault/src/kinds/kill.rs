@@ -4,6 +4,7 @@ use super::only_nodes_of;
 use crate::kinds::{Kind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
+use crate::model::error::FaultError;
 use crate::model::fault::Process;
 use crate::model::injector::Proof;
 use crate::model::profile::Profile;
@@ -18,7 +19,7 @@ pub(super) struct Kill {
 }
 
 impl Kind for Kill {
-    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only_nodes_of(self.process, target)
     }
 
@@ -63,7 +64,7 @@ pub(crate) fn start(process: Process) -> String {
 }
 
 /// Whether the process runs, or, without `should_run`, whether it is down.
-pub(crate) async fn prove(vms: &Vms, node: &NodeName, process: Process, should_run: bool) -> Result<Proof, String> {
+pub(crate) async fn prove(vms: &Vms, node: &NodeName, process: Process, should_run: bool) -> Result<Proof, FaultError> {
     let seen = vms.output(node, format!("{PROCESSES}systemctl show -P ActiveState {process}\nprocesses {process}\n")).await?;
     let (unit, running) = seen.split_once('\n').unwrap_or((&seen, ""));
     let count = running.lines().count();

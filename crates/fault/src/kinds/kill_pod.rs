@@ -4,19 +4,20 @@ use super::only_pods;
 use crate::kinds::{Kind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
+use crate::model::error::FaultError;
 use crate::model::fault::Fault;
 use crate::model::injector::Proof;
 use crate::model::profile::{Effect, Position, Preset, Profile};
 use crate::model::script::Script;
 use crate::model::target::{FaultTarget, TargetPod};
-use crate::vms::{Vms, for_containers};
+use crate::vms::Vms;
 
 pub(super) const PRESET: Preset = ("kill-pod", Fault::KillPod {});
 
 pub(super) struct KillPod;
 
 impl Kind for KillPod {
-    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only_pods(target)
     }
 
@@ -28,7 +29,6 @@ impl Kind for KillPod {
             weight: 6,
             holds_s: &[1],
             min_hold_s: 0,
-            needs_restore: false,
             cuts_power: false,
         })
     }
@@ -38,10 +38,8 @@ impl Kind for KillPod {
     }
 }
 
-/// Fails without any container, because containers that had already ended must not count as killed.
-pub(crate) fn kill(pod: &TargetPod) -> String {
-    for_containers(pod, "echo 1 >$group/cgroup.kill") + "test -n \"$group\"\n"
-}
+/// For [`Vms::change_containers`].
+pub(crate) const KILL: &str = "echo 1 >$group/cgroup.kill";
 
 /// A kubelet keeps the back-off of its containers in memory. Its restart leaves them running, and changes no setting.
 pub(crate) fn reset_back_off() -> String {
@@ -49,7 +47,7 @@ pub(crate) fn reset_back_off() -> String {
         .to_owned()
 }
 
-pub(crate) async fn prove(vms: &Vms, pod: &TargetPod) -> Result<Proof, String> {
-    let alive = vms.count_containers(pod, "populated 1").await?;
+pub(crate) async fn prove(vms: &Vms, pod: &TargetPod) -> Result<Proof, FaultError> {
+    let alive = vms.count_containers(pod, "grep -qsx 'populated 1' $group/cgroup.events").await?;
     Ok(Proof { held: alive == 0, evidence: format!("{alive} of {} containers have processes", pod.containers.len()) })
 }

@@ -3,7 +3,7 @@
 pub mod cut;
 pub(crate) mod delete_pod;
 pub mod disk;
-pub mod drain;
+pub(crate) mod drain;
 pub(crate) mod expire_cert;
 pub(crate) mod fail_disk;
 pub(crate) mod fill_disk;
@@ -17,6 +17,7 @@ pub(crate) mod partition;
 pub(crate) mod pause;
 pub(crate) mod pause_pod;
 pub(crate) mod power_off;
+pub(crate) mod reboot;
 pub(crate) mod replace_member;
 pub mod restore;
 pub(crate) mod rolling_restart;
@@ -31,16 +32,18 @@ pub(crate) mod writeback;
 
 use crate::model::claim::Claim;
 use crate::model::disk::Stall;
+use crate::model::error::FaultError;
 use crate::model::fault::{Fault, Process};
 use crate::model::profile::{Preset, Profile};
 use crate::model::script::Script;
+use crate::model::selector;
 use crate::model::target::{Chosen, FaultTarget, TargetPod};
 use crate::model::time_bounds::Timing;
 use crate::model::view::{ClusterView, HostView};
 use ktcw_model::spec::{NodeName, Role};
 
 /// The faults of sweeps and searches, the most telling ones first. Every fault with a [`Profile`] must be among them.
-pub const PRESETS: [Preset; 16] = [
+pub const PRESETS: [Preset; 21] = [
     kill_pod::PRESET,
     power_off::PRESET,
     partition::PEERS,
@@ -48,6 +51,11 @@ pub const PRESETS: [Preset; 16] = [
     delete_pod::PRESET,
     pause_pod::PRESET,
     drain::PRESET,
+    reboot::PRESET,
+    delete_pod::FORCED,
+    partition::INCOMING,
+    partition::OUTGOING,
+    partition::GROUPS,
     partition::API,
     slow::DELAY,
     slow::LOSS,
@@ -71,11 +79,11 @@ pub trait Kind {
 
     /// # Errors
     /// The fault cannot have this target on any cluster. The message lists the accepted ones.
-    fn accepts(&self, target: &FaultTarget) -> Result<(), String>;
+    fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError>;
 
     /// # Errors
     /// The fault would have no effect on these targets, and why.
-    fn applies(&self, _chosen: &Chosen, _view: &ClusterView) -> Result<(), String> {
+    fn applies(&self, _chosen: &Chosen, _view: &ClusterView) -> Result<(), FaultError> {
         Ok(())
     }
 
@@ -126,11 +134,12 @@ impl Fault {
             Fault::SlowDisk { delay_ms } => Box::new(slow_disk::SlowDisk { delay_ms }),
             Fault::FailDisk {} => Box::new(fail_disk::FailDisk),
             Fault::FillDisk { disk } => Box::new(fill_disk::FillDisk { disk }),
-            Fault::DeletePod {} => Box::new(delete_pod::DeletePod),
+            Fault::DeletePod { force } => Box::new(delete_pod::DeletePod { force }),
+            Fault::Reboot {} => Box::new(reboot::Reboot),
             Fault::KillPod {} => Box::new(kill_pod::KillPod),
             Fault::PausePod {} => Box::new(pause_pod::PausePod),
             Fault::Drain {} => Box::new(drain::Drain),
-            Fault::Partition { from } => Box::new(partition::Partition { from }),
+            Fault::Partition { from, direction, together } => Box::new(partition::Partition { from, direction, together }),
             Fault::FillQuota { room_mib } => Box::new(fill_quota::FillQuota { room_mib }),
             Fault::ReplaceMember {} => Box::new(replace_member::ReplaceMember),
             Fault::Restore {} => Box::new(restore::Restore),
@@ -147,9 +156,13 @@ impl Fault {
     /// All problems of this fault with this target, one line each.
     pub fn problems(&self, target: &FaultTarget) -> Vec<String> {
         let mut problems = self.kind().problems();
-        match target.selector().is_some_and(|selector| selector.trim().is_empty()) {
-            true => problems.push("target: the selector is empty".to_owned()),
-            false => problems.extend(self.kind().accepts(target).err()),
+        let is_well_formed = match target {
+            FaultTarget::Pod(name) => selector::check_pod_name(name),
+            _ => target.selector().map_or(Ok(()), selector::check),
+        };
+        match is_well_formed {
+            Ok(()) => problems.extend(self.kind().accepts(target).err().map(|error| error.message)),
+            Err(why) => problems.push(format!("target: {why}")),
         }
         if matches!(target, FaultTarget::Replicas { numbers, .. } if numbers.is_empty()) {
             problems.push("target: the list of numbers is empty".to_owned());
@@ -203,32 +216,37 @@ pub fn script(fault: &Fault, nodes: &[NodeName], members: &[NodeName], timing: &
 
 const ONE_HOST: [FaultTarget; 3] = [FaultTarget::Host, FaultTarget::HostOfLeader, FaultTarget::HostOfVip];
 
-fn only(target: &FaultTarget, why: &str, accepted: &[FaultTarget]) -> Result<(), String> {
+fn only(target: &FaultTarget, why: &str, accepted: &[FaultTarget]) -> Result<(), FaultError> {
     let names: Vec<&str> = accepted.iter().map(FaultTarget::as_str).collect();
-    accepted.contains(target).then_some(()).ok_or_else(|| format!("target: {why}; accepted: {}", names.join(", ")))
+    accepted
+        .contains(target)
+        .then_some(())
+        .ok_or_else(|| FaultError::user(format!("target: {why}; accepted: {}", names.join(", "))))
 }
 
-fn only_members(target: &FaultTarget, why: &str) -> Result<(), String> {
+fn only_members(target: &FaultTarget, why: &str) -> Result<(), FaultError> {
     match target {
         FaultTarget::Node(node) if node.role() == Role::Controller => Ok(()),
         _ => only(target, why, &FaultTarget::MEMBERS),
     }
 }
 
-fn only_nodes(target: &FaultTarget) -> Result<(), String> {
+fn only_nodes(target: &FaultTarget) -> Result<(), FaultError> {
     match target {
-        _ if target.is_pods() => Err("target: this fault affects nodes; use node-of".to_owned()),
-        _ if target.is_host() => Err("target: this fault needs single nodes, such as leader, worker or node-of".to_owned()),
+        _ if target.is_pods() => Err(FaultError::user("target: this fault affects nodes; use node-of")),
+        _ if target.is_host() => {
+            Err(FaultError::user("target: this fault needs single nodes, such as leader, worker or node-of"))
+        }
         _ => Ok(()),
     }
 }
 
-fn only_pods(target: &FaultTarget) -> Result<(), String> {
+fn only_pods(target: &FaultTarget) -> Result<(), FaultError> {
     let problem = "target: this fault affects pods; accepted: { pods = \"…\" }, { one-pod = \"…\" } or { pod = \"NAME\" }";
-    (target.is_pods() || matches!(target, FaultTarget::Replicas { .. })).then_some(()).ok_or_else(|| problem.to_owned())
+    (target.is_pods() || matches!(target, FaultTarget::Replicas { .. })).then_some(()).ok_or_else(|| FaultError::user(problem))
 }
 
-fn only_nodes_of(process: Process, target: &FaultTarget) -> Result<(), String> {
+fn only_nodes_of(process: Process, target: &FaultTarget) -> Result<(), FaultError> {
     match process {
         // With `--controller-kubelet`, all members have one.
         Process::Kubelet if target.is_members() && *target != FaultTarget::AllMembers => {

@@ -5,6 +5,7 @@ use crate::etcd::{EtcdCluster, index, link};
 use crate::kinds::{Kind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
+use crate::model::error::FaultError;
 use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
@@ -13,7 +14,7 @@ use ktcw_model::spec::NodeName;
 pub(super) struct MoveLeader;
 
 impl Kind for MoveLeader {
-    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only(target, "only the leader can hand over its leadership", &[FaultTarget::Leader])
     }
 
@@ -36,9 +37,9 @@ impl Kind for MoveLeader {
     }
 }
 
-pub(crate) async fn move_leader(etcd_cluster: &EtcdCluster, from: &NodeName, to: &NodeName) -> Result<(), String> {
+pub(crate) async fn move_leader(etcd_cluster: &EtcdCluster, from: &NodeName, to: &NodeName) -> Result<(), FaultError> {
     let (from, to) = (link(etcd_cluster, index(etcd_cluster, from)?)?, link(etcd_cluster, index(etcd_cluster, to)?)?);
-    let to = to.status(etcd_cluster.ask_timeout()).await.map_err(|error| error.to_string())?.id;
+    let to = to.status(etcd_cluster.ask_timeout()).await.map_err(FaultError::unhealthy)?.id;
     let asked = from.ask(etcd_cluster.ask_timeout(), |mut client| async move { client.move_leader(to.0).await }).await;
-    asked.map(|_| ()).map_err(|error| error.to_string())
+    asked.map(|_| ()).map_err(FaultError::unhealthy)
 }

@@ -2,9 +2,10 @@
 
 use super::only_nodes;
 use crate::kinds::{Kind, Scene};
-use crate::model::act::Act;
+use crate::model::act::{Act, Barrier};
 use crate::model::claim::Claim;
-use crate::model::fault::{Fault, Side, Sides};
+use crate::model::error::FaultError;
+use crate::model::fault::{Direction, Fault, Side, Sides};
 use crate::model::injector::Proof;
 use crate::model::packets::{TABLE, dropped};
 use crate::model::profile::{Effect, Position, Preset, Profile};
@@ -12,30 +13,53 @@ use crate::model::script::Script;
 use crate::model::target::{Chosen, FaultTarget};
 use crate::model::view::{ClusterView, PodView};
 use crate::vms::{Vms, load_rules};
-use ktcw_model::plan::Plan;
+use futures::future::join_all;
+use ktcw_model::cluster_time::timeout;
+use ktcw_model::plan::{NodePlan, Plan};
 use ktcw_model::spec::{NodeName, Role};
 use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::time::Duration;
 
-pub(super) const PEERS: Preset = ("partition-peers", Fault::Partition { from: Sides::Peers });
-pub(super) const API: Preset = ("partition-api", Fault::Partition { from: Sides::Api });
-pub(super) const ISOLATE: Preset = ("isolate", Fault::Partition { from: Sides::PeersAndApi });
+pub(super) const PEERS: Preset = ("partition-peers", Fault::partition(Sides::Peers));
+pub(super) const API: Preset = ("partition-api", Fault::partition(Sides::Api));
+pub(super) const ISOLATE: Preset = ("isolate", Fault::partition(Sides::PeersAndApi));
+pub(super) const INCOMING: Preset = ("partition-in", from_peers(Some(Direction::In), false));
+pub(super) const OUTGOING: Preset = ("partition-out", from_peers(Some(Direction::Out), false));
+pub(super) const GROUPS: Preset = ("partition-groups", from_peers(None, true));
+
+/// How long the proof waits for a peer, which another fault may have stopped.
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+
+const fn from_peers(direction: Option<Direction>, together: bool) -> Fault {
+    Fault::Partition { from: Sides::Peers, direction, together }
+}
 
 pub(super) struct Partition {
     pub from: Sides,
+    pub direction: Option<Direction>,
+    pub together: bool,
 }
 
 impl Kind for Partition {
-    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+    fn problems(&self) -> Vec<String> {
+        let problem = "fault: direction and together describe the peers; accepted with from = \"peers\" or \"peers-and-api\"";
+        Vec::from_iter((self.from == Sides::Api && (self.direction.is_some() || self.together)).then(|| problem.to_owned()))
+    }
+
+    fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
+        if self.together && matches!(target, FaultTarget::AllWorkers | FaultTarget::Everything) {
+            return Err(FaultError::user("target: no worker would be left for the other group; use replicas"));
+        }
         only_nodes(target)
     }
 
     /// The rules drop packets in any case, so their proof cannot show that the partition came between the application's pods.
-    fn applies(&self, chosen: &Chosen, view: &ClusterView) -> Result<(), String> {
+    fn applies(&self, chosen: &Chosen, view: &ClusterView) -> Result<(), FaultError> {
         match self.from {
             Sides::Api => Ok(()),
-            Sides::Peers | Sides::PeersAndApi => {
-                separates(chosen, &view.pods).map_err(|why| format!("the partition separates nothing: {why}"))
-            }
+            Sides::Peers | Sides::PeersAndApi => separates(chosen, &view.pods, self.together)
+                .map_err(|why| FaultError::not_applicable(format!("the partition separates nothing: {why}"))),
         }
     }
 
@@ -51,12 +75,12 @@ impl Kind for Partition {
             weight: 4,
             holds_s: &[5, 10, 20, 40],
             min_hold_s: 10,
-            needs_restore: false,
             cuts_power: false,
         };
         // Without the API, nothing shows which containers run on the node. By default, Kubernetes waits 50 seconds for a silent node.
         let api = Profile { tolerates: &[Effect::Power], weight: 1, holds_s: &[60, 90], min_hold_s: 60, ..peers };
         Some(match self.from {
+            Sides::Peers if self.direction.is_some() || self.together => Profile { weight: 1, ..peers },
             Sides::Peers => peers,
             Sides::Api => api,
             // Only after those 50 seconds does an operator begin its failover.
@@ -67,8 +91,13 @@ impl Kind for Partition {
     fn script(&self, scene: &Scene) -> Script {
         let mut script = Script::default();
         for &from in self.from.each() {
-            script.inject.extend(scene.each_node(|node| Act::Partition { node, from }));
-            script.claims.extend(scene.each_node(|node| Claim::Partitioned { node, from }));
+            let barrier = |node: NodeName| {
+                let is_spared = |other: &&NodeName| self.together && from == Side::Peers && **other != node;
+                let spared = scene.nodes.iter().filter(is_spared).cloned().collect();
+                Barrier { node, from, direction: self.direction.filter(|_| from == Side::Peers), spared }
+            };
+            script.inject.extend(scene.each_node(|node| Act::Partition(barrier(node))));
+            script.claims.extend(scene.each_node(|node| Claim::Partitioned(barrier(node))));
             script.repair.extend(scene.each_node(|node| Act::Reconnect { node, from }));
         }
         script
@@ -76,7 +105,8 @@ impl Kind for Partition {
 }
 
 /// Fails unless cutting off the chosen nodes comes between the replicas that the target means, or else between any pods.
-fn separates(chosen: &Chosen, pods: &[PodView]) -> Result<(), String> {
+/// `together`: the chosen nodes still reach each other.
+fn separates(chosen: &Chosen, pods: &[PodView], together: bool) -> Result<(), FaultError> {
     // An agent on every node would make every partition count.
     let is_selected = |owner: &Option<String>| pods.iter().any(|pod| pod.is_match && pod.owner == *owner);
     let is_agent =
@@ -85,7 +115,7 @@ fn separates(chosen: &Chosen, pods: &[PodView]) -> Result<(), String> {
     let pods: Vec<&PodView> = pods.iter().filter(|pod| pod.owner.is_some() && !(has_others && is_agent(pod))).collect();
     let is_cut_off = |pod: &&PodView| chosen.nodes.contains(&pod.pod.node);
     if !pods.iter().any(is_cut_off) {
-        return Err(format!("the application has no pod on {}", chosen.names()));
+        return Err(FaultError::not_applicable(format!("the application has no pod on {}", chosen.names())));
     }
     // Replicas have the same owner, or match the same selector.
     let mut groups: BTreeMap<&str, Vec<&PodView>> = BTreeMap::new();
@@ -96,36 +126,52 @@ fn separates(chosen: &Chosen, pods: &[PodView]) -> Result<(), String> {
     }
     let is_meant = |pod: &&PodView| if chosen.pods.is_empty() { is_cut_off(pod) } else { chosen.pods.contains(&pod.pod) };
     groups.retain(|_, replicas| replicas.len() > 1 && replicas.iter().any(is_meant));
-    let is_spread = |pods: &Vec<&PodView>| pods.iter().any(|pod| pod.pod.node != pods[0].pod.node);
+    let side = |pod: &&PodView| if together && is_cut_off(pod) { chosen.names() } else { pod.pod.node.to_string() };
+    let is_spread = |pods: &Vec<&PodView>| pods.iter().any(|pod| side(pod) != side(&pods[0]));
     match groups.first_key_value() {
         Some(_) if groups.values().any(is_spread) => Ok(()),
-        Some((group, replicas)) => Err(format!("all {} replicas of {group} are on {}", replicas.len(), replicas[0].pod.node)),
+        Some((group, replicas)) => {
+            Err(FaultError::not_applicable(format!("all {} replicas of {group} are on {}", replicas.len(), side(&replicas[0]))))
+        }
         None if is_spread(&pods) => Ok(()),
-        None => Err(format!("all pods of the application are on {}", pods[0].pod.node)),
+        None => Err(FaultError::not_applicable(format!("all pods of the application are on {}", side(&pods[0])))),
     }
 }
 
 /// Each side has its own chains, so that both partitions can overlap. `matches`: for incoming and for outgoing packets.
+/// The priority is after connection tracking (-200), and before the translation of addresses (-100).
 fn chains(side: Side, matches: Option<[String; 2]>) -> String {
     let mut rules = format!("add table {TABLE}\n");
     for (i, hook) in ["prerouting", "postrouting"].into_iter().enumerate() {
         let chain = format!("{TABLE} {}_{hook}", side.as_str());
-        rules += &format!("add chain {chain} {{ type filter hook {hook} priority -300; }}\nflush chain {chain}\n");
+        rules += &format!("add chain {chain} {{ type filter hook {hook} priority -150; }}\nflush chain {chain}\n");
         rules.extend(matches.as_ref().map(|matches| format!("add rule {chain} {} counter drop\n", matches[i])));
     }
     load_rules(&rules)
 }
 
+fn peers<'a>(plan: &'a Plan, barrier: &Barrier) -> impl Iterator<Item = &'a NodePlan> {
+    plan.kubelets().filter(|other| other.name != barrier.node && !barrier.spared.contains(&other.name))
+}
+
 /// Controllers keep their own addresses open, because the connections of probes and clients come from there.
-fn peers_of(plan: &Plan, node: &NodeName) -> Vec<String> {
-    let others = || plan.kubelets().filter(|other| other.name != *node);
+fn addresses_of_peers(plan: &Plan, barrier: &Barrier) -> Vec<String> {
+    let others = || peers(plan, barrier);
     let workers = others().filter(|other| other.role == Role::Worker).map(|other| other.ip.to_string());
     workers.chain(others().filter_map(|other| other.pod_subnet).map(|subnet| subnet.to_string())).collect()
 }
 
-pub(crate) fn disconnect(plan: &Plan, node: &NodeName, from: Side) -> String {
-    let matches = match from {
-        Side::Peers => ["saddr", "daddr"].map(|end| format!("ip {end} {{ {} }}", peers_of(plan, node).join(", "))),
+pub(crate) fn disconnect(plan: &Plan, barrier: &Barrier) -> String {
+    let matches = match barrier.from {
+        Side::Peers => [("saddr", Direction::In), ("daddr", Direction::Out)].map(|(end, packets)| {
+            // TCP needs packets in both directions, so a one-way partition must tell connections apart, as a firewall does.
+            let connections = match barrier.direction {
+                Some(blocked) if blocked == packets => " ct direction original",
+                Some(_) => " ct direction reply",
+                None => "",
+            };
+            format!("ip {end} {{ {} }}{connections}", addresses_of_peers(plan, barrier).join(", "))
+        }),
         // The port alone is not enough, because an application may use it too.
         Side::Api => {
             let servers = plan.control_planes().map(|node| node.ip).chain([plan.network.vip]);
@@ -133,7 +179,7 @@ pub(crate) fn disconnect(plan: &Plan, node: &NodeName, from: Side) -> String {
             ["s", "d"].map(|end| format!("ip {end}addr {{ {servers} }} tcp {end}port 6443"))
         }
     };
-    chains(from, Some(matches))
+    chains(barrier.from, Some(matches))
 }
 
 pub(crate) fn reconnect(from: Side) -> String {
@@ -141,12 +187,23 @@ pub(crate) fn reconnect(from: Side) -> String {
 }
 
 /// Tries to connect first, because the application may send nothing by itself.
-pub(crate) async fn prove(vms: &Vms, node: &NodeName, from: Side) -> Result<Proof, String> {
-    let address = match (from, peers_of(&vms.plan, node).first().and_then(|peer| peer.split('/').next())) {
-        (Side::Api, _) => format!("{}/6443", vms.plan.network.vip),
-        (Side::Peers, peer) => format!("{}/22", peer.unwrap_or_default()),
+pub(crate) async fn prove(vms: &Vms, barrier @ Barrier { node, from, .. }: &Barrier) -> Result<Proof, FaultError> {
+    let connect = |address: &dyn Display, port: u16| format!("timeout 0.2 bash -c ': </dev/tcp/{address}/{port}'\n");
+    let list = |hook: &str| format!("nft list chain {TABLE} {}_{hook}\n", from.as_str());
+    let script = match (from, barrier.direction) {
+        (Side::Api, _) => connect(&vms.plan.network.vip, 6443) + &list("postrouting"),
+        (Side::Peers, Some(Direction::In)) => {
+            let script = connect(&vms.node(node)?.ip, 22);
+            let attempts: Vec<_> =
+                peers(&vms.plan, barrier).map(|peer| timeout(PEER_TIMEOUT, vms.output(&peer.name, script.clone()))).collect();
+            join_all(attempts).await;
+            list("prerouting")
+        }
+        (Side::Peers, _) => {
+            let addresses = addresses_of_peers(&vms.plan, barrier);
+            connect(&addresses.first().and_then(|peer| peer.split('/').next()).unwrap_or_default(), 22) + &list("postrouting")
+        }
     };
-    let script = format!("timeout 0.2 bash -c ': </dev/tcp/{address}'; nft list chain {TABLE} {}_postrouting\n", from.as_str());
     let packets = dropped(&vms.output(node, script).await?);
     Ok(Proof { held: packets > 0, evidence: format!("{packets} packets dropped") })
 }
@@ -159,6 +216,10 @@ mod tests {
 
     /// Whether cutting off worker-0 counts. Each pod is its owner and its worker. The target's selector matches the first `matching`.
     fn counts(pods: &[(&str, u8)], matching: usize) -> bool {
+        counts_for(&[0], false, pods, matching)
+    }
+
+    fn counts_for(workers: &[u8], together: bool, pods: &[(&str, u8)], matching: usize) -> bool {
         let view = |(nth, (owner, worker)): (usize, &(&str, u8))| {
             let (name, node) = (nth.to_string(), NodeName::worker(*worker));
             let pod = TargetPod { namespace: String::new(), uid: name.clone(), name, node, containers: Vec::new() };
@@ -166,15 +227,34 @@ mod tests {
         };
         let pods: Vec<PodView> = pods.iter().enumerate().map(view).collect();
         let named = Vec::from_iter((matching > 0).then(|| pods[0].pod.clone()));
-        separates(&Chosen { nodes: vec![NodeName::worker(0)], pods: named, ..Chosen::default() }, &pods).is_ok()
+        separates(
+            &Chosen { nodes: workers.iter().copied().map(NodeName::worker).collect(), pods: named, ..Chosen::default() },
+            &pods,
+            together,
+        )
+        .is_ok()
     }
 
     #[test]
     fn a_partition_from_the_api_spares_other_servers_on_its_port() {
         let plan = samples::plan("lab", 1, 1, samples::kvm());
-        let script = disconnect(&plan, &NodeName::worker(0), Side::Api);
+        let script =
+            disconnect(&plan, &Barrier { node: NodeName::worker(0), from: Side::Api, direction: None, spared: Vec::new() });
         let drops: Vec<&str> = script.lines().filter(|rule| rule.contains("drop")).collect();
         assert!(drops.len() == 2 && drops.iter().all(|rule| rule.contains(&plan.network.vip.to_string())), "{script}");
+    }
+
+    #[test]
+    fn a_group_keeps_its_members_and_needs_a_replica_outside() {
+        let (plan, group) = (samples::plan("lab", 1, 3, samples::kvm()), [0, 1].map(NodeName::worker));
+        let script = crate::kinds::script(&GROUPS.1, &group, &[], &crate::model::time_bounds::Timing::native(), "");
+        for act in &script.inject {
+            let Act::Partition(barrier) = act else { panic!("{act}") };
+            assert_eq!(peers(&plan, barrier).map(|peer| &peer.name).collect::<Vec<_>>(), [&NodeName::worker(2)]);
+        }
+        let pods = [("db", 0), ("db", 1), ("db", 2)];
+        assert!(counts_for(&[0, 1], true, &pods, 0) && counts_for(&[0, 1], false, &pods[..2], 0));
+        assert!(!counts_for(&[0, 1], true, &pods[..2], 0));
     }
 
     #[test]

@@ -4,6 +4,7 @@ use super::only_nodes_of;
 use crate::kinds::{Kind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
+use crate::model::error::FaultError;
 use crate::model::fault::Process;
 use crate::model::injector::Proof;
 use crate::model::profile::Profile;
@@ -17,7 +18,7 @@ pub(super) struct Pause {
 }
 
 impl Kind for Pause {
-    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only_nodes_of(self.process, target)
     }
 
@@ -48,7 +49,7 @@ pub(crate) fn resume(process: Process) -> String {
     format!("systemctl kill --signal=CONT {process}.service\n")
 }
 
-pub(crate) async fn prove(vms: &Vms, node: &NodeName, process: Process) -> Result<Proof, String> {
+pub(crate) async fn prove(vms: &Vms, node: &NodeName, process: Process) -> Result<Proof, FaultError> {
     let seen = vms.output(node, format!("{PROCESSES}processes {process}\n")).await?;
     let states: Vec<&str> = seen.lines().filter_map(|line| line.split(' ').nth(1)).collect();
     let held = !states.is_empty() && states.iter().all(|state| *state == "T");

@@ -1,9 +1,13 @@
-//! `pause-pod`: all processes of pods are frozen. Their connections stay open, but they do not respond.
+//! `pause-pod`: all processes of pods are stopped. Their connections stay open, but they do not respond.
+//!
+//! The cgroup freezer alone would not look like a hung server: no command can start in a frozen container, and the kubelet does not
+//! count a probe that cannot start as failed.
 
 use super::only_pods;
 use crate::kinds::{Kind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
+use crate::model::error::FaultError;
 use crate::model::fault::Fault;
 use crate::model::injector::Proof;
 use crate::model::profile::{Effect, Position, Preset, Profile};
@@ -16,7 +20,7 @@ pub(super) const PRESET: Preset = ("pause-pod", Fault::PausePod {});
 pub(super) struct PausePod;
 
 impl Kind for PausePod {
-    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only_pods(target)
     }
 
@@ -28,7 +32,6 @@ impl Kind for PausePod {
             weight: 4,
             holds_s: &[5, 10, 20, 40],
             min_hold_s: 10,
-            needs_restore: false,
             cuts_power: false,
         })
     }
@@ -42,11 +45,26 @@ impl Kind for PausePod {
     }
 }
 
-pub(crate) fn set_frozen(pod: &TargetPod, is_frozen: bool) -> String {
-    for_containers(pod, &format!("echo {} >$group/cgroup.freeze", u8::from(is_frozen)))
+/// Lists the processes of the container `$group`.
+const PIDS: &str = "$(find $group -name cgroup.procs -exec cat {} +)";
+
+/// For [`Vms::change_containers`]. The freezer keeps processes from forking while they get their signals. The runtime's own process is
+/// spared, because containerd waits for it while it starts a probe.
+pub(crate) fn pause() -> String {
+    format!(
+        "echo 1 >$group/cgroup.freeze; \
+         for pid in {PIDS}; do read -r name </proc/$pid/comm && [[ $name != runc* ]] && kill -STOP $pid || true; done; \
+         echo 0 >$group/cgroup.freeze"
+    )
 }
 
-pub(crate) async fn prove(vms: &Vms, pod: &TargetPod) -> Result<Proof, String> {
-    let (frozen, all) = (vms.count_containers(pod, "frozen 1").await?, pod.containers.len());
-    Ok(Proof { held: frozen > 0 && frozen == all, evidence: format!("{frozen} of {all} containers are frozen") })
+/// A liveness probe may be ending the container at this moment.
+pub(crate) fn resume(pod: &TargetPod) -> String {
+    for_containers(pod, &format!("echo 0 >$group/cgroup.freeze && kill -CONT {PIDS} || true"))
+}
+
+pub(crate) async fn prove(vms: &Vms, pod: &TargetPod) -> Result<Proof, FaultError> {
+    let is_stopped = format!("grep -qs '^State:.T' $(printf '/proc/%s/status ' {PIDS})");
+    let (stopped, all) = (vms.count_containers(pod, &is_stopped).await?, pod.containers.len());
+    Ok(Proof { held: stopped > 0 && stopped == all, evidence: format!("{stopped} of {all} containers are stopped") })
 }

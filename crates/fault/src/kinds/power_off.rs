@@ -7,6 +7,7 @@ use crate::kinds::{Kind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::disk::{DataDisk, Stall};
+use crate::model::error::FaultError;
 use crate::model::fault::{Fault, MAX_STALL_MS};
 use crate::model::injector::Proof;
 use crate::model::profile::{Effect, Position, Preset, Profile};
@@ -45,13 +46,13 @@ impl Kind for PowerOff {
         Vec::from_iter((self.stall_ms > MAX_STALL_MS).then_some(problem))
     }
 
-    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         if target.is_host() { only(target, "only one host can lose power", &ONE_HOST) } else { only_nodes(target) }
     }
 
-    fn applies(&self, _: &Chosen, view: &ClusterView) -> Result<(), String> {
+    fn applies(&self, _: &Chosen, view: &ClusterView) -> Result<(), FaultError> {
         match self.stall_ms > 0 && view.has_old_disks {
-            true => Err(format!("{OLD_DISKS}; or cut the power without a stall: stall_ms = 0")),
+            true => Err(FaultError::not_applicable(format!("{OLD_DISKS}; or cut the power without a stall: stall_ms = 0"))),
             false => Ok(()),
         }
     }
@@ -71,7 +72,6 @@ impl Kind for PowerOff {
             weight: 4,
             holds_s: &[1, 1, 10],
             min_hold_s: 0,
-            needs_restore: false,
             cuts_power: true,
         })
     }
@@ -93,7 +93,7 @@ impl Kind for PowerOff {
     }
 }
 
-pub(crate) async fn cut_power(vms: &Vms, nodes: &[NodeName]) -> Result<(), String> {
+pub(crate) async fn cut_power(vms: &Vms, nodes: &[NodeName]) -> Result<(), FaultError> {
     // Ending QEMU takes so long that a VM would see the others die, and react.
     if nodes.len() > 1 {
         try_join_all(nodes.iter().map(|node| super::freeze::suspend(vms, node))).await?;
@@ -107,7 +107,7 @@ pub(crate) async fn cut_power(vms: &Vms, nodes: &[NodeName]) -> Result<(), Strin
     join_all(nodes.iter().map(switch_off)).await.into_iter().collect()
 }
 
-pub(crate) async fn power_on(vms: &Vms, node: &NodeName) -> Result<(), String> {
+pub(crate) async fn power_on(vms: &Vms, node: &NodeName) -> Result<(), FaultError> {
     vms.guest.forget(node).await;
     let (plan, name) = (vms.plan.clone(), node.clone());
     vms.with_domain(node, move |host, domain, owner| start_domain(host, &plan, domain, &name, owner)).await?;
@@ -128,7 +128,7 @@ fn start_domain(host: &dyn Host, plan: &Plan, domain: &DomainPlan, node: &NodeNa
 }
 
 impl Vms {
-    pub(crate) async fn power_off_host(&self, host: &HostName, nodes: &[NodeName]) -> Result<(), String> {
+    pub(crate) async fn power_off_host(&self, host: &HostName, nodes: &[NodeName]) -> Result<(), FaultError> {
         let member = self.member(host)?;
         run_command("run the power-off command", member.entry.power_off.as_deref()).await?;
         let is_off = || async {
@@ -139,33 +139,31 @@ impl Vms {
         };
         until(format!("host {host} to power off"), OFF_TIMEOUT, Duration::from_millis(200), |_| (), is_off)
             .await
-            .map_err(|late| late.to_string())?;
+            .map_err(FaultError::ours)?;
         join_all(nodes.iter().map(|node| self.guest.forget(node))).await;
         Ok(())
     }
 
     /// Waits until the host's libvirt answers. Does not run the command for a host that is on, because it may toggle the power.
-    pub(crate) async fn power_on_host(&self, host: &HostName) -> Result<(), String> {
+    pub(crate) async fn power_on_host(&self, host: &HostName) -> Result<(), FaultError> {
         let member = self.member(host)?;
         if let Err((Cause::NoAnswer, _)) = probe(&member).await {
             run_command("run the power-on command", member.entry.power_on.as_deref()).await?;
         }
         let is_on = || async { probe(&member).await.map_or_else(|(_, detail)| Readiness::NotYet(detail), Readiness::Ready) };
-        until(format!("host {host} to boot"), BOOT_TIMEOUT, Duration::from_secs(1), |_| (), is_on)
-            .await
-            .map_err(|late| late.to_string())
+        until(format!("host {host} to boot"), BOOT_TIMEOUT, Duration::from_secs(1), |_| (), is_on).await.map_err(FaultError::ours)
     }
 
-    pub(crate) async fn prove_host_down(&self, host: &HostName) -> Result<Proof, String> {
+    pub(crate) async fn prove_host_down(&self, host: &HostName) -> Result<Proof, FaultError> {
         Ok(match probe(&self.member(host)?).await {
             Ok(()) => Proof { held: false, evidence: "its libvirt answers".to_owned() },
             Err((cause, evidence)) => Proof { held: cause == Cause::NoAnswer, evidence },
         })
     }
 
-    fn member(&self, host: &HostName) -> Result<Arc<Member>, String> {
-        let fleet = self.host.fleet().ok_or("the cluster has no hosts")?;
-        fleet.member(host).cloned().map_err(|error| error.to_string())
+    fn member(&self, host: &HostName) -> Result<Arc<Member>, FaultError> {
+        let fleet = self.host.fleet().ok_or_else(|| FaultError::ours("the cluster has no hosts"))?;
+        fleet.member(host).cloned().map_err(FaultError::ours)
     }
 }
 
@@ -182,8 +180,10 @@ async fn probe(member: &Arc<Member>) -> Result<(), (Cause, String)> {
 }
 
 /// Errors do not show the command, which may contain a password.
-async fn run_command(action: &'static str, command: Option<&str>) -> Result<(), String> {
-    let script =
-        format!("sh -c {} || exit 1", quote(command.ok_or("the host has no such command; see ktcw-vm host add --help")?));
-    blocking(move || Shell::Local.run(action, &script)).await.map(drop).map_err(|error| error.to_string())
+async fn run_command(action: &'static str, command: Option<&str>) -> Result<(), FaultError> {
+    let script = format!(
+        "sh -c {} || exit 1",
+        quote(command.ok_or_else(|| FaultError::user("the host has no such command; see ktcw-vm host add --help"))?)
+    );
+    blocking(move || Shell::Local.run(action, &script)).await.map(drop).map_err(FaultError::ours)
 }

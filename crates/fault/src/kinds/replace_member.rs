@@ -5,14 +5,15 @@ use crate::etcd::{EtcdCluster, index, link, recovery_timeout, until};
 use crate::kinds::{Kind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
+use crate::model::error::FaultError;
 use crate::model::fault::Process;
-use crate::model::injector::{InjectError, Injector, Proof};
+use crate::model::injector::{Injector, Proof};
 use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
 use crate::vms::{DATA_DIR, Vms, WIPED_MARKER, override_unit};
 use etcd_client::MemberAddOptions;
-use ktcw_clients::etcd::link::{EtcdError, Link};
+use ktcw_clients::etcd::link::Link;
 use ktcw_clients::etcd::{Id, Member};
 use ktcw_model::spec::NodeName;
 use ktcw_model::wait::Readiness;
@@ -21,7 +22,7 @@ use std::sync::Arc;
 pub(super) struct ReplaceMember;
 
 impl Kind for ReplaceMember {
-    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         use FaultTarget::{ControllerManagerHolder, Follower, Leader, SchedulerHolder, VipHolder};
         let accepted = [Leader, Follower, ControllerManagerHolder, SchedulerHolder, VipHolder];
         only(target, "only one member can be replaced at a time", &accepted)
@@ -68,13 +69,13 @@ pub(crate) fn start_joining() -> String {
     )
 }
 
-pub(crate) async fn prove_wiped(vms: &Vms, node: &NodeName) -> Result<Proof, String> {
+pub(crate) async fn prove_wiped(vms: &Vms, node: &NodeName) -> Result<Proof, FaultError> {
     let seen = vms.output(node, format!("if [ -e {DATA_DIR} ]; then echo data; else echo none; fi\n")).await?;
     Ok(Proof { held: seen.trim() == "none", evidence: format!("{DATA_DIR}: {}", seen.trim()) })
 }
 
 /// Connects to a member other than `node` that has a leader.
-async fn healthy_peer(etcd_cluster: &EtcdCluster, node: &NodeName) -> Result<Arc<Link>, String> {
+async fn healthy_peer(etcd_cluster: &EtcdCluster, node: &NodeName) -> Result<Arc<Link>, FaultError> {
     let mut last = "there is no other member".to_owned();
     for (i, member) in etcd_cluster.members.iter().enumerate().filter(|(_, member)| member.node != *node) {
         let link = link(etcd_cluster, i)?;
@@ -84,17 +85,17 @@ async fn healthy_peer(etcd_cluster: &EtcdCluster, node: &NodeName) -> Result<Arc
             Err(error) => last = format!("{}: {error}", member.node),
         }
     }
-    Err(last)
+    Err(FaultError::unhealthy(last))
 }
 
 /// The entry of a node in the member list. Matches the peer URL, because the name is empty before a member's first start.
-async fn find_member(etcd_cluster: &EtcdCluster, link: &Link, node: &NodeName) -> Result<Option<Member>, String> {
-    let url = &etcd_cluster.members.get(index(etcd_cluster, node)?).ok_or("no such member")?.peer_url;
-    let list = link.members(etcd_cluster.ask_timeout()).await.map_err(|error| error.to_string())?;
+async fn find_member(etcd_cluster: &EtcdCluster, link: &Link, node: &NodeName) -> Result<Option<Member>, FaultError> {
+    let url = &etcd_cluster.members.get(index(etcd_cluster, node)?).ok_or_else(|| FaultError::ours("no such member"))?.peer_url;
+    let list = link.members(etcd_cluster.ask_timeout()).await.map_err(FaultError::unhealthy)?;
     Ok(list.into_iter().find(|member| member.peer_urls.contains(url)))
 }
 
-pub(crate) async fn remove_member(etcd_cluster: &EtcdCluster, node: &NodeName) -> Result<(), String> {
+pub(crate) async fn remove_member(etcd_cluster: &EtcdCluster, node: &NodeName) -> Result<(), FaultError> {
     // With one of three members down, etcd refuses the removal until the others have been connected for 5 s.
     let probe = || async {
         let removed = async {
@@ -103,23 +104,24 @@ pub(crate) async fn remove_member(etcd_cluster: &EtcdCluster, node: &NodeName) -
             let asked = healthy_peer
                 .ask(etcd_cluster.ask_timeout(), |mut client| async move { client.member_remove(member.id.0).await })
                 .await;
-            asked.map(|_| ()).map_err(|error| error.to_string())
+            asked.map(|_| ()).map_err(FaultError::unhealthy)
         };
         match removed.await {
             Ok(()) => Readiness::Ready(()),
-            Err::<(), String>(why) => Readiness::NotYet(why),
+            Err::<(), FaultError>(why) => Readiness::NotYet(why.message),
         }
     };
     until("the etcd member to be removed", recovery_timeout(etcd_cluster), probe).await
 }
 
 /// Brings a node back as a voting member, whether it is absent, added, started or a learner.
-pub(crate) async fn rejoin(etcd_cluster: &EtcdCluster, injector: &dyn Injector, node: &NodeName) -> Result<(), String> {
-    let url = etcd_cluster.members.get(index(etcd_cluster, node)?).ok_or("no such member")?.peer_url.clone();
+pub(crate) async fn rejoin(etcd_cluster: &EtcdCluster, injector: &dyn Injector, node: &NodeName) -> Result<(), FaultError> {
+    let url =
+        etcd_cluster.members.get(index(etcd_cluster, node)?).ok_or_else(|| FaultError::ours("no such member"))?.peer_url.clone();
     let probe = || async {
         match rejoin_once(etcd_cluster, injector, node, &url).await {
             Ok(None) => Readiness::Ready(()),
-            Ok(Some(now)) | Err(now) => Readiness::NotYet(now),
+            Ok(Some(now)) | Err(FaultError { message: now, .. }) => Readiness::NotYet(now),
         }
     };
     until("the etcd member to become a voting member", recovery_timeout(etcd_cluster), probe).await
@@ -131,9 +133,7 @@ async fn rejoin_once(
     injector: &dyn Injector,
     node: &NodeName,
     url: &str,
-) -> Result<Option<String>, String> {
-    let inject = |error: InjectError| error.to_string();
-    let ask = |error: EtcdError| error.to_string();
+) -> Result<Option<String>, FaultError> {
     let healthy_peer = healthy_peer(etcd_cluster, node).await?;
     match find_member(etcd_cluster, &healthy_peer, node).await? {
         None => {
@@ -142,16 +142,16 @@ async fn rejoin_once(
             healthy_peer
                 .ask(deadline, |mut client| async move { client.member_add([url], Some(options)).await })
                 .await
-                .map_err(ask)?;
+                .map_err(FaultError::unhealthy)?;
             // The data on its disk belongs to the removed member.
-            injector.perform(&Act::Down { node: node.clone(), process: Process::Etcd, graceful: false }).await.map_err(inject)?;
-            injector.perform(&Act::Wipe { node: node.clone() }).await.map_err(inject)?;
-            injector.perform(&Act::StartJoining { node: node.clone() }).await.map_err(inject)?;
+            injector.perform(&Act::Down { node: node.clone(), process: Process::Etcd, graceful: false }).await?;
+            injector.perform(&Act::Wipe { node: node.clone() }).await?;
+            injector.perform(&Act::StartJoining { node: node.clone() }).await?;
             let started = until("the new etcd member to start", recovery_timeout(etcd_cluster) / 2, || async {
                 match find_member(etcd_cluster, &healthy_peer, node).await {
                     Ok(Some(member)) if !member.name.is_empty() => Readiness::Ready(()),
                     Ok(_) => Readiness::NotYet("it has not published its name".to_owned()),
-                    Err(error) => Readiness::NotYet(error),
+                    Err(error) => Readiness::NotYet(error.message),
                 }
             });
             started.await?;
@@ -165,11 +165,11 @@ async fn rejoin_once(
             healthy_peer
                 .ask(deadline, |mut client| async move { client.member_promote(member.id.0).await })
                 .await
-                .map_err(ask)?;
+                .map_err(FaultError::unhealthy)?;
             Ok(Some("promoted".to_owned()))
         }
         Some(_) => {
-            injector.perform(&Act::Start { node: node.clone(), process: Process::Etcd }).await.map_err(inject)?;
+            injector.perform(&Act::Start { node: node.clone(), process: Process::Etcd }).await?;
             Ok(None)
         }
     }

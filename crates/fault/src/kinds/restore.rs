@@ -9,6 +9,7 @@ use crate::kinds::replace_member::wipe;
 use crate::kinds::{Kind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
+use crate::model::error::FaultError;
 use crate::model::fault::Process;
 use crate::model::profile::Profile;
 use crate::model::restore_limits::{restorable, restore_timeout};
@@ -36,7 +37,7 @@ pub(crate) const RESTORER: &str = "ktcw-drill-restore";
 pub(super) struct Restore;
 
 impl Kind for Restore {
-    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         let why = "a snapshot must be restored on all members, otherwise there would be two clusters";
         only(target, why, &[FaultTarget::AllMembers])
     }
@@ -92,10 +93,10 @@ pub(crate) fn restore_space() -> String {
 
 impl Vms {
     /// `restore_space` for one node.
-    pub(crate) async fn restore_space_on(&self, node: &NodeName) -> Result<u64, String> {
+    pub(crate) async fn restore_space_on(&self, node: &NodeName) -> Result<u64, FaultError> {
         let text = self.on(node, restore_space()).await?.stdout_text();
         let bytes = text.trim().strip_prefix("room ").and_then(|bytes| bytes.parse().ok());
-        bytes.ok_or_else(|| format!("{node}: {:?} is not a number of bytes", one_line(&text)))
+        bytes.ok_or_else(|| FaultError::ours(format!("{node}: {:?} is not a number of bytes", one_line(&text))))
     }
 
     /// Restores all members from one snapshot. Does nothing if all members have their own data.
@@ -103,7 +104,7 @@ impl Vms {
     /// Deletes any data that members have created since they were wiped, which happens when a VM boots. Member IDs derive
     /// from the cluster token, so each call uses a new token: members of an earlier or interrupted restore cannot join this
     /// cluster.
-    pub(crate) async fn restore(&self, nodes: &[NodeName], snapshot: &str) -> Result<(), String> {
+    pub(crate) async fn restore(&self, nodes: &[NodeName], snapshot: &str) -> Result<(), FaultError> {
         let mut missing = false;
         for node in nodes {
             let answer = self.on(node, format!("if {}; then echo there; fi\n", HAS_DATA)).await?;
@@ -112,7 +113,7 @@ impl Vms {
         if !missing {
             return Ok(());
         }
-        let bytes = tokio::fs::read(snapshot).await.map_err(|error| format!("{snapshot}: {error}"))?;
+        let bytes = tokio::fs::read(snapshot).await.map_err(|error| FaultError::ours(format!("{snapshot}: {error}")))?;
         let initial: Vec<String> =
             self.plan.controllers().map(|node| format!("{}=https://{}:2380", node.name, node.ip)).collect();
         let initial = initial.join(",");
@@ -127,7 +128,7 @@ impl Vms {
         let timeout = |least| restore_timeout(least, bytes.len() as u64);
         for node in nodes {
             let uploaded = put(&*self.guest, node, UPLOAD, &bytes, 0o600, timeout(self.deadline() * 4));
-            uploaded.await.map_err(|error| error.to_string())?;
+            uploaded.await.map_err(FaultError::ours)?;
             // Restore to another path first, so that the data directory is complete or absent.
             let restore = format!(
                 "set -e\ntrap 'rm -f {UPLOAD}' EXIT\n{alone}rm -rf {data}.new\n\
@@ -157,15 +158,15 @@ pub fn partial(path: &Path) -> PathBuf {
 }
 
 /// Saves a snapshot of the leader to a file. Leaves no partial file on failure.
-pub async fn save_snapshot(etcd_cluster: &EtcdCluster, path: &str) -> Result<(), String> {
+pub async fn save_snapshot(etcd_cluster: &EtcdCluster, path: &str) -> Result<(), FaultError> {
     let members = views(etcd_cluster, &statuses(etcd_cluster).await);
-    let (leader, _) = leader_among(&members).ok_or("etcd has no leader")?;
+    let (leader, _) = leader_among(&members).ok_or_else(|| FaultError::unhealthy("etcd has no leader"))?;
     let link = link(etcd_cluster, leader)?;
     write_atomically(Path::new(path), recovery_timeout(etcd_cluster), |mut out| async move {
-        let mut client = link.client().await.map_err(|error| error.to_string())?;
-        let mut stream = client.snapshot().await.map_err(|error| error.to_string())?;
-        while let Some(part) = stream.message().await.map_err(|error| error.to_string())? {
-            out.write_all(part.blob()).await.map_err(|error| format!("{path}: {error}"))?;
+        let mut client = link.client().await.map_err(FaultError::ours)?;
+        let mut stream = client.snapshot().await.map_err(FaultError::ours)?;
+        while let Some(part) = stream.message().await.map_err(FaultError::ours)? {
+            out.write_all(part.blob()).await.map_err(|error| FaultError::ours(format!("{path}: {error}")))?;
         }
         Ok(out)
     })
@@ -174,12 +175,12 @@ pub async fn save_snapshot(etcd_cluster: &EtcdCluster, path: &str) -> Result<(),
 
 /// Writes a file with mode 0600 through `fill`, and renames it when it is complete. Deletes the partial file after a failure or
 /// timeout, because it may contain all secrets of the cluster.
-async fn write_atomically<Filled>(path: &Path, deadline: Duration, fill: impl FnOnce(File) -> Filled) -> Result<(), String>
+async fn write_atomically<Filled>(path: &Path, deadline: Duration, fill: impl FnOnce(File) -> Filled) -> Result<(), FaultError>
 where
-    Filled: Future<Output = Result<File, String>>,
+    Filled: Future<Output = Result<File, FaultError>>,
 {
     let partial = partial(path);
-    let io_error = |error: std::io::Error| format!("{}: {error}", partial.display());
+    let io_error = |error: std::io::Error| FaultError::ours(format!("{}: {error}", partial.display()));
     let mut options = tokio::fs::OpenOptions::new();
     // Outside the timeout: a cancelled open may still create the file.
     let out = options.create(true).write(true).truncate(true).mode(0o600).open(&partial).await.map_err(io_error)?;
@@ -190,16 +191,17 @@ where
         out.sync_all().await.map_err(io_error)
     };
     let filled = cluster_time::timeout(deadline, work).await;
-    let filled = filled.unwrap_or_else(|_| Err(format!("timed out after {} s", deadline.as_secs())));
+    let filled = filled.unwrap_or_else(|_| Err(FaultError::ours(format!("timed out after {} s", deadline.as_secs()))));
     let made = match filled {
         Ok(()) => tokio::fs::rename(&partial, path).await.map_err(io_error),
         Err(why) => Err(why),
     };
     let Err(why) = made else { return Ok(()) };
     match tokio::fs::remove_file(&partial).await {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(format!("{why}; could not delete the partial snapshot, which contains secrets: {}", io_error(error)))
-        }
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(FaultError::ours(format!(
+            "{why}; could not delete the partial snapshot, which contains secrets: {}",
+            io_error(error)
+        ))),
         _ => Err(why),
     }
 }
@@ -210,9 +212,9 @@ mod tests {
     use std::os::unix::fs::MetadataExt;
 
     /// Saves a snapshot with `fill` and a timeout of `ms`. Returns the files left in the directory, and the result.
-    async fn saved<Filled>(ms: u64, fill: impl FnOnce(File) -> Filled) -> (Vec<String>, Result<(), String>)
+    async fn saved<Filled>(ms: u64, fill: impl FnOnce(File) -> Filled) -> (Vec<String>, Result<(), FaultError>)
     where
-        Filled: Future<Output = Result<File, String>>,
+        Filled: Future<Output = Result<File, FaultError>>,
     {
         let place = tempfile::tempdir().expect("a directory");
         let made = write_atomically(&place.path().join("store.db"), Duration::from_millis(ms), fill).await;
@@ -239,16 +241,16 @@ mod tests {
     async fn a_failed_save_leaves_no_partial_file() {
         let (files, result) = saved(60_000, |mut out| async move {
             out.write_all(b"sto").await.expect("written");
-            Err("no space left on device".to_owned())
+            Err(FaultError::ours("no space left on device"))
         })
         .await;
-        assert_eq!((files, result), (vec![], Err("no space left on device".to_owned())));
+        assert_eq!((files, result), (vec![], Err(FaultError::ours("no space left on device"))));
         let (files, result) = saved(50, |mut out| async move {
             out.write_all(b"sto").await.expect("written");
             std::future::pending().await
         })
         .await;
         assert_eq!(files, Vec::<String>::new());
-        insta::assert_snapshot!(result.expect_err("too slow"));
+        insta::assert_snapshot!(result.expect_err("too slow").message);
     }
 }

@@ -4,6 +4,7 @@ use super::{NEEDS_MEMBERS, only_members};
 use crate::kinds::{Kind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
+use crate::model::error::FaultError;
 use crate::model::fault::Process;
 use crate::model::profile::Profile;
 use crate::model::script::Script;
@@ -14,7 +15,7 @@ use ktcw_model::spec::NodeName;
 pub(super) struct RollingRestart;
 
 impl Kind for RollingRestart {
-    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only_members(target, NEEDS_MEMBERS)
     }
 

@@ -4,6 +4,7 @@ use super::only_nodes;
 use crate::kinds::{Kind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::{CLOCK_TOLERANCE_SECONDS, Claim};
+use crate::model::error::FaultError;
 use crate::model::fault::Fault;
 use crate::model::injector::Proof;
 use crate::model::profile::{Effect, Position, Preset, Profile};
@@ -41,7 +42,7 @@ impl Kind for SkewClock {
         }))
     }
 
-    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only_nodes(target)
     }
 
@@ -54,7 +55,6 @@ impl Kind for SkewClock {
             weight: if self.seconds < 0 { 3 } else { 1 },
             holds_s: &[10, 20],
             min_hold_s: 10,
-            needs_restore: true,
             cuts_power: false,
         })
     }
@@ -70,7 +70,7 @@ impl Kind for SkewClock {
 }
 
 /// Sets a guest's clock this far ahead of the host's. 0 ends the fault.
-pub(crate) async fn set_clock(vms: &Vms, node: &NodeName, seconds: i32) -> Result<(), String> {
+pub(crate) async fn set_clock(vms: &Vms, node: &NodeName, seconds: i32) -> Result<(), FaultError> {
     if seconds != 0 {
         vms.change(node, before_skew()).await?;
     }
@@ -82,7 +82,7 @@ pub(crate) async fn set_clock(vms: &Vms, node: &NodeName, seconds: i32) -> Resul
     Ok(())
 }
 
-pub(crate) async fn prove(vms: &Vms, node: &NodeName, seconds: i32) -> Result<Proof, String> {
+pub(crate) async fn prove(vms: &Vms, node: &NodeName, seconds: i32) -> Result<Proof, FaultError> {
     let (seen, within) = (vms.clock_of(node).await?, f64::from(CLOCK_TOLERANCE_SECONDS));
     Ok(Proof {
         // An imprecise measurement proves nothing.
@@ -98,20 +98,23 @@ pub(crate) fn clock_limit_s() -> f64 {
 
 impl Vms {
     /// Offset of a guest's clock from the host's, with its uncertainty.
-    pub(crate) async fn clock_of(&self, node: &NodeName) -> Result<clock::ClockOffset, String> {
+    pub(crate) async fn clock_of(&self, node: &NodeName) -> Result<clock::ClockOffset, FaultError> {
         let now = self.clock;
-        clock::read(&*self.guest, node, &now, self.deadline()).await.map_err(|error| error.to_string())?
+        clock::read(&*self.guest, node, &now, self.deadline()).await.map_err(FaultError::ours)?.map_err(FaultError::ours)
     }
 
     /// Sets a guest's clock to `wanted_s` seconds ahead of the host's. Repeats if the round trip was too slow for a precise
     /// measurement.
-    async fn move_clock(&self, node: &NodeName, wanted_s: f64) -> Result<(), String> {
+    async fn move_clock(&self, node: &NodeName, wanted_s: f64) -> Result<(), FaultError> {
         let mut off = 0.0;
         for _ in 0..4 {
             let seen = self.clock_of(node).await?;
             off = seen.ahead_s - wanted_s;
             if off.abs() > clock::tolerance_s() {
-                clock::shift(&*self.guest, node, -off, self.deadline()).await.map_err(|error| error.to_string())??;
+                clock::shift(&*self.guest, node, -off, self.deadline())
+                    .await
+                    .map_err(FaultError::ours)?
+                    .map_err(FaultError::ours)?;
             } else if seen.uncertain_s < clock::SHORT_ROUND_TRIP_S {
                 return Ok(());
             }
@@ -120,7 +123,7 @@ impl Vms {
         if off.abs() < clock_limit_s() {
             Ok(())
         } else {
-            Err(format!("{node}: could not set the clock, which is off by {off:+.2} s"))
+            Err(FaultError::ours(format!("{node}: could not set the clock, which is off by {off:+.2} s")))
         }
     }
 }

@@ -4,6 +4,7 @@ use super::{only, only_nodes};
 use crate::kinds::{Kind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
+use crate::model::error::FaultError;
 use crate::model::fault::{Fault, MAX_DELAY_MS, MAX_LOSS_PERCENT};
 use crate::model::injector::Proof;
 use crate::model::profile::{Effect, Position, Preset, Profile};
@@ -47,7 +48,7 @@ impl Kind for Slow {
         problems
     }
 
-    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         if target.is_host() { only(target, "a link has two ends", &[FaultTarget::TwoHosts]) } else { only_nodes(target) }
     }
 
@@ -59,7 +60,6 @@ impl Kind for Slow {
             weight: 1,
             holds_s: &[10, 20],
             min_hold_s: 10,
-            needs_restore: false,
             cuts_power: false,
         })
     }
@@ -110,7 +110,13 @@ fn netem(delay_ms: u32, jitter_ms: u32, loss_percent: u8) -> String {
     format!("netem limit 20000 delay {delay_ms}ms {jitter_ms}ms loss {loss_percent}%")
 }
 
-pub(crate) async fn prove(vms: &Vms, node: &NodeName, delay_ms: u32, jitter_ms: u32, loss_percent: u8) -> Result<Proof, String> {
+pub(crate) async fn prove(
+    vms: &Vms,
+    node: &NodeName,
+    delay_ms: u32,
+    jitter_ms: u32,
+    loss_percent: u8,
+) -> Result<Proof, FaultError> {
     let seen = vms.output(node, "tc -s qdisc show dev eth0 | grep -A 2 '^qdisc netem'\n".to_owned()).await?;
     Ok(Proof { held: slowed(&seen, delay_ms, jitter_ms, loss_percent), evidence: one_line_or(&seen, "no queue discipline") })
 }

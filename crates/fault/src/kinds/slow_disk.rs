@@ -6,6 +6,7 @@ use crate::kinds::{Kind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::disk::DataDisk;
+use crate::model::error::FaultError;
 use crate::model::fault::{Fault, MAX_DISK_DELAY_MS};
 use crate::model::injector::Proof;
 use crate::model::profile::{Effect, Position, Preset, Profile};
@@ -30,11 +31,11 @@ impl Kind for SlowDisk {
         Vec::from_iter((!(1..=MAX_DISK_DELAY_MS).contains(&self.delay_ms)).then_some(problem))
     }
 
-    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only_nodes(target)
     }
 
-    fn applies(&self, chosen: &Chosen, view: &ClusterView) -> Result<(), String> {
+    fn applies(&self, chosen: &Chosen, view: &ClusterView) -> Result<(), FaultError> {
         check_has_data(chosen, view)
     }
 
@@ -46,7 +47,6 @@ impl Kind for SlowDisk {
             weight: 1,
             holds_s: &[10, 20],
             min_hold_s: 10,
-            needs_restore: false,
             cuts_power: false,
         })
     }
@@ -67,7 +67,7 @@ pub(crate) fn slow_down(disk: DataDisk, delay_ms: u32) -> String {
 }
 
 /// Times a flush of the device, which leaves the files' data in memory. A busy node is slow anyway, so the mapping must agree.
-pub(crate) async fn prove(vms: &Vms, node: &NodeName, disk: DataDisk, delay_ms: u32) -> Result<Proof, String> {
+pub(crate) async fn prove(vms: &Vms, node: &NodeName, disk: DataDisk, delay_ms: u32) -> Result<Proof, FaultError> {
     let script = format!(
         "{}read -r from _ </proc/uptime\nsync /dev/mapper/{}\nread -r to _ </proc/uptime\n\
          echo $target ${{options##* }} $(((${{to/.}} - ${{from/.}}) * 10))\n",

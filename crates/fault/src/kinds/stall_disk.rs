@@ -6,6 +6,7 @@ use crate::kinds::{Kind, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::disk::DataDisk;
+use crate::model::error::FaultError;
 use crate::model::fault::Fault;
 use crate::model::injector::Proof;
 use crate::model::profile::{Effect, Position, Preset, Profile};
@@ -20,11 +21,11 @@ pub(super) const PRESET: Preset = ("stall-disk", Fault::StallDisk {});
 pub(super) struct StallDisk;
 
 impl Kind for StallDisk {
-    fn accepts(&self, target: &FaultTarget) -> Result<(), String> {
+    fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only_nodes(target)
     }
 
-    fn applies(&self, chosen: &Chosen, view: &ClusterView) -> Result<(), String> {
+    fn applies(&self, chosen: &Chosen, view: &ClusterView) -> Result<(), FaultError> {
         check_has_data(chosen, view)
     }
 
@@ -37,7 +38,6 @@ impl Kind for StallDisk {
             weight: 1,
             holds_s: &[10, 20],
             min_hold_s: 10,
-            needs_restore: false,
             cuts_power: false,
         })
     }
@@ -57,7 +57,7 @@ pub(crate) fn stall(disk: DataDisk) -> String {
 }
 
 /// Asks the kernel about the device below the mount point. A write of our own would hang with locks of the file system.
-pub(crate) async fn prove(vms: &Vms, node: &NodeName, disk: DataDisk) -> Result<Proof, String> {
+pub(crate) async fn prove(vms: &Vms, node: &NodeName, disk: DataDisk) -> Result<Proof, FaultError> {
     let script = format!("cat /sys/dev/block/$(mountpoint --fs-devno /var/lib/{})/dm/suspended\n", disk.name());
     let held = vms.output(node, script).await?.trim() == "1";
     Ok(Proof { held, evidence: if held { "its device is suspended" } else { "its device is not suspended" }.to_owned() })

@@ -3,8 +3,8 @@
 use super::*;
 use crate::catalogue::{built_in, find};
 use crate::choose::choose_hosts;
-use crate::model::act::{Act, Direction};
-use crate::model::fault::{Ports, Shape};
+use crate::model::act::Act;
+use crate::model::fault::{Direction, Ports, Shape};
 use crate::model::target::NoHost;
 use ktcw_model::plan::samples::{host, spread};
 use ktcw_model::spec::HostName;

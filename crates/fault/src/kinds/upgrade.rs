@@ -1,6 +1,7 @@
 //! `upgrade`: stands for an upgrade in its report. `ktcw-vm upgrade` performs the steps itself, and there is nothing to undo.
 
 use crate::kinds::{Kind, Scene};
+use crate::model::error::FaultError;
 use crate::model::profile::Profile;
 use crate::model::script::Script;
 use crate::model::target::FaultTarget;
@@ -12,7 +13,7 @@ impl Kind for Upgrade {
         vec!["fault: an upgrade cannot be part of a drill file; use ktcw-vm upgrade".to_owned()]
     }
 
-    fn accepts(&self, _: &FaultTarget) -> Result<(), String> {
+    fn accepts(&self, _: &FaultTarget) -> Result<(), FaultError> {
         Ok(())
     }
 

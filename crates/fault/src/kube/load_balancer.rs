@@ -1,5 +1,6 @@
 //! A temporary service of type LoadBalancer, for drills that watch its address move between workers.
 
+use crate::model::error::FaultError;
 use ktcw_clients::kube::Api;
 use ktcw_clients::kube::objects::load_balancer_address;
 use ktcw_model::cluster_time;
@@ -25,8 +26,8 @@ pub(super) fn service() -> Value {
 }
 
 /// Creates the service, and returns its address once it answers. The error has the last status.
-pub(super) async fn create(plan: &Plan, api: &Api) -> Result<Ipv4Addr, String> {
-    api.apply(&service(), true).await.map_err(|error| error.to_string())?;
+pub(super) async fn create(plan: &Plan, api: &Api) -> Result<Ipv4Addr, FaultError> {
+    api.apply(&service(), true).await.map_err(FaultError::unhealthy)?;
     let probe = || async {
         match api.service("ktcw-system", NAME).await.ok().flatten().as_ref().and_then(load_balancer_address) {
             Some(address) if holder(plan, address).await.is_some() => Readiness::Ready(address),
@@ -35,7 +36,7 @@ pub(super) async fn create(plan: &Plan, api: &Api) -> Result<Ipv4Addr, String> {
         }
     };
     let waited = retry("a LoadBalancer service to be ready", plan.timers.probe_deadline() * 2, probe);
-    waited.await.map_err(|error| error.to_string())
+    waited.await.map_err(FaultError::unhealthy)
 }
 
 /// The worker that answers the host's request to the address within one election timeout.

@@ -5,6 +5,7 @@ mod load_balancer;
 pub mod probes;
 
 use crate::model::clock::At;
+use crate::model::error::FaultError;
 use crate::model::view::{ClusterView, WorkerView};
 use futures::future::BoxFuture;
 use ktcw_model::spec::NodeName;
@@ -81,22 +82,22 @@ pub struct KubeView {
 
 /// Access to Kubernetes from the host.
 pub trait Kube: Send + Sync {
-    fn view(&self) -> BoxFuture<'_, Result<KubeView, String>>;
+    fn view(&self) -> BoxFuture<'_, Result<KubeView, FaultError>>;
     /// Only [`KubeView::unready`]. Unlike `view`, it runs nothing on the nodes, so a drill can poll it while it measures.
-    fn unready(&self) -> BoxFuture<'_, Result<Vec<String>, String>>;
+    fn unready(&self) -> BoxFuture<'_, Result<Vec<String>, FaultError>>;
     /// Addresses of the API to probe.
     fn endpoints(&self) -> Vec<ApiEndpoint>;
     /// Sends one probe. The implementation must limit its duration.
-    fn probe<'a>(&'a self, endpoint: &'a ApiEndpoint, fresh: bool, write: bool) -> BoxFuture<'a, Result<(), String>>;
+    fn probe<'a>(&'a self, endpoint: &'a ApiEndpoint, fresh: bool, write: bool) -> BoxFuture<'a, Result<(), FaultError>>;
     /// Watches the object that write probes update through the virtual address, until the watch ends. Calls `on_event` for each event.
-    fn watch<'a>(&'a self, _on_event: &'a (dyn Fn() + Sync)) -> BoxFuture<'a, Result<(), String>> {
-        Box::pin(async { Err("watches are not supported".to_owned()) })
+    fn watch<'a>(&'a self, _on_event: &'a (dyn Fn() + Sync)) -> BoxFuture<'a, Result<(), FaultError>> {
+        Box::pin(async { Err(FaultError::ours("watches are not supported")) })
     }
-    fn sample(&self) -> BoxFuture<'_, Result<KubeSample, String>>;
+    fn sample(&self) -> BoxFuture<'_, Result<KubeSample, FaultError>>;
     /// Pods that are meant to run permanently.
-    fn pods(&self) -> BoxFuture<'_, Result<Vec<ObservedPod>, String>>;
+    fn pods(&self) -> BoxFuture<'_, Result<Vec<ObservedPod>, FaultError>>;
     /// Deletes all objects that write probes created, in this run or earlier ones.
-    fn forget(&self) -> BoxFuture<'_, Result<(), String>>;
+    fn forget(&self) -> BoxFuture<'_, Result<(), FaultError>>;
 }
 
 impl KubeView {

@@ -2,6 +2,7 @@
 
 use super::load_balancer;
 use crate::kube::{ApiEndpoint, Kube, KubeSample, KubeView, Lease, ObservedPod};
+use crate::model::error::FaultError;
 use crate::model::target::LOAD_BALANCER;
 use crate::model::view::WorkerView;
 use futures::FutureExt;
@@ -45,7 +46,7 @@ pub struct ApiProbes {
 
 impl ApiProbes {
     /// Creates a service of type LoadBalancer and watches its address too. `forget` deletes the service. Does nothing without the add-on.
-    pub async fn with_load_balancer(&self) -> Result<ApiProbes, String> {
+    pub async fn with_load_balancer(&self) -> Result<ApiProbes, FaultError> {
         let installed = self.plan.addons.iter().any(|addon| addon.name == "load-balancer");
         let load_balancer = if installed { Some(load_balancer::create(&self.plan, &self.fresh).await?) } else { None };
         Ok(ApiProbes { load_balancer, ..self.clone() })
@@ -64,7 +65,7 @@ impl ApiProbes {
     }
 
     /// Returns the first successful response, trying the VIP and then each API server.
-    async fn ask_any<T, F>(&self, timeout: Duration, request: impl Fn(Api) -> F) -> Result<T, String>
+    async fn ask_any<T, F>(&self, timeout: Duration, request: impl Fn(Api) -> F) -> Result<T, FaultError>
     where
         F: Future<Output = Result<T, ApiError>>,
     {
@@ -74,14 +75,14 @@ impl ApiProbes {
                 answer = request(self.fresh.within(timeout).at(node.ip)).await;
             }
         }
-        answer.map_err(|error| error.to_string())
+        answer.map_err(FaultError::unhealthy)
     }
 
-    async fn nodes(&self, timeout: Duration) -> Result<BTreeMap<String, String>, String> {
+    async fn nodes(&self, timeout: Duration) -> Result<BTreeMap<String, String>, FaultError> {
         Ok(ready(&self.ask_any(timeout, async |api| api.nodes().await).await?))
     }
 
-    async fn leases(&self, timeout: Duration) -> Result<BTreeMap<String, Lease>, String> {
+    async fn leases(&self, timeout: Duration) -> Result<BTreeMap<String, Lease>, FaultError> {
         let mut leases = BTreeMap::new();
         for (name, lease) in self.ask_any(timeout, async |api| api.leases().await).await? {
             let transitions = lease.lease_transitions.unwrap_or(0).unsigned_abs().into();
@@ -107,7 +108,7 @@ impl ApiProbes {
         let queries = self
             .plan
             .control_planes()
-            .map(|node| async move { (node.name.clone(), api.ready(node.ip).await.map_err(|error| error.to_string())) });
+            .map(|node| async move { (node.name.clone(), api.ready(node.ip).await.map_err(FaultError::unhealthy)) });
         let servers = join_all(queries).await;
         let kubelets: Vec<NodeName> = self.plan.kubelets().map(|node| node.name.clone()).collect();
         unready(&servers, &kubelets, nodes, leases)
@@ -125,7 +126,7 @@ impl ApiProbes {
 }
 
 impl Kube for ApiProbes {
-    fn view(&self) -> BoxFuture<'_, Result<KubeView, String>> {
+    fn view(&self) -> BoxFuture<'_, Result<KubeView, FaultError>> {
         async move {
             let timeout = self.timeout() * 2;
             let nodes = self.nodes(timeout).await?;
@@ -148,14 +149,14 @@ impl Kube for ApiProbes {
                 vip_holder: self.vip_holder().await,
                 controller_kubelets: self.plan.kubelets().count() > self.plan.workers().count(),
                 has_old_disks: self.plan.spec.vms.volume_disk_gib.is_none(),
-                foreign_claims: super::claims::foreign_claims(&self.kept).await.map_err(|error| error.to_string())?,
+                foreign_claims: super::claims::foreign_claims(&self.kept).await.map_err(FaultError::unhealthy)?,
                 unready,
             })
         }
         .boxed()
     }
 
-    fn unready(&self) -> BoxFuture<'_, Result<Vec<String>, String>> {
+    fn unready(&self) -> BoxFuture<'_, Result<Vec<String>, FaultError>> {
         async move {
             let timeout = self.timeout() * 2;
             let (nodes, leases) = (self.nodes(timeout).await?, self.leases(timeout).await?);
@@ -169,29 +170,29 @@ impl Kube for ApiProbes {
         std::iter::once(ApiEndpoint::Vip).chain(direct).collect()
     }
 
-    fn probe<'a>(&'a self, endpoint: &'a ApiEndpoint, fresh: bool, write: bool) -> BoxFuture<'a, Result<(), String>> {
+    fn probe<'a>(&'a self, endpoint: &'a ApiEndpoint, fresh: bool, write: bool) -> BoxFuture<'a, Result<(), FaultError>> {
         async move {
-            let address = self.address(endpoint).ok_or("the cluster has no such node")?;
+            let address = self.address(endpoint).ok_or_else(|| FaultError::ours("the cluster has no such node"))?;
             let api = if fresh { &self.fresh } else { &self.kept }.at(address).within(self.timeout());
             let asked =
                 if write { api.apply(&config_map(endpoint, (self.clock)()), true).await } else { api.ready(address).await };
-            asked.map_err(|error: ApiError| error.to_string())
+            asked.map_err(FaultError::unhealthy)
         }
         .boxed()
     }
 
-    fn watch<'a>(&'a self, on_event: &'a (dyn Fn() + Sync)) -> BoxFuture<'a, Result<(), String>> {
+    fn watch<'a>(&'a self, on_event: &'a (dyn Fn() + Sync)) -> BoxFuture<'a, Result<(), FaultError>> {
         async move {
             self.fresh
                 .within(self.timeout())
                 .watch_config_map(&probe_name(&ApiEndpoint::Vip), on_event)
                 .await
-                .map_err(|error| error.to_string())
+                .map_err(FaultError::unhealthy)
         }
         .boxed()
     }
 
-    fn sample(&self) -> BoxFuture<'_, Result<KubeSample, String>> {
+    fn sample(&self) -> BoxFuture<'_, Result<KubeSample, FaultError>> {
         async move {
             let timeout = self.timeout();
             let (leases, nodes) = tokio::join!(self.leases(timeout), self.nodes(timeout));
@@ -200,12 +201,12 @@ impl Kube for ApiProbes {
         .boxed()
     }
 
-    fn pods(&self) -> BoxFuture<'_, Result<Vec<ObservedPod>, String>> {
+    fn pods(&self) -> BoxFuture<'_, Result<Vec<ObservedPod>, FaultError>> {
         async move { Ok(pods(&self.ask_any(self.timeout() * 2, async |api| api.pods("").await).await?)) }.boxed()
     }
 
     /// Tries each API server.
-    fn forget(&self) -> BoxFuture<'_, Result<(), String>> {
+    fn forget(&self) -> BoxFuture<'_, Result<(), FaultError>> {
         async move {
             let mut objects = vec![load_balancer::service()];
             objects.extend(self.endpoints().iter().map(|endpoint| config_map(endpoint, (self.clock)())));
@@ -220,12 +221,12 @@ impl Kube for ApiProbes {
 
 /// Why Kubernetes is not ready for a drill, one reason per entry.
 fn unready(
-    servers: &[(NodeName, Result<(), String>)],
+    servers: &[(NodeName, Result<(), FaultError>)],
     workers: &[NodeName],
     nodes: &BTreeMap<String, String>,
     leases: &BTreeMap<String, Lease>,
 ) -> Vec<String> {
-    let server = |(node, asked): &(NodeName, Result<(), String>)| {
+    let server = |(node, asked): &(NodeName, Result<(), FaultError>)| {
         asked.as_ref().err().map(|error| format!("kube-apiserver on {node} is not ready: {error}"))
     };
     let node = |node: &NodeName| match nodes.get(&node.to_string()).map(String::as_str) {
@@ -353,7 +354,7 @@ mod tests {
 
     #[test]
     fn every_reason_against_a_drill_is_listed() {
-        let servers = |second: Result<(), String>| [(NodeName::controller(0), Ok(())), (NodeName::controller(1), second)];
+        let servers = |second: Result<(), FaultError>| [(NodeName::controller(0), Ok(())), (NodeName::controller(1), second)];
         let workers = [NodeName::worker(0)];
         let nodes = |ready: &str| BTreeMap::from([("worker-0".to_owned(), ready.to_owned())]);
         let held = |holder: &str| {
@@ -361,7 +362,7 @@ mod tests {
             ELECTIONS.iter().map(lease).collect::<BTreeMap<_, _>>()
         };
         assert_eq!(unready(&servers(Ok(())), &workers, &nodes("True"), &held("x")), Vec::<String>::new());
-        let reasons = unready(&servers(Err("refused".to_owned())), &workers, &nodes("Unknown"), &held(""));
+        let reasons = unready(&servers(Err(FaultError::unhealthy("refused"))), &workers, &nodes("Unknown"), &held(""));
         assert_eq!(reasons.len(), 2 + ELECTIONS.len(), "{reasons:?}");
         let bare = unready(&servers(Ok(())), &workers, &BTreeMap::new(), &BTreeMap::new());
         assert_eq!(bare.len(), 1 + ELECTIONS.len(), "{bare:?}");

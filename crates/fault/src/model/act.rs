@@ -2,7 +2,7 @@
 //! The journal stores acts, so their serialized form must stay readable.
 
 use crate::model::disk::{DataDisk, FilledDisk};
-use crate::model::fault::{Ports, Process, Side};
+use crate::model::fault::{Direction, Ports, Process, Side};
 use crate::model::target::TargetPod;
 use crate::model::time_bounds::Timing;
 use ktcw_model::plural::counted;
@@ -101,6 +101,10 @@ pub enum Act {
     Resume {
         node: NodeName,
     },
+    /// Shuts a worker down in order, and waits until it is off.
+    ShutDown {
+        node: NodeName,
+    },
     PowerOn {
         node: NodeName,
     },
@@ -155,6 +159,10 @@ pub enum Act {
     DeletePod {
         pod: TargetPod,
     },
+    /// Removes the pod from the API without waiting for its processes.
+    ForceDeletePod {
+        pod: TargetPod,
+    },
     KillPod {
         pod: TargetPod,
     },
@@ -174,10 +182,7 @@ pub enum Act {
     Uncordon {
         node: NodeName,
     },
-    Partition {
-        node: NodeName,
-        from: Side,
-    },
+    Partition(Barrier),
     Reconnect {
         node: NodeName,
         from: Side,
@@ -256,12 +261,17 @@ impl Act {
             | Act::RemoveMember { node }
             | Act::Drain { node }
             | Act::Uncordon { node }
-            | Act::Partition { node, .. }
+            | Act::ShutDown { node }
+            | Act::Partition(Barrier { node, .. })
             | Act::Reconnect { node, .. }
             | Act::FillDisk { node, .. }
             | Act::FreeDisk { node, .. }
             | Act::Rejoin { node } => vec![node],
-            Act::DeletePod { pod } | Act::KillPod { pod } | Act::PausePod { pod } | Act::ContinuePod { pod } => vec![&pod.node],
+            Act::DeletePod { pod }
+            | Act::ForceDeletePod { pod }
+            | Act::KillPod { pod }
+            | Act::PausePod { pod }
+            | Act::ContinuePod { pod } => vec![&pod.node],
             Act::CutPower { nodes }
             | Act::RestoreData { nodes, .. }
             | Act::PowerOffHost { nodes, .. }
@@ -280,7 +290,7 @@ impl Act {
         match self {
             // A kill, an election, a start, and the wait for the member.
             Act::Flap { times } => (election * 5 + Duration::from_secs(10)) * u32::from(*times),
-            Act::Drain { .. } | Act::DeletePod { .. } => POD_TERMINATION,
+            Act::Drain { .. } | Act::DeletePod { .. } | Act::ShutDown { .. } => POD_TERMINATION,
             Act::AwaitHealthy => (election * 20).max(boot),
             Act::Rest { ms } => Duration::from_millis(u64::from(*ms)),
             Act::ExpireCert { seconds, .. } => {
@@ -299,7 +309,7 @@ impl Act {
     pub fn powers_off(&self) -> &[NodeName] {
         match self {
             Act::CutPower { nodes } | Act::PowerOffHost { nodes, .. } => nodes,
-            Act::RecoverDisk { node, .. } => std::slice::from_ref(node),
+            Act::RecoverDisk { node, .. } | Act::ShutDown { node } => std::slice::from_ref(node),
             _ => &[],
         }
     }
@@ -395,12 +405,14 @@ impl fmt::Display for Act {
                 write!(f, "power off {}", nodes.iter().map(NodeName::to_string).collect::<Vec<_>>().join(", "))
             }
             Act::DeletePod { pod } => write!(f, "delete pod {}", pod.name),
+            Act::ForceDeletePod { pod } => write!(f, "delete pod {} by force", pod.name),
+            Act::ShutDown { node } => write!(f, "shut down {node}"),
             Act::KillPod { pod } => write!(f, "kill pod {}", pod.name),
             Act::PausePod { pod } => write!(f, "pause pod {}", pod.name),
             Act::ContinuePod { pod } => write!(f, "continue pod {}", pod.name),
             Act::Drain { node } => write!(f, "drain {node}"),
             Act::Uncordon { node } => write!(f, "uncordon {node}"),
-            Act::Partition { node, from } => write!(f, "cut {node} off from its {}", from.as_str()),
+            Act::Partition(barrier) => write!(f, "cut {} off from {}", barrier.node, barrier.other_side()),
             Act::Reconnect { node, from } => write!(f, "reconnect {node} to its {}", from.as_str()),
             Act::FillDisk { node, disk } => write!(f, "fill the {disk} of {node}"),
             Act::FreeDisk { node, disk } => write!(f, "free the {disk} of {node}"),
@@ -422,9 +434,28 @@ pub struct Rule {
     pub ports: Ports,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum Direction {
-    In,
-    Out,
+/// What a partition blocks on one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Barrier {
+    pub node: NodeName,
+    pub from: Side,
+    /// Of the connections that it blocks. `None`: both.
+    pub direction: Option<Direction>,
+    /// The peers on the node's own side.
+    #[serde(default)]
+    pub spared: Vec<NodeName>,
+}
+
+impl Barrier {
+    /// Such as `its peers except worker-1 (incoming connections only)`.
+    pub(super) fn other_side(&self) -> String {
+        let names: Vec<String> = self.spared.iter().map(NodeName::to_string).collect();
+        let except = if names.is_empty() { String::new() } else { format!(" except {}", names.join(" and ")) };
+        let direction = match self.direction {
+            Some(Direction::In) => " (incoming connections only)",
+            Some(Direction::Out) => " (outgoing connections only)",
+            None => "",
+        };
+        format!("its {}{except}{direction}", self.from.as_str())
+    }
 }

@@ -1,7 +1,8 @@
 //! The claims of a script: the effects that must be observed to prove its fault.
 
+use crate::model::act::Barrier;
 use crate::model::disk::{DataDisk, FilledDisk};
-use crate::model::fault::{Process, Side};
+use crate::model::fault::Process;
 use crate::model::target::TargetPod;
 use ktcw_model::spec::{HostName, NodeName};
 use schemars::JsonSchema;
@@ -89,10 +90,7 @@ pub enum Claim {
     Drained {
         node: NodeName,
     },
-    Partitioned {
-        node: NodeName,
-        from: Side,
-    },
+    Partitioned(Barrier),
     DiskFull {
         node: NodeName,
         disk: FilledDisk,
@@ -175,7 +173,7 @@ impl fmt::Display for Claim {
             Claim::PodKilled { pod } => write!(f, "the processes of pod {} are gone", pod.name),
             Claim::PodPaused { pod } => write!(f, "pod {} is paused", pod.name),
             Claim::Drained { node } => write!(f, "{node} is drained"),
-            Claim::Partitioned { node, from } => write!(f, "{node} does not reach its {}", from.as_str()),
+            Claim::Partitioned(barrier) => write!(f, "{} is cut off from {}", barrier.node, barrier.other_side()),
             Claim::DiskFull { node, disk } => write!(f, "the {disk} of {node} is full"),
             Claim::Wiped { node } => write!(f, "{node} has no etcd data"),
             Claim::Silent { node } => write!(f, "etcd on {node} does not respond"),

@@ -26,6 +26,8 @@ pub enum Fault {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         stall_ms: Option<u32>,
     },
+    /// Shuts a worker down in order: its kubelet first ends the pods gracefully. The repair switches it on.
+    Reboot {},
     /// Asks the leader to hand over to a follower.
     MoveLeader {},
     /// Restarts the targets one after the other, each after the one before is healthy.
@@ -67,15 +69,27 @@ pub enum Fault {
         disk: FilledDisk,
     },
     /// Deletes pods with their normal grace period.
-    DeletePod {},
+    DeletePod {
+        /// Removes them from the API at once. Their processes may then still run beside a successor with the same name.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        force: bool,
+    },
     /// Kills all processes of pods with SIGKILL. The kubelet restarts their containers.
     KillPod {},
-    /// Freezes all processes of pods: their connections stay open, but they do not respond.
+    /// Stops all processes of pods (SIGSTOP): their connections stay open, but they do not respond.
     PausePod {},
     /// Cordons the node and evicts its pods.
     Drain {},
     /// Cuts a worker off. Probes and the client still reach it.
-    Partition { from: Sides },
+    Partition {
+        from: Sides,
+        /// Blocks only the connections that peers open to the worker (`in`), or that it opens to them (`out`). Default: both.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        direction: Option<Direction>,
+        /// The targets still reach each other, so the workers form two groups.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        together: bool,
+    },
     /// Sets a quota `room_mib` above the size of the database and fills it. At most 256 MiB, or less if the members' disks are
     /// small.
     FillQuota {
@@ -96,6 +110,11 @@ pub enum Fault {
 }
 
 impl Fault {
+    /// A partition in both directions, which also separates its targets from each other.
+    pub const fn partition(from: Sides) -> Fault {
+        Fault::Partition { from, direction: None, together: false }
+    }
+
     /// The same fault with the quota counted from the current database size, in bytes.
     pub fn for_database_size(&self, bytes: i64) -> Fault {
         match self {
@@ -119,8 +138,8 @@ impl Fault {
 
     /// Whether only the pods of an application can show its effect.
     pub fn is_for_pods(&self) -> bool {
-        use Fault::{DeletePod, Drain, FillDisk, KillPod, Partition, PausePod};
-        matches!(self, DeletePod {} | KillPod {} | PausePod {} | Drain {} | Partition { .. } | FillDisk { .. })
+        use Fault::{DeletePod, Drain, FillDisk, KillPod, Partition, PausePod, Reboot};
+        matches!(self, DeletePod { .. } | Reboot {} | KillPod {} | PausePod {} | Drain {} | Partition { .. } | FillDisk { .. })
     }
 
     /// The process that the fault stops or pauses, if it is a single one.
@@ -191,6 +210,13 @@ pub enum Ports {
     Client,
     /// All IP traffic, including that of pods. Only with hosts as the target.
     All,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Direction {
+    In,
+    Out,
 }
 
 /// What a worker is cut off from.

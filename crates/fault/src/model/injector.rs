@@ -3,6 +3,7 @@
 
 use crate::model::act::Act;
 use crate::model::claim::Claim;
+use crate::model::error::FaultError;
 use crate::model::script::Script;
 use crate::model::time_bounds::Timing;
 use crate::model::view::HostView;
@@ -15,19 +16,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
-
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum InjectError {
-    #[error("failed to {act}: {reason}")]
-    Act { act: String, reason: String },
-    /// The cluster did not do what the act needed. This counts against the cluster, not against the injector.
-    #[error("{act}: {reason}")]
-    Cluster { act: String, reason: String },
-    #[error("cannot check whether {what}: {reason}")]
-    Look { what: String, reason: String },
-    #[error("cannot {act} on this cluster: {reason}")]
-    Unsupported { act: String, reason: String },
-}
 
 /// Evidence for or against a claim.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -92,9 +80,9 @@ impl Scope {
 /// Injects faults into a cluster and observes their effects.
 pub trait Injector: Send + Sync {
     /// Performs an act on a VM or process. Acts that are requests to etcd are not passed to it.
-    fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), InjectError>>;
+    fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), FaultError>>;
     /// Checks whether a claim is true now.
-    fn prove<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Proof, InjectError>>;
+    fn prove<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Proof, FaultError>>;
     /// The physical hosts that run nodes. Empty if this computer runs all of them.
     fn hosts(&self) -> Vec<HostView> {
         Vec::new()
@@ -104,28 +92,28 @@ pub trait Injector: Send + Sync {
         false
     }
     /// Starts timers on the targets that perform `undo` after a while, in case ktcw-vm dies. Acts that need the host are skipped.
-    fn arm<'a>(&'a self, undo: &'a [Act], after: Duration) -> BoxFuture<'a, Result<(), InjectError>>;
+    fn arm<'a>(&'a self, undo: &'a [Act], after: Duration) -> BoxFuture<'a, Result<(), FaultError>>;
     /// Removes those timers.
-    fn disarm<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<(), InjectError>>;
+    fn disarm<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<(), FaultError>>;
     /// All observed effects of faults that are still present, from any drill. Outside of `scope`, only VMs that do not run.
-    fn leftovers<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, InjectError>>;
+    fn leftovers<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>>;
     /// Marks the start of a run, from which on `alarming_logs` reads the logs.
-    fn begin(&self) -> BoxFuture<'_, Result<(), InjectError>> {
+    fn begin(&self) -> BoxFuture<'_, Result<(), FaultError>> {
         async { Ok(()) }.boxed()
     }
     /// Processes other than etcd that must not restart, except on nodes that the fault affects.
-    fn processes(&self) -> BoxFuture<'_, Result<Vec<ObservedProcess>, InjectError>> {
+    fn processes(&self) -> BoxFuture<'_, Result<Vec<ObservedProcess>, FaultError>> {
         async { Ok(vec![]) }.boxed()
     }
     /// Bytes available for etcd data on the fullest disk of `nodes`: free space plus current etcd data. `None`: unknown.
-    fn restore_space<'a>(&'a self, _nodes: &'a [NodeName]) -> BoxFuture<'a, Result<Option<u64>, InjectError>> {
+    fn restore_space<'a>(&'a self, _nodes: &'a [NodeName]) -> BoxFuture<'a, Result<Option<u64>, FaultError>> {
         async { Ok(None) }.boxed()
     }
     /// Lines in etcd's logs since the start of the run that report panics, fatal errors or data loss.
-    fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, InjectError>>;
+    fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, FaultError>>;
     /// Identity of the etcd process on a node, which changes with a restart. On VMs: the boot ID, then the start time of the
     /// unit.
-    fn incarnation<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<String, InjectError>>;
+    fn incarnation<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<String, FaultError>>;
 }
 
 /// Records a fault before it is injected and removes it after the repair.

@@ -1,7 +1,8 @@
 //! Creates the nftables rules for network faults and reads their packet counters.
 
-use crate::model::act::{Direction, Rule};
-use crate::model::fault::Ports;
+use crate::model::act::Rule;
+use crate::model::error::FaultError;
+use crate::model::fault::{Direction, Ports};
 use ktcw_model::plan::NodePlan;
 use ktcw_model::spec::NodeName;
 use std::fmt::Write as _;
@@ -12,20 +13,22 @@ pub const TABLE: &str = "inet ktcw_drill";
 
 /// A ruleset that replaces the table. It drops packets by port in both directions of a connection, because the rules are
 /// stateless.
-pub fn ruleset(rules: &[Rule], address: &dyn Fn(&NodeName) -> Option<Ipv4Addr>) -> Result<String, String> {
+pub fn ruleset(rules: &[Rule], address: &dyn Fn(&NodeName) -> Option<Ipv4Addr>) -> Result<String, FaultError> {
     let mut chains = [String::new(), String::new()];
     for rule in rules {
         let port = match rule.ports {
             Ports::Peer => 2380,
             Ports::Client => 2379,
-            Ports::All => return Err("rules for all ports need the nodes' MAC addresses".to_owned()),
+            Ports::All => return Err(FaultError::ours("rules for all ports need the nodes' MAC addresses")),
         };
         let (chain, field) = match rule.direction {
             Direction::In => (&mut chains[0], "saddr"),
             Direction::Out => (&mut chains[1], "daddr"),
         };
         let who = match &rule.peer {
-            Some(peer) => format!("ip {field} {} ", address(peer).ok_or_else(|| format!("{peer} has no address"))?),
+            Some(peer) => {
+                format!("ip {field} {} ", address(peer).ok_or_else(|| FaultError::ours(format!("{peer} has no address")))?)
+            }
             None => String::new(),
         };
         for end in ["dport", "sport"] {

@@ -18,8 +18,6 @@ pub struct Profile {
     pub holds_s: &'static [u16],
     /// The shortest hold in a sweep, in seconds: long enough for someone to notice the fault.
     pub min_hold_s: u16,
-    /// The next schedule must start from the snapshot, because pods may have moved or a clock has stepped.
-    pub needs_restore: bool,
     /// Its node loses power, so it counts towards `search.at_most.power-off`.
     pub cuts_power: bool,
 }

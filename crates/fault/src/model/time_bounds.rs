@@ -1,5 +1,6 @@
 //! Time limits as sums of multiples of the cluster's timers, such as `3 election + 10 latency` or `200ms + 5 latency`.
 
+use crate::model::error::FaultError;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -49,6 +50,7 @@ impl Timing {
             Unit::Millisecond => 1,
             Unit::Second => 1000,
             Unit::Minute => 60_000,
+            Unit::Hour => 3_600_000,
             Unit::Heartbeat => self.heartbeat_ms,
             Unit::Election => self.election_ms,
             Unit::Lease => self.lease_ms,
@@ -67,6 +69,7 @@ enum Unit {
     Millisecond,
     Second,
     Minute,
+    Hour,
     Heartbeat,
     Election,
     Lease,
@@ -77,10 +80,12 @@ enum Unit {
     Latency,
 }
 
-const UNITS: [(&str, Unit); 11] = [
+const UNITS: [(&str, Unit); 13] = [
     ("ms", Unit::Millisecond),
     ("s", Unit::Second),
     ("m", Unit::Minute),
+    ("min", Unit::Minute),
+    ("h", Unit::Hour),
     ("heartbeat", Unit::Heartbeat),
     ("election", Unit::Election),
     ("lease", Unit::Lease),
@@ -103,7 +108,7 @@ impl Bound {
     }
     /// Whether it is a plain duration, which does not depend on timers.
     pub fn is_fixed(&self) -> bool {
-        matches!(self.0[..], [(_, Unit::Minute | Unit::Second | Unit::Millisecond)])
+        self.0.iter().all(|(_, unit)| matches!(unit, Unit::Hour | Unit::Minute | Unit::Second | Unit::Millisecond))
     }
 
     pub fn seconds(seconds: f64) -> Bound {
@@ -112,21 +117,34 @@ impl Bound {
 }
 
 impl FromStr for Bound {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Bound, String> {
-        let terms: Result<Vec<_>, String> = text.split('+').map(term).collect();
+    type Err = FaultError;
+    fn from_str(text: &str) -> Result<Bound, FaultError> {
+        let terms: Result<Vec<_>, FaultError> = text.split('+').flat_map(split_after_units).map(term).collect();
         terms.map(Bound)
     }
 }
 
-fn term(text: &str) -> Result<(f64, Unit), String> {
+/// Splits `1m30s` into `1m` and `30s`.
+fn split_after_units(text: &str) -> Vec<&str> {
+    let (mut terms, mut start) = (Vec::new(), 0);
+    for (index, _) in text.match_indices(|c: char| c.is_ascii_digit()) {
+        if text[..index].trim_end().ends_with(char::is_alphabetic) {
+            terms.push(&text[start..index]);
+            start = index;
+        }
+    }
+    terms.push(&text[start..]);
+    terms
+}
+
+fn term(text: &str) -> Result<(f64, Unit), FaultError> {
     let wrong = || {
         let units: Vec<&str> = UNITS.iter().map(|(name, _)| *name).collect();
-        format!(
-            "{:?} is not a duration; accepted: a number and a unit, or a sum of these (for example \"3 election + 200ms\"); units: {}",
+        FaultError::user(format!(
+            "{:?} is not a duration; accepted: a number and a unit, or a sum of these (for example \"1m30s\" or \"3 election + 200ms\"); units: {}",
             text.trim(),
             units.join(", ")
-        )
+        ))
     };
     let text = text.trim();
     let split = text.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(wrong)?;
@@ -150,8 +168,8 @@ impl fmt::Display for Bound {
 }
 
 impl TryFrom<String> for Bound {
-    type Error = String;
-    fn try_from(text: String) -> Result<Bound, String> {
+    type Error = FaultError;
+    fn try_from(text: String) -> Result<Bound, FaultError> {
         text.parse()
     }
 }
@@ -170,8 +188,8 @@ impl JsonSchema for Bound {
         schemars::json_schema!({
             "type": "string",
             "description": "A duration as a sum of multiples of the cluster's timers, for example \"3 election + 200 ms\". \
-                            Units: ms, s, m, heartbeat, election, lease, retry, vip, grace, boot, latency (99th percentile of writes before the fault, at most 0.1 election).",
-            "pattern": r"^\s*[0-9.]*\s*[*×]?\s*(ms|s|m|heartbeat|election|lease|retry|vip|grace|boot|latency)(\s*\+\s*[0-9.]*\s*[*×]?\s*(ms|s|m|heartbeat|election|lease|retry|vip|grace|boot|latency))*\s*$"
+                            Units: ms, s, m or min, h, heartbeat, election, lease, retry, vip, grace, boot, latency (99th percentile of writes before the fault, at most 0.1 election).",
+            "pattern": r"^\s*[0-9.]*\s*[*×]?\s*(ms|s|m|min|h|heartbeat|election|lease|retry|vip|grace|boot|latency)(\s*(\+\s*|[0-9])[0-9.]*\s*[*×]?\s*(ms|s|m|min|h|heartbeat|election|lease|retry|vip|grace|boot|latency))*\s*$"
         })
     }
 }
@@ -190,13 +208,19 @@ mod tests {
     }
 
     #[test]
+    fn durations_may_be_written_as_in_kubernetes() {
+        let seconds = |text: &str| text.parse::<Bound>().expect(text).of(&Timing::native()).as_secs_f64();
+        assert_eq!(["1m30s", "1 min 30 s", "1h0m1s500ms", "1m30s + 1 election"].map(seconds), [90.0, 90.0, 3601.5, 91.0]);
+    }
+
+    #[test]
     fn valid_and_invalid_durations() {
         for good in ["200ms", "0.2 s", "1m", "election", "2×lease", "1.5*election+ 3 retry"] {
             let bound: Bound = good.parse().expect(good);
             let again: Bound = bound.to_string().parse().expect("round trip");
             assert_eq!(bound, again, "{good}");
         }
-        let bad = ["", "3", "three s", "3 fortnights", "1 s +", "-1 s", "1..2 s"];
-        insta::assert_snapshot!(bad.map(|bad| bad.parse::<Bound>().expect_err(bad)).join("\n"));
+        let bad = ["", "3", "three s", "3 fortnights", "1 s +", "-1 s", "1..2 s", "1m30"];
+        insta::assert_snapshot!(bad.map(|bad| bad.parse::<Bound>().expect_err(bad).message).join("\n"));
     }
 }

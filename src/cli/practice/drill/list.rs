@@ -49,7 +49,11 @@ fn text(drill: &Drill, width: usize) -> String {
     let needs: Vec<String> = needs.map(|(n, what)| format!("{n} {what}{}", if *n == 1 { "" } else { "s" })).collect();
     let needs = if needs.is_empty() { String::new() } else { format!("; needs {}", needs.join(" and ")) };
     let title = format!("{}{id}: {}", drill.name, drill.title);
-    let target = format!("{}, for {}{needs}", word(&drill.target), drill.hold);
+    let first = |(fault, target, hold)| {
+        // The story of a built-in drill describes its fault.
+        let fault = drill.id.is_empty().then(|| paragraph("    fault     ", fault_words(drill, fault).split(' '), width));
+        fault.unwrap_or_default() + &paragraph("    target    ", format!("{}, for {hold}{needs}", word(target)).split(' '), width)
+    };
     let later = |Step { at, action }| {
         let what = match action {
             Action::Fault { fault, target, hold, .. } => {
@@ -64,14 +68,8 @@ fn text(drill: &Drill, width: usize) -> String {
     [
         paragraph("", title.split(' '), width),
         paragraph("    ", drill.story.split_whitespace(), width),
-        // The story of a built-in drill describes its fault.
-        if drill.id.is_empty() {
-            paragraph("    fault     ", fault_words(drill, &drill.fault).split(' '), width)
-        } else {
-            String::new()
-        },
-        paragraph("    target    ", target.split(' '), width),
-        drill.schedule().into_iter().skip(1).map(later).collect(),
+        drill.first_fault().map(first).unwrap_or_default(),
+        drill.later_steps().map(later).collect(),
         paragraph("    expected  ", gates.lines(), width),
     ]
     .concat()
@@ -118,14 +116,16 @@ fn expectations(drill: &Drill) -> Vec<String> {
     let of_probes = drill.series().into_iter().take(probes + 1).enumerate().map(|(nth, limits)| {
         let name = if nth == probes && clients > 1 { format!("the writes of each of {clients} clients") } else { limits.name };
         let gap = limits.max_gap.map(|gap| format!(", max_gap ≤ {gap}")).unwrap_or_default();
-        format!("{name}: recover ≤ {}{gap}", limits.recover)
+        let failures = limits.max_failures.map(|most| format!(", max_failures ≤ {most}")).unwrap_or_default();
+        format!("{name}: recover ≤ {}{gap}{failures}", limits.recover)
     });
     let is_linearizable = drill.client.as_ref().is_some_and(|client| client.reads == Some(Consistency::Linearizable));
     let of_data =
         [(clients > 0, "no lost write"), (is_linearizable, "no stale read"), (drill.check.is_some(), "your check passes")];
     let of_data = of_data.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned());
-    let Recovery { pods, observe } = &drill.recovery;
-    let of_pods = drill.watches_application().then(|| format!("all replicas ready ≤ {pods}, and steady for {observe}"));
+    let Recovery { pods, observe, max_restarts } = &drill.recovery;
+    let restarts = max_restarts.map(|most| format!(", max_restarts ≤ {most}")).unwrap_or_default();
+    let of_pods = drill.watches_application().then(|| format!("all replicas ready ≤ {pods}, and steady for {observe}{restarts}"));
     expect.as_object().into_iter().flatten().filter_map(shown).chain(of_data).chain(of_probes).chain(of_pods).collect()
 }
 
@@ -139,7 +139,7 @@ mod tests {
             assert!(text(&drill, 80).lines().all(|line| line.chars().count() <= 80), "{}", text(&drill, 80));
             let text = text(&drill, 400);
             assert!(!expectations(&drill).is_empty(), "{} expects nothing", drill.name);
-            assert!(text.contains(&drill.hold.to_string()), "{text}");
+            assert!(text.contains(&drill.hold.as_ref().expect("a hold").to_string()), "{text}");
         }
         let one = |name: &str| text(&drills(name).expect("there")[0], 400);
         insta::assert_snapshot!(["leader-kill", "kubelet-stop", "blackout", "control-plane-power-off"].map(one).join("\n"));

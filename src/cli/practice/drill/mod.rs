@@ -22,6 +22,7 @@ pub async fn run(global: &Global, command: &DrillCommand) -> Result<u8, OpError>
             let shell = [std::env::var_os("SHELL").unwrap_or_else(|| "bash".into())];
             Box::pin(exec::exec(&global.env()?, &args.namespace, if args.command.is_empty() { &shell } else { &args.command }))
                 .await
+                .map(exit::of_program)
         }
         DrillCommand::SendSockets => send_sockets(),
         DrillCommand::Sweep(args) => Box::pin(sweep::sweep(global, args)).await,

@@ -24,7 +24,14 @@ async fn run_all(global: &Global, args: &DrillRun, cases: &mut Vec<Case>) -> Res
     let env = global.env()?;
     let drills = each_adjusted(drills(&args.drill)?, &args.gates, args.target.as_deref())?;
     let alone = drills.len() == 1 && args.repeat == 1;
-    let request = RunRequest { name: args.drill.clone(), drills, repeat: args.repeat, seed: args.seed, for_real: args.for_real };
+    let request = RunRequest {
+        name: args.drill.clone(),
+        drills,
+        repeat: args.repeat,
+        seed: args.seed,
+        for_real: args.for_real,
+        fresh_setup: args.fresh_setup,
+    };
     let mut printer = Printer { checks: args.checks, alone, ..Printer::new(global.format, &env) };
     let drill::run::Series { runs, ended } = run::run(&env, &request, &mut printer).await?;
     cases.append(&mut printer.cases);

@@ -35,14 +35,14 @@ fn cases_of(summary: &Summary) -> Vec<Case> {
 }
 
 async fn run_search(global: &Global, args: &DrillSearch, cases: &mut Vec<Case>) -> Result<u8, OpError> {
-    let DrillSearch { file, budget, schedules, seed, shard, faults, out, .. } = args.clone();
+    let DrillSearch { file, budget, schedules, seed, shard, faults, out, fresh_setup, .. } = args.clone();
     let mut searcher =
-        Searcher::open(SearchRequest { drill: find(&file)?, seed, shard, faults, budget, schedules, directory: out })?;
+        Searcher::open(find(&file)?, SearchRequest { seed, shard, faults, budget, schedules, directory: out, fresh_setup })?;
     let env = global.env()?;
     let mut printer = Printer::brief(global.format, &env);
     let ended = Box::pin(searcher.run(&env, &mut printer)).await;
     let (summary, mut results) = (searcher.summary(), Vec::new());
-    if let Some(control) = &searcher.failed_control {
+    if let Some(control) = &searcher.progress.failed_control {
         cases.push(Case::of_run("control run", control.result, control.reasons.join("; ")));
         results.push(control.result);
         render::status("no schedule was tried, because the control run did not pass");

@@ -137,7 +137,7 @@ impl NodeUpgrader<'_> {
 
         // Otherwise the next drain could evict the last ready replica of a workload without a disruption budget.
         let replaced = retry("the evicted pods to be replaced", timeout * 3, || async {
-            let ready = ready_pods().await?;
+            let ready = ready_pods().await.map_err(|error| error.message)?;
             if ready >= ready_before { Ok(()) } else { Err(format!("{ready} of {ready_before} pods are ready")) }
         });
         if let Err(error) = replaced.await {

@@ -21,10 +21,10 @@ pub fn adjusted(mut drill: Drill, gates: &[String], target: Option<&str>) -> Res
         let target = rule
             .parse::<FaultTarget>()
             .map_err(|error| OpError::usage(format!("--target: {error}")).hint(format!("ktcw-vm drill list {}", drill.name)))?;
-        if target != drill.target {
+        if drill.target.as_ref() != Some(&target) {
             let asked: Vec<String> = gates.iter().map(|gate| key_of(gate.split('=').next().unwrap_or_default())).collect();
             drop_target_gates(&mut drill.expect, |key| asked.iter().any(|gate| gate == key));
-            drill.target = target;
+            drill.target = Some(target);
         }
     }
     let wrong = problems(&drill);
@@ -111,14 +111,15 @@ const APPLICATION_GATES: [&str; 2] = ["max_gap", "recover"];
 
 /// Changes a limit of all probes, and of the client.
 fn apply_to_application(drill: &mut Drill, key: &str, text: &str) -> Result<(), String> {
+    let parse_time = || text.parse::<Bound>().map_err(|error| error.message);
     match key {
         "recover" => {
-            let recover: Bound = text.parse()?;
+            let recover: Bound = parse_time()?;
             drill.probes.iter_mut().for_each(|probe| probe.recover = recover.clone());
             drill.client.iter_mut().for_each(|client| client.recover = Some(recover.clone()));
         }
         "max_gap" => {
-            let max_gap: Option<Bound> = (text != "none").then(|| text.parse()).transpose()?;
+            let max_gap: Option<Bound> = (text != "none").then(parse_time).transpose()?;
             let of_probes = drill.probes.iter_mut().map(|probe| &mut probe.max_gap);
             of_probes.chain(drill.client.iter_mut().map(|client| &mut client.max_gap)).for_each(|own| own.clone_from(&max_gap));
         }
@@ -231,7 +232,7 @@ mod tests {
         let follower = with("leader-kill", &[], "follower");
         assert_eq!(
             (follower.target, &follower.expect.leader, &follower.expect.new_leader),
-            (FaultTarget::Follower, &None, &None)
+            (Some(FaultTarget::Follower), &None, &None)
         );
         assert!(follower.expect.write_gap.is_some(), "other gates stay");
         assert_eq!(with("quorum-loss", &[], "minority").expect.no_acks, None);

@@ -11,15 +11,15 @@ use ktcw_engine::error::OpError;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::ffi::OsString;
-use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
+use std::process::ExitStatus;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// `words`: the program and its arguments. Returns its exit code, or 128 plus the signal that has ended it.
+/// `words`: the program and its arguments.
 ///
 /// # Errors
 /// The namespace does not exist, the API does not answer, or the host allows no network namespace.
-pub async fn exec(env: &Env, namespace: &str, words: &[OsString]) -> Result<u8, OpError> {
+pub async fn exec(env: &Env, namespace: &str, words: &[OsString]) -> Result<ExitStatus, OpError> {
     let session = Session::open(env)?;
     sandbox::check_host().await?;
     let unreachable = |why: String| OpError::failed(why).hint(format!("ktcw-vm status -c {}", env.cluster));
@@ -52,6 +52,5 @@ pub async fn exec(env: &Env, namespace: &str, words: &[OsString]) -> Result<u8, 
             }
         }
     };
-    let status = run.await.map_err(OpError::failed)?;
-    Ok(status.code().or(status.signal().map(|signal| 128 + signal)).and_then(|code| code.try_into().ok()).unwrap_or(u8::MAX))
+    run.await.map_err(OpError::failed)
 }

@@ -150,7 +150,7 @@ impl Installer<'_> {
     async fn probe(&self) -> Result<(), Failure> {
         let Connection { context, drill, .. } = self.connection;
         let (access, timing) = (self.connection.try_access().await?, &context.etcd_cluster.environment.timing);
-        await_working(&access, drill, timing, Duration::ZERO, |_| ()).await.map(drop)
+        await_working(&access, drill, timing, &BTreeSet::new(), Duration::ZERO, |_| ()).await.map(drop)
     }
 
     /// Adds Kubernetes' warnings and the last log lines to an error. A command's output is only shown, because errors also go into

@@ -4,6 +4,7 @@ use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
 use ktcw_model::input_file;
 use serde::Deserialize;
+use serde_saphyr::DuplicateKeyPolicy;
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -102,6 +103,39 @@ pub(super) fn sources(path: &Path) -> Result<Vec<Source>, OpError> {
     if all.is_empty() { Err(unreadable(path, "it has no file that ends with .yaml, .yml or .json")) } else { Ok(all) }
 }
 
+/// Fails if kubectl would certainly refuse one of the plain files at or below `path`. The error does not quote it: it may be a Secret.
+pub(super) fn check_syntax(path: &Path) -> Result<(), OpError> {
+    if path.join("Chart.yaml").is_file() {
+        return Err(
+            unreadable(path, "it is a Helm chart").hint("write command = \"helm install NAME DIRECTORY\", and list it in inputs")
+        );
+    }
+    let Some(Source::Files(files)) = sources(path)?.into_iter().next() else { return Ok(()) };
+    files.iter().try_for_each(|file| {
+        let text = input_file::read_text(file, 256 << 20).map_err(|error| unreadable(file, error))?;
+        syntax_problem(&text).map_or(Ok(()), |why| Err(unreadable(file, why)))
+    })
+}
+
+fn syntax_problem(text: &str) -> Option<String> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Head {
+        api_version: Option<String>,
+        kind: Option<String>,
+    }
+    // kubectl accepts a stream of JSON objects, repeated keys, and files of any size.
+    let as_json: Result<Vec<Option<Head>>, _> = serde_json::Deserializer::from_str(text).into_iter().collect();
+    let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::FirstWins, budget: None, with_snippet: false };
+    match as_json.or_else(|_| serde_saphyr::from_multiple_with_options(text, options)) {
+        Ok(objects) => {
+            let index = objects.iter().flatten().position(|head| head.api_version.is_none() || head.kind.is_none())?;
+            Some(format!("its document {} needs apiVersion and kind", index + 1))
+        }
+        Err(error) => Some(format!("it is not a manifest: {error}")),
+    }
+}
+
 /// The directory of a kustomization, and all local ones that it builds on.
 pub(super) fn directories_of(kustomization: &Path) -> Result<BTreeSet<PathBuf>, OpError> {
     #[derive(Default, Deserialize)]
@@ -170,6 +204,19 @@ mod tests {
             directories_of(&root.join("overlays/prod")).expect("valid"),
             [root.join("base"), root.join("overlays/prod")].into()
         );
+    }
+
+    #[test]
+    fn a_manifest_is_refused_only_if_kubectl_would_refuse_it() {
+        let (yaml, json) = ("apiVersion: v1\nkind: Pod\n", r#"{"apiVersion": "v1", "kind": "Pod"}"#);
+        for good in
+            [String::new(), format!("---\n# none\n---\n{yaml}---\n{yaml}spec: {{a: &b =, a: *b, 1: .inf}}"), json.repeat(2)]
+        {
+            assert_eq!(syntax_problem(&good), None, "{good}");
+        }
+        for bad in [format!("{yaml}spec: [sesame"), format!("{yaml} spec: sesame"), format!("{yaml}---\nkind: sesame")] {
+            assert!(syntax_problem(&bad).is_some_and(|why| !why.contains("sesame")), "{bad}");
+        }
     }
 
     #[test]

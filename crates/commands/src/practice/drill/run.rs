@@ -2,9 +2,11 @@
 //! The series goes on after a failed drill, but ends if the cluster does not become healthy again.
 
 use super::runner::{Purpose, Runner, random_seed};
+use super::series::check_has_steps;
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::report::RunSummary;
 use ktcw_drill::runs::{RunObserver, explain};
+use ktcw_drill::search::trial::Control;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 
@@ -19,6 +21,8 @@ pub struct RunRequest {
     pub seed: Option<u64>,
     /// Cut a host's power with the user's own command.
     pub for_real: bool,
+    /// Run the setup even if its snapshot looks current.
+    pub fresh_setup: bool,
 }
 
 /// All results, and the error that ended the series, if any.
@@ -28,7 +32,9 @@ pub struct Series {
 }
 
 pub async fn run(env: &Env, request: &RunRequest, observer: &mut dyn RunObserver) -> Result<Series, OpError> {
+    request.drills.iter().try_for_each(check_has_steps)?;
     let mut runner = Runner::open(env, &format!("drill run {}", request.name), &request.drills, observer).await?;
+    runner.snapshots.wants_fresh_setup = request.fresh_setup;
     if request.for_real {
         super::for_real::confirm(&runner.context()?, &request.drills)?;
         runner.for_real = true;
@@ -42,13 +48,13 @@ async fn run_all(runner: &mut Runner<'_>, request: &RunRequest) -> Result<(), Op
     let mut seed = request.seed.or(request.drills.first().and_then(|drill| drill.seed)).unwrap_or_else(random_seed);
     for drill in &request.drills {
         let start = runner.set_up(drill).await?;
-        let mut control = (!drill.watches_application()).then(Vec::new);
+        let mut control = (!drill.watches_application()).then(Control::default);
         let mut runs_left = request.repeat;
         while runs_left > 0 {
-            let purpose = control.as_deref().map_or(Purpose::Control, Purpose::Fault);
+            let purpose = control.as_ref().map_or(Purpose::Control, Purpose::Fault);
             match (runner.run(drill, start.as_ref(), seed, purpose).await?, &control) {
                 (Ok(_), Some(_)) => (seed, runs_left) = (seed.wrapping_add(1), runs_left - 1),
-                (Ok(report), None) if report.is_passing_control() => control = Some(report.tallies()),
+                (Ok(report), None) if report.is_passing_control() => control = Control::of(&report),
                 (Ok(_), None) => break,
                 (Err(why), _) if request.drills.len() > 1 => {
                     runner.runs.push(RunSummary::Skipped { drill: drill.name.clone(), reason: why.to_string() });

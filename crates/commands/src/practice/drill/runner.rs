@@ -4,13 +4,11 @@ use super::connection::{Connection, check_host};
 use super::watchdog::WatchdogLog;
 use jiff::Timestamp;
 use ktcw_drill::file::drill::Drill;
-use ktcw_drill::history::attempts::Tally;
 use ktcw_drill::history::record::Record;
 use ktcw_drill::report::{Report, RunSummary};
-use ktcw_drill::run::chain::Handover;
 use ktcw_drill::run::options::{Options, RunError};
 use ktcw_drill::runs::{RunObserver, cancel_on_interrupt, explain, judged, options};
-use ktcw_drill::search::trial::Trial;
+use ktcw_drill::search::trial::{Control, Trial};
 use ktcw_engine::cluster::locked::{LockedCluster, or_interrupted};
 use ktcw_engine::cluster::preconditions;
 use ktcw_engine::cluster::preconditions::Command;
@@ -35,8 +33,6 @@ pub(super) struct Runner<'a> {
     pub runs: Vec<RunSummary>,
     /// The verdict of the current run, which an error of its repair would hide.
     pub last_trial: Option<Trial>,
-    /// From the last run that was judged.
-    handover: Option<Handover>,
     /// The last run may have left the cluster in the middle of its recovery.
     must_settle: bool,
     pub snapshots: Snapshots,
@@ -47,6 +43,8 @@ pub(super) struct Runner<'a> {
 pub(super) struct Snapshots {
     /// The user has agreed to lose the state in which the runner found the cluster.
     pub may_discard: bool,
+    /// Run each setup again, even if its snapshot looks current.
+    pub wants_fresh_setup: bool,
     /// Those that this runner has saved. They are newer than all of the user's work.
     pub saved: Vec<Name>,
     /// The one that has just been saved or restored, with no change since.
@@ -61,9 +59,7 @@ pub(super) enum Purpose<'a> {
     /// One control run for all faults of a sweep or a search.
     SharedControl,
     /// With what the control run has seen. Empty for a drill that needs none.
-    Fault(&'a [Tally]),
-    /// The same, right after a run of the same application.
-    NextInChain(&'a [Tally]),
+    Fault(&'a Control),
 }
 
 impl<'a> Runner<'a> {
@@ -89,7 +85,6 @@ impl<'a> Runner<'a> {
             for_real: false,
             runs: Vec::new(),
             last_trial: None,
-            handover: None,
             must_settle: false,
             snapshots,
         };
@@ -140,8 +135,7 @@ impl<'a> Runner<'a> {
             Purpose::Control | Purpose::SharedControl => {
                 (options.run, options.is_control) = (format!("{}-control", options.run), true)
             }
-            Purpose::Fault(control) => options.control = control.to_vec(),
-            Purpose::NextInChain(control) => (options.control, options.handover) = (control.to_vec(), self.handover.take()),
+            Purpose::Fault(control) => (options.control, options.healthy) = (control.tallies.clone(), control.healthy.clone()),
         }
         let ended = Box::pin(self.run_watched(&context, drill, options)).await;
         // Report the result before returning an error of the cleanup.
@@ -175,7 +169,7 @@ impl<'a> Runner<'a> {
             if needs_service {
                 let created =
                     self.cancel.run_until_cancelled(context.kube.with_load_balancer()).await.ok_or(RunError::NotStarted)?;
-                options.kube = Some(Arc::new(created.map_err(RunError::Unhealthy)?));
+                options.kube = Some(Arc::new(created.map_err(|why| RunError::Unhealthy(why.message))?));
             }
             ktcw_drill::run::run(drill, &context.current_etcd_cluster(), &context.vms, &log, &options).await
         };
@@ -192,7 +186,6 @@ impl<'a> Runner<'a> {
     }
 
     fn judge(&mut self, context: &DrillContext, record: Record) -> Report {
-        self.handover = Some(Handover::after(&record));
         let report = Report::new(record);
         let summary = judged(self.env, self.observer, &context.dir, &report);
         self.runs.extend((!report.is_passing_control()).then_some(summary));

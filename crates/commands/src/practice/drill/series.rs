@@ -1,19 +1,20 @@
 //! What sweeps, searches and shrinking share: the snapshot from which their runs start, and the files that they keep.
 
+use super::inputs::{digest, named_files};
 use super::runner::{Purpose, Runner};
-use super::setup::{digest, named_files, snapshot_name};
+use super::setup::snapshot_name;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_clients::kube::{Api, ApiError, retry_read};
 use ktcw_drill::access::pods::owner;
 use ktcw_drill::access::scope::Scope;
 use ktcw_drill::file::drill::Drill;
-use ktcw_drill::history::attempts::Tally;
-use ktcw_drill::search::trial::Trial;
+use ktcw_drill::search::trial::{Control, Trial};
 use ktcw_drill::verdict::DrillOutcome;
 use ktcw_engine::caller::Caller;
 use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::records::snapshot::Name;
+use ktcw_engine::snapshot::lookup;
 use ktcw_fault::kube::Kube as _;
 use ktcw_fault::model::view::{ClusterView, MemberView};
 use ktcw_model::input_file;
@@ -28,6 +29,15 @@ use std::path::{Component, Path, PathBuf};
 pub(super) fn check_watches_application(verb: &str, drill: &Drill) -> Result<(), OpError> {
     let missing = || OpError::usage(format!("a {verb} needs a probe or a client, but drill {} has none", drill.name));
     drill.watches_application().then_some(()).ok_or_else(|| missing().hint("ktcw-vm drill new"))
+}
+
+pub(super) fn check_has_steps(drill: &Drill) -> Result<(), OpError> {
+    let error = OpError::usage(format!("drill {} has neither a fault nor a [[then]], so there is nothing to run", drill.name));
+    if drill.schedule().is_empty() {
+        Err(error.hint("add one, or let ktcw-vm choose the faults: ktcw-vm drill search FILE"))
+    } else {
+        Ok(())
+    }
 }
 
 impl Runner<'_> {
@@ -58,7 +68,8 @@ impl Runner<'_> {
     /// Changes with the drill, its scripts and its application. Restores `start` if the drill has no setup.
     pub(super) async fn digest_of(&mut self, drill: &Drill, start: &Name) -> Result<String, OpError> {
         let application = match &drill.setup {
-            Some(_) => json!(start),
+            // A setup that has run again may have installed something else under the same name.
+            Some(_) => json!((start, lookup::named(&self.cluster.session.dir, start)?.taken)),
             None => {
                 self.restore(start).await?;
                 let (api, scope) = (&self.context()?.kube.fresh, &Scope::of(drill));
@@ -77,17 +88,14 @@ impl Runner<'_> {
         Ok((retry_read(|| scope.pods(&context.kube.fresh, "")).await.map_err(OpError::failed)?, cluster))
     }
 
-    /// One run from `start`, or else right after the run before. An error of the run makes it invalid.
+    /// One run from `start`. An error of the run makes it invalid.
     ///
     /// # Errors
     /// Ctrl-C, or the cluster cannot be brought back to `start`.
-    pub(super) async fn trial(&mut self, drill: &Drill, start: Option<&Name>, control: &[Tally]) -> Result<Trial, OpError> {
-        if let Some(start) = start {
-            self.context()?.repair_active_fault().await?;
-            self.restore(start).await?;
-        }
-        let purpose = if start.is_some() { Purpose::Fault(control) } else { Purpose::NextInChain(control) };
-        let ended = self.run(drill, start, drill.seed.unwrap_or_default(), purpose).await;
+    pub(super) async fn trial(&mut self, drill: &Drill, start: &Name, control: &Control) -> Result<Trial, OpError> {
+        self.context()?.repair_active_fault().await?;
+        self.restore(start).await?;
+        let ended = self.run(drill, Some(start), drill.seed.unwrap_or_default(), Purpose::Fault(control)).await;
         self.runs.clear();
         match (ended, self.last_trial.take()) {
             (Ok(Ok(report)), _) => Ok(Trial::of(&report)),

@@ -6,17 +6,20 @@
 //! ```
 
 use super::connection::Connection;
+use super::inputs::{command_digest, digest, file_digests, pulled_tags, refresh_tag};
 use super::install::install;
-use super::manifests::{Source, directories_of, sources};
+use super::manifests::check_syntax;
 use super::runner::Runner;
-use futures::future::try_join_all;
-use ktcw_clients::kube::ImageSet;
+use futures::future::{join_all, try_join_all};
+use jiff::{Timestamp, Unit};
+use ktcw_clients::kube::{ImageSet, retry_read};
 use ktcw_clients::ssh::{Cmd, run_ok};
 use ktcw_drill::file::TEMPLATE;
 use ktcw_drill::file::application::Setup;
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::run::options::RunError;
 use ktcw_drill::runs::explain;
+use ktcw_engine::cluster::tools;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
 use ktcw_engine::faults::DrillContext;
@@ -24,57 +27,22 @@ use ktcw_engine::images::containers;
 use ktcw_engine::images::containers::LoadedArchive;
 use ktcw_engine::images::pull_policy;
 use ktcw_engine::images::sources::read_source;
-use ktcw_engine::preflight::resolve::file_digest;
 use ktcw_engine::records::snapshot::{Name, Record};
 use ktcw_engine::snapshot;
 use ktcw_engine::snapshot::lookup;
 use ktcw_engine::snapshot::restore::{may_restore, restore_record};
 use ktcw_engine::snapshot::save::{SaveRequest, save_opened};
-use ktcw_fault::choose::check_size;
 use ktcw_fault::model::injector::{Injector as _, Scope};
-use serde::Serialize;
+use ktcw_fault::model::time_bounds::Timing;
 use std::io::Write as _;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use walkdir::WalkDir;
 
 /// The cluster before the first setup. Every setup starts from it, so that nothing of an earlier one remains.
 const BASE: &str = "before-drills";
 
-pub(super) fn digest(of: &impl Serialize) -> Result<String, OpError> {
-    let json = serde_json::to_vec(of).map_err(OpError::failed)?;
-    Ok(ktcw_model::digest::sha256(&json[..]).map_err(OpError::failed)?[..12].to_owned())
-}
-
 pub(super) fn snapshot_name(text: &str) -> Result<Name, OpError> {
     Name::parse(text).map_err(OpError::failed)
-}
-
-/// The relative path and the digest of each manifest and input, of the files below them, and of those that a kustomization builds on.
-pub(super) fn file_digests(setup: &Setup, directory: &Path) -> Result<Vec<(PathBuf, String)>, OpError> {
-    let mut digests = Vec::new();
-    let mut paths: Vec<PathBuf> = setup.manifests.iter().chain(&setup.inputs).cloned().collect();
-    for manifest in &setup.manifests {
-        for source in sources(&directory.join(manifest))? {
-            if let Source::Kustomization(kustomization) = source {
-                paths.extend(directories_of(&kustomization)?);
-            }
-        }
-    }
-    for path in &paths {
-        for entry in WalkDir::new(directory.join(path)).follow_links(true).sort_by_file_name() {
-            let entry = entry.map_err(|error| {
-                let why = error.io_error().map_or_else(|| error.to_string(), ToString::to_string);
-                OpError::usage(format!("setup: {}: {why}", error.path().unwrap_or(path).display())).reason(Reason::NotFound)
-            })?;
-            if entry.file_type().is_file() {
-                digests
-                    .push((entry.path().strip_prefix(directory).unwrap_or(entry.path()).to_owned(), file_digest(entry.path())?));
-            }
-        }
-    }
-    Ok(digests)
 }
 
 /// Writes a commented example. Never overwrites a file.
@@ -88,14 +56,18 @@ pub fn create_file(path: &Path) -> Result<(), OpError> {
     written.map_err(|error| OpError::usage(format!("{}: {error}", path.display())))
 }
 
-/// Fails if a manifest, an input or an image archive of the setup cannot be read. Needs no cluster.
+/// Fails if a manifest, an input or an image archive of the setup cannot be read, or a manifest is malformed. Needs no cluster.
 pub fn check_files(drill: &Drill) -> Result<(), OpError> {
     let Some(setup) = &drill.setup else { return Ok(()) };
+    if setup.manifests.iter().any(|manifest| manifest.to_string_lossy().contains("://")) {
+        return Err(OpError::usage("setup: manifests must be local").hint("download the file, or apply the URL in setup.command"));
+    }
     for archive in setup.images.iter().filter_map(|image| archive_path(drill, image)) {
         let missing = |error| OpError::usage(format!("setup: {}: {error}", archive.display())).reason(Reason::NotFound);
         archive.metadata().map_err(missing)?;
     }
-    file_digests(setup, drill.directory()).map(drop)
+    file_digests(setup, drill.directory())?;
+    setup.manifests.iter().try_for_each(|manifest| check_syntax(&drill.directory().join(manifest)))
 }
 
 /// `None`: it is the name of an image in Docker or Podman.
@@ -103,29 +75,13 @@ fn archive_path(drill: &Drill, image: &str) -> Option<PathBuf> {
     Some(drill.directory().join(image)).filter(|file| file.is_file() || image.contains(".tar"))
 }
 
-/// The digests of those words of the commands that are files in `directory`, such as the script of a client.
-pub(super) fn named_files(commands: &[String], directory: &Path) -> Result<Vec<String>, OpError> {
-    let words = commands.iter().flat_map(|command| command.split(|c: char| c.is_whitespace() || "'\";|&=<()".contains(c)));
-    // Other files may be the command's own output, which changes in every run.
-    let is_source = |path: &PathBuf| {
-        let is_executable = path.metadata().is_ok_and(|file| file.permissions().mode() & 0o111 != 0);
-        let sources = ["py", "sh", "js", "ts", "rb", "go", "jar", "sql", "yaml", "yml"];
-        path.is_file() && (is_executable || path.extension().is_some_and(|ending| sources.iter().any(|source| ending == *source)))
-    };
-    words.map(|word| directory.join(word)).filter(is_source).map(|path| file_digest(&path)).collect()
-}
-
-/// The same command installs something else in another directory, or after a change to its script.
-fn command_digest(setup: &Setup, directory: &Path) -> Result<String, OpError> {
-    digest(&(setup.command.as_ref().map(|command| (command, directory)), named_files(setup.command.as_slice(), directory)?))
-}
-
 impl Runner<'_> {
     /// The snapshot from which the drill's runs start. Runs the setup if there is none yet. `None`: the drill has no setup.
     pub(super) async fn set_up(&mut self, drill: &Drill) -> Result<Option<Name>, OpError> {
         let (Some(setup), plan) = (&drill.setup, &self.cluster.session.plan) else { return Ok(None) };
-        let request = drill.request(&drill.fault, &drill.target);
-        check_size(&request, plan.controllers().count(), plan.control_planes().count(), plan.workers().count())
+        check_files(drill)?;
+        drill
+            .check_size(plan.controllers().count(), plan.control_planes().count(), plan.workers().count())
             .map_err(|why| explain(plan, why.into()))?;
         let loaded: Vec<LoadedArchive> = self.cluster.session.dir.load_images()?.unwrap_or_default();
         let name = Box::pin(self.ensure_snapshot(drill, setup, &loaded)).await;
@@ -144,21 +100,79 @@ impl Runner<'_> {
         }
         let base_taken = may_restore(&self.cluster, &base).await?.taken;
         let archives: Vec<&String> = images.iter().chain(loaded).map(|archive| &archive.file).collect();
-        let command = command_digest(setup, drill.directory())?;
+        let command = command_digest(setup, drill.directory(), tools::var)?;
         let name = snapshot_name(&format!(
             "drill-{}",
             digest(&(base_taken, files, archives, command, drill.namespaces(), &drill.unready))?
         ))?;
-        if !self.has_snapshot(&name)? {
+        let archives: Vec<&LoadedArchive> = images.iter().chain(loaded).collect();
+        if !Box::pin(self.can_reuse(&name, setup, &archives)).await? {
             self.restore(&base).await?;
             self.snapshots.current = None;
             self.interruptible(self.install(drill, setup, &images)).await?;
+            // A node may have had an older image under the same tag before the setup.
+            let outdated = self.interruptible(self.changed_tags(setup, &archives)).await?;
+            if !outdated.is_empty() {
+                self.restore(&base).await?;
+                self.snapshots.current = None;
+                self.interruptible(self.refresh_everywhere(setup, &outdated)).await?;
+                self.interruptible(self.install(drill, setup, &images)).await?;
+            }
             let note = format!("drill {} starts here", drill.name);
+            self.delete(&name).await?;
             self.delete_outdated(&note).await?;
             self.save(&name, &note).await?;
         }
         self.snapshots.in_use.push(name.clone());
         Ok(name)
+    }
+
+    /// Whether the snapshot exists, and has what the setup would install now. Restores it to find out, as the first run would anyway.
+    async fn can_reuse(&mut self, name: &Name, setup: &Setup, archives: &[&LoadedArchive]) -> Result<bool, OpError> {
+        if self.snapshots.in_use.contains(name) {
+            return Ok(true);
+        }
+        if self.snapshots.wants_fresh_setup || !self.has_snapshot(name)? {
+            return Ok(false);
+        }
+        self.restore(name).await?;
+        if !self.interruptible(self.changed_tags(setup, archives)).await?.is_empty() {
+            return Ok(false);
+        }
+        let age = Timestamp::now().duration_since(lookup::named(&self.cluster.session.dir, name)?.taken);
+        let age = age.round(Unit::Second).unwrap_or(age);
+        self.env
+            .status(&format!("setup: reusing snapshot {name}, which is {age:#} old; to run the setup again, add --fresh-setup"));
+        Ok(true)
+    }
+
+    /// The tags of the cluster's pods that have been pushed again since their nodes pulled them. Reports those that it cannot check.
+    async fn changed_tags(&self, setup: &Setup, archives: &[&LoadedArchive]) -> Result<Vec<String>, OpError> {
+        let DrillContext { vms, kube, .. } = &self.context()?;
+        let tags = pulled_tags(&retry_read(|| kube.fresh.pods("")).await.map_err(OpError::failed)?, archives);
+        let answers =
+            join_all(tags.iter().map(|(tag, node)| refresh_tag(&*vms.guest, node, tag, setup.timeout.of(&Timing::native()))))
+                .await;
+        let mut changed = Vec::new();
+        for (tag, answer) in tags.into_keys().zip(answers) {
+            match answer {
+                Ok(false) => {}
+                Ok(true) => {
+                    self.env.status(&format!("setup: {tag} has been pushed again, so the setup runs again"));
+                    changed.push(tag);
+                }
+                Err(error) => self.env.status(&format!("setup: could not check whether {tag} has been pushed again: {error}")),
+            }
+        }
+        Ok(changed)
+    }
+
+    async fn refresh_everywhere(&self, setup: &Setup, tags: &[String]) -> Result<(), OpError> {
+        let (DrillContext { vms, plan, .. }, timeout) = (&self.context()?, setup.timeout.of(&Timing::native()));
+        for tag in tags {
+            try_join_all(plan.kubelets().map(|node| refresh_tag(&*vms.guest, &node.name, tag, timeout))).await?;
+        }
+        Ok(())
     }
 
     fn read_image(&self, drill: &Drill, image: &str, loaded: &[LoadedArchive]) -> Result<LoadedArchive, OpError> {
@@ -278,39 +292,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_is_another_setup_in_another_directory_or_with_another_script() {
-        let setup: Setup = toml::from_str("command = 'sh install.sh'").expect("valid");
-        let [here, there] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
-        let digest_in = |directory: &tempfile::TempDir| command_digest(&setup, directory.path()).expect("readable");
-        let first = digest_in(&here);
-        assert!(digest_in(&here) == first && digest_in(&there) != first);
-        std::fs::write(here.path().join("install.sh"), "changed").expect("written");
-        assert_ne!(digest_in(&here), first);
-    }
-
-    #[test]
     fn a_missing_archive_is_found_without_a_cluster() {
         let check = |image: &str| {
             let drill = ktcw_drill::file::catalogue::parse(TEMPLATE).expect("valid");
             check_files(&Drill { setup: toml::from_str(&format!("images = ['{image}']")).ok(), ..drill })
         };
         assert!(check("web:1").is_ok() && check("missing.tar").is_err_and(|error| error.message.contains("missing.tar")));
-    }
-
-    #[test]
-    fn only_changes_to_manifests_and_inputs_rebuild_a_setup() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let setup: Setup = toml::from_str("manifests = ['web.yaml']\ninputs = ['chart']").expect("valid");
-        std::fs::create_dir_all(dir.path().join("chart/templates")).expect("created");
-        assert!(file_digests(&setup, dir.path()).expect_err("missing").message.contains("web.yaml: No such file"));
-        let after = |file: &str, text: &str| {
-            std::fs::write(dir.path().join(file), text).expect("written");
-            file_digests(&setup, dir.path()).expect("readable")
-        };
-        let first = after("web.yaml", "a");
-        assert_eq!(after("client.py", "b"), first);
-        assert_ne!(after("web.yaml", "b"), first);
-        assert_eq!(after("web.yaml", "a"), first);
-        assert_ne!(after("chart/templates/service.yaml", ""), first);
     }
 }

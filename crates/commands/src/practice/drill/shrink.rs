@@ -1,11 +1,12 @@
 //! Runs the attempts of a shrinker, each from the snapshot, and writes the smallest drill so far after each.
 
 use super::runner::{Purpose, Runner, random_seed};
-use super::series::{check_watches_application, write_drill};
+use super::series::{check_has_steps, check_watches_application, write_drill};
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::runs::RunObserver;
 use ktcw_drill::search::shrink::Shrinker;
 use ktcw_drill::search::summary::describe;
+use ktcw_drill::search::trial::Control;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::records::snapshot::Name;
@@ -17,6 +18,7 @@ use std::time::Duration;
 /// See [`Shrinker::new`]. `file`: for the result. Needs no cluster.
 pub fn open(drill: Drill, check_id: Option<String>, final_runs: usize, file: &Path) -> Result<Shrinker, OpError> {
     check_watches_application("shrinker", &drill)?;
+    check_has_steps(&drill)?;
     if file.extension().is_none_or(|extension| extension != "toml") || file.exists() {
         return Err(OpError::usage(format!("{} must be a new file whose name ends with .toml", file.display()))
             .hint("choose another --out"));
@@ -54,14 +56,13 @@ async fn shrink_from(
 ) -> Result<bool, OpError> {
     // No attempt is longer than the original.
     let control = runner.run_one(&shrinker.best.drill, start, 0, Purpose::Control).await?;
-    if !control.is_passing_control() {
+    let Some(control) = Control::of(&control) else {
         return Err(OpError::failed(format!("the control run did not pass: {}", control.judgement.reasons.join("; "))));
-    }
-    let control = control.tallies();
+    };
     while let Some(drill) = shrinker.next().map_err(OpError::failed)?.cloned() {
         let steps: String = drill.schedule().iter().map(|step| format!("\n  {}", describe(step))).collect();
         runner.env.status(&format!("\n{} left; trying:{steps}", human(time_left())));
-        if shrinker.record(&runner.trial(&drill, Some(start), &control).await?) {
+        if shrinker.record(&runner.trial(&drill, start, &control).await?) {
             runner.env.status("that is the smallest failure so far");
         }
         shrinker.result().map_or(Ok(()), |result| write_drill(file, &result))?;

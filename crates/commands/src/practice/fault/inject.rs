@@ -14,13 +14,15 @@ use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::faults::DrillContext;
 use ktcw_fault::choose::{Request, choose};
 use ktcw_fault::etcd::{statuses, views};
+use ktcw_fault::harm;
 use ktcw_fault::inject::{PROOF_TIMEOUT, await_proof, perform, stall_for};
 use ktcw_fault::injected::{conflict, ended_by};
-use ktcw_fault::kinds::{Scene, drain};
+use ktcw_fault::kinds::Scene;
 use ktcw_fault::kube::Kube as _;
 use ktcw_fault::kube::claims::foreign_claims;
 use ktcw_fault::model::act::Act;
 use ktcw_fault::model::disk::Stall;
+use ktcw_fault::model::error::{Cause, FaultError};
 use ktcw_fault::model::fault::Fault;
 use ktcw_fault::model::injector::{FaultLog as _, Injector as _, Pending};
 use ktcw_fault::model::script::Script;
@@ -131,7 +133,7 @@ pub async fn inject(env: &Env, request: &InjectRequest) -> Result<Injected, OpEr
 /// Needs no cluster.
 fn validate(request: &InjectRequest) -> Result<Fault, OpError> {
     let refuse = |why: String| OpError::usage(why).hint("ktcw-vm fault inject --help");
-    let fault = ktcw_fault::injected::parse(&request.kind, &request.options).map_err(refuse)?;
+    let fault = ktcw_fault::injected::parse(&request.kind, &request.options).map_err(|why| refuse(why.message))?;
     let mut problems = fault.problems(&request.target);
     problems
         .extend(request.namespaces.iter().filter(|name| !is_namespace(name)).map(|name| format!("{name:?} is not a namespace")));
@@ -161,14 +163,14 @@ async fn plan(
     let (name, target) = (request.kind.clone(), target.clone());
     let wanted = Request { name, fault: fault.clone(), target, min_members: 0, min_control_planes: 0, min_workers: 0 };
     let chosen = choose(&wanted, &view, seed).map_err(|why| explain(&context.plan, why.into()))?;
-    let refuse = |why: String| OpError::usage(format!("no fault was injected: {why}"));
+    let refuse = |why: FaultError| {
+        OpError::new(if why.cause == Cause::Ours { Kind::Failed } else { Kind::Usage }, format!("no fault was injected: {why}"))
+    };
     // Only the pods can show whether a partition separates anything.
     if knows_application || !matches!(fault, Fault::Partition { .. }) {
         fault.kind().applies(&chosen, &view).map_err(refuse)?;
     }
-    for node in chosen.nodes.iter().filter(|_| *fault == Fault::Drain {}) {
-        drain::obstacle(api, node, false).await.map_err(OpError::failed)?.map_or(Ok(()), |why| Err(refuse(why)))?;
-    }
+    harm::check(api, fault, &chosen, from_host(request.duration), false).await.map_err(refuse)?;
     let mut script = fault.kind().script(&Scene {
         target: &request.target,
         nodes: &chosen.nodes,

@@ -136,11 +136,11 @@ fn api_server_remained(record: &Record) -> bool {
 /// restart, with a new identity, that is not a takeover.
 fn takeover(record: &Record, limit: &Limit) -> Check {
     let title = match record.drill.target {
-        FaultTarget::LoadBalancerHolder => "time until another worker answers at the service's address",
+        Some(FaultTarget::LoadBalancerHolder) => "time until another worker answers at the service's address",
         _ => "time until another node takes over the lease",
     };
     let unknown = |why: String| Check::new("takeover", title, Verdict::Unknown, why);
-    let Some(lease) = record.drill.target.lease() else {
+    let Some(lease) = record.drill.target.as_ref().and_then(FaultTarget::lease) else {
         return unknown("the drill does not target the holder of a lease".to_owned());
     };
     let samples = record.kube.as_ref().map(|kube| kube.samples.as_slice()).unwrap_or_default();

@@ -122,7 +122,7 @@ fn an_api_that_recovers_only_after_the_repair_fails_whatever_the_limit() {
 }
 
 pub(super) fn expect_all_of_the_api(r: &mut Record) {
-    r.drill.target = FaultTarget::SchedulerHolder;
+    r.drill.target = Some(FaultTarget::SchedulerHolder);
     r.before.lease_holders = [("kube-scheduler".to_owned(), r.steps[0].chosen.nodes[0].clone())].into();
     let bound = |text: &str| text.parse().ok();
     r.drill.expect.api_gap = bound("3 s");

@@ -156,7 +156,7 @@ fn targets_must_still_match_the_rule_when_the_fault_begins() {
     // The target did not respond before the fault, so its role is unknown.
     not_proven(claim(), |r| r.samples.retain(|sample| sample.member != 0 || sample.sent < At(1_400_000)));
 
-    let target = |target, i| move |r: &mut Record| (r.drill.target, r.steps[0].chosen.nodes) = (target, vec![node(i)]);
+    let target = |target, i| move |r: &mut Record| (r.drill.target, r.steps[0].chosen.nodes) = (Some(target), vec![node(i)]);
     proven(claim(), target(FaultTarget::Follower, 2));
     not_proven(claim(), target(FaultTarget::Follower, 0));
     not_proven(claim(), target(FaultTarget::Leader, 2));
@@ -208,7 +208,7 @@ fn the_kubelet_proves_the_reboot_of_a_worker() {
     };
     let set = |r: &mut Record, before: &str, after: &str| {
         r.steps[0].chosen.nodes.push(worker.clone());
-        r.drill.target = FaultTarget::Worker;
+        r.drill.target = Some(FaultTarget::Worker);
         r.processes.as_mut().expect("seen").push(kubelet(before));
         r.after.processes.as_mut().expect("seen").push(kubelet(after));
     };

@@ -2,9 +2,9 @@
 //! It assumes that the script took effect, which V1 checks. If in doubt, a member counts as connected.
 
 use crate::history::ops::Member;
-use ktcw_fault::model::act::{Act, Direction};
+use ktcw_fault::model::act::Act;
 use ktcw_fault::model::claim::Claim;
-use ktcw_fault::model::fault::{Ports, Process};
+use ktcw_fault::model::fault::{Direction, Ports, Process};
 use ktcw_fault::model::script::Script;
 use ktcw_model::spec::{NodeName, quorum};
 use std::collections::BTreeSet;
@@ -165,7 +165,7 @@ mod tests {
     fn built_in_drills_expect_no_acks_from_members_without_quorum() {
         for drill in built_in().expect("parses") {
             for members in 3..=5 {
-                let failed = match drill.target {
+                let failed = match drill.target.clone().expect("a target") {
                     FaultTarget::Majority => failure_tolerance(members) + 1,
                     FaultTarget::AllMembers | FaultTarget::Everything => members,
                     FaultTarget::LeaderAndFollower | FaultTarget::TwoFollowers => 2,
@@ -177,7 +177,7 @@ mod tests {
                     Some(NoAcks::Targets) => failed.clone(),
                     None => vec![],
                 };
-                let without = without(&drill.fault, &failed, members);
+                let without = without(drill.fault.as_ref().expect("a fault"), &failed, members);
                 assert!(without.iter().all(|member| expected.contains(member)), "{} of {members}: {without:?}", drill.name);
                 if ["quorum-loss", "blackout", "split-all", "disaster-restore"].contains(&drill.name.as_str()) {
                     assert_eq!(without.len(), members, "{}", drill.name);
@@ -283,7 +283,8 @@ mod tests {
         };
         let hosts: Vec<HostView> = ["a", "b", "c"].into_iter().zip(&members).map(host).collect();
         let without = |name, nodes| {
-            let Drill { fault, target, .. } = &find(name).expect("built in");
+            let drill: Drill = find(name).expect("built in");
+            let (fault, target, _) = drill.first_fault().expect("a fault");
             let scene =
                 Scene { target, nodes, pods: &[], members: &members, hosts: &hosts, timing: &Timing::native(), snapshot: "" };
             without_quorum(&fault.kind().script(&scene), &members)

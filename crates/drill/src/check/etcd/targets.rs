@@ -132,7 +132,7 @@ pub fn cluster_at_fault(record: &Record, period: Duration) -> ClusterView {
     let inject = record.marks.inject;
     let members = members_between(&record.before.members, &record.samples, inject.minus(period), inject);
     let mut view = ClusterView { members, ..record.before.clone() };
-    if let TargetRole::Lease(lease) = target_role(&record.drill.target) {
+    if let Some(TargetRole::Lease(lease)) = record.drill.target.as_ref().map(target_role) {
         let samples = record.kube.as_ref().map(|kube| kube.samples.as_slice()).unwrap_or_default();
         let held = samples.iter().rev().filter(|sample| sample.at <= inject).find_map(|sample| sample.leases.get(lease));
         match held.map(|held| NodeName::parse(lease_holder(&held.holder))) {

@@ -94,15 +94,15 @@ fn violated_guarantees_fail_the_run() {
     });
     assert_outcome(Fail, "I6", Verdict::Fail, |r| {
         // Only the replaced member may have a new ID.
-        r.drill.fault = ktcw_fault::model::fault::Fault::ReplaceMember {};
-        r.steps[0].fault = Some(r.drill.fault.clone());
+        r.drill.fault = Some(ktcw_fault::model::fault::Fault::ReplaceMember {});
+        r.steps[0].fault = r.drill.fault.clone();
         new_id(r);
     });
     for fault in [ktcw_fault::model::fault::Fault::ReplaceMember {}, ktcw_fault::model::fault::Fault::Restore {}] {
         let target = judged(|r| {
             r.steps[0].chosen.nodes = vec![r.members[2].node.clone()];
-            r.drill.fault = fault.clone();
-            r.steps[0].fault = Some(r.drill.fault.clone());
+            r.drill.fault = Some(fault.clone());
+            r.steps[0].fault = r.drill.fault.clone();
             new_id(r);
         });
         assert!(!not_passed(&target).iter().any(|(id, _)| id == "I6"), "{fault:?}: {:?}", not_passed(&target));

@@ -133,7 +133,7 @@ fn the_host_excuses_only_what_it_can_explain() {
     let period = |from: u64, to: u64| Gap { from: At(from * 1000), to: At(to * 1000) };
     let overloaded = |from, to, waiting_percent, change: fn(&mut Expect)| {
         judged(|r| {
-            r.host.overload = vec![Overload { time: period(from, to), waiting_percent }];
+            r.host.overload = vec![Overload { time: period(from, to), waiting_percent, workers_percent: 0 }];
             change(&mut r.drill.expect);
         })
     };

@@ -31,10 +31,14 @@ fn faults_of_the_api_last_longer_than_the_allowed_gap() {
     let mut seen = 0;
     for drill in built_in().expect("parses") {
         // If every VM is off, the API can only recover after the repair.
-        let Some(gap) = drill.expect.api_gap.as_ref().filter(|_| drill.target != FaultTarget::Everything) else { continue };
+        let Some(gap) = drill.expect.api_gap.as_ref().filter(|_| drill.target != Some(FaultTarget::Everything)) else { continue };
         seen += 1;
         for timing in [Timing { latency_ms: 100, ..Timing::native() }, slow.clone()] {
-            assert!(drill.hold.of(&timing) >= gap.of(&timing), "{}: held for less than {gap}", drill.name);
+            assert!(
+                drill.hold.as_ref().expect("a hold").of(&timing) >= gap.of(&timing),
+                "{}: held for less than {gap}",
+                drill.name
+            );
         }
     }
     assert!(seen >= 3, "{seen}");
@@ -84,7 +88,7 @@ fn the_error_for_a_reserved_name_suggests_another() {
 #[test]
 fn target_names_match_their_serialized_form() {
     for drill in built_in().expect("parses") {
-        assert_eq!(serde_json::to_value(&drill.target).expect("a word"), drill.target.as_str());
+        assert_eq!(serde_json::to_value(&drill.target).expect("a word"), drill.target.as_ref().expect("a target").as_str());
     }
     // No built-in drill uses it.
     assert_eq!(serde_json::to_value(FaultTarget::Minority).expect("a word"), FaultTarget::Minority.as_str());

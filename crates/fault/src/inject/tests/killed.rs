@@ -8,7 +8,8 @@ use crate::catalogue::built_in;
 use crate::inject::repair::{perform_each, undo};
 use crate::journal::JournalLog;
 use crate::kinds::script;
-use crate::model::injector::{InjectError, Leftover, Proof, Scope};
+use crate::model::error::FaultError;
+use crate::model::injector::{Leftover, Proof, Scope};
 use crate::model::script::Script;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -55,12 +56,12 @@ impl FakeProcess {
         *self.points.lock().expect("free")
     }
 
-    fn apply(&self, act: &Act) -> Result<(), String> {
+    fn apply(&self, act: &Act) -> Result<(), FaultError> {
         let mut faults = self.faults.lock().expect("free");
         let node = (*act.nodes().first().expect("an act on a VM")).clone();
         let host = matches!(act, Act::Suspend { .. } | Act::Resume { .. } | Act::CutPower { .. } | Act::PowerOn { .. });
         if !host && ["suspended", "off"].iter().any(|state| faults.contains_key(&(node.clone(), (*state).to_owned()))) {
-            return Err(format!("{node}: no route to host"));
+            return Err(FaultError::ours(format!("{node}: no route to host")));
         }
         let mut set = |what: String, undo: Act| drop(faults.insert((node.clone(), what), undo));
         let own = node.clone();
@@ -87,20 +88,20 @@ impl FakeProcess {
 }
 
 impl Injector for FakeProcess {
-    fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), InjectError>> {
+    fn perform<'a>(&'a self, act: &'a Act) -> BoxFuture<'a, Result<(), FaultError>> {
         async move {
             self.point().await;
-            let done = self.apply(act).map_err(|reason| InjectError::Act { act: act.to_string(), reason });
+            let done = self.apply(act).map_err(|error| error.performing(act));
             self.point().await;
             done
         }
         .boxed()
     }
-    fn prove<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Proof, InjectError>> {
+    fn prove<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Proof, FaultError>> {
         let reason = "not supported".to_owned();
-        async move { Err(InjectError::Look { what: claim.to_string(), reason }) }.boxed()
+        async move { Err(FaultError::ours(reason).checking(claim)) }.boxed()
     }
-    fn arm<'a>(&'a self, acts: &'a [Act], _: Duration) -> BoxFuture<'a, Result<(), InjectError>> {
+    fn arm<'a>(&'a self, acts: &'a [Act], _: Duration) -> BoxFuture<'a, Result<(), FaultError>> {
         async move {
             self.point().await;
             self.armed.lock().expect("free").extend_from_slice(acts);
@@ -109,7 +110,7 @@ impl Injector for FakeProcess {
         }
         .boxed()
     }
-    fn disarm<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<(), InjectError>> {
+    fn disarm<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<(), FaultError>> {
         async move {
             self.point().await;
             self.armed.lock().expect("free").clear();
@@ -119,7 +120,7 @@ impl Injector for FakeProcess {
         .boxed()
     }
     /// A VM that is off or suspended hides all other leftovers.
-    fn leftovers<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, InjectError>> {
+    fn leftovers<'a>(&'a self, _: &'a Scope) -> BoxFuture<'a, Result<Vec<Leftover>, FaultError>> {
         let faults = self.faults.lock().expect("free").clone();
         let silent = |node: &NodeName| ["suspended", "off"].map(|state| (node.clone(), state.to_owned()));
         let seen = |((node, what), undo): (&(NodeName, String), &Act)| {
@@ -129,10 +130,10 @@ impl Injector for FakeProcess {
         let all: Vec<Leftover> = faults.iter().filter_map(seen).collect();
         async move { Ok(all) }.boxed()
     }
-    fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, InjectError>> {
+    fn alarming_logs(&self) -> BoxFuture<'_, Result<Vec<String>, FaultError>> {
         async { Ok(vec![]) }.boxed()
     }
-    fn incarnation<'a>(&'a self, _: &'a NodeName) -> BoxFuture<'a, Result<String, InjectError>> {
+    fn incarnation<'a>(&'a self, _: &'a NodeName) -> BoxFuture<'a, Result<String, FaultError>> {
         async { Ok("one".to_owned()) }.boxed()
     }
 }

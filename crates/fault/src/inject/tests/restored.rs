@@ -1,7 +1,6 @@
 //! Disk space and timeouts for restoring large databases.
 
 use super::*;
-use crate::model::injector::InjectError;
 
 /// The member with the least space counts. An unreachable member is an error.
 #[tokio::test(start_paused = true)]
@@ -14,7 +13,7 @@ async fn restore_space_is_the_minimum_across_members() {
     for answer in [Reply::ok("room\n"), Reply::ok(""), Reply::unreachable(&members[0])] {
         let (vms, _) = self::vms(guests().on("df ", answer));
         let error = vms.restore_space(&members).await.expect_err("unknown");
-        assert!(matches!(&error, InjectError::Look { reason, .. } if reason.contains("controller-0")), "{error}");
+        assert!(error.message.starts_with("cannot check") && error.message.contains("controller-0"), "{error}");
     }
 }
 

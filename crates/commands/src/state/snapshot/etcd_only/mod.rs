@@ -65,7 +65,9 @@ pub(crate) async fn download(context: &DrillContext, path: &Path) -> Result<i64,
             .hint(format!("free disk space there, or ktcw-vm snapshot delete NAME -c {cluster}"))
     })?;
     let revision = there.values().map(|member| member.revision).min().unwrap_or(0);
-    ktcw_fault::kinds::restore::save_snapshot(&context.etcd_cluster, &path.display().to_string()).await.map_err(not_saved)?;
+    ktcw_fault::kinds::restore::save_snapshot(&context.etcd_cluster, &path.display().to_string())
+        .await
+        .map_err(|error| not_saved(error.message))?;
     Ok(revision)
 }
 

@@ -107,7 +107,7 @@ impl ApiServers for Servers {
     }
     /// Each call evicts one pod. More than two pods are protected by a budget and never evicted.
     async fn evict(&self, Drain { node, .. }: &Drain) -> Result<Vec<Remaining>, ApiError> {
-        let remaining = |status: &str| vec![Remaining { status: status.to_owned(), grace_period: None }];
+        let remaining = |status: &str| vec![Remaining { status: status.to_owned(), grace_period: None, refusal: None }];
         let Some(known) = self.0.lock().registered.get(node).copied() else { return Ok(Vec::new()) };
         let refused = ApiError::NotYet { what: "no API".to_owned() };
         if !self.0.vip_answers() {

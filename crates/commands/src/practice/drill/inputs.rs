@@ -1,0 +1,170 @@
+//! Everything that decides what a setup installs: its files, its command with its variables, and the images behind its tags.
+//! If one of them were missed, a drill would test an old release.
+
+use super::manifests::{Source, directories_of, sources};
+use k8s_openapi::api::core::v1::Pod;
+use ktcw_clients::ssh::{Cmd, Guest, GuestError, quote, run_ok};
+use ktcw_drill::file::application::Setup;
+use ktcw_engine::error::OpError;
+use ktcw_engine::error::reason::Reason;
+use ktcw_engine::images::containers::LoadedArchive;
+use ktcw_engine::preflight::resolve::file_digest;
+use ktcw_image::archive::full_name;
+use ktcw_model::input_file;
+use ktcw_model::spec::NodeName;
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use walkdir::WalkDir;
+
+/// Variables that the shell or ktcw-vm sets for the command, or that differ from one terminal to the next.
+const VOLATILE: [&str; 7] = ["_", "PWD", "OLDPWD", "SHLVL", "TERM", "PATH", "KUBECONFIG"];
+
+pub(super) fn digest(of: &impl Serialize) -> Result<String, OpError> {
+    let json = serde_json::to_vec(of).map_err(OpError::failed)?;
+    Ok(ktcw_model::digest::sha256(&json[..]).map_err(OpError::failed)?[..12].to_owned())
+}
+
+/// The relative path and the digest of each manifest and input, of the files below them, and of those that a kustomization builds on.
+pub(super) fn file_digests(setup: &Setup, directory: &Path) -> Result<Vec<(PathBuf, String)>, OpError> {
+    let mut digests = Vec::new();
+    let mut paths: Vec<PathBuf> = setup.manifests.iter().chain(&setup.inputs).cloned().collect();
+    for manifest in &setup.manifests {
+        for source in sources(&directory.join(manifest))? {
+            if let Source::Kustomization(kustomization) = source {
+                paths.extend(directories_of(&kustomization)?);
+            }
+        }
+    }
+    for path in &paths {
+        for entry in WalkDir::new(directory.join(path)).follow_links(true).sort_by_file_name() {
+            let entry = entry.map_err(|error| {
+                let why = error.io_error().map_or_else(|| error.to_string(), ToString::to_string);
+                OpError::usage(format!("setup: {}: {why}", error.path().unwrap_or(path).display())).reason(Reason::NotFound)
+            })?;
+            if entry.file_type().is_file() {
+                digests
+                    .push((entry.path().strip_prefix(directory).unwrap_or(entry.path()).to_owned(), file_digest(entry.path())?));
+            }
+        }
+    }
+    Ok(digests)
+}
+
+/// The digests of those words of the commands that are files in `directory`, such as the script of a client.
+pub(super) fn named_files(commands: &[String], directory: &Path) -> Result<Vec<String>, OpError> {
+    scripts(commands, directory).iter().map(|path| file_digest(path)).collect()
+}
+
+fn scripts(commands: &[String], directory: &Path) -> Vec<PathBuf> {
+    let words = commands.iter().flat_map(|command| command.split(|c: char| c.is_whitespace() || "'\";|&=<()".contains(c)));
+    // Other files may be the command's own output, which changes in every run.
+    let is_source = |path: &PathBuf| {
+        let is_executable = path.metadata().is_ok_and(|file| file.permissions().mode() & 0o111 != 0);
+        let sources = ["py", "sh", "js", "ts", "rb", "go", "jar", "sql", "yaml", "yml"];
+        path.is_file() && (is_executable || path.extension().is_some_and(|ending| sources.iter().any(|source| ending == *source)))
+    };
+    words.map(|word| directory.join(word)).filter(is_source).collect()
+}
+
+/// The same command installs something else in another directory, after a change to its script, or with other variables.
+///
+/// Each language has its own syntax for variables, so any word counts as one: in the command, in its scripts, and in the inputs.
+pub(super) fn command_digest(
+    setup: &Setup,
+    directory: &Path,
+    variable: impl Fn(&str) -> Option<String>,
+) -> Result<String, OpError> {
+    let inputs = setup.inputs.iter().flat_map(|input| WalkDir::new(directory.join(input)).follow_links(true)).flatten();
+    let files = inputs.map(walkdir::DirEntry::into_path).chain(scripts(setup.command.as_slice(), directory));
+    let texts: Vec<String> =
+        files.filter_map(|file| input_file::read_text(&file, 1 << 20).ok()).chain(setup.command.clone()).collect();
+    let words: BTreeSet<&str> =
+        texts.iter().flat_map(|text| text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_')).collect();
+    let variables: Vec<_> =
+        words.into_iter().filter(|word| !VOLATILE.contains(word)).filter_map(|name| Some((name, variable(name)?))).collect();
+    digest(&(
+        setup.command.as_ref().map(|command| (command, directory)),
+        named_files(setup.command.as_slice(), directory)?,
+        variables,
+    ))
+}
+
+/// The tags that these pods have pulled from a registry, each with a node that has it.
+pub(super) fn pulled_tags(pods: &[Pod], archives: &[&LoadedArchive]) -> BTreeMap<String, NodeName> {
+    let is_loaded = |name: &str| archives.iter().flat_map(|archive| &archive.images).any(|image| image.name == name);
+    let mut tags = BTreeMap::new();
+    for spec in pods.iter().filter_map(|pod| pod.spec.as_ref()) {
+        let Some(node) = spec.node_name.as_deref().and_then(|node| NodeName::parse(node).ok()) else { continue };
+        let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+        let names = containers
+            .filter(|it| it.image_pull_policy.as_deref() != Some("Never"))
+            .filter_map(|it| it.image.as_deref().map(full_name));
+        let pulled = names.filter(|name| !name.contains('@') && !name.starts_with("localhost/") && !is_loaded(name));
+        tags.extend(pulled.map(|name| (name, node.clone())));
+    }
+    tags
+}
+
+/// Pulls a tag again if the node has it, with the cluster's mirrors and logins. Returns whether it now means another image.
+pub(super) async fn refresh_tag(guest: &dyn Guest, node: &NodeName, tag: &str, timeout: Duration) -> Result<bool, GuestError> {
+    let script = format!(
+        "set -e\nid() {{ crictl inspecti --quiet {0} | jq -er .status.id; }}\nold=$(id) && [ -n \"$old\" ] || exit 0\n\
+         crictl pull {0} >/dev/null\n[ \"$old\" = \"$(id)\" ] || echo changed\n",
+        quote(tag)
+    );
+    Ok(!run_ok(guest, node, Cmd::script(script, timeout)).await?.stdout_text().is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_setup_follows_only_the_variables_that_it_uses() {
+        let setup: Setup = toml::from_str("command = 'cd $PWD; python3 install.py --set tag=${TAG:-1}'").expect("valid");
+        let directory = tempfile::tempdir().expect("a directory");
+        std::fs::write(directory.path().join("install.py"), "os.environ['CHART']").expect("written");
+        let with =
+            |set: &str| command_digest(&setup, directory.path(), |name| (name == set).then(|| "2".to_owned())).expect("readable");
+        assert_eq!(["TAG", "CHART", "PWD", "EDITOR"].map(|name| with(name) != with("NONE")), [true, true, false, false]);
+    }
+
+    #[test]
+    fn only_a_tag_in_a_registry_can_change() {
+        let images = ["web:1", "db@sha256:0", "localhost/ktcw/pause:1.0"].map(|image| serde_json::json!({ "image": image }));
+        let pod = serde_json::from_value(serde_json::json!({ "spec": { "nodeName": "worker-1", "containers": images } }))
+            .expect("a pod");
+        assert_eq!(pulled_tags(&[pod], &[]), [("docker.io/library/web:1".to_owned(), NodeName::worker(1))].into());
+    }
+
+    #[test]
+    fn a_command_is_another_setup_in_another_directory_or_with_another_script() {
+        let setup: Setup = toml::from_str("command = 'sh install.sh'").expect("valid");
+        let [here, there] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+        let digest_in = |directory: &tempfile::TempDir| command_digest(&setup, directory.path(), |_| None).expect("readable");
+        let first = digest_in(&here);
+        assert!(digest_in(&here) == first && digest_in(&there) != first);
+        std::fs::write(here.path().join("install.sh"), "changed").expect("written");
+        assert_ne!(digest_in(&here), first);
+    }
+
+    #[test]
+    fn only_changes_to_manifests_and_inputs_rebuild_a_setup() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let setup: Setup = toml::from_str("manifests = ['web.yaml']\ninputs = ['chart']").expect("valid");
+        std::fs::create_dir_all(dir.path().join("chart/templates")).expect("created");
+        assert!(file_digests(&setup, dir.path()).expect_err("missing").message.contains("web.yaml: No such file"));
+        let after = |file: &str, text: &str| {
+            std::fs::write(dir.path().join(file), text).expect("written");
+            file_digests(&setup, dir.path()).expect("readable")
+        };
+        let first = after("web.yaml", "a");
+        assert_eq!(after("client.py", "b"), first);
+        assert_ne!(after("web.yaml", "b"), first);
+        assert_eq!(after("web.yaml", "a"), first);
+        assert_ne!(after("chart/templates/service.yaml", ""), first);
+    }
+}

@@ -1,0 +1,105 @@
+//! The progress of one drill's search or sweep. It is saved after each run, so that the same command can continue.
+
+use super::runner::{Purpose, Runner};
+use super::series::{check_watches_application, read_progress, write, write_drill};
+use ktcw_drill::file::drill::Drill;
+use ktcw_drill::search::Search;
+use ktcw_drill::search::draw::Schedule;
+use ktcw_drill::search::summary::{describe, failure_file};
+use ktcw_drill::search::trial::{Control, Stuck, Trial};
+use ktcw_drill::sweep::Cell;
+use ktcw_engine::error::{Kind, OpError};
+use ktcw_engine::records::snapshot::Name;
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+
+/// The content of the file.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Saved {
+    /// Of the drill and the application. When it changes, the results no longer apply.
+    pub digest: String,
+    pub search: Search,
+    /// The schedules of a sweep. Empty for a search, which draws its own.
+    pub cells: Vec<Cell>,
+}
+
+pub struct Progress {
+    pub drill: Drill,
+    /// The drill files of failures go next to it.
+    file: PathBuf,
+    /// `None`: nothing is planned yet.
+    pub(super) saved: Option<Saved>,
+    /// The control run of this call, if it has not passed.
+    pub failed_control: Option<Trial>,
+}
+
+pub(super) fn stuck(why: Stuck) -> OpError {
+    OpError::failed(why).hint("remove the cause; the same command then continues")
+}
+
+/// The error of the last run alone may say that no fault was injected.
+pub(super) fn explain_interruption(error: OpError) -> OpError {
+    match (error.kind, &error.hint) {
+        (Kind::Interrupted, None) => {
+            OpError { message: "interrupted; no fault is active".to_owned(), ..error }.hint("the same command continues")
+        }
+        _ => error,
+    }
+}
+
+impl Progress {
+    /// Reads `file` if it exists. `verb`: the command. Needs no cluster.
+    pub(super) fn open(verb: &str, drill: Drill, file: PathBuf) -> Result<Progress, OpError> {
+        check_watches_application(verb, &drill)?;
+        Ok(Progress { drill, saved: read_progress(&file)?, file, failed_control: None })
+    }
+
+    /// `None`: no schedule has run, so there is nothing to lose.
+    pub(super) fn begun(&self) -> Option<&Saved> {
+        self.saved.as_ref().filter(|saved| !saved.search.tried.is_empty())
+    }
+
+    pub(super) fn has_failures(&self) -> bool {
+        self.saved.iter().flat_map(|saved| &saved.search.tried).any(|tried| !tried.trial.failed.is_empty())
+    }
+
+    /// Does a control run as long as the longest of these schedules, unless one has passed before or there is no schedule.
+    pub(super) async fn ensure_control(
+        &mut self,
+        runner: &mut Runner<'_>,
+        start: &Name,
+        schedules: &[Schedule],
+    ) -> Result<(), OpError> {
+        // A directory that cannot be written should show before the run.
+        self.save()?;
+        if let Some(Saved { search, .. }) = self.saved.as_mut().filter(|saved| saved.search.control.is_none())
+            && let Some(drill) = search.control_drill(&self.drill, schedules)
+        {
+            let report = runner.run_one(&drill, start, search.seed, Purpose::SharedControl).await?;
+            search.control = Control::of(&report);
+            self.failed_control = search.control.is_none().then(|| Trial::of(&report));
+        }
+        self.save()
+    }
+
+    /// Runs a schedule from `start`, saves its result, and writes a drill file if it fails.
+    pub(super) async fn run(&mut self, runner: &mut Runner<'_>, start: &Name, schedule: Schedule) -> Result<(), OpError> {
+        let unplanned = || stuck(Stuck::NoSchedule);
+        let search = &mut self.saved.as_mut().ok_or_else(unplanned)?.search;
+        let (drill, control) = search.drill(&self.drill, &schedule).zip(search.control.as_ref()).ok_or_else(unplanned)?;
+        let steps: String = schedule.steps.iter().map(|step| format!("\n  {}", describe(step))).collect();
+        runner.env.status(&format!("\nschedule {}: {}{steps}", schedule.suffix, schedule.origin));
+        let trial = runner.trial(&drill, start, control).await?;
+        let recorded = search.record(schedule, trial);
+        if let Some(repetition) = search.tried.last().and_then(|tried| search.repetition(&self.drill, tried)) {
+            let file = failure_file(&self.file.with_file_name(""), &repetition);
+            write_drill(&file, &repetition)?;
+            runner.env.status(&format!("FAIL; to repeat it: ktcw-vm drill run {} -c {}", file.display(), runner.env.cluster));
+        }
+        self.save().and(recorded.map_err(stuck))
+    }
+
+    fn save(&self) -> Result<(), OpError> {
+        self.saved.iter().try_for_each(|saved| write(&self.file, &serde_json::to_string(saved).map_err(OpError::failed)?))
+    }
+}

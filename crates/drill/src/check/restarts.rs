@@ -1,0 +1,84 @@
+//! Finds the containers that have ended although no fault has ended them, such as a replica that crashes when it loses its peer.
+
+use crate::check::host::starved;
+use crate::check::result::Check;
+use crate::history::application::ApplicationHistory;
+use crate::history::pods::{Exit, PodState, new_exits};
+use crate::history::record::{Record, StepRecord, injected_acts};
+use ktcw_fault::model::act::Act;
+use ktcw_fault::model::clock::{At, Gap};
+use ktcw_model::event::Verdict;
+use ktcw_model::plural::examples;
+use ktcw_model::spec::NodeName;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::time::Duration;
+
+/// How long a liveness probe takes to fail with Kubernetes' defaults: three attempts, ten seconds apart.
+const LIVENESS: Duration = Duration::from_secs(30);
+
+/// A restart that no fault has caused.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Restart {
+    /// When the API first showed it.
+    pub at: At,
+    pub pod: String,
+    pub exit: Exit,
+    /// The container's last lines. Empty if its kubelet did not answer in time.
+    pub log: Vec<String>,
+}
+
+impl fmt::Display for Restart {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Exit { container, code, reason, .. } = &self.exit;
+        write!(f, "container {container} of {} exited with code {code} ({reason}) at {:.1} s", self.pod, self.at.seconds())
+    }
+}
+
+impl Restart {
+    /// A sentence, and an indented line for each line of the log.
+    pub fn with_log(&self) -> String {
+        self.log.iter().fold(self.to_string(), |text, line| format!("{text}\n    {line}"))
+    }
+}
+
+/// In the order of their times. Leaves out the owners that were down before the first fault.
+pub fn find(record: &Record, application: &ApplicationHistory) -> Vec<Restart> {
+    let (pods, acts) = (record.pod_history(&application.frames), injected_acts(&record.steps));
+    let is_explained = |(at, pod, exit): &(At, &PodState, &Exit)| {
+        let is_on = |nodes: &[NodeName]| nodes.iter().any(|node| node.to_string() == pod.node);
+        let has_ended_it = |act: &Act| match act {
+            // By its liveness probe. It may handle that SIGTERM after the repair.
+            Act::PausePod { pod } => pod.containers.contains(&exit.id) && (exit.was_killed() || exit.code == 0),
+            _ => exit.ended_with_its_node() && is_on(act.powers_off()),
+        };
+        let lets_it_stop = |step: &StepRecord| {
+            step.may_stop_programs() && is_on(&step.chosen.nodes) && (step.inject..=step.repaired).contains(at)
+        };
+        pods.has_ended(std::slice::from_ref(&exit.id))
+            || acts.iter().any(|(_, act)| has_ended_it(act))
+            || record.steps.iter().any(lets_it_stop)
+            || pod.owner.as_deref().is_some_and(|owner| pods.ignored().contains(&owner))
+    };
+    let describe = |(at, pod, exit): (At, &PodState, &Exit)| Restart {
+        at,
+        pod: pod.name.clone(),
+        exit: exit.clone(),
+        log: application.exit_logs.get(&exit.id).cloned().unwrap_or_default(),
+    };
+    new_exits(&application.frames).into_iter().filter(|exit| !is_explained(exit)).map(describe).collect()
+}
+
+/// `None`: the drill sets no limit.
+pub fn check(record: &Record, restarts: &[Restart]) -> Option<Check> {
+    let most = record.drill.recovery.max_restarts?;
+    let verdict = if restarts.len() <= most { Verdict::Pass } else { Verdict::Fail };
+    let seen = if restarts.is_empty() { "none".to_owned() } else { examples(restarts) };
+    let killed = restarts.iter().filter(|restart| restart.exit.was_killed());
+    let excuses: Vec<String> =
+        killed.filter_map(|restart| starved(record, Gap { from: restart.at.minus(LIVENESS), to: restart.at })).collect();
+    let check =
+        Check { expected: Some(format!("≤ {most}")), ..Check::new("restarts", "restarts that no fault caused", verdict, seen) };
+    Some(check.unless_explained(excuses.first().filter(|_| restarts.len() - excuses.len() <= most)))
+}

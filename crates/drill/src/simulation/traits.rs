@@ -1,0 +1,117 @@
+//! The properties and defects that a scenario can give the simulated world.
+
+/// How the world differs from a healthy one. Defects begin with the first fault, unless they say otherwise.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Trait {
+    /// A replica needs 9 s to start, instead of 1 or 2.
+    SlowStart,
+    /// 1 to 4 % of all attempts fail, also without a fault.
+    Noisy,
+    /// One attempt fails, some seconds after the replica is back.
+    OneHiccup,
+    /// Failing attempts take their whole timeout.
+    TimesOut,
+    /// Earlier runs have restarted the replica, so its kubelet waits 20 s.
+    InBackOff,
+    /// Reads from db-1 lack the writes of the last two seconds.
+    ReplicaLags,
+    /// The Service leads all of the client's connections to db-0.
+    StickyService,
+    /// The client keeps its first connection.
+    ConnectionPool,
+    UserScalesDown,
+    /// Each attempt of a probe takes 4 s.
+    SlowProbe,
+    /// A deleted pod stops serving at once, but needs 15 s to disappear.
+    EndsSlowly,
+    /// For 4 s in every 10 s.
+    KeepsHanging,
+    CrashLoop,
+    /// Like `CrashLoop`, but it restarts too quickly for the API to show it as not ready.
+    CrashesUnseen,
+    NeverReplaced,
+    OperatorScalesDown,
+    NeverStarts,
+    /// The API keeps showing the pod as it was before the fault.
+    KubeletIsSilent,
+    ReturnsEmpty,
+    Redirects,
+    LosesItsStream,
+    /// Writes need db-1.
+    NoFailover,
+    WritesOnce,
+    FailsOneInFive,
+    LosesWrites,
+    /// While db-1 runs, a write succeeds only if its disk does.
+    WaitsForItsDisk,
+    /// It flushes right after its answer, so only a disk that lags shows the difference.
+    AnswersBeforeFlush,
+    IgnoresDiskErrors,
+    /// It stays read-only after any trouble with its disk.
+    GivesUpOnItsDisk,
+    UsesEmptyDir,
+    /// Without any fault.
+    ForgetsByItself,
+    /// 20 s after its start, without any fault.
+    DiesByItself,
+    AlreadyBroken,
+    SameNode,
+    FaultHasNoEffect,
+    SecondProofFails,
+    RepairFails,
+    CommandFails,
+    ClientCrashes,
+    /// The node that carries our connections crashes within 12 s of the fault.
+    ControllerCrashes,
+    NoOtherController,
+    /// Our own tool for a probe fails for 9 s.
+    KubectlFails,
+    /// Threads wait for 60 % of the time.
+    HostIsStarved,
+    /// The host stands still for a second during the fault.
+    HostStalls,
+    /// Like `HostIsStarved`, but the application's own workers keep it busy.
+    WorkersAreBusy,
+    /// It never answers again.
+    Livelock,
+    /// Reads from db-1 lack the writes of the last ten seconds.
+    FallsBehind,
+    /// The client's reads name the replicas.
+    NamesReplicas,
+    /// They leave out db-1, which runs but only answers errors.
+    ReplicaRefusesReads,
+    /// A resource of an operator owns the StatefulSet, and the operator has one pod.
+    HasOperator,
+    /// The user's command scales that resource in, and the operator follows six seconds later.
+    UserShrinksResource,
+    /// During the observation. The new replica is still starting at the end of the run.
+    AutoscalerAdds,
+    /// During the observation.
+    AutoscalerRemoves,
+    /// The operator says `Ready=False` for twelve seconds.
+    ResourceIsSlow,
+    ResourceStaysUnready,
+    /// Also before the fault.
+    ResourceWasUnready,
+    /// A rollout of the operator's Deployment takes twelve seconds.
+    RolloutIsSlow,
+    /// Its old pod keeps running.
+    RolloutIsStuck,
+    OperatorDiesDuringFinalReads,
+    /// The operator is away for ten seconds after the control run, and dies with the first fault.
+    OperatorFlickers,
+    /// db-0 exits once when it loses db-1.
+    PeerCrashes,
+    /// One request fails during the user's command.
+    DropsARequest,
+    /// It takes three minutes.
+    CommandIsSlow,
+    /// The shell does not find its program.
+    CommandHasTypo,
+    /// Although all replicas are ready.
+    BudgetBlocks,
+    /// A budget waits for a replica that the cluster cannot schedule.
+    NoRoom,
+    /// Nothing would bring db-1 back.
+    IsBarePod,
+}
