@@ -26,6 +26,7 @@ def read(member):
     try:
         return [int(base64.b64decode(pair["key"])) for pair in call(member, "range", query).get("kvs", [])]
     except ERRORS:
+        # During a fault, the others must still be read. At the end of the run, ktcw-vm fails a member that is left out.
         return None
 
 

@@ -213,6 +213,14 @@ fn qemu_memory_gib(prefix: &str, fields: &[&str], count: usize) -> f64 {
     vms.concat().lines().map(kib).sum::<f64>() / f64::from(1 << 20)
 }
 
+/// In Python. Unlike a plain name, it also works with the programs that gave clients local ports.
+const REDIS_ADDRESS: &str = r#"(os.environ["REDIS_SERVICE_HOST"], int(os.environ["REDIS_SERVICE_PORT"]))"#;
+
+/// The example's client with that address.
+fn portable_redis_client() -> String {
+    include_str!("../../examples/redis/client.py").replace(r#"("redis", 6379)"#, REDIS_ADDRESS)
+}
+
 pub fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);

@@ -17,6 +17,7 @@ use crate::history::failure::Blame;
 use crate::history::record::Record;
 use crate::history::writes::Findings;
 use ktcw_fault::model::clock::At;
+use ktcw_fault::model::error::Cause;
 use ktcw_model::event::Verdict;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -110,11 +111,15 @@ pub fn judge(record: &Record) -> Judgement {
     if record.aborted.is_some() && record.marks.end == At::ZERO {
         checks.clear();
     }
-    // The command may have been what should end the outage, such as a promotion.
-    let failed_command = record.steps.iter().find(|step| step.fault.is_none() && step.failure.is_some());
+    // A failed command may have been what should end the outage, such as a promotion. And a drain may have had no room for its pods.
+    let excuse = record.steps.iter().find(|step| {
+        step.failure
+            .as_ref()
+            .is_some_and(|failure| step.fault.is_none() || failure.cause == Cause::NotApplicable && step.inject != At::ZERO)
+    });
     for check in &mut checks {
         if check.too_slow || check.id == "failures" {
-            *check = check.clone().unless_explained(failed_command.map(|step| format!("{} has failed", step.title)));
+            *check = check.clone().unless_explained(excuse.map(|step| format!("{} has failed", step.title)));
         }
         check.waived |= record.drill.expect.waive.contains(&check.id);
         check.blame = match check.verdict {

@@ -1,6 +1,6 @@
 //! 32 clients in the cluster's network, compared with the last commit that gave them local ports. Both drill the same Redis in turn.
 
-use super::{judged, median};
+use super::{REDIS_ADDRESS, judged, median, portable_redis_client};
 use crate::evidence::Remove;
 use crate::examples::example;
 use crate::rig::{Rig, command, step, timeout_flag, two_vms};
@@ -10,24 +10,22 @@ use serde_json::json;
 use std::path::Path;
 
 const ROUNDS: usize = 3;
-const DRILL: &str =
-    "name = 'clients'\nfault.type = 'pause-pod'\ntarget.pod = 'redis-0'\nhold = '500 ms'\nrecovery.observe = '3 s'
-    client = { command = 'python3 client.py', count = 32 }\nafter_restore = 'python3 clear.py'";
-/// Works with both programs.
-const ADDRESS: &str = r#"(os.environ["REDIS_SERVICE_HOST"], int(os.environ["REDIS_SERVICE_PORT"]))"#;
+/// Only the control run has a fixed length. The check makes it invalid, so that no other run follows.
+const DRILL: &str = "name = 'clients'\nfault.type = 'pause-pod'\ntarget.pod = 'redis-0'\nhold = '10 s'\nrecovery.observe = '3 s'
+    client = { command = 'python3 client.py', count = 32 }\nafter_restore = 'python3 clear.py'\ncheck.command = 'exit 2'";
 
-/// Writes per second of cluster time, and the CPU seconds of the program and its clients.
+/// Writes per second of cluster time, and the CPU seconds of the program and its clients for each write.
 fn measure(program: &str, rig: &Rig, file: &str) -> (f64, f64) {
     // In a PID namespace, `time` also counts the clients that the program has killed without waiting for them.
     let timed = ["--pid", "--fork", "--mount-proc", "bash", "-c", "TIMEFORMAT='%U %S'; time \"$@\"", "bash", program];
     let run = command("unshare", &[&timed[..], &["-c", rig.cluster, "--format=json", "drill", "run", file, "--seed=1"]].concat())
-        .exits(0);
-    let cpu_s = run.err.split_whitespace().rev().take(2).map(|seconds| seconds.parse::<f64>().expect("a time")).sum();
+        .exits(4);
+    let cpu_s: f64 = run.err.split_whitespace().rev().take(2).map(|seconds| seconds.parse::<f64>().expect("a time")).sum();
     let writes = Report::from_json("the output", &run.out).expect("a report").record.application.expect("a history").writes;
     let length = writes.adds.last().expect("a write").sent.since(writes.adds[0].sent);
     let rate = writes.count(Outcome::Ok) as f64 / length.as_secs_f64();
     step(&format!("{program}: {rate:.0} writes a second, {cpu_s:.1} s of CPU time"));
-    (rate, cpu_s)
+    (rate, cpu_s / writes.count(Outcome::Ok) as f64)
 }
 
 #[test]
@@ -41,9 +39,9 @@ fn the_clusters_network_costs_no_more_than_local_ports() {
     rig.kubectl(&format!("apply -f {} -f {}", of_redis("everysec.yaml"), of_redis("redis.yaml")));
     rig.kubectl(&format!("rollout status statefulset/redis {}", timeout_flag(180)));
 
-    let client = std::fs::read_to_string(of_redis("client.py")).expect("the example").replace(r#"("redis", 6379)"#, ADDRESS);
+    let client = portable_redis_client();
     let clear = format!(
-        "import os, socket\nredis = socket.create_connection({ADDRESS})\nredis.sendall(b'DEL values\\r\\n')\nredis.recv(9)"
+        "import os, socket\nredis = socket.create_connection({REDIS_ADDRESS})\nredis.sendall(b'DEL values\\r\\n')\nredis.recv(9)"
     );
     for (name, text) in [("client.py", client.as_str()), ("clear.py", &clear), ("drill.toml", DRILL)] {
         std::fs::write(directory.path().join(name), text).expect("written");
@@ -55,7 +53,7 @@ fn the_clusters_network_costs_no_more_than_local_ports() {
         json!({ "rounds": rounds }),
         &[
             ("the old rate of writes / the new one", median(&rounds.map(|[old, new]| old.0 / new.0)), 1.0, ""),
-            ("CPU time / the old one", median(&rounds.map(|[old, new]| new.1 / old.1)), 1.0, ""),
+            ("CPU time for a write / the old one", median(&rounds.map(|[old, new]| new.1 / old.1)), 1.0, ""),
         ],
     );
 }

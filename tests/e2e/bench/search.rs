@@ -1,8 +1,8 @@
 //! A search and the boot of a worker, compared with the last commit that had only sweeps. Both figures come from the same runs.
 
-use super::{judged, median};
+use super::{judged, median, portable_redis_client};
 use crate::evidence::Remove;
-use crate::examples::{copy_example, example, search};
+use crate::examples::{copy_example, search};
 use crate::rig::{Rig, command, step, two_vms};
 use ktcw_fault::model::time_bounds::{Bound, Timing};
 use serde::Serialize;
@@ -46,7 +46,9 @@ impl Contestant<'_> {
     }
 
     fn sweep(&self, fault: &str) {
-        let (file, out, runs) = (example("redis/always"), self.path(fault), RUNS.to_string());
+        let (file, out, runs) = (self.path("sweep.toml"), self.path(fault), RUNS.to_string());
+        std::fs::write(self.path("client.py"), portable_redis_client()).expect("written");
+        copy_example("redis/always", Path::new(&file), |drill| drill.replace("client.py", &self.path("client.py")));
         self.run(&["drill", "sweep", &file, "--faults", fault, "--out", &out, "--budget", "24h", "--runs", &runs]);
     }
 
@@ -97,7 +99,7 @@ impl Contestant<'_> {
 fn outage_s(report: &Value) -> f64 {
     let checks = report["judgement"]["checks"].as_array().expect("checks");
     let text = checks.iter().find(|check| check["id"] == "gap").and_then(|check| check["seen"].as_str()).expect("a gap");
-    let gap: Bound = text.replace("min", "m +").parse().expect("a duration");
+    let gap: Bound = text.parse().expect("a duration");
     gap.of(&Timing::native()).as_secs_f64()
 }
 

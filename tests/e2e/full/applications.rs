@@ -85,6 +85,15 @@ fn loses_writes_only_if_fast(fast: &str, durable: &str) {
 }
 
 #[test]
+fn a_rollout_drops_requests_only_without_its_hook() {
+    on_a_new_cluster(1, |rig, _| {
+        let reasons = run_expecting(Fail, rig, &example("rollout/abrupt"), &[]).judgement.reasons;
+        assert!(matches!(&reasons[..], [only] if only.starts_with("failures")), "{reasons:?}");
+        run_expecting(Pass, rig, &example("rollout/graceful"), &[]);
+    });
+}
+
+#[test]
 fn nats_loses_writes_only_with_its_default_settings() {
     loses_writes_only_if_fast("nats/default", "nats/always");
 }
@@ -124,16 +133,13 @@ fn postgresql_has_equal_replicas_unless_the_standby_stops_replaying() {
 #[test]
 fn every_fault_of_a_sweep_is_proven_and_repaired() {
     on_a_new_cluster(2, |rig, out| {
-        let cells = sweep(rig, out, &[&example("redis/always")], 14);
+        let cells = sweep(rig, out, &[&example("redis/always")], 16);
         let faults: Vec<&str> = cells.iter().map(|cell| cell["fault"].as_str().expect("a name")).collect();
         assert_eq!(faults, PRESETS.map(|(name, _)| name));
+        let needs_peers = ["partition-peers", "isolate", "partition-in", "partition-out", "partition-groups"];
         for cell in cells {
             // A single replica has no peer.
-            assert_eq!(
-                count(&cell, "pass"),
-                usize::from(cell["fault"] != "partition-peers" && cell["fault"] != "isolate"),
-                "{cell}"
-            );
+            assert_eq!(count(&cell, "pass"), usize::from(!needs_peers.iter().any(|fault| cell["fault"] == *fault)), "{cell}");
         }
     });
 }
@@ -209,13 +215,9 @@ fn a_web_service_is_set_up_once_and_judged_without_code() {
 
         step("without a setup, and killed during the faults");
         rig.killed_at(&["drill", "run", &edited("setup =", "#")], "run the command at 4 s");
-        let faults = || {
-            rig.on(
-                "worker-0",
-                "nft list table inet ktcw_drill | grep drop; grep -r --include cgroup.freeze 1 /sys/fs/cgroup; true",
-            )
-        };
-        assert!(faults().contains("drop") && faults().contains("freeze"));
+        let faults =
+            || rig.on("worker-0", "nft list table inet ktcw_drill | grep drop; grep -s '^State:.T' /proc/*/status; true");
+        assert!(faults().contains("drop") && faults().contains("stopped"));
         eventually("the nodes' timers repair", Duration::from_secs(120), || {
             faults().is_empty() && rig.run(&["drill", "repair"]).code == 0
         });

@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// How many resources above each other are followed. Owner references can form a cycle.
 const MAX_DEPTH: usize = 4;
+/// The field managers of the HorizontalPodAutoscaler and of KEDA.
+const AUTOSCALERS: [&str; 2] = ["kube-controller-manager", "keda"];
 
 /// The string at a JSON pointer, or an empty one.
 pub(super) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
@@ -43,22 +45,35 @@ pub(super) fn is_managed(workload: &Value) -> bool {
     let entries = workload["metadata"]["managedFields"].as_array().into_iter().flatten();
     let mut managers =
         entries.filter(|entry| entry["fieldsV1"]["f:spec"]["f:replicas"].is_object()).map(|entry| text(entry, "/manager"));
-    let is_outsider =
-        |manager: &str| ["kubectl", "helm", "kube-controller-manager", "keda"].iter().any(|name| manager.starts_with(name));
+    let is_outsider = |manager: &str| ["kubectl", "helm"].iter().chain(&AUTOSCALERS).any(|name| manager.starts_with(name));
     references(workload).next().is_some() && !managers.any(is_outsider)
 }
 
-/// The sum of all numbers of replicas in a resource's specification. No standard names them, so these are the usual names.
-pub(super) fn size(spec: &Value) -> usize {
-    let is_size = |key: &str| {
-        ["size", "count", "clustersize", "replicacount", "nodecount"].contains(&key)
-            || ["replicas", "instances", "members", "nodes", "shards"].iter().any(|ending| key.ends_with(ending))
-    };
-    let of_field = |(key, value): (&String, &Value)| match value.as_u64().and_then(|number| u16::try_from(number).ok()) {
-        Some(number) if is_size(&key.to_lowercase()) => number.into(),
-        _ => size(value),
-    };
-    spec.as_object().into_iter().flatten().map(of_field).chain(spec.as_array().into_iter().flatten().map(size)).sum()
+/// Whether an autoscaler has set the size of this workload or resource.
+pub(super) fn is_autoscaled(object: &Value) -> bool {
+    object["metadata"]["managedFields"].as_array().into_iter().flatten().any(|entry| {
+        entry["fieldsV1"]["f:spec"].is_object() && AUTOSCALERS.iter().any(|name| text(entry, "/manager").starts_with(name))
+    })
+}
+
+/// The numbers of replicas in the part of a specification at `path`, by their lowercase paths. No standard names these fields.
+pub(super) fn sizes(part: &Value, path: &str) -> BTreeMap<String, usize> {
+    const USUAL_ENDINGS: [&str; 8] = ["/size", "clustersize", "count", "replicas", "instances", "members", "nodes", "shards"];
+    match part {
+        Value::Object(fields) => {
+            fields.iter().flat_map(|(key, value)| sizes(value, &format!("{path}/{}", key.to_lowercase()))).collect()
+        }
+        Value::Array(items) => {
+            items.iter().enumerate().flat_map(|(index, item)| sizes(item, &format!("{path}/{index}"))).collect()
+        }
+        _ if path.contains("counts/") || USUAL_ENDINGS.iter().any(|ending| path.ends_with(ending)) => part
+            .as_u64()
+            .and_then(|number| u16::try_from(number).ok())
+            .map(|size| (path.to_owned(), size.into()))
+            .into_iter()
+            .collect(),
+        _ => BTreeMap::new(),
+    }
 }
 
 /// The custom resources above some objects. One that has lost its last pod stays known.
@@ -144,6 +159,6 @@ mod tests {
     fn the_size_of_a_resource_has_only_its_numbers_of_replicas() {
         let spec =
             json!({ "instances": 3, "nodeSets": [{ "count": 2 }], "storage": { "size": "1Gi" }, "poolSize": 50, "port": 80 });
-        assert_eq!(size(&spec), 5);
+        assert_eq!(sizes(&spec, ""), [("/instances".to_owned(), 3), ("/nodesets/0/count".to_owned(), 2)].into());
     }
 }

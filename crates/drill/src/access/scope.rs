@@ -1,6 +1,6 @@
 //! Which pods belong to the application, and what they are called in a run's history.
 
-use super::owners::{Resources, condition, is_managed, outdated_pods, size, text};
+use super::owners::{Resources, condition, is_autoscaled, is_managed, outdated_pods, sizes, text};
 use super::pods::{self, WORKLOADS};
 use crate::file::drill::Drill;
 use crate::history::failure::Failure;
@@ -115,7 +115,8 @@ impl Scope {
                     object,
                     (outdated > 0).then(|| format!("has not finished its rollout ({} left)", counted(outdated, "old pod"))),
                 );
-                frame.workloads.insert(name, Workload { replicas, is_managed: is_managed(object) });
+                let is_autoscaled = is_autoscaled(object) || resources.root_of(object).is_some_and(is_autoscaled);
+                frame.workloads.insert(name, Workload { replicas, is_managed: is_managed(object), is_autoscaled });
             }
         }
         for resource in resources.objects.values() {
@@ -125,7 +126,7 @@ impl Scope {
                 resource,
                 condition(resource, &["Ready", "Available"], "False").map(|why| format!("is not ready ({why})")),
             );
-            frame.resources.insert(name, size(&resource["spec"]));
+            frame.resources.insert(name, sizes(&resource["spec"], ""));
         }
         frame
     }

@@ -50,10 +50,7 @@ pub fn failed_step(record: &Record, step: &StepRecord) -> Option<Check> {
     let incomplete = |seen: String| Check::new("schedule", "each step is done", Verdict::Unknown, seen).blaming(Blame::User);
     Some(match failure.cause {
         Cause::Defect => refused_drain(record, step, failure),
-        // An outage from a drain that has no room for its pods is not the application's.
-        Cause::NotApplicable if step.inject != At::ZERO => {
-            incomplete(format!("not applicable: {failure}")).weighing(Weight::Premise)
-        }
+        Cause::NotApplicable if step.inject != At::ZERO => incomplete(format!("not applicable: {failure}")),
         _ => incomplete(failure.to_string()),
     })
 }

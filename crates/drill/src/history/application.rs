@@ -109,7 +109,10 @@ impl ApplicationHistory {
         let (mut absent, others): (Vec<&str>, Vec<&str>) = absent.map(String::as_str).partition(is_a_pod);
         // The others may have been scaled away, or have returned with another name or address.
         let successors = named.iter().filter(|name| !name.is_empty() && !first_replicas.contains(**name)).count();
-        if others.len() > successors + before.len().saturating_sub(after.len()) {
+        let owners: BTreeSet<_> = before.iter().map(|pod| &pod.owner).collect();
+        let size = |pods: &[&PodState], owner: &Option<String>| pods.iter().filter(|pod| pod.owner == *owner).count();
+        let scaled_away: usize = owners.iter().map(|owner| size(&before, owner).saturating_sub(size(&after, owner))).sum();
+        if others.len() > successors + scaled_away {
             absent.extend(others);
         }
         absent

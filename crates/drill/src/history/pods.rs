@@ -20,9 +20,9 @@ pub struct Frame {
     pub pods: Vec<PodState>,
     /// The owners that say how many replicas they want, by names such as `Deployment/web`.
     pub workloads: BTreeMap<String, Workload>,
-    /// The custom resources above the pods, such as `Cluster/db` → the sum of the sizes in their specification.
+    /// The custom resources above the pods, such as `Cluster/db` → the numbers of replicas in their specification, by their paths.
     #[serde(default)]
-    pub resources: BTreeMap<String, usize>,
+    pub resources: BTreeMap<String, BTreeMap<String, usize>>,
     /// A workload or a resource → the topmost resource above it, which is the one that the user edits.
     #[serde(default)]
     pub roots: BTreeMap<String, String>,
@@ -31,11 +31,14 @@ pub struct Frame {
     pub incomplete: BTreeMap<String, String>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Workload {
     pub replicas: usize,
     /// An operator has set `replicas`. Scaling it down is then a reaction of the application, unless the resource has shrunk too.
     pub is_managed: bool,
+    /// An autoscaler has set its size, or that of the resource above it.
+    #[serde(default)]
+    pub is_autoscaled: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -207,11 +210,16 @@ impl<'a> PodHistory<'a> {
     fn scaled_in(&self, owner: &str, frame: &Frame) -> Option<usize> {
         let first = self.frames.first()?;
         let root = first.roots.get(owner).map_or(owner, String::as_str);
-        first.resources.get(root)?.checked_sub(*frame.resources.get(root)?).filter(|fewer| *fewer > 0)
+        let (before, now) = (first.resources.get(root)?, frame.resources.get(root)?);
+        let fewer = before.iter().map(|(field, size)| size.saturating_sub(now.get(field).copied().unwrap_or(0)));
+        Some(fewer.sum::<usize>()).filter(|fewer| *fewer > 0)
     }
 
     /// The replicas of a workload that must be ready. Those that an autoscaler has added may still be starting.
-    fn due(&self, owner: &str, frame: &Frame, replicas: usize) -> usize {
+    fn due(&self, owner: &str, frame: &Frame, &Workload { replicas, is_autoscaled, .. }: &Workload) -> usize {
+        if !is_autoscaled {
+            return replicas;
+        }
         let last_command = self.commands.iter().map(|command| command.to.plus(COMMAND_LAG)).max().unwrap_or_default();
         let since = self.during(Gap { from: last_command.min(frame.at), to: frame.at });
         let sizes = since.iter().filter_map(|frame| Some((frame.workloads.get(owner)?.replicas, frame)));
@@ -220,6 +228,13 @@ impl<'a> PodHistory<'a> {
         let is_due =
             |pod: &&PodState| pod.ready || pod.restarts > 0 || then.pods_of(owner).any(|old| old.active && old.name == pod.name);
         frame.pods_of(owner).filter(|pod| pod.active).filter(is_due).count().max(least).min(replicas)
+    }
+
+    /// Whether a resource waits for a replica that an autoscaler has added. Many operators call it unready meanwhile.
+    fn is_growing(&self, resource: &str, frame: &Frame) -> bool {
+        frame.workloads.iter().any(|(owner, workload)| {
+            frame.roots.get(owner).is_some_and(|root| root == resource) && self.due(owner, frame, workload) < workload.replicas
+        })
     }
 
     fn wanted(&self, owner: &str, frame: &Frame) -> usize {
@@ -232,8 +247,8 @@ impl<'a> PodHistory<'a> {
         let kept = before.unwrap_or(0).saturating_sub(scaled_in.unwrap_or(0));
         match frame.workloads.get(owner) {
             _ if before == Some(0) => 0,
-            Some(workload) if workload.is_managed => self.due(owner, frame, workload.replicas).max(kept),
-            Some(workload) => self.due(owner, frame, workload.replicas),
+            Some(workload) if workload.is_managed => self.due(owner, frame, workload).max(kept),
+            Some(workload) => self.due(owner, frame, workload),
             None if !frame.has(owner) && (scaled_in.is_some() || self.commands.iter().any(was_deleted_by_user)) => 0,
             None => kept,
         }
@@ -276,9 +291,20 @@ impl<'a> PodHistory<'a> {
     /// The same as sentences, followed by the rollouts and resources that are incomplete at any time in `period`.
     pub fn problems(&self, period: Gap) -> Vec<String> {
         let counts = |name: &str| !self.incomplete_before.contains(name) && self.before.get(name) != Some(&0);
-        let incomplete: BTreeMap<_, _> =
-            self.during(period).iter().flat_map(|frame| &frame.incomplete).filter(|(name, _)| counts(name)).collect();
+        let incomplete: BTreeMap<_, _> = self
+            .during(period)
+            .iter()
+            .flat_map(|frame| frame.incomplete.iter().filter(|(name, _)| !self.is_growing(name, frame)))
+            .filter(|(name, _)| counts(name))
+            .collect();
         self.lacking(period).iter().map(Replicas::to_string).chain(incomplete.into_values().cloned()).collect()
+    }
+
+    /// Whether a replica from the start of the run is still shutting down.
+    pub fn has_terminating_replica(&self) -> bool {
+        let (Some(first), Some(last)) = (self.frames.first(), self.frames.last()) else { return false };
+        let mut terminating = last.pods.iter().filter(|pod| !pod.active && pod.owner.is_some() && !pod.containers.is_empty());
+        terminating.any(|pod| first.pods.iter().any(|old| old.active && old.uid == pod.uid))
     }
 
     /// The pods whose containers restart in `period`, in their last state.

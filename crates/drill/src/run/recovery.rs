@@ -72,8 +72,11 @@ impl Phases<'_> {
         }
         let pods_wait = self.wait(load, self.clock.now(), pods_limit + STEADY, pods_are_steady).await;
         load.history().pods_wait = pods_wait;
-        // A replica that joins may disturb the others.
         if probes_wait == Wait::Recovered && pods_wait == Wait::Recovered {
+            // An old pod may drop its connections long after its rollout is complete.
+            let have_left = |history: &ApplicationHistory| !self.record.pod_history(&history.frames).has_terminating_replica();
+            self.wait(load, self.clock.now(), pods_limit, have_left).await;
+            // A replica that joins may disturb the others.
             let rest = ended.plus(limit).since(self.clock.now());
             self.wait(load, self.clock.now(), rest.max(STEADY * 2), probes_are_steady).await;
         }

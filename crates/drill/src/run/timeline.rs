@@ -154,9 +154,9 @@ impl<'a> Timeline<'a> {
         let due = self.phases.clock.now().plus(at.of(self.timing()));
         sleep(at.of(self.timing()) - lead_time).await;
         match action {
-            Action::Fault { .. } if self.has_failed_step() => {}
             Action::Fault { fault, target, hold, is_optional } => {
                 let plan = async || match is_optional {
+                    _ if self.has_failed_step() => Err(FaultError::unhealthy("an earlier step has failed")),
                     true => self.plan_optional(&fault, target.clone(), hold.of(self.timing())).await,
                     false => self.phases.plan_now(&fault, &target, hold.of(self.timing())).await.map(Some),
                 };
@@ -193,10 +193,11 @@ impl<'a> Timeline<'a> {
     }
 
     async fn run_command(&self, title: &str, text: &str, timeout: Option<&Bound>) -> Result<(), Failure> {
-        let earlier_failure = self.steps.borrow().iter().find_map(|step| step.failure.clone());
-        if let Some(failure) = earlier_failure {
+        // A command may rely on the faults before it, as a promotion does.
+        let missing_fault = self.steps.borrow().iter().filter(|step| step.fault.is_some()).find_map(|step| step.failure.clone());
+        if let Some(failure) = missing_fault {
             // It may be meant to undo an earlier command, and the application cannot be expected to recover without it.
-            let has_run_one = self.steps.borrow().iter().any(|step| step.fault.is_none() && step.failure.is_none());
+            let has_run_one = self.steps.borrow().iter().any(|step| step.fault.is_none());
             return if has_run_one { Err(Failure::user(format!("{failure}, so {title} was left out"))) } else { Ok(()) };
         }
         let index = self.add(StepRecord { title: title.to_owned(), inject: self.phases.clock.now(), ..StepRecord::default() });

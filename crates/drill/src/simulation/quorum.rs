@@ -250,7 +250,7 @@ impl Application for Quorum {
         sleep(Duration::from_secs(2)).map(|()| result).boxed()
     }
     fn frame(&self) -> BoxFuture<'_, Result<Frame, Failure>> {
-        let workloads = [("StatefulSet/db".to_owned(), Workload { replicas: 3, is_managed: false })].into();
+        let workloads = [("StatefulSet/db".to_owned(), Workload { replicas: 3, ..Workload::default() })].into();
         let pods = self.all_pods().iter().map(crate::access::pods::state).collect();
         async { Ok(Frame { pods, workloads, ..Frame::default() }) }.boxed()
     }

@@ -30,6 +30,8 @@ const THEN_A_KILL: &str = "hold = '9 s'\nprobe = [{ http = 'http://db/' }]
 then = [{ at = '5 s', fault.type = 'kill-pod', target.pod = 'db-1', hold = '1 s' }]";
 const A_KILL_BETWEEN_COMMANDS: &str = "hold = '1 s'\nprobe = [{ http = 'http://db/' }]
 then = [{ at = '1 s', command = 'stop' }, { at = '5 s', fault.type = 'kill-pod', target.pod = 'db-1', hold = '1 s' }, { at = '6 s', command = 'start' }]";
+const TWO_COMMANDS: &str = "hold = '1 s'\nprobe = [{ http = 'http://db/' }]
+then = [{ at = '1 s', command = 'wait' }, { at = '6 s', command = 'undo' }]";
 const THEN_A_DRAIN: &str = "hold = '9 s'\nprobe = [{ http = 'http://db/' }]
 then = [{ at = '1 s', fault.type = 'drain', target.node = 'worker-1', hold = '1 s' }]";
 
@@ -44,6 +46,7 @@ pub(super) const OWNERS: &[Scenario] = &[
     Scenario(&[HasOperator, OperatorScalesDown, NeverReplaced], &[DELETE], COMMAND, Fail, "has 1 of 2"),
     Scenario(&[HasOperator, AutoscalerRemoves], ANY, SERVICE, Pass, ""),
     Scenario(&[HasOperator, AutoscalerAdds], ANY, SERVICE, Pass, ""),
+    Scenario(&[HasOperator, OperatorAdds], ANY, SERVICE, Fail, "has 2 of 3"),
     Scenario(&[AutoscalerAdds], ANY, SERVICE, Pass, ""),
     Scenario(&[AutoscalerAdds, NeverStarts], RESTARTS, SERVICE, Fail, "has 1 of 2"),
     Scenario(&[HasOperator, OperatorDiesDuringFinalReads], ANY, CLIENT, Fail, "Deployment/operator has 0 of 1"),
@@ -77,6 +80,9 @@ pub(super) const STEPS: &[Scenario] = &[
     Scenario(&[BudgetBlocks], &[DRAIN], SERVICE, Fail, "budget strict keeps db-1"),
     Scenario(&[BudgetBlocks], &[PARTITION], THEN_A_DRAIN, Invalid, "another fault was active"),
     Scenario(&[NoRoom], &[DRAIN], SERVICE, Invalid, "not applicable"),
+    Scenario(&[NoRoom, NeverStarts], &[KILL], THEN_A_DRAIN, Fail, "has 1 of 2"),
+    Scenario(&[NeverStarts, CommandFails], &[KILL], TWO_COMMANDS, Fail, "has 1 of 2"),
+    Scenario(&[NeverStarts, CommandFails], &[KILL], A_KILL_BETWEEN_COMMANDS, Invalid, "the command at 6 s was left out"),
     Scenario(&[IsBarePod], &[DELETE, FORCED], SERVICE, Invalid, "it has no controller"),
     Scenario(&[IsBarePod], &[KILL], SERVICE, Pass, ""),
     Scenario(&[], &[DRAIN, REBOOT, FORCED, ONE_WAY], NO_RESTARTS, Pass, ""),

@@ -112,6 +112,8 @@ pub enum Trait {
     BudgetBlocks,
     /// A budget waits for a replica that the cluster cannot schedule.
     NoRoom,
+    /// The operator asks for a third replica, which never starts.
+    OperatorAdds,
     /// Nothing would bring db-1 back.
     IsBarePod,
 }

@@ -1,7 +1,9 @@
 //! `fault inject`, and faults that must respect a pod's own specification.
 
 use super::{Deployed, busybox, cluster};
-use crate::rig::{Rig, command, command_with, eventually, host_time};
+use crate::full::verdicts::Application;
+use crate::rig::{Rig, command, command_with, eventually, host_time, timeout_flag};
+use ktcw_drill::verdict::DrillOutcome::{Fail, Invalid, Pass};
 use ktcw_engine::error::reason::Reason;
 use serde_json::json;
 use std::time::{Duration, Instant};
@@ -76,6 +78,98 @@ fn a_deleted_pod_gets_its_whole_grace_period() {
     inject(rig, "delete-pod --target pods=app=lingering");
     // The pod ignores SIGTERM, and `fault inject` waits until it is gone. The margin is for the clocks of the VMs.
     assert!(began.elapsed() >= host_time(Duration::from_secs(125)), "the pod was gone after {:?}", began.elapsed());
+}
+
+#[test]
+fn a_paused_pod_fails_a_liveness_probe_that_is_a_command() {
+    let (rig, mut server) = (&cluster(), busybox("echo ok >/tmp/index.html; exec httpd -f -p 8080 -h /tmp"));
+    let command = json!({ "command": ["wget", "-q", "-O", "/dev/null", "http://127.0.0.1:8080/"] });
+    server["livenessProbe"] = json!({ "exec": command, "periodSeconds": 3, "timeoutSeconds": 3, "failureThreshold": 2 });
+    let hung = Deployed::new(rig, "hung", 1, json!({ "containers": [server] }));
+    let restarts = || hung.pods()[0]["status"]["containerStatuses"][0]["restartCount"].clone();
+    assert_eq!(restarts(), 0);
+    let id = inject(rig, "pause-pod --target pods=app=hung");
+    eventually("the kubelet restarts it", Duration::from_secs(60), || restarts() == 1);
+    rig.run(&["fault", "repair", &id]).exits(0);
+}
+
+#[test]
+fn a_one_way_partition_blocks_the_connections_of_one_side() {
+    let rig = &cluster();
+    let application = Application::new(rig, "one-way", 2, "serve");
+    let namespace = &application.namespace;
+    let reaches = |(from, to)| {
+        rig.run(&[
+            "kubectl",
+            "-n",
+            namespace,
+            "exec",
+            from,
+            "--",
+            "sh",
+            "-c",
+            &format!("busybox timeout 3 wget -qO- ${to}_SERVICE_HOST"),
+        ])
+        .code
+            == 0
+    };
+    for (direction, expected) in [("in", [true, false]), ("out", [false, true])] {
+        let target = "node-of=statefulset.kubernetes.io/pod-name=db-0";
+        let id = inject(rig, &format!("partition from=peers direction={direction} -n {namespace} --target {target}"));
+        assert_eq!([("db-0", "DB_1"), ("db-1", "DB_0")].map(reaches), expected, "{direction}");
+        rig.run(&["fault", "repair", &id]).exits(0);
+    }
+}
+
+#[test]
+fn a_pod_that_is_deleted_by_force_runs_beside_its_successor() {
+    let rig = &cluster();
+    let spec = json!({ "containers": [busybox("exec sleep 7777")], "nodeName": "worker-0", "terminationGracePeriodSeconds": 60 });
+    rig.apply(&super::workload("StatefulSet", "twin", 1, spec).to_string());
+    rig.kubectl(&format!("rollout status statefulset/twin {}", timeout_flag(120)));
+    inject(rig, "delete-pod force=true --target pod=twin-0");
+    eventually("both run", Duration::from_secs(40), || rig.on("worker-0", "pgrep -cfx 'sleep 7777' || true") == "2");
+    rig.kubectl("delete statefulset twin --wait=false");
+}
+
+#[test]
+fn a_reboot_ends_pods_gracefully_and_spares_a_pod_without_a_controller() {
+    let (rig, mut server) = (&cluster(), busybox("trap 'sleep 3; echo clean >/host/ended; exit' TERM; httpd -f -p 8080 & wait"));
+    rig.apply(&json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "name": "bare" }, "spec": { "nodeName": "worker-0", "containers": [server] } }).to_string());
+    rig.kubectl(&format!("wait --for=condition=Ready pod/bare {}", timeout_flag(120)));
+    for (fault, target) in [("reboot", "node=worker-0"), ("delete-pod", "pod=bare")] {
+        rig.run(&["fault", "inject", fault, "--target", target]).exits(2).mentions("default/bare");
+    }
+    rig.kubectl("delete pod bare");
+
+    server["volumeMounts"] = json!([{ "name": "host", "mountPath": "/host" }]);
+    let (volumes, only) =
+        (json!([{ "name": "host", "hostPath": { "path": "/var/tmp" } }]), json!({ "kubernetes.io/hostname": "worker-0" }));
+    let spec = json!({ "containers": [server], "volumes": volumes, "nodeSelector": only, "terminationGracePeriodSeconds": 30 });
+    let (_graceful, application) = (Deployed::new(rig, "graceful", 1, spec), Application::new(rig, "reboot", 2, "serve"));
+    let drill = "fault.type = 'reboot'\ntarget.node = 'worker-0'\nhold = '1 s'\nprobe = [{ http = 'http://db/' }]
+        other_namespaces = ['default']\nrecovery = { observe = '4 s', max_restarts = 0 }";
+    application.gets(Pass, drill);
+    assert_eq!(rig.on("worker-0", "cat /var/tmp/ended && rm /var/tmp/ended"), "clean");
+}
+
+#[test]
+fn a_budget_that_always_blocks_fails_a_drain_but_a_lack_of_room_does_not() {
+    let rig = &cluster();
+    let terms = json!([{ "matchExpressions": [{ "key": "kubernetes.io/hostname", "operator": "In", "values": ["worker-0"] }] }]);
+    let pinned = json!({ "nodeAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": terms } } });
+    let application = Application::placed(rig, "budget", 2, "serve", pinned);
+    let drill = "fault.type = 'drain'\ntarget.node-of = 'app=db'\nhold = '1 s'\nprobe = [{ http = 'http://db/' }]";
+    let reason = |verdict| application.gets(verdict, drill).judgement.reasons.concat();
+    application.kubectl("create poddisruptionbudget strict --selector app=db --min-available 2");
+    assert!(reason(Fail).contains("(PodDisruptionBudget strict), although all replicas are ready"));
+    application.kubectl("create poddisruptionbudget one --selector app=db --min-available 1");
+    let refused = &application.gets(Fail, drill).record.steps[0];
+    assert!(refused.injected.since(refused.inject) < Duration::from_secs(60), "two budgets are a permanent refusal");
+    application.kubectl("delete poddisruptionbudget strict");
+    assert!(reason(Invalid).contains("not applicable"));
+    application.kubectl("delete poddisruptionbudget one");
+    application.gets(Pass, drill);
 }
 
 #[test]

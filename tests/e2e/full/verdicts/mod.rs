@@ -97,7 +97,7 @@ impl<'a> Application<'a> {
         )
     }
 
-    fn placed(rig: &'a Rig, name: &str, replicas: u8, script: &str, affinity: Value) -> Application<'a> {
+    pub fn placed(rig: &'a Rig, name: &str, replicas: u8, script: &str, affinity: Value) -> Application<'a> {
         let namespace = format!("{name}-{}", std::process::id());
         let object = |version: &str, kind: &str, name: &str, spec: Value| json!({ "apiVersion": version, "kind": kind, "metadata": { "name": name, "namespace": namespace }, "spec": spec });
         let ports = json!([{ "name": "http", "port": 80, "targetPort": 8080 }, { "name": "other", "port": 6443 }]);

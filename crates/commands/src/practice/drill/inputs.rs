@@ -13,7 +13,7 @@ use ktcw_image::archive::full_name;
 use ktcw_model::input_file;
 use ktcw_model::spec::NodeName;
 use serde::Serialize;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -92,18 +92,17 @@ pub(super) fn command_digest(
     ))
 }
 
-/// The tags that these pods have pulled from a registry, each with a node that has it.
-pub(super) fn pulled_tags(pods: &[Pod], archives: &[&LoadedArchive]) -> BTreeMap<String, NodeName> {
+/// The tags that these pods have pulled from a registry.
+pub(super) fn pulled_tags(pods: &[Pod], archives: &[&LoadedArchive]) -> BTreeSet<String> {
     let is_loaded = |name: &str| archives.iter().flat_map(|archive| &archive.images).any(|image| image.name == name);
-    let mut tags = BTreeMap::new();
+    let mut tags = BTreeSet::new();
     for spec in pods.iter().filter_map(|pod| pod.spec.as_ref()) {
-        let Some(node) = spec.node_name.as_deref().and_then(|node| NodeName::parse(node).ok()) else { continue };
         let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
         let names = containers
             .filter(|it| it.image_pull_policy.as_deref() != Some("Never"))
             .filter_map(|it| it.image.as_deref().map(full_name));
         let pulled = names.filter(|name| !name.contains('@') && !name.starts_with("localhost/") && !is_loaded(name));
-        tags.extend(pulled.map(|name| (name, node.clone())));
+        tags.extend(pulled);
     }
     tags
 }
@@ -135,9 +134,8 @@ mod tests {
     #[test]
     fn only_a_tag_in_a_registry_can_change() {
         let images = ["web:1", "db@sha256:0", "localhost/ktcw/pause:1.0"].map(|image| serde_json::json!({ "image": image }));
-        let pod = serde_json::from_value(serde_json::json!({ "spec": { "nodeName": "worker-1", "containers": images } }))
-            .expect("a pod");
-        assert_eq!(pulled_tags(&[pod], &[]), [("docker.io/library/web:1".to_owned(), NodeName::worker(1))].into());
+        let pod = serde_json::from_value(serde_json::json!({ "spec": { "containers": images } })).expect("a pod");
+        assert_eq!(pulled_tags(&[pod], &[]), ["docker.io/library/web:1".to_owned()].into());
     }
 
     #[test]

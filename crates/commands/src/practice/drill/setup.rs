@@ -10,7 +10,7 @@ use super::inputs::{command_digest, digest, file_digests, pulled_tags, refresh_t
 use super::install::install;
 use super::manifests::check_syntax;
 use super::runner::Runner;
-use futures::future::{join_all, try_join_all};
+use futures::future::try_join_all;
 use jiff::{Timestamp, Unit};
 use ktcw_clients::kube::{ImageSet, retry_read};
 use ktcw_clients::ssh::{Cmd, run_ok};
@@ -34,6 +34,7 @@ use ktcw_engine::snapshot::restore::{may_restore, restore_record};
 use ktcw_engine::snapshot::save::{SaveRequest, save_opened};
 use ktcw_fault::model::injector::{Injector as _, Scope};
 use ktcw_fault::model::time_bounds::Timing;
+use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -111,11 +112,12 @@ impl Runner<'_> {
             self.snapshots.current = None;
             self.interruptible(self.install(drill, setup, &images)).await?;
             // A node may have had an older image under the same tag before the setup.
-            let outdated = self.interruptible(self.changed_tags(setup, &archives)).await?;
+            let mut outdated = self.interruptible(self.changed_tags(setup, &archives)).await?;
+            outdated.retain(|_, is_certain| *is_certain);
             if !outdated.is_empty() {
                 self.restore(&base).await?;
                 self.snapshots.current = None;
-                self.interruptible(self.refresh_everywhere(setup, &outdated)).await?;
+                self.interruptible(try_join_all(outdated.keys().map(|tag| self.refresh_everywhere(setup, tag)))).await?;
                 self.interruptible(self.install(drill, setup, &images)).await?;
             }
             let note = format!("drill {} starts here", drill.name);
@@ -146,33 +148,28 @@ impl Runner<'_> {
         Ok(true)
     }
 
-    /// The tags of the cluster's pods that have been pushed again since their nodes pulled them. Reports those that it cannot check.
-    async fn changed_tags(&self, setup: &Setup, archives: &[&LoadedArchive]) -> Result<Vec<String>, OpError> {
-        let DrillContext { vms, kube, .. } = &self.context()?;
-        let tags = pulled_tags(&retry_read(|| kube.fresh.pods("")).await.map_err(OpError::failed)?, archives);
-        let answers =
-            join_all(tags.iter().map(|(tag, node)| refresh_tag(&*vms.guest, node, tag, setup.timeout.of(&Timing::native()))))
-                .await;
-        let mut changed = Vec::new();
-        for (tag, answer) in tags.into_keys().zip(answers) {
-            match answer {
-                Ok(false) => {}
-                Ok(true) => {
-                    self.env.status(&format!("setup: {tag} has been pushed again, so the setup runs again"));
-                    changed.push(tag);
+    /// The tags of the cluster's pods that may have been pushed again → whether that is certain.
+    async fn changed_tags(&self, setup: &Setup, archives: &[&LoadedArchive]) -> Result<BTreeMap<String, bool>, OpError> {
+        let DrillContext { kube, .. } = &self.context()?;
+        let mut changed = BTreeMap::new();
+        for tag in pulled_tags(&retry_read(|| kube.fresh.pods("")).await.map_err(OpError::failed)?, archives) {
+            let answer = self.refresh_everywhere(setup, &tag).await;
+            match &answer {
+                Ok(false) => continue,
+                Ok(true) => self.env.status(&format!("setup: {tag} has been pushed again, so the setup runs again")),
+                Err(error) => {
+                    self.env.status(&format!("setup: cannot be reused, because {tag} could not be checked: {}", error.message))
                 }
-                Err(error) => self.env.status(&format!("setup: could not check whether {tag} has been pushed again: {error}")),
             }
+            changed.insert(tag, answer.is_ok());
         }
         Ok(changed)
     }
 
-    async fn refresh_everywhere(&self, setup: &Setup, tags: &[String]) -> Result<(), OpError> {
+    /// Returns whether any node had another image under this tag.
+    async fn refresh_everywhere(&self, setup: &Setup, tag: &str) -> Result<bool, OpError> {
         let (DrillContext { vms, plan, .. }, timeout) = (&self.context()?, setup.timeout.of(&Timing::native()));
-        for tag in tags {
-            try_join_all(plan.kubelets().map(|node| refresh_tag(&*vms.guest, &node.name, tag, timeout))).await?;
-        }
-        Ok(())
+        Ok(try_join_all(plan.kubelets().map(|node| refresh_tag(&*vms.guest, &node.name, tag, timeout))).await?.contains(&true))
     }
 
     fn read_image(&self, drill: &Drill, image: &str, loaded: &[LoadedArchive]) -> Result<LoadedArchive, OpError> {

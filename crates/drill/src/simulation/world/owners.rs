@@ -41,10 +41,15 @@ impl World {
         let (replicas, manager) = match scaled_in_by {
             Some(manager) => (1, manager),
             None if self.suffers_after(state, Trait::AutoscalerAdds, 12) => (3, "kube-controller-manager"),
+            None if self.suffers_after(state, Trait::OperatorAdds, 4) => (3, "operator"),
             None => (2, "operator"),
         };
         if !self.has(Trait::HasOperator) {
-            let workloads = [("StatefulSet/db".to_owned(), Workload { replicas, is_managed: false })].into();
+            let workloads = [(
+                "StatefulSet/db".to_owned(),
+                Workload { replicas, is_managed: false, is_autoscaled: manager == "kube-controller-manager" },
+            )]
+            .into();
             return Frame { pods, workloads, ..Frame::default() };
         }
         let briefly = |it| self.suffers(state, it) && !self.suffers_after(state, it, 12);
@@ -60,6 +65,7 @@ impl World {
 
         let is_unready = briefly(Trait::ResourceIsSlow)
             || self.suffers(state, Trait::ResourceStaysUnready)
+            || self.suffers_after(state, Trait::AutoscalerAdds, 12)
             || self.has(Trait::ResourceWasUnready);
         let status = json!({ "conditions": [{ "type": "Ready", "status": if is_unready { "False" } else { "True" } }] });
         let spec = json!({ "instances": if self.has(Trait::UserShrinksResource) && state.command != NEVER { 1 } else { 2 } });

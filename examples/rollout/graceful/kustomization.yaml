@@ -1,0 +1,8 @@
+# The same service. Its hook delays SIGTERM until the pod has left the Service and answered its last requests.
+resources: [../abrupt]
+patches:
+  - target: {kind: Deployment, name: web}
+    patch: |
+      - op: add
+        path: /spec/template/spec/containers/0/lifecycle
+        value: {preStop: {sleep: {seconds: 10}}}
