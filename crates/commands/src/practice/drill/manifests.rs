@@ -4,7 +4,7 @@ use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
 use ktcw_model::input_file;
 use serde::Deserialize;
-use serde_saphyr::DuplicateKeyPolicy;
+use serde_saphyr::{DuplicateKeyPolicy, NonFiniteFloatPolicy};
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -124,9 +124,14 @@ fn syntax_problem(text: &str) -> Option<String> {
         api_version: Option<String>,
         kind: Option<String>,
     }
-    // kubectl accepts a stream of JSON objects, repeated keys, and files of any size.
+    // kubectl accepts a stream of JSON objects, repeated keys, files of any size, and a commit ID that looks like a huge number.
     let as_json: Result<Vec<Option<Head>>, _> = serde_json::Deserializer::from_str(text).into_iter().collect();
-    let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::FirstWins, budget: None, with_snippet: false };
+    let options = serde_saphyr::options! {
+        duplicate_keys: DuplicateKeyPolicy::FirstWins,
+        non_finite_float_policy: NonFiniteFloatPolicy::AsString,
+        budget: None,
+        with_snippet: false,
+    };
     match as_json.or_else(|_| serde_saphyr::from_multiple_with_options(text, options)) {
         Ok(objects) => {
             let index = objects.iter().flatten().position(|head| head.api_version.is_none() || head.kind.is_none())?;
@@ -210,7 +215,7 @@ mod tests {
     fn a_manifest_is_refused_only_if_kubectl_would_refuse_it() {
         let (yaml, json) = ("apiVersion: v1\nkind: Pod\n", r#"{"apiVersion": "v1", "kind": "Pod"}"#);
         for good in
-            [String::new(), format!("---\n# none\n---\n{yaml}---\n{yaml}spec: {{a: &b =, a: *b, 1: .inf}}"), json.repeat(2)]
+            [String::new(), format!("---\n# none\n---\n{yaml}---\n{yaml}spec: {{a: &b =, a: *b, 1: 81e7354}}"), json.repeat(2)]
         {
             assert_eq!(syntax_problem(&good), None, "{good}");
         }
