@@ -23,7 +23,7 @@ fn ctrl_c_and_timers_undo_a_fault() {
         let (log, options) = (MemoryLog::default(), options(&cluster));
         let cancel = options.cancel.clone();
         let mut long = drill("isolate-leader");
-        long.hold = "60 s".parse().expect("a bound");
+        long.hold = Some("60 s".parse().expect("a bound"));
         let interrupter = async {
             await_fault(&native, true).await;
             cancel.cancel();
@@ -36,7 +36,7 @@ fn ctrl_c_and_timers_undo_a_fault() {
         let node = etcd_cluster.members[0].node.clone();
         let undo = [Act::Uncut { node: node.clone() }];
         let rules = match ktcw_fault::kinds::script(
-            &drill("isolate-leader").fault,
+            &drill("isolate-leader").fault.expect("a fault"),
             std::slice::from_ref(&node),
             &etcd_cluster.nodes(),
             &etcd_cluster.environment.timing,
