@@ -299,7 +299,8 @@ impl<'a> Conversation<'a> {
         }
         let mut reply: Reply = serde_json::from_slice(&line).map_err(|error| {
             let printed = format!("{}\n{error}", String::from_utf8_lossy(&line).trim_end());
-            Failure::user("it printed a line that is no answer").with_output(printed.as_bytes())
+            Failure::user(r#"it printed a line that is no answer; expected JSON such as {"id": 1, "result": "ok"}"#)
+                .with_output(printed.as_bytes())
         })?;
         match self.requests.get_mut(reply.id).map(|request| std::mem::replace(request, Request::Answered)) {
             None | Some(Request::Answered) => return Err(Failure::user(format!("no request with the id {} is open", reply.id))),

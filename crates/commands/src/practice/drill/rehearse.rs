@@ -61,7 +61,8 @@ async fn try_each(connection: &Connection<'_>, on_answer: OnAnswer<'_>) -> Resul
         true => Err(Failure::user("not tried, because the read has reached only servers outside the cluster")),
         false => Ok(()),
     };
-    let values = rehearsal::rehearse(access.clone(), drill, timing, unused_value, check_server, on_answer).await;
+    let values =
+        rehearsal::rehearse(access.clone(), drill, timing, unused_value, check_server, &|text| env.status(text), on_answer).await;
     if let Some(check) = &drill.check {
         let input = values.iter().map(|value| format!("{value}\n")).collect();
         on_answer("check", shown(access.shell.check(&check.command, input, check.timeout.of(timing)).await));

@@ -9,7 +9,7 @@ use crate::workload::application::Watch;
 use crate::workload::world::Application;
 use ktcw_fault::model::clock::{Clock, human};
 use ktcw_fault::model::time_bounds::Timing;
-use ktcw_model::cluster_time::{Instant, sleep};
+use ktcw_model::cluster_time::{self, Instant, sleep};
 use ktcw_model::plural::counted;
 use ktcw_model::sanitize::one_line;
 use std::sync::{Arc, Mutex};
@@ -26,6 +26,7 @@ pub async fn rehearse(
     timing: &Timing,
     fallback_value: u64,
     check_server: impl Fn() -> Result<(), Failure>,
+    on_wait: &dyn Fn(&str),
     on_answer: OnAnswer<'_>,
 ) -> Vec<u64> {
     let (Some(client), mut values) = (&drill.client, Vec::new()) else { return Vec::new() };
@@ -59,7 +60,7 @@ pub async fn rehearse(
     on_answer(&format!("client: add {value}"), added.as_ref().map(|_| "acknowledged".to_owned()).map_err(Failure::clone));
     if added.is_ok() {
         values.push(value);
-        on_answer("client: read", copy.await_value(value).await);
+        on_answer("client: read", copy.await_value(value, on_wait).await);
     }
     values
 }
@@ -88,14 +89,22 @@ impl Conversation<'_> {
     }
 
     /// Replicas get their usual time to catch up.
-    async fn await_value(&mut self, value: u64) -> Result<String, Failure> {
+    async fn await_value(&mut self, value: u64, on_wait: &dyn Fn(&str)) -> Result<String, Failure> {
         let (began, settle) = (Instant::now(), self.client.settle.of(&self.watch.timing));
+        let mut notice =
+            Some(format!("waiting up to {} (client.settle) until a read has the value {value}", cluster_time::describe(settle)));
         loop {
             let replicas = self.read_once(settle).await?;
             if replicas.values().all(|values| values.iter().filter(|it| **it == value).count() == 1) {
                 return Ok(describe(&replicas));
             } else if began.elapsed() >= settle {
-                return Err(Failure::application(format!("expected {value} exactly once, but got {}", describe(&replicas))));
+                return Err(Failure::application(format!(
+                    "the acknowledged value {value} is missing or duplicated among {}",
+                    describe(&replicas)
+                )));
+            }
+            if let Some(notice) = notice.take() {
+                on_wait(&notice);
             }
             sleep(Duration::from_millis(500)).await;
         }
