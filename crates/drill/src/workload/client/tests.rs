@@ -65,7 +65,7 @@ async fn many_clients_pause_longer_after_a_failed_write() {
 async fn a_client_that_misbehaves_is_the_users_problem() {
     let cases: [(&[&str], &str); 5] = [
         (&[], "it exited"),
-        (&["hello\n"], "no answer\n    hello"),
+        (&["hello\n"], "no answer; expected JSON such as {\"id\": 1, \"result\": \"ok\"}\n    hello"),
         (&[ADDED, ADDED], "no request with the id 1"),
         (&[ADDED], "did not answer the final read"),
         (&[ADDED, "{\"id\": 2, \"result\": \"ok\"}\n"], "either values or replicas"),
