@@ -55,7 +55,7 @@ pub fn failed_step(record: &Record, step: &StepRecord) -> Option<Check> {
     })
 }
 
-/// Nobody could maintain the nodes under such an application.
+/// An application that blocks a drain fails, because it prevents the maintenance of its nodes.
 fn refused_drain(record: &Record, step: &StepRecord, failure: &FaultError) -> Check {
     let (check, time) =
         (Check::new("drain", "the pods can be evicted", Verdict::Fail, failure), Gap { from: step.inject, to: step.injected });

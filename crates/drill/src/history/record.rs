@@ -95,7 +95,7 @@ pub struct StepRecord {
     /// The acts of its repair that have cut a node's power, and when they were done.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub power_cycles: Vec<(At, Act)>,
-    /// Why the step could not be done. No further step begins then, but the application must still recover.
+    /// Why the step could not be done. No further fault begins then, but the application must still recover.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<FaultError>,
 }
