@@ -43,6 +43,8 @@ pub fn options(cluster: &Cluster) -> Options {
         is_control: false,
         is_shared: false,
         healthy: Default::default(),
+        earlier_writes: Vec::new(),
+        may_have_leftovers: true,
         control: Vec::new(),
         contention: ktcw_drill::workload::host::of_this_computer(Vec::new()),
         progress: Arc::new(|_, text| {

@@ -3,14 +3,14 @@
 
 use crate::evidence::Remove;
 use crate::examples::{example, run_expecting, search_until_it_fails};
-use crate::rig::{Rig, two_vms};
+use crate::rig::{Rig, TWO_VMS};
 use ktcw_drill::verdict::DrillOutcome;
 
 #[test]
 fn redis_loses_data_only_if_it_flushes_once_a_second() {
     let (rig, directory) = (Rig::native("redis"), tempfile::tempdir().expect("a directory"));
     let _guard = Remove(&rig);
-    rig.up(&two_vms()).exits(0);
+    rig.up(&TWO_VMS).exits(0);
     run_expecting(DrillOutcome::Pass, &rig, &example("redis/always"), &[]);
     rig.run(&["drill", "try", &example("redis/always")]).exits(0).mentions("acknowledged");
 

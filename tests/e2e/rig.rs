@@ -93,11 +93,8 @@ pub fn mode() -> String {
     std::env::var("KTCW_E2E_MODE").expect("started by setup/e2e.sh")
 }
 
-/// Options of `up` for tests that mostly wait in cluster time. Each VM has a core to itself, so a small time dilation is enough.
-pub fn two_vms() -> Vec<&'static str> {
-    let dilation: &[&str] = if mode() == "tcg" { &["--time-dilation", "4"] } else { &[] };
-    [&["--etcd", "1", "--workers", "1"], dilation].concat()
-}
+/// Options of `up` for tests that mostly wait in cluster time. This size gets the smallest time dilation.
+pub const TWO_VMS: [&str; 4] = ["--etcd", "1", "--workers", "1"];
 
 /// Whether the running suite has this name: `e2e`, `full`, `bench` …
 pub fn suite_is(name: &str) -> bool {

@@ -35,10 +35,11 @@
   <cpu mode='custom' match='exact' check='none'>
     <model fallback='forbid'>{{ model }}</model>
   </cpu>
-{%- when Cpu::NamedWithout(model, feature) %}
+{%- when Cpu::Modified { model, removed, added } %}
   <cpu mode='custom' match='exact' check='none'>
     <model fallback='forbid'>{{ model }}</model>
-    <feature policy='disable' name='{{ feature }}'/>
+    <feature policy='disable' name='{{ removed }}'/>
+    <feature policy='require' name='{{ added }}'/>
   </cpu>
 {%- endmatch %}
   <clock offset='utc'>

@@ -163,6 +163,8 @@ pub fn options(progress: impl Fn(Stage) + Send + Sync + 'static) -> Options {
         is_control: false,
         is_shared: false,
         healthy: Default::default(),
+        earlier_writes: Vec::new(),
+        may_have_leftovers: true,
         control: Vec::new(),
         contention: Arc::new(|| (0, 0)),
         progress: Arc::new(move |stage, _| progress(stage)),

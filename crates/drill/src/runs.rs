@@ -40,6 +40,8 @@ pub fn options(context: &DrillContext, drill: &Drill, seed: u64, cancel: &Cancel
         is_control: false,
         is_shared: false,
         healthy: Default::default(),
+        earlier_writes: Vec::new(),
+        may_have_leftovers: true,
         control: Vec::new(),
         contention: crate::workload::host::of_this_computer(
             context.plan.workers().map(|node| node.domain.name.clone()).collect(),

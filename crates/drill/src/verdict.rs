@@ -17,7 +17,6 @@ use crate::history::failure::Blame;
 use crate::history::record::Record;
 use crate::history::writes::Findings;
 use ktcw_fault::model::clock::At;
-use ktcw_fault::model::error::Cause;
 use ktcw_model::event::Verdict;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -113,9 +112,7 @@ pub fn judge(record: &Record) -> Judgement {
     }
     // A failed command may have been what should end the outage, such as a promotion. And a drain may have had no room for its pods.
     let excuse = record.steps.iter().find(|step| {
-        step.failure
-            .as_ref()
-            .is_some_and(|failure| step.fault.is_none() || failure.cause == Cause::NotApplicable && step.inject != At::ZERO)
+        step.fault.is_none() && step.failure.is_some() || step.not_applicable().is_some() && step.inject != At::ZERO
     });
     for check in &mut checks {
         if check.too_slow || check.id == "failures" {

@@ -1,8 +1,8 @@
 //! Refuses faults whose repair could not give the user's work back.
 
-use crate::model::disk::FilledDisk;
+use crate::kinds::Removal;
 use crate::model::error::FaultError;
-use crate::model::fault::{Fault, Process, Sides};
+use crate::model::fault::Fault;
 use crate::model::target::Chosen;
 use crate::model::time_bounds::Timing;
 use k8s_openapi::api::core::v1::Pod;
@@ -13,37 +13,20 @@ use std::time::Duration;
 /// The taint of a node whose kubelet no longer reports.
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 
-/// Which pods of its nodes a fault removes.
-#[derive(Debug, Clone, Copy)]
-enum Removal {
-    Targets,
-    All,
-    /// Those that do not tolerate an unreachable node for this long.
-    Impatient(Duration),
-}
-
 impl Removal {
     fn of(fault: &Fault, hold: Duration) -> Option<Removal> {
-        let silences_kubelet = fault.process() == Some(Process::Kubelet)
-            || matches!(
-                fault,
-                Fault::PowerOff { .. } | Fault::Freeze {} | Fault::Partition { from: Sides::Api | Sides::PeersAndApi, .. }
-            );
-        match fault {
-            Fault::DeletePod { .. } => Some(Removal::Targets),
-            Fault::Drain {} | Fault::Reboot {} | Fault::FillDisk { disk: FilledDisk::System } => Some(Removal::All),
-            // The taint comes after the grace period, but also stays until the node has booted, so the whole hold counts.
-            _ => {
-                (silences_kubelet && hold >= Duration::from_millis(Timing::native().grace_ms)).then_some(Removal::Impatient(hold))
-            }
-        }
+        // The taint comes after the grace period, but also stays until the node has booted, so the whole hold counts.
+        fault
+            .kind()
+            .removal()
+            .filter(|removal| *removal != Removal::Impatient || hold >= Duration::from_millis(Timing::native().grace_ms))
     }
 
-    fn loses(self, pod: &Pod, chosen: &Chosen) -> bool {
+    fn loses(self, pod: &Pod, chosen: &Chosen, hold: Duration) -> bool {
         let is_removed = match self {
             Removal::Targets => chosen.pods.iter().any(|target| pod.metadata.uid.as_ref() == Some(&target.uid)),
             Removal::All => true,
-            Removal::Impatient(hold) => {
+            Removal::Impatient => {
                 let tolerations = pod.spec.iter().flat_map(|spec| spec.tolerations.iter().flatten());
                 let relevant = tolerations.filter(|it| it.key.as_deref().is_none_or(|key| key == UNREACHABLE));
                 relevant.filter_map(|it| it.toleration_seconds).any(|seconds| seconds <= hold.as_secs().cast_signed())
@@ -68,11 +51,11 @@ pub async fn check(api: &Api, fault: &Fault, chosen: &Chosen, hold: Duration, ha
     for node in &chosen.nodes {
         let pods = match api.evictable_pods(node).await {
             // An earlier fault may have stopped the API, and nothing evicts pods without it.
-            Err(_) if matches!(removal, Removal::Impatient(_)) => return Ok(()),
+            Err(_) if removal == Removal::Impatient => return Ok(()),
             pods => pods.map_err(FaultError::ours)?,
         };
-        if let Some(pod) = pods.iter().find(|pod| removal.loses(pod, chosen)) {
-            let fault = if matches!(removal, Removal::Impatient(_)) { "a fault of this length" } else { "the fault" };
+        if let Some(pod) = pods.iter().find(|pod| removal.loses(pod, chosen, hold)) {
+            let fault = if removal == Removal::Impatient { "a fault of this length" } else { "the fault" };
             return Err(FaultError::not_applicable(format!(
                 "{fault} would remove pod {} for good: it has no controller, and no setup can install it again",
                 full_name(&pod.metadata)
@@ -85,6 +68,8 @@ pub async fn check(api: &Api, fault: &Fault, chosen: &Chosen, hold: Duration, ha
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::disk::FilledDisk;
+    use crate::model::fault::Sides;
     use crate::model::target::TargetPod;
     use ktcw_model::spec::NodeName;
     use serde_json::json;
@@ -102,8 +87,8 @@ mod tests {
             },
         );
         let lost = |fault: &Fault, hold_s| {
-            pods.each_ref()
-                .map(|pod| Removal::of(fault, Duration::from_secs(hold_s)).is_some_and(|removal| removal.loses(pod, &chosen)))
+            let hold = Duration::from_secs(hold_s);
+            pods.each_ref().map(|pod| Removal::of(fault, hold).is_some_and(|removal| removal.loses(pod, &chosen, hold)))
         };
         assert_eq!(lost(&Fault::DeletePod { force: true }, 1), [false, true, false]);
         for fault in [Fault::Drain {}, Fault::Reboot {}, Fault::FillDisk { disk: FilledDisk::System }] {

@@ -166,6 +166,8 @@ struct Run<'a> {
     /// Total time of the finished steps.
     elapsed: Duration,
     next: usize,
+    /// See [`BuildOptions::speed`].
+    speed: f64,
     force: bool,
     /// `None`: the one that apt uses.
     mirror: Option<String>,
@@ -181,7 +183,7 @@ impl<'a> Run<'a> {
         on: &'a mut dyn FnMut(ImageEvent),
     ) -> Self {
         let (keys, force, mirror) = (inputs.keys(), opts.force, opts.mirror.clone());
-        Self { cache, inputs, keys, steps, elapsed: Duration::ZERO, next: 0, force, mirror, on }
+        Self { cache, inputs, keys, steps, elapsed: Duration::ZERO, next: 0, speed: (opts.speed)(), force, mirror, on }
     }
 
     /// Commands that download the sources of all missing Go stages but the first. `go mod download` would also get unused modules.
@@ -257,7 +259,7 @@ impl<'a> Run<'a> {
         let index = self.next;
         self.next += 1;
         let step = self.steps.get(index).map(|step| step.title.clone()).unwrap_or_default();
-        let remaining = steps::remaining(&self.steps, index, self.elapsed);
+        let remaining = steps::remaining(&self.steps, index, self.elapsed, self.speed);
         (self.on)(ImageEvent::Started { index, total: self.steps.len(), step: step.clone(), remaining });
         let started = host_time::now();
         let (dir, cached) = work(self, &step)?;

@@ -131,11 +131,13 @@ pub struct BuildOptions {
     pub mirror: Option<String>,
     /// Rebuild everything, even if it is cached.
     pub force: bool,
+    /// Measures how many times faster this host is than two reference cores, above 0. Called only if there is something to build.
+    pub speed: fn() -> f64,
 }
 
 impl BuildOptions {
     pub fn new(cache: impl Into<PathBuf>) -> Self {
-        Self { cache: cache.into(), mirror: None, force: false }
+        Self { cache: cache.into(), mirror: None, force: false, speed: || 1.0 }
     }
 }
 

@@ -36,11 +36,12 @@ pub fn of_image(inputs: &Inputs, is_cached: impl Fn(&str, &str) -> bool) -> Vec<
 }
 
 /// The expected time for the steps from index `next` on, at the speed of those before it, which took `elapsed`.
-pub fn remaining(steps: &[Step], next: usize, elapsed: Duration) -> Duration {
+/// `speed` (above 0) scales the typical durations until then.
+pub fn remaining(steps: &[Step], next: usize, elapsed: Duration, speed: f64) -> Duration {
     let done: u32 = steps.iter().take(next).map(|step| step.seconds).sum();
     let left: u32 = steps.iter().skip(next).map(|step| step.seconds).sum();
     // Short steps say little about the host's speed.
-    if done < 60 { Duration::from_secs(left.into()) } else { elapsed * left / done }
+    if done < 60 { Duration::from_secs(left.into()).div_f64(speed) } else { elapsed * left / done }
 }
 
 #[cfg(test)]
@@ -50,7 +51,7 @@ mod tests {
     #[test]
     fn the_estimate_follows_the_speed_of_the_finished_steps() {
         let steps = [0, 100, 50].map(|seconds| Step::new("", seconds));
-        let estimate = |next, elapsed| remaining(&steps, next, Duration::from_secs(elapsed)).as_secs();
-        assert_eq!([estimate(0, 0), estimate(1, 3), estimate(2, 200), estimate(3, 300)], [150, 150, 100, 0]);
+        let estimate = |next, elapsed| remaining(&steps, next, Duration::from_secs(elapsed), 0.25).as_secs();
+        assert_eq!([estimate(0, 0), estimate(1, 3), estimate(2, 200), estimate(3, 300)], [600, 600, 100, 0]);
     }
 }

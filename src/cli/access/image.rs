@@ -4,6 +4,7 @@ use crate::cli::args::{Format, Global, ImageCommand, VersionArgs};
 use crate::cli::{exit, render};
 use ktcw_commands::access::image::{build_extras, export, load, prune, users};
 use ktcw_engine::OpError;
+use ktcw_engine::images::progress::build_options;
 use ktcw_engine::images::progress::line;
 use ktcw_image::addon_programs::ON_DEMAND;
 use ktcw_image::{BuildOptions, Image, addons, release};
@@ -21,7 +22,7 @@ pub async fn run(global: &Global, command: &ImageCommand) -> Result<u8, OpError>
     };
     match command {
         ImageCommand::Build { versions, addons, force, mirror } => {
-            let options = BuildOptions { force: *force, mirror: mirror.clone(), ..BuildOptions::new(cache) };
+            let options = BuildOptions { force: *force, mirror: mirror.clone(), ..build_options(cache) };
             let releases = other_releases(versions)?;
             let image = ktcw_image::build(&options, &mut on_event)?;
             let addons = ON_DEMAND.into_iter().filter(|addon| addons.iter().any(|name| name == addon));
@@ -31,7 +32,7 @@ pub async fn run(global: &Global, command: &ImageCommand) -> Result<u8, OpError>
             }
         }
         ImageCommand::Export { file, versions } => {
-            let record = export(&BuildOptions::new(cache), &other_releases(versions)?, file, &mut on_event)?;
+            let record = export(&build_options(cache), &other_releases(versions)?, file, &mut on_event)?;
             render::print_line(&match json {
                 true => serde_json::to_string(&record).unwrap_or_default(),
                 // A line of SHA256SUMS.

@@ -101,7 +101,7 @@ pub struct SpecArgs {
     /// Memory of each worker [default: 1024]
     #[arg(long, value_name = "MIB", value_parser = setting("worker-mem"), allow_negative_numbers = true)]
     pub worker_mem: Option<u64>,
-    /// Virtual CPUs of each node [default: 1]
+    /// Virtual CPUs of each node [default: 1, or 2 for a worker without KVM]
     #[arg(long, value_name = "N", value_parser = setting("cpus"), allow_negative_numbers = true)]
     pub cpus: Option<u64>,
     /// Size of each etcd disk [default: 2]

@@ -1,9 +1,9 @@
 //! 32 clients in the cluster's network, compared with the last commit that gave them local ports. Both drill the same Redis in turn.
 
-use super::{REDIS_ADDRESS, judged, median, portable_redis_client};
+use super::{REDIS_ADDRESS, judged, median, portable_redis_client, two_vms};
 use crate::evidence::Remove;
 use crate::examples::example;
-use crate::rig::{Rig, command, step, timeout_flag, two_vms};
+use crate::rig::{Rig, command, step, timeout_flag};
 use ktcw_drill::history::ops::Outcome;
 use ktcw_drill::report::Report;
 use serde_json::json;

@@ -1,9 +1,9 @@
 //! A search and the boot of a worker, compared with the last commit that had only sweeps. Both figures come from the same runs.
 
-use super::{judged, median, portable_redis_client};
+use super::{judged, median, portable_redis_client, two_vms};
 use crate::evidence::Remove;
 use crate::examples::{copy_example, search};
-use crate::rig::{Rig, command, step, two_vms};
+use crate::rig::{Rig, command, step};
 use ktcw_fault::model::time_bounds::{Bound, Timing};
 use serde::Serialize;
 use serde_json::{Value, json};

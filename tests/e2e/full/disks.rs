@@ -1,8 +1,9 @@
-//! The volume disk: each fault beside its healthy twin, and the data's way through a restore, a fork, a resize and a backup.
+//! The volume disk: each fault beside its healthy twin, and the data's way through a restore, a fork, a resize, a backup and an upgrade.
 
 use crate::evidence::Remove;
 use crate::examples::{has_lost_writes, run_expecting};
-use crate::rig::{Rig, eventually, step, timeout_flag, two_vms, virsh};
+use crate::rig::{Rig, TWO_VMS, eventually, step, timeout_flag, virsh};
+use crate::upgrade::upgrade;
 use ktcw_drill::run::options::HOLDING;
 use ktcw_drill::verdict::DrillOutcome::{Fail, Pass};
 use std::path::Path;
@@ -53,10 +54,24 @@ for line in sys.stdin:
     print(json.dumps({"id": request["id"], **reply}), flush=True)
 "#;
 
-fn start_server(rig: &Rig) {
-    rig.up(&two_vms()).exits(0);
+fn start_server(rig: &Rig, flags: &[&str]) {
+    rig.up(&[&TWO_VMS, flags].concat()).exits(0);
+    create_server(rig);
+}
+
+fn create_server(rig: &Rig) {
     rig.apply(SERVER);
     rig.kubectl(&format!("wait --for=condition=Ready pod/db {}", timeout_flag(180)));
+}
+
+/// Replaces a file in the server's volume.
+fn write(rig: &Rig, text: &str) {
+    rig.on("worker-0", &format!("cd /var/lib/volumes/pvc-* && echo {text} >0 && sync 0"));
+}
+
+/// Reads it from the disk. The page cache is part of a snapshot, and would hide a disk that is not.
+fn read(rig: &Rig) -> String {
+    rig.on("worker-0", "mountpoint -q /var/lib/volumes && cd /var/lib/volumes/pvc-* && dd if=0 iflag=direct status=none")
 }
 
 /// Writes a drill file, and returns its path. `mode`: careful or careless.
@@ -75,7 +90,7 @@ fn drill(directory: &Path, fault: &str, mode: &str, max_gap_s: u32) -> String {
 fn each_disk_fault_tells_a_careful_server_from_a_careless_one() {
     let (rig, directory) = (Rig::native("disks"), tempfile::tempdir().expect("a directory"));
     let _guard = Remove(&rig);
-    start_server(&rig);
+    start_server(&rig, &[]);
     let run =
         |verdict, fault, mode, max_gap_s| run_expecting(verdict, &rig, &drill(directory.path(), fault, mode, max_gap_s), &[]);
 
@@ -104,10 +119,7 @@ fn each_disk_fault_tells_a_careful_server_from_a_careless_one() {
 fn a_volume_survives_a_restore_a_fork_a_larger_disk_and_a_backup() {
     let [rig, fork, imported] = ["volumes", "volumes-fork", "volumes-import"].map(Rig::native);
     let (_guards, directory) = ([&fork, &imported, &rig].map(Remove), tempfile::tempdir().expect("a directory"));
-    let write = |rig: &Rig, text: &str| rig.on("worker-0", &format!("cd /var/lib/volumes/pvc-* && echo {text} >0 && sync 0"));
-    // The page cache is part of a snapshot, and would hide a disk that is not.
-    let read = |rig: &Rig| rig.on("worker-0", "cd /var/lib/volumes/pvc-* && dd if=0 iflag=direct status=none");
-    start_server(&rig);
+    start_server(&rig, &[]);
     write(&rig, "saved");
     rig.run(&["snapshot", "save", "data"]).exits(0);
     write(&rig, "later");
@@ -144,4 +156,20 @@ fn a_volume_survives_a_restore_a_fork_a_larger_disk_and_a_backup() {
     eventually("the pod reads its data", Duration::from_secs(120), || {
         imported.run(&["kubectl", "exec", "db", "--", "cat", "/data/0"]).out.trim() == "saved"
     });
+}
+
+#[test]
+fn an_upgrade_keeps_a_volume_and_going_back_restores_it() {
+    let rig = &Rig::native("volumes");
+    let _guard = Remove(rig);
+    start_server(rig, &["--kubernetes", "1.36"]);
+    write(rig, "old");
+    // A drain refuses a pod without a controller.
+    rig.kubectl("delete pod db");
+    upgrade(rig, &["--kubernetes", "1.37"]);
+    create_server(rig);
+    assert_eq!([read(rig).as_str(), rig.kubectl("exec db -- cat /data/0").trim()], ["old"; 2]);
+    write(rig, "new");
+    rig.run(&["upgrade", "--back", "--yes"]).exits(0);
+    assert_eq!(read(rig), "old");
 }

@@ -17,10 +17,10 @@ use uuid::Uuid;
 /// Namespace of our element in libvirt's `<metadata>`.
 pub const NAMESPACE: &str = "https://ktcw-vm.invalid/ns/1";
 
-/// CPU model under TCG, and a feature to remove from it. It is the first with x86-64-v3, which MongoDB and images based on RHEL 10 need.
+/// CPU model under TCG, a feature to remove from it, and one to add. It is the first with x86-64-v3, which MongoDB and images based on RHEL 10 need.
 /// QEMU also calls it Haswell-v4, but older versions of libvirt do not. With `erms`, glibc would copy memory with instructions that QEMU
-/// emulates byte by byte.
-pub const TCG_CPU: (&str, &str) = ("Haswell-noTSX-IBRS", "erms");
+/// emulates byte by byte. With `sha-ni` (QEMU 8.2), containerd verifies an image several times faster.
+pub const TCG_CPU: (&str, &str, &str) = ("Haswell-noTSX-IBRS", "erms", "sha-ni");
 
 /// Selects version 3 of qcow2. The default of libvirt is version 2, which cannot grow while it has a snapshot.
 pub const QCOW2_COMPAT: &str = "1.1";
@@ -53,7 +53,7 @@ enum Cpu {
     Host,
     HostWithout(&'static str),
     Named(&'static str),
-    NamedWithout(&'static str, &'static str),
+    Modified { model: &'static str, removed: &'static str, added: &'static str },
 }
 
 struct Disk<'a> {
@@ -158,7 +158,7 @@ pub fn domain_xml(
 ) -> Result<String, HostError> {
     with_digest(&plan.name, |digest| {
         let (domain_type, cpu) = match &plan.accel {
-            Accel::Tcg => ("qemu", Cpu::NamedWithout(TCG_CPU.0, TCG_CPU.1)),
+            Accel::Tcg => ("qemu", Cpu::Modified { model: TCG_CPU.0, removed: TCG_CPU.1, added: TCG_CPU.2 }),
             Accel::Kvm { cpu: CpuModel::HostPassthrough } => ("kvm", Cpu::Host),
             Accel::Kvm { cpu: CpuModel::HostPassthroughNoArchCapabilities } => ("kvm", Cpu::HostWithout("arch-capabilities")),
             Accel::Kvm { cpu: CpuModel::Nehalem } => ("kvm", Cpu::Named("Nehalem")),

@@ -41,7 +41,7 @@ pub async fn start(env: &Env, node: Option<&NodeName>, verify: bool, events: &Ev
     let mut refusals = preflight::judge_start(&plan, &facts, &seen, Some(&owner), &measured, only);
     refusals.extend(network::refusal(&facts, &seen, &plan, true, events).await);
     refuse(&refusals)?;
-    resolve::dilation::estimate_start(plan.resolved.dilation, events);
+    resolve::dilation::estimate_start(&plan, events);
     DrillContext::repair_after_a_crash(env, &dir, &lock, host.clone(), "start").await?;
     // The image files are needed only if the volumes in libvirt are missing.
     let files = resolve::cached_files(&plan);

@@ -28,6 +28,7 @@ pub struct Limit<'a> {
     uncapped: Duration,
     /// When the measurement itself was interrupted.
     disconnected: &'a [Gap],
+    slow_boots: Vec<Gap>,
 }
 
 impl<'a> Limit<'a> {
@@ -35,7 +36,8 @@ impl<'a> Limit<'a> {
         let timing = &record.environment.timing;
         let latency_ms = timing.latency_ms.max(u64::try_from(record.baseline.p99.as_millis()).unwrap_or(u64::MAX));
         let uncapped = bound.of(&Timing { latency_ms, ..timing.clone() });
-        Limit { record, bound: bound.clone(), limit: bound.of(timing), uncapped, disconnected: &[] }
+        let slow_boots = record.application.as_ref().map(|history| record.slow_boots(&history.frames)).unwrap_or_default();
+        Limit { record, bound: bound.clone(), limit: bound.of(timing), uncapped, disconnected: &[], slow_boots }
     }
 
     pub fn disconnected_during(self, disconnected: &'a [Gap]) -> Limit<'a> {
@@ -58,7 +60,8 @@ impl<'a> Limit<'a> {
     }
 
     fn unexplained(&self, period: Gap) -> Duration {
-        period.length().saturating_sub(self.record.host.delay(period) + overlap(period, self.disconnected))
+        let delay = self.record.host.delay(period).max(overlap(period, &self.slow_boots));
+        period.length().saturating_sub(delay + overlap(period, self.disconnected))
     }
 
     fn compare(&self, id: &str, title: &str, periods: &[Gap], unexplained: Duration) -> Check {
@@ -66,12 +69,14 @@ impl<'a> Limit<'a> {
         let (seen, host) = (total(&Gap::length), &self.record.host);
         let (disconnected, stalled) =
             (total(&|time| overlap(time, self.disconnected)), total(&|time| overlap(time, &host.stalls)));
-        let delay = total(&|time| host.delay(time));
+        let (delay, booting) = (total(&|time| host.delay(time)), total(&|time| overlap(time, &self.slow_boots)));
         let explanation = if seen <= self.uncapped {
             let (p99, uncapped) = (human(self.record.baseline.p99), human(self.uncapped));
             Some(format!("writes took {p99} even before the fault, which explains up to {uncapped}: {TOO_SLOW}"))
         } else if unexplained > self.uncapped {
             None
+        } else if booting > delay.max(disconnected) {
+            Some(format!("an emulated node booted slowly, which explains up to {} of it: {TOO_SLOW}", human(booting)))
         } else if disconnected > delay {
             Some(format!("{DISCONNECTED} for {} of it", human(disconnected)))
         } else if stalled * 2 > delay {

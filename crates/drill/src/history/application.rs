@@ -16,6 +16,9 @@ pub struct ApplicationHistory {
     pub attempts: Vec<Vec<Attempt>>,
     /// The same series in the control run. Empty in the control run itself.
     pub control: Vec<Tally>,
+    /// The control run was done again after this run, so the cluster no longer shows what happened.
+    #[serde(default)]
+    pub control_was_repeated: bool,
     pub writes: Writes,
     /// One for each change.
     pub frames: Vec<Frame>,

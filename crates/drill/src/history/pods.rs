@@ -97,6 +97,22 @@ pub fn new_exits(frames: &[Frame]) -> Vec<(At, &PodState, &Exit)> {
     exits
 }
 
+/// When a node that got its power back at `power_on` had booted, as far as its pods show. `At(u64::MAX)`: it is still booting.
+/// `None`: it had no pod of the application.
+pub(super) fn boot_end(frames: &[Frame], node: &NodeName, power_on: At) -> Option<At> {
+    /// For how long a kubelet may still set up a pod's network and volumes after its first report.
+    const POD_START: Duration = Duration::from_secs(20);
+    let frames = &frames[frames.partition_point(|frame| frame.at <= power_on).checked_sub(1)?..];
+    let before: Vec<&PodState> = frames[0].pods.iter().filter(|pod| pod.node == node.to_string()).collect();
+    let first = |holds: &dyn Fn(&Frame) -> bool| frames.iter().find(|frame| holds(frame)).map(|frame| frame.at);
+    let is_old = |id: &String| before.iter().any(|old| old.containers.contains(id));
+    let has_started = |pod: &PodState| pod.node == node.to_string() && !pod.containers.iter().all(is_old);
+    let reported =
+        first(&|frame| !frame.not_ready_nodes.contains(node) && !frame.pods.iter().flat_map(|pod| &pod.containers).any(is_old));
+    let ends = [first(&|frame| frame.pods.iter().any(has_started)), reported.map(|at| at.plus(POD_START))];
+    (!before.is_empty()).then(|| ends.into_iter().flatten().min().unwrap_or(At(u64::MAX)))
+}
+
 /// The replicas of one owner at one moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Replicas {
@@ -300,11 +316,13 @@ impl<'a> PodHistory<'a> {
         self.lacking(period).iter().map(Replicas::to_string).chain(incomplete.into_values().cloned()).collect()
     }
 
-    /// Whether a replica from the start of the run is still shutting down.
+    /// Whether a replica that was ready at some time of the run is still shutting down.
     pub fn has_terminating_replica(&self) -> bool {
-        let (Some(first), Some(last)) = (self.frames.first(), self.frames.last()) else { return false };
-        let mut terminating = last.pods.iter().filter(|pod| !pod.active && pod.owner.is_some() && !pod.containers.is_empty());
-        terminating.any(|pod| first.pods.iter().any(|old| old.active && old.uid == pod.uid))
+        let was_ready = |pod: &PodState| {
+            self.frames.iter().flat_map(|frame| &frame.pods).any(|old| old.active && old.ready && old.uid == pod.uid)
+        };
+        let last = self.frames.last().into_iter().flat_map(|frame| &frame.pods);
+        last.filter(|pod| !pod.active && pod.owner.is_some() && !pod.containers.is_empty()).any(was_ready)
     }
 
     /// The pods whose containers restart in `period`, in their last state.

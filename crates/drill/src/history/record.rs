@@ -3,10 +3,10 @@
 use crate::file::drill::Drill;
 use crate::history::application::{ApplicationHistory, Note};
 use crate::history::failure::Failure;
-use crate::history::host::HostHistory;
+use crate::history::host::{HostHistory, merged};
 use crate::history::kube::KubeRecord;
 use crate::history::ops::{Change, Member, Op, Restored};
-use crate::history::pods::{Frame, PodHistory};
+use crate::history::pods::{Frame, PodHistory, boot_end};
 use crate::history::upgrade::UpgradeRecord;
 use ktcw_clients::etcd;
 use ktcw_clients::etcd::{Id, Status};
@@ -404,6 +404,23 @@ impl Record {
         let commands =
             self.steps.iter().filter(|step| step.fault.is_none()).map(|step| Gap { from: step.inject, to: step.repaired });
         PodHistory::new(frames, self.first_fault(), &injected_acts(&self.steps), commands.collect())
+    }
+
+    /// The periods in which an emulated node was still booting, although it would have been up with KVM. `frames`: as for `pod_history`.
+    pub(crate) fn slow_boots(&self, frames: &[Frame]) -> Vec<Gap> {
+        /// With KVM, a worker restarts its first container within this time of its power-on.
+        const USUAL_BOOT: Duration = Duration::from_secs(15);
+        /// A node that takes longer is not just slow.
+        const LONGEST_BOOT: Duration = Duration::from_secs(150);
+        let mut periods = Vec::new();
+        for step in self.steps.iter().filter(|step| step.repair != At::ZERO && !self.environment.time_dilation.is_none()) {
+            let boots = step.script.repair.iter().filter(|act| matches!(act, Act::PowerOn { .. } | Act::RecoverDisk { .. }));
+            let ends = boots.flat_map(Act::nodes).filter_map(|node| boot_end(frames, node, step.repair));
+            periods
+                .extend(ends.map(|end| Gap { from: step.repair.plus(USUAL_BOOT), to: end.min(step.repair.plus(LONGEST_BOOT)) }));
+        }
+        periods.retain(|period| period.from < period.to);
+        merged(periods)
     }
 
     /// Indices of the first fault's targets in `members`.

@@ -139,6 +139,21 @@ impl Writes {
         Writes { existing, first_replicas: read.keys().filter(|name| !name.is_empty()).cloned().collect(), ..Writes::default() }
     }
 
+    /// Adds the answer to the first `read` to the values that are known from the control run.
+    ///
+    /// # Errors
+    /// All of those are gone. No fault has happened yet, and a client that clears its data is far more likely than such a loss.
+    pub(crate) fn begin(&mut self, read: &ReplicaValues) -> Result<(), Failure> {
+        let earlier = std::mem::replace(self, Writes::after(read)).existing;
+        if !earlier.is_empty() && !earlier.keys().any(|value| self.existing.contains_key(value)) {
+            return Err(Failure::user(
+                "its first read has none of the control run's values; if the client or the check deletes them, do that in after_restore",
+            ));
+        }
+        self.existing = earlier.into_iter().chain(std::mem::take(&mut self.existing)).collect();
+        Ok(())
+    }
+
     /// The value of the first `add`.
     pub fn first_value(&self) -> u64 {
         self.existing.keys().next_back().map_or(1, |last| last.saturating_add(1))

@@ -1,9 +1,12 @@
 //! The report as it is saved: the record of a run and its verdict.
 
+use crate::check::result::{Check, Weight};
 use crate::history::application::ApplicationHistory;
 use crate::history::attempts::Tally;
+use crate::history::failure::Failure;
 use crate::history::record::Record;
 use crate::verdict::{DrillOutcome, Judgement, judge};
+use ktcw_model::event::Verdict;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -58,5 +61,29 @@ impl Report {
             }
             _ => serde_json::from_str(text).map_err(|error| malformed(error.to_string())),
         }
+    }
+
+    /// The values that the application must keep, in ascending order.
+    pub fn acknowledged_writes(&self) -> Vec<u64> {
+        self.record.application.iter().flat_map(|history| history.writes.acknowledged()).collect()
+    }
+
+    /// Whether it is a FAIL that another control run could excuse. Wrong data is a FAIL even without a fault.
+    pub fn failure_rests_on_control(&self) -> bool {
+        let is_proof = |check: &Check| check.weight == Weight::Guarantee && check.verdict == Verdict::Fail && !check.waived;
+        self.judgement.result == DrillOutcome::Fail && !self.judgement.checks.iter().any(is_proof)
+    }
+
+    /// Judges the run again, with the [`tallies`](Self::tallies) of a later control run.
+    pub fn with_repeated_control(mut self, tallies: Vec<Tally>) -> Report {
+        if let Some(history) = &mut self.record.application {
+            (history.control, history.control_was_repeated) = (tallies, true);
+        }
+        Report::new(self.record)
+    }
+
+    /// Judges the run again, because the control run that it needed has ended with an error.
+    pub fn without_control(self, error: &str) -> Report {
+        Report::new(Record { aborted: Some(Failure::ours(error).during("could not repeat the control run")), ..self.record })
     }
 }

@@ -1,29 +1,48 @@
 //! Explains the verdict of a run that did not pass, and what to do next. `drill run` prints it below the report.
 
 use super::data::Report;
+use crate::check::limit::{DISCONNECTED, TOO_SLOW};
 use crate::check::result::{Check, Weight};
 use crate::file::catalogue::find;
 use crate::history::failure::Blame;
 use crate::verdict::DrillOutcome;
+use ktcw_model::dilation::Dilation;
 use ktcw_model::event::Verdict;
 
 /// `saved`: path of the saved report. Returns `None` if the run passed.
 pub fn hint(report: &Report, saved: &str) -> Option<String> {
     match report.judgement.result {
         DrillOutcome::Pass => None,
-        DrillOutcome::Invalid => Some(invalid(report)),
+        DrillOutcome::Invalid => Some(invalid(report) + &larger_factor(report).unwrap_or_default()),
         DrillOutcome::Fail => Some(failed(report, saved)),
     }
+}
+
+/// A further sentence, if the emulated VMs may have lacked CPU time. A single busy VM can starve on a host with idle cores.
+fn larger_factor(Report { record, judgement, .. }: &Report) -> Option<String> {
+    let was_slow = judgement.reasons.iter().any(|reason| reason.contains(TOO_SLOW) || reason.contains(DISCONNECTED));
+    let current = record.environment.time_dilation;
+    let larger = Dilation::at_least(f64::from(current.factor() * 2));
+    let may_help = was_slow || record.application.is_some() && judgement.blame == Some(Blame::Application);
+    (may_help && !current.is_none() && larger > current).then(|| {
+        format!(". If the drill itself overloads the emulated VMs, use a new cluster with --time-dilation {larger} instead of {current}")
+    })
 }
 
 fn failed(report: &Report, saved: &str) -> String {
     let cluster = &report.record.environment.cluster;
     let counted = |check: &&Check| check.verdict == Verdict::Fail && !check.waived;
     let failures: Vec<&Check> = report.judgement.checks.iter().filter(counted).collect();
-    if report.record.application.is_some() && !failures.iter().any(|check| check.id.starts_with('I')) {
+    if let Some(history) = &report.record.application
+        && !failures.iter().any(|check| check.id.starts_with('I'))
+    {
         return match (report.record.is_control, &report.record.drill.setup) {
             (true, _) => {
                 "the data was wrong without any fault. Check the application, and that the client follows the protocol".to_owned()
+            }
+            _ if history.control_was_repeated => {
+                "the control run has replaced the state of this run. To inspect a failure, repeat it with --fresh-setup"
+                    .to_owned()
             }
             (false, Some(_)) => {
                 format!("the cluster stays as the run left it: ktcw-vm -c {cluster} kubectl get pods --all-namespaces")

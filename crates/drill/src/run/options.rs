@@ -37,6 +37,10 @@ pub struct Options {
     pub healthy: BTreeSet<String>,
     /// What the control run has seen of each probe, and of the client.
     pub control: Vec<Tally>,
+    /// The values that a control run has written just before, with no restore since. They must stay too.
+    pub earlier_writes: Vec<u64>,
+    /// If not, the run saves the time to look for faults of earlier drills.
+    pub may_have_leftovers: bool,
     pub contention: Contention,
     pub progress: Progress,
 }

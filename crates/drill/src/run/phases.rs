@@ -4,6 +4,7 @@ use crate::file::drill::Drill;
 use crate::history::application::{ApplicationHistory, Note};
 use crate::history::failure::Failure;
 use crate::history::record::Record;
+use crate::history::writes::Writes;
 use crate::run::options::{Options, Stage};
 use crate::run::precheck::Prechecked;
 use crate::workload::api::KubeLoad;
@@ -62,7 +63,9 @@ impl<'a> Phases<'a> {
         let no_effect = first.as_ref().and_then(|first| first.failure.clone()).map(Failure::from);
         // If the fault cannot have an effect, there is nothing to compare a control run with.
         let is_control = options.is_control && no_effect.is_none();
-        let history = ApplicationHistory { control: options.control.clone(), back_off_reset, ..ApplicationHistory::default() };
+        let writes = Writes { existing: options.earlier_writes.iter().map(|value| (*value, 1)).collect(), ..Writes::default() };
+        let history =
+            ApplicationHistory { control: options.control.clone(), writes, back_off_reset, ..ApplicationHistory::default() };
         let record = Record {
             run: options.run.clone(),
             started: options.started.to_string(),

@@ -56,6 +56,9 @@ pub async fn precheck(
 ) -> Result<Prechecked, RunError> {
     // The search waits up to a boot timeout for VMs that do not respond, so the health is checked and reported meanwhile.
     let no_leftovers = async {
+        if !options.may_have_leftovers {
+            return Ok(());
+        }
         (options.progress)(Stage::Precheck, "checking for leftovers of earlier drills");
         injector.leftovers(&Scope::AllNodes).await?.first().map_or(Ok(()), |left| Err(RunError::Leftovers(left.to_string())))
     };

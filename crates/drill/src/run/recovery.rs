@@ -89,10 +89,11 @@ impl Phases<'_> {
             }
             let waited = Gap { from, to: self.clock.now() };
             if waited.length() >= limit {
+                let booting = overlap(waited, &self.record.slow_boots(&load.history().frames));
                 let (host, needed) = (self.host.history(), limit + overlap(waited, &load.history().disconnected));
-                if waited.length() >= needed + host.delay(waited) {
+                if waited.length() >= needed + host.delay(waited).max(booting) {
                     return Wait::TimedOut;
-                } else if waited.length() >= limit * MAX_WAIT_FACTOR {
+                } else if waited.length() >= limit * MAX_WAIT_FACTOR + booting {
                     // The workers' own load has extended the wait, but must not excuse a livelock.
                     return if waited.length() >= needed + host.foreign_delay(waited) { Wait::TimedOut } else { Wait::Starved };
                 }

@@ -123,7 +123,7 @@ impl<'a> Timeline<'a> {
         let Phases { drill, record, .. } = self.phases;
         if record.is_control {
             let length = drill.length(self.timing());
-            let wait = self.phases.in_real_time(length);
+            let wait = self.phases.in_real_time(length + drill.recovery.observe.of(self.timing()));
             self.phases.report_progress(&format!("control run: the same probes without a fault, for {wait}"));
             sleep(length).await;
             return Ok(());

@@ -41,6 +41,8 @@ pub struct Trial {
 /// What the runs with faults need to know about a control run that has passed.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Control {
+    /// For `drill report`.
+    pub run: String,
     /// For each probe, and for each client.
     pub tallies: Vec<Tally>,
     /// The owners of pods and the resources that worked at its end.
@@ -51,9 +53,16 @@ impl Control {
     /// `None`: it is no control run, or has not passed.
     pub fn of(report: &Report) -> Option<Control> {
         let last_frame = report.record.application.as_ref().and_then(|history| history.frames.last());
-        report
-            .is_passing_control()
-            .then(|| Control { tallies: report.tallies(), healthy: last_frame.map(Frame::healthy).unwrap_or_default() })
+        report.is_passing_control().then(|| Control {
+            run: report.record.run.clone(),
+            tallies: report.tallies(),
+            healthy: last_frame.map(Frame::healthy).unwrap_or_default(),
+        })
+    }
+
+    /// Whether no attempt has failed, so that it cannot excuse any failure of a later run.
+    pub fn is_flawless(&self) -> bool {
+        self.tallies.iter().all(|tally| tally.failures == 0)
     }
 }
 

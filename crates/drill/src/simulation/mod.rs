@@ -6,6 +6,7 @@ mod disks;
 mod quorum;
 mod recovery;
 mod searches;
+mod shortcuts;
 mod traits;
 pub mod world;
 
@@ -23,6 +24,7 @@ use ktcw_fault::kube::KubeView;
 use ktcw_fault::model::clock::Clock;
 use ktcw_fault::model::injector::{FaultLog as _, Injector, MemoryLog};
 use ktcw_fault::model::view::WorkerView;
+use ktcw_model::dilation::Dilation;
 use ktcw_model::spec::NodeName;
 use std::sync::{Arc, Mutex};
 use world::Trait::*;
@@ -159,8 +161,13 @@ fn options_for(world: &(impl Application + Clone + 'static)) -> Options {
 }
 
 async fn run_on(world: &dyn Injector, drill: &Drill, options: &Options) -> Report {
+    run_dilated(world, drill, options, Dilation::NONE).await
+}
+
+async fn run_dilated(world: &dyn Injector, drill: &Drill, options: &Options, dilation: Dilation) -> Report {
     // The drill does not watch etcd, so nothing connects to this address.
-    let (etcd_cluster, log) = (etcd_cluster(&[([127, 0, 0, 1], 1).into()]), MemoryLog::default());
+    let (mut etcd_cluster, log) = (etcd_cluster(&[([127, 0, 0, 1], 1).into()]), MemoryLog::default());
+    etcd_cluster.environment.time_dilation = dilation;
     let ended = crate::run::run(drill, &etcd_cluster, world, &log, options).await;
     assert_eq!(log.pending().expect("a list").is_empty(), ended.is_ok(), "only a failed repair stays in the journal");
     match ended {
@@ -176,19 +183,16 @@ fn simulate(Scenario(traits, faults, rest, ..): &Scenario, seed: u64) -> Report 
     let text = format!("name = 'db'\nload = {{ interval_ms = 100 }}\nrecovery.pods = '20 s'\n{fault}\n{rest}");
     let drill = parse(&text).expect("a valid drill");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
-    let one_run = async |world: &World, is_control, Control { tallies: control, healthy }| {
-        run_on(
-            world,
-            &drill,
-            &Options { seed, is_control, control, healthy, contention: world.contention(), ..options_for(world) },
-        )
-        .await
-    };
+    let dilation = if traits.contains(&IsEmulated) { Dilation::at_least(3.0) } else { Dilation::NONE };
     runtime.block_on(async {
         let world = World::new(traits, seed);
-        let control = one_run(&world, true, Control::default()).await;
+        let options = || Options { seed, contention: world.contention(), ..options_for(&world) };
+        let mut report = run_dilated(&world, &drill, &Options { is_control: true, ..options() }, dilation).await;
         world.restore();
-        let report = if let Some(passed) = Control::of(&control) { one_run(&world, false, passed).await } else { control };
+        if let Some(Control { tallies: control, healthy, .. }) = Control::of(&report) {
+            let options = Options { control, healthy, earlier_writes: report.acknowledged_writes(), ..options() };
+            report = run_dilated(&world, &drill, &options, dilation).await;
+        }
         assert!(!world.has_delayed_writeback(), "the setting must end with the run");
         report
     })

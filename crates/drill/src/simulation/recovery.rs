@@ -92,6 +92,7 @@ pub(super) const STEPS: &[Scenario] = &[
     Scenario(&[DropsARequest], NO_FAULT, ROLLOUT, Fail, "failed attempts of http://db/): 1 of"),
     Scenario(&[DropsARequest], NO_FAULT, ROLLOUT_WITH_WRITES, Fail, "failed attempts of the client's writes"),
     Scenario(&[DropsARequest, TimesOut, HostIsStarved], NO_FAULT, ROLLOUT, Invalid, "the host was overloaded"),
+    Scenario(&[InterimPodDropsARequest], NO_FAULT, ROLLOUT, Fail, "failed attempts of http://db/): 1 of"),
     Scenario(&[KubectlFails], NO_FAULT, ROLLOUT, Invalid, "own connection"),
     Scenario(&[DropsARequest, CommandIsSlow], NO_FAULT, PATIENT_ROLLOUT, Pass, ""),
     Scenario(&[CommandIsSlow], NO_FAULT, ROLLOUT, Invalid, "it did not end"),

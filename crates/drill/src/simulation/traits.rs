@@ -116,4 +116,14 @@ pub enum Trait {
     OperatorAdds,
     /// Nothing would bring db-1 back.
     IsBarePod,
+    /// A pod that the user's command has created is replaced again, needs 16 s to end, and then drops a request.
+    InterimPodDropsARequest,
+    /// The cluster has time dilation.
+    IsEmulated,
+    /// A node boots for 40 s.
+    BootsSlowly,
+    /// The last write of the control run is gone when the next run begins.
+    ForgetsBetweenRuns,
+    /// All of them are.
+    ClientClearsItsData,
 }

@@ -31,7 +31,6 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, DuplexStrea
 use tokio::task::JoinSet;
 
 const NEVER: At = At(u64::MAX);
-const BOOT: Duration = Duration::from_secs(4);
 
 #[derive(Clone)]
 pub struct World {
@@ -177,8 +176,9 @@ impl World {
     }
 
     fn power_on(&self, state: &mut State) {
-        (state.is_off, state.unreported.to) = (false, self.clock.now().plus(BOOT));
-        self.start_replica(state, BOOT);
+        let boot = Duration::from_secs(if self.has(Trait::BootsSlowly) { 40 } else { 4 });
+        (state.is_off, state.unreported.to) = (false, self.clock.now().plus(boot));
+        self.start_replica(state, boot);
     }
 
     pub fn has_delayed_writeback(&self) -> bool {
@@ -437,6 +437,8 @@ impl Application for World {
         (state.command, state.first_fault) = (now, state.first_fault.min(now));
         if self.has(Trait::DropsARequest) {
             state.hiccup = now;
+        } else if self.has(Trait::InterimPodDropsARequest) {
+            state.hiccup = now.plus(Duration::from_secs(17));
         }
         let length = Duration::from_millis(if self.has(Trait::CommandIsSlow) { 180_000 } else { 200 });
         let result = match () {

@@ -9,7 +9,7 @@ use crate::history::attempts::Attempt;
 use crate::history::failure::Failure;
 use crate::history::host::overlap;
 use crate::history::ops::Outcome;
-use crate::history::writes::{Add, InterimRead, Read, ReplicaValues, Writes};
+use crate::history::writes::{Add, InterimRead, Read, ReplicaValues};
 use crate::workload::world::{ClientPipes, keep_end};
 use futures::future::try_join_all;
 use ktcw_fault::model::clock::{At, Gap, human};
@@ -102,7 +102,7 @@ pub(super) async fn run(watch: Arc<Watch>, stop: CancellationToken) {
 async fn converse(copies: &mut [Conversation<'_>], stop: &CancellationToken) -> Result<(), (u8, Failure)> {
     let timeout = copies[0].client.start_timeout(&copies[0].watch.timing);
     let existing = copies[0].read("first", timeout).await.map_err(|failure| (0, failure))?;
-    copies[0].watch.history().writes = Writes::after(&existing);
+    copies[0].watch.history().writes.begin(&existing).map_err(|failure| (0, failure))?;
     let mut working = Vec::new();
     for copy in copies.iter_mut() {
         working.push(copy.work(stop));

@@ -1,11 +1,12 @@
 //! Builds and finds the container images of the add-ons that are not in the VM image.
 
+use super::progress::build_options;
 use crate::error::OpError;
 use crate::images::containers::LoadedArchive;
 use crate::images::progress;
 use ktcw_image::addon_programs::{self, ON_DEMAND, Program};
 use ktcw_image::archive::ArchivedImage;
-use ktcw_image::{BuildOptions, ImageEvent, addons, cache_dir};
+use ktcw_image::{ImageEvent, addons, cache_dir};
 use ktcw_model::plan::{AddonPlan, Plan};
 
 /// The programs that workers must load. Older node images contain them, and an older plan may name other versions.
@@ -19,7 +20,7 @@ fn programs_to_load(plan: &Plan) -> impl Iterator<Item = &'static Program> {
 pub fn build_missing(plan: &Plan, on_progress: &dyn Fn(&str)) -> Result<(), OpError> {
     let mut on_event = |event: ImageEvent| on_progress(&progress::line(&event));
     for program in programs_to_load(plan) {
-        ktcw_image::build_addon(&BuildOptions::new(cache_dir()), program.module, &mut on_event)?;
+        ktcw_image::build_addon(&build_options(cache_dir()), program.module, &mut on_event)?;
     }
     Ok(())
 }

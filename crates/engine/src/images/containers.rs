@@ -50,7 +50,7 @@ pub async fn import_on_all(guests: &dyn Guest, plan: &Plan, dir: &ClusterDir, ar
 }
 
 /// Imports an archive on one worker.
-async fn import(guests: &dyn Guest, node: &NodeName, path: &Path, images: &[ArchivedImage]) -> Result<(), GuestError> {
+pub(super) async fn import(guests: &dyn Guest, node: &NodeName, path: &Path, images: &[ArchivedImage]) -> Result<(), GuestError> {
     let file = path.file_name().unwrap_or_default().to_string_lossy();
     let line = import_command(images, &file);
     let output = guests.send_file(node, &line, path, IMPORT_TIMEOUT).await?;

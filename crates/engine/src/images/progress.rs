@@ -1,7 +1,20 @@
 //! Turns the events of an image build into lines of progress.
 
-use ktcw_image::ImageEvent;
+use ktcw_clients::hosts::{Cpus, Shell};
+use ktcw_image::{BuildOptions, ImageEvent};
 use ktcw_model::event::{Event, Events, Stage};
+use std::path::PathBuf;
+
+/// Options whose estimates of the remaining time suit this computer.
+pub fn build_options(cache: impl Into<PathBuf>) -> BuildOptions {
+    // The Go compiler hardly gains from more cores.
+    const MAX_CORES: u32 = 8;
+    let speed = || {
+        let cpus = Cpus::measure(&Shell::Local, MAX_CORES as usize).unwrap_or(Cpus::REFERENCE);
+        cpus.speed * f64::from(cpus.cores.min(MAX_CORES)) / f64::from(Cpus::REFERENCE.cores)
+    };
+    BuildOptions { speed, ..BuildOptions::new(cache) }
+}
 
 /// Shows a line of a build in the progress of `up`.
 pub(crate) fn report(events: &Events, text: &str) {

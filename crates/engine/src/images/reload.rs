@@ -1,20 +1,40 @@
 //! Gives a restored snapshot the images that were loaded after it was saved.
 
-use super::containers::{LoadedArchive, load_missing};
+use super::containers::{LoadedArchive, import, missing_on};
 use super::pull_policy;
 use crate::error::OpError;
 use futures::future::join_all;
 use ktcw_clients::kube::ImageSet;
-use ktcw_clients::ssh::Guest;
+use ktcw_clients::ssh::{Guest, GuestError};
 use ktcw_model::plan::Plan;
+use ktcw_model::plural::examples;
+use ktcw_model::spec::NodeName;
 use ktcw_pki::Keyring;
 use ktcw_state::ClusterDir;
 
-/// Loads missing images again, and updates their admission policy. Returns a line for each failure.
-pub async fn reload(dir: &ClusterDir, plan: &Plan, guests: &dyn Guest, keyring: &Keyring) -> Result<Vec<String>, OpError> {
+/// Loads missing images again, and updates their admission policy. `show` gets a line for each image and each failure.
+pub async fn reload(
+    dir: &ClusterDir,
+    plan: &Plan,
+    guests: &dyn Guest,
+    keyring: &Keyring,
+    show: &(dyn Fn(&str) + Sync),
+) -> Result<(), OpError> {
     let archives: Vec<LoadedArchive> = dir.load_images()?.unwrap_or_default();
     let (images, timeout) = (dir.images(), plan.timers.probe_deadline());
-    let reloads = join_all(plan.kubelets().map(|worker| load_missing(guests, &worker.name, &archives, &images, timeout))).await;
+    let reload_on = async |node: &NodeName| {
+        let missing = missing_on(guests, node, &archives, timeout).await;
+        for archive in archives.iter().filter(|archive| missing.contains(&archive.file)) {
+            let names: Vec<String> = archive.images.iter().map(|image| image.name.clone()).collect();
+            let (names, mib) = (examples(&names), archive.bytes >> 20);
+            show(&format!(
+                "{node}: loading {names} ({mib} MiB) again, because the snapshot is older; a new snapshot would keep it"
+            ));
+            import(guests, node, &images.join(&archive.file), &archive.images).await?;
+        }
+        Ok::<_, GuestError>(!missing.is_empty())
+    };
+    let reloads = join_all(plan.kubelets().map(|node| reload_on(&node.name))).await;
     let mut problems: Vec<String> = reloads
         .iter()
         .filter_map(|result| result.as_ref().err())
@@ -25,5 +45,6 @@ pub async fn reload(dir: &ClusterDir, plan: &Plan, guests: &dyn Guest, keyring: 
         let updated = pull_policy::ensure(&crate::env::api(plan, keyring)?, plan, ImageSet::Loaded, &archives).await;
         problems.extend(updated.err().map(|error| error.message));
     }
-    Ok(problems.iter().map(|problem| format!("{problem}; to try again: ktcw-vm up -c {}", plan.cluster)).collect())
+    problems.iter().for_each(|problem| show(&format!("{problem}; to try again: ktcw-vm up -c {}", plan.cluster)));
+    Ok(())
 }

@@ -1,10 +1,11 @@
 //! Chooses the versions of a new cluster, builds them, and installs them on nodes.
 //! The node image has the default versions. Any other version is a container image that nodes load before they start it.
 
+use super::progress::build_options;
 use crate::error::OpError;
 use crate::images::progress;
 use ktcw_clients::ssh::{Cmd, Guest, GuestError, run_ok, succeeded};
-use ktcw_image::{BuildOptions, ImageEvent, cache_dir, release};
+use ktcw_image::{ImageEvent, cache_dir, release};
 use ktcw_model::plan::{ImageRef, NodePlan};
 use ktcw_model::spec::versions::VersionSpec;
 use ktcw_model::spec::{ClusterSpec, NodeName, Problem, RawSpec, Role};
@@ -51,7 +52,7 @@ pub fn programs(image: &ImageRef, product: Product, version: Version) -> Option<
 /// Builds what is missing of these versions, which can take minutes. Returns the directory with the programs of Kubernetes.
 pub fn ensure_built(image: &ImageRef, releases: Releases, on_progress: &dyn Fn(&str)) -> Result<PathBuf, OpError> {
     let ensure = |product| {
-        let (version, options) = (releases.get(product), BuildOptions::new(cache_dir()));
+        let (version, options) = (releases.get(product), build_options(cache_dir()));
         let mut on_event = |event: ImageEvent| on_progress(&progress::line(&event));
         let built = programs(image, product, version)
             .map_or_else(|| ktcw_image::build_release(&options, product, version, &mut on_event), Ok);

@@ -111,9 +111,7 @@ pub async fn restore_record(opened: &LockedCluster, record: Record, verify: bool
     let guests = opened.session.guests()?;
     let verifying = async {
         let after = sync_and_compare(&journal, &plan, &opened.session.keyring, &*guests, &record.members).await;
-        for line in reload(&opened.session.dir, &plan, &*guests, &opened.session.keyring).await? {
-            env.status(&line);
-        }
+        reload(&opened.session.dir, &plan, &*guests, &opened.session.keyring, &|line| env.status(line)).await?;
         let report = match verify {
             false => None,
             true => Some(

@@ -35,8 +35,17 @@ pub struct Saved {
 pub struct SaveRequest {
     pub name: Name,
     pub note: Option<String>,
+    pub checks: Checks,
+}
+
+/// What a save does about the checks of `verify`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Checks {
+    MustPass,
     /// Save even if checks fail; the record lists them.
-    pub force: bool,
+    MayFail,
+    /// The caller has just checked what it needs. Only etcd must answer.
+    Skip,
 }
 
 /// Saves a locked cluster.
@@ -68,17 +77,24 @@ pub async fn save_opened(opened: &LockedCluster, args: &SaveRequest) -> Result<S
     let guests = opened.session.guests()?;
     let no_events = Events::discard();
     let (keyring, stop) = (&opened.session.keyring, &opened.stop);
-    env.status(if args.force { "verifying first" } else { "verifying first, with up to two minutes for all checks to pass" });
-    let report = match args.force {
-        true => or_interrupted(stop, "No changes were made.", run_checks(&plan, keyring, &*guests, &no_events)).await?,
-        // A cluster that was just restored or repaired may need some time.
-        false => {
-            or_interrupted(stop, "No changes were made.", await_healthy(&plan, keyring, &*guests, Since::default(), &no_events))
-                .await??
+    let verifying = async {
+        match args.checks {
+            Checks::Skip => Ok(None),
+            Checks::MayFail => {
+                env.status("verifying first");
+                Ok(Some(run_checks(&plan, keyring, &*guests, &no_events).await))
+            }
+            // A cluster that was just restored or repaired may need some time.
+            Checks::MustPass => {
+                env.status("verifying first, with up to two minutes for all checks to pass");
+                await_healthy(&plan, keyring, &*guests, Since::default(), &no_events).await.map(Some)
+            }
         }
     };
+    let report = or_interrupted(stop, "No changes were made.", verifying).await??;
     let accepted: Vec<String> = report
-        .problems()
+        .iter()
+        .flat_map(|report| report.problems())
         .map(|check| check.node.as_ref().map_or_else(|| check.id.clone(), |node| format!("{} {node}", check.id)))
         .collect();
     let unfit = |what: String| {
@@ -86,13 +102,13 @@ pub async fn save_opened(opened: &LockedCluster, args: &SaveRequest) -> Result<S
             .reason(Reason::Unhealthy)
             .hint(format!("ktcw-vm verify -c {cluster} shows details; --force saves it anyway and records the failed checks"))
     };
-    if !args.force && !accepted.is_empty() {
+    if args.checks != Checks::MayFail && !accepted.is_empty() {
         return Err(unfit(accepted.join(", ")));
     }
     let parent = opened.session.dir.current_snapshot()?.and_then(|name| Name::parse(&name).ok());
     let (then, silent) = members(&plan, keyring, &*guests).await;
     match silent.first() {
-        Some((node, why)) if !args.force => return Err(unfit(format!("{node}: etcd does not answer: {why}"))),
+        Some((node, why)) if args.checks != Checks::MayFail => return Err(unfit(format!("{node}: etcd does not answer: {why}"))),
         _ => silent.iter().for_each(|(node, why)| env.status(&format!("{node}: etcd does not answer: {why}"))),
     }
     let begun = Record::begun(name.clone(), fits, then, Timestamp::now());

@@ -1,7 +1,7 @@
 //! `delete-pod`: pods are deleted, with their grace period or by force.
 
 use super::only_pods;
-use crate::kinds::{Kind, Scene};
+use crate::kinds::{Kind, Removal, Scene};
 use crate::model::act::{Act, POD_TERMINATION};
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
@@ -26,6 +26,10 @@ pub(super) struct DeletePod {
 impl Kind for DeletePod {
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only_pods(target)
+    }
+
+    fn removal(&self) -> Option<Removal> {
+        Some(Removal::Targets)
     }
 
     fn profile(&self) -> Option<Profile> {

@@ -1,7 +1,7 @@
 //! `drain`: a node is cordoned, and its pods are evicted.
 
 use super::only_nodes;
-use crate::kinds::{Kind, Scene};
+use crate::kinds::{Kind, Removal, Scene};
 use crate::model::act::{Act, POD_TERMINATION};
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
@@ -40,6 +40,10 @@ impl Kind for Drain {
     }
 
     /// It may wait for a disruption budget that another fault has used up.
+    fn removal(&self) -> Option<Removal> {
+        Some(Removal::All)
+    }
+
     fn profile(&self) -> Option<Profile> {
         Some(Profile {
             effect: Effect::Eviction,

@@ -2,7 +2,7 @@
 
 use super::disk::{apply_setting, check_has_volumes, remove_setting};
 use super::only_nodes;
-use crate::kinds::{Kind, Scene};
+use crate::kinds::{Kind, Removal, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::disk::FilledDisk;
@@ -46,6 +46,10 @@ impl Kind for FillDisk {
             FilledDisk::Volumes => check_has_volumes(chosen, view),
             FilledDisk::System => Ok(()),
         }
+    }
+
+    fn removal(&self) -> Option<Removal> {
+        (self.disk == FilledDisk::System).then_some(Removal::All)
     }
 
     fn profile(&self) -> Option<Profile> {

@@ -1,7 +1,7 @@
 //! `freeze`: a VM is suspended, including its clock.
 
 use super::only_nodes;
-use crate::kinds::{Kind, Scene};
+use crate::kinds::{Kind, Removal, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
@@ -16,6 +16,10 @@ pub(super) struct Freeze;
 impl Kind for Freeze {
     fn accepts(&self, target: &FaultTarget) -> Result<(), FaultError> {
         only_nodes(target)
+    }
+
+    fn removal(&self) -> Option<Removal> {
+        Some(Removal::Impatient)
     }
 
     fn profile(&self) -> Option<Profile> {

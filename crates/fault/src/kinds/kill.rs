@@ -1,7 +1,7 @@
 //! `kill` and `stop`: a process of the control plane, or a kubelet, ends and stays down until the repair.
 
 use super::only_nodes_of;
-use crate::kinds::{Kind, Scene};
+use crate::kinds::{Kind, Removal, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
@@ -25,6 +25,10 @@ impl Kind for Kill {
 
     fn needs_kubelet(&self) -> bool {
         self.process == Process::Kubelet
+    }
+
+    fn removal(&self) -> Option<Removal> {
+        (self.process == Process::Kubelet).then_some(Removal::Impatient)
     }
 
     fn profile(&self) -> Option<Profile> {

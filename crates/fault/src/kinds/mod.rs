@@ -70,6 +70,14 @@ pub const PRESETS: [Preset; 21] = [
 /// The name of the preset for power cuts.
 pub const POWER_OFF: &str = power_off::PRESET.0;
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Removal {
+    Targets,
+    All,
+    /// The kubelet stops reporting, so pods are evicted unless they tolerate that for as long as the fault lasts.
+    Impatient,
+}
+
 /// What validation, labs, drills and sweeps need to know about a fault. All methods are pure.
 pub trait Kind {
     /// What is wrong with its options, one line each, with the accepted values.
@@ -103,6 +111,11 @@ pub trait Kind {
     /// Whether a correct program may exit or refuse all work until the repair. Then only its data and its recovery are judged.
     fn may_stop_programs(&self) -> bool {
         false
+    }
+
+    /// Which pods of its nodes it can delete or evict.
+    fn removal(&self) -> Option<Removal> {
+        None
     }
 
     /// The disks that must stall before the script begins.

@@ -1,7 +1,7 @@
 //! `partition`: a worker loses its peers, the API servers, or both. Probes and clients still reach it.
 
 use super::only_nodes;
-use crate::kinds::{Kind, Scene};
+use crate::kinds::{Kind, Removal, Scene};
 use crate::model::act::{Act, Barrier};
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
@@ -65,6 +65,10 @@ impl Kind for Partition {
 
     fn needs_kubelet(&self) -> bool {
         true
+    }
+
+    fn removal(&self) -> Option<Removal> {
+        matches!(self.from, Sides::Api | Sides::PeersAndApi).then_some(Removal::Impatient)
     }
 
     fn profile(&self) -> Option<Profile> {

@@ -1,7 +1,7 @@
 //! `pause`: a process gets SIGSTOP. Its connections stay open, but it does not respond.
 
 use super::only_nodes_of;
-use crate::kinds::{Kind, Scene};
+use crate::kinds::{Kind, Removal, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
@@ -24,6 +24,10 @@ impl Kind for Pause {
 
     fn needs_kubelet(&self) -> bool {
         self.process == Process::Kubelet
+    }
+
+    fn removal(&self) -> Option<Removal> {
+        (self.process == Process::Kubelet).then_some(Removal::Impatient)
     }
 
     fn profile(&self) -> Option<Profile> {

@@ -3,7 +3,7 @@
 
 use super::disk::OLD_DISKS;
 use super::{ONE_HOST, only, only_nodes};
-use crate::kinds::{Kind, Scene};
+use crate::kinds::{Kind, Removal, Scene};
 use crate::model::act::Act;
 use crate::model::claim::Claim;
 use crate::model::disk::{DataDisk, Stall};
@@ -62,6 +62,10 @@ impl Kind for PowerOff {
             chosen.nodes.iter().filter(|node| node.role() == Role::Controller).map(|node| (node.clone(), DataDisk::Etcd));
         let kubelets = view.kubelets().filter(|node| chosen.nodes.contains(node)).map(|node| (node.clone(), DataDisk::Volumes));
         (self.stall_ms > 0).then(|| Stall { disks: members.chain(kubelets).collect(), ms: self.stall_ms })
+    }
+
+    fn removal(&self) -> Option<Removal> {
+        Some(Removal::Impatient)
     }
 
     fn profile(&self) -> Option<Profile> {

@@ -2,7 +2,7 @@
 //! ends the pods gracefully, and reports them as ended. Their controllers must then replace them.
 
 use super::only_nodes;
-use crate::kinds::{Kind, Scene};
+use crate::kinds::{Kind, Removal, Scene};
 use crate::model::act::{Act, POD_TERMINATION};
 use crate::model::claim::Claim;
 use crate::model::error::FaultError;
@@ -37,6 +37,10 @@ impl Kind for Reboot {
     fn applies(&self, chosen: &Chosen, _: &ClusterView) -> Result<(), FaultError> {
         let controller = chosen.nodes.iter().find(|node| node.role() == Role::Controller);
         controller.map_or(Ok(()), |node| Err(FaultError::not_applicable(format!("{node} is not a worker"))))
+    }
+
+    fn removal(&self) -> Option<Removal> {
+        Some(Removal::All)
     }
 
     fn profile(&self) -> Option<Profile> {

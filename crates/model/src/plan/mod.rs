@@ -464,7 +464,8 @@ fn node(facts: &files::Facts, resolved: &Resolved, cluster: &ClusterName, name: 
             name: format!("{cluster}-{name}"),
             uuid,
             memory_mib: spec.vms.memory_mib(role),
-            cpus: spec.vms.cpus,
+            // An emulated CPU is one thread of the host, and a worker that boots after a power cut has work for two.
+            cpus: spec.vms.cpus.unwrap_or(if role == Role::Worker && resolved.accel == Accel::Tcg { 2 } else { 1 }),
             accel: resolved.accel.clone(),
             dilation: resolved.dilation,
             translations_mib: translations_mib(&resolved.accel, control_plane),

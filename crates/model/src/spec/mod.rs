@@ -106,8 +106,8 @@ impl Cni {
 pub struct VmSpec {
     pub controller_mem_mib: u32,
     pub worker_mem_mib: u32,
-    /// Virtual CPUs of every VM, 1–16.
-    pub cpus: u8,
+    /// Virtual CPUs of every VM, 1–16. `None`: the plan chooses.
+    pub cpus: Option<u8>,
     /// Virtual size of the etcd data disk.
     pub etcd_disk_gib: u16,
     /// Virtual size of the root disk. It is an overlay: only written blocks use space on the host.

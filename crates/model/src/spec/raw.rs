@@ -208,7 +208,7 @@ impl From<&ClusterSpec> for RawSpec {
             cni: Some(network.cni),
             controller_mem: Some(vms.controller_mem_mib.into()),
             worker_mem: Some(vms.worker_mem_mib.into()),
-            cpus: Some(vms.cpus.into()),
+            cpus: vms.cpus.map(u64::from),
             etcd_disk: Some(vms.etcd_disk_gib.into()),
             root_disk: Some(vms.root_disk_gib.into()),
             volume_disk: Some(vms.volume_capacity_gib().into()),

@@ -155,7 +155,7 @@ pub fn validate_existing(raw: &RawSpec, existing: Option<&ClusterSpec>) -> Resul
         vms: VmSpec {
             controller_mem_mib: u32::try_from(controller_mem).unwrap_or(u32::MAX),
             worker_mem_mib: u32::try_from(worker_mem).unwrap_or(u32::MAX),
-            cpus: small(cpus),
+            cpus: raw.cpus.map(|_| small(cpus)),
             etcd_disk_gib: u16::try_from(etcd_disk).unwrap_or(u16::MAX),
             root_disk_gib: u16::try_from(root_disk).unwrap_or(u16::MAX),
             volume_disk_gib: Some(u16::try_from(volume_disk).unwrap_or(u16::MAX)),

@@ -13,7 +13,7 @@ use ktcw_engine::records::etcd_snapshot::EtcdSnapshot;
 use ktcw_engine::snapshot::lookup::{millis, shown_time};
 use ktcw_engine::snapshot::restore::Restored;
 use ktcw_engine::snapshot::restore_etcd;
-use ktcw_engine::snapshot::save::{SaveRequest, Saved};
+use ktcw_engine::snapshot::save::{Checks, SaveRequest, Saved};
 use ktcw_engine::{Env, OpError};
 use ktcw_model::event::Verdict;
 use ktcw_model::host_time;
@@ -24,7 +24,8 @@ pub async fn run(global: &Global, command: &SnapshotCommand) -> Result<u8, OpErr
     match command {
         SnapshotCommand::Save(args) if args.etcd_only => save_etcd(global, &env, args).await,
         SnapshotCommand::Save(args) => {
-            let request = SaveRequest { name: args.name.clone(), note: args.note.clone(), force: args.force };
+            let checks = if args.force { Checks::MayFail } else { Checks::MustPass };
+            let request = SaveRequest { name: args.name.clone(), note: args.note.clone(), checks };
             let saved = save::save(&env, &request).await?;
             print_saved(global, &env, &saved);
             Ok(exit::of_checks(saved.after.is_healthy()))

@@ -16,7 +16,7 @@ use ktcw_engine::observe::health::await_healthy;
 use ktcw_engine::records::upgrade::Upgrade;
 use ktcw_engine::snapshot;
 use ktcw_engine::snapshot::lookup::{context, named};
-use ktcw_engine::snapshot::save::{SaveRequest, save_opened};
+use ktcw_engine::snapshot::save::{Checks, SaveRequest, save_opened};
 use ktcw_fault::kube::probes::ApiProbes;
 use ktcw_health::Since;
 use ktcw_model::event::{Events, Verdict};
@@ -85,7 +85,7 @@ async fn save_snapshot(cluster: &LockedCluster, upgrade: &Upgrade) -> Result<u64
         let (journal, _) = cluster.journal(Command::Upgrade.words())?;
         snapshot::remove(&context(cluster, &journal, &|text| env.status(text)), &name).await?;
     }
-    let request = SaveRequest { name, note: Some(format!("before the upgrade to {}", upgrade.to)), force: true };
+    let request = SaveRequest { name, note: Some(format!("before the upgrade to {}", upgrade.to)), checks: Checks::MayFail };
     let saved = save_opened(cluster, &request).await?;
     env.status(&saved.line());
     Ok(saved.record.stood_ms / u64::from(cluster.session.plan.resolved.dilation.factor()))

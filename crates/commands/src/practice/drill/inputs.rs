@@ -5,6 +5,7 @@ use super::manifests::{Source, directories_of, sources};
 use k8s_openapi::api::core::v1::Pod;
 use ktcw_clients::ssh::{Cmd, Guest, GuestError, quote, run_ok};
 use ktcw_drill::file::application::Setup;
+use ktcw_drill::file::drill::Drill;
 use ktcw_engine::error::OpError;
 use ktcw_engine::error::reason::Reason;
 use ktcw_engine::images::containers::LoadedArchive;
@@ -13,6 +14,7 @@ use ktcw_image::archive::full_name;
 use ktcw_model::input_file;
 use ktcw_model::spec::NodeName;
 use serde::Serialize;
+use serde_json::json;
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -70,8 +72,6 @@ fn scripts(commands: &[String], directory: &Path) -> Vec<PathBuf> {
 }
 
 /// The same command installs something else in another directory, after a change to its script, or with other variables.
-///
-/// Each language has its own syntax for variables, so any word counts as one: in the command, in its scripts, and in the inputs.
 pub(super) fn command_digest(
     setup: &Setup,
     directory: &Path,
@@ -79,17 +79,35 @@ pub(super) fn command_digest(
 ) -> Result<String, OpError> {
     let inputs = setup.inputs.iter().flat_map(|input| WalkDir::new(directory.join(input)).follow_links(true)).flatten();
     let files = inputs.map(walkdir::DirEntry::into_path).chain(scripts(setup.command.as_slice(), directory));
-    let texts: Vec<String> =
-        files.filter_map(|file| input_file::read_text(&file, 1 << 20).ok()).chain(setup.command.clone()).collect();
-    let words: BTreeSet<&str> =
-        texts.iter().flat_map(|text| text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_')).collect();
-    let variables: Vec<_> =
-        words.into_iter().filter(|word| !VOLATILE.contains(word)).filter_map(|name| Some((name, variable(name)?))).collect();
+    let variables = variables_in(setup.command.clone().unwrap_or_default(), files, variable);
     digest(&(
         setup.command.as_ref().map(|command| (command, directory)),
         named_files(setup.command.as_slice(), directory)?,
         variables,
     ))
+}
+
+/// The variables that the drill's probes, commands and scripts may read, with their values.
+pub(super) fn variables_of(drill: &Drill, variable: impl Fn(&str) -> Option<String>) -> Vec<(String, String)> {
+    let commands = drill.commands();
+    variables_in(format!("{} {}", json!(drill.probes), commands.join(" ")), scripts(&commands, drill.directory()), variable)
+}
+
+/// Each language has its own syntax for variables, so any word of `text` or of the files counts as one.
+fn variables_in(
+    text: String,
+    files: impl IntoIterator<Item = PathBuf>,
+    variable: impl Fn(&str) -> Option<String>,
+) -> Vec<(String, String)> {
+    let texts: Vec<String> =
+        files.into_iter().filter_map(|file| input_file::read_text(&file, 1 << 20).ok()).chain([text]).collect();
+    let words: BTreeSet<&str> =
+        texts.iter().flat_map(|text| text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_')).collect();
+    words
+        .into_iter()
+        .filter(|word| !VOLATILE.contains(word))
+        .filter_map(|name| Some((name.to_owned(), variable(name)?)))
+        .collect()
 }
 
 /// The tags that these pods have pulled from a registry.

@@ -2,6 +2,7 @@
 
 pub mod choose;
 mod connection;
+mod control;
 pub mod exec;
 mod for_real;
 mod inputs;

@@ -1,12 +1,13 @@
 //! The progress of one drill's search or sweep. It is saved after each run, so that the same command can continue.
 
-use super::runner::{Purpose, Runner};
+use super::control::{ControlOutcome, ControlRequest, ControlRun};
+use super::runner::Runner;
 use super::series::{check_watches_application, read_progress, write, write_drill};
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::search::Search;
 use ktcw_drill::search::draw::Schedule;
 use ktcw_drill::search::summary::{describe, failure_file};
-use ktcw_drill::search::trial::{Control, Stuck, Trial};
+use ktcw_drill::search::trial::{Stuck, Trial};
 use ktcw_drill::sweep::Cell;
 use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::records::snapshot::Name;
@@ -29,6 +30,7 @@ pub struct Progress {
     file: PathBuf,
     /// `None`: nothing is planned yet.
     pub(super) saved: Option<Saved>,
+    control: Option<ControlRun>,
     /// The control run of this call, if it has not passed.
     pub failed_control: Option<Trial>,
 }
@@ -51,7 +53,7 @@ impl Progress {
     /// Reads `file` if it exists. `verb`: the command. Needs no cluster.
     pub(super) fn open(verb: &str, drill: Drill, file: PathBuf) -> Result<Progress, OpError> {
         check_watches_application(verb, &drill)?;
-        Ok(Progress { drill, saved: read_progress(&file)?, file, failed_control: None })
+        Ok(Progress { drill, saved: read_progress(&file)?, file, control: None, failed_control: None })
     }
 
     /// `None`: no schedule has run, so there is nothing to lose.
@@ -72,12 +74,18 @@ impl Progress {
     ) -> Result<(), OpError> {
         // A directory that cannot be written should show before the run.
         self.save()?;
-        if let Some(Saved { search, .. }) = self.saved.as_mut().filter(|saved| saved.search.control.is_none())
+        if let Some(Saved { search, .. }) = &mut self.saved
             && let Some(drill) = search.control_drill(&self.drill, schedules)
         {
-            let report = runner.run_one(&drill, start, search.seed, Purpose::SharedControl).await?;
-            search.control = Control::of(&report);
-            self.failed_control = search.control.is_none().then(|| Trial::of(&report));
+            let request = ControlRequest { drill, start: Some(start.clone()), seed: search.seed, is_shared: true };
+            match &search.control {
+                Some(seen) => self.control = Some(runner.reuse(request, seen.clone())),
+                None => match runner.control(request).await? {
+                    ControlOutcome::Passed(control) => search.control = Some(self.control.insert(*control).seen.clone()),
+                    ControlOutcome::NotPassed(report) => self.failed_control = Some(Trial::of(&report)),
+                    ControlOutcome::NoTarget(why) => return Err(runner.no_target(why)),
+                },
+            }
         }
         self.save()
     }
@@ -86,10 +94,11 @@ impl Progress {
     pub(super) async fn run(&mut self, runner: &mut Runner<'_>, start: &Name, schedule: Schedule) -> Result<(), OpError> {
         let unplanned = || stuck(Stuck::NoSchedule);
         let search = &mut self.saved.as_mut().ok_or_else(unplanned)?.search;
-        let (drill, control) = search.drill(&self.drill, &schedule).zip(search.control.as_ref()).ok_or_else(unplanned)?;
+        let (drill, control) = search.drill(&self.drill, &schedule).zip(self.control.as_mut()).ok_or_else(unplanned)?;
         let steps: String = schedule.steps.iter().map(|step| format!("\n  {}", describe(step))).collect();
         runner.env.status(&format!("\nschedule {}: {}{steps}", schedule.suffix, schedule.origin));
         let trial = runner.trial(&drill, start, control).await?;
+        search.control = Some(control.seen.clone());
         let recorded = search.record(schedule, trial);
         if let Some(repetition) = search.tried.last().and_then(|tried| search.repetition(&self.drill, tried)) {
             let file = failure_file(&self.file.with_file_name(""), &repetition);

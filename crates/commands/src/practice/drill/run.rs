@@ -1,14 +1,16 @@
 //! Runs drills one after the other. Each result is shown and saved before the next drill begins.
 //! The series goes on after a failed drill, but ends if the cluster does not become healthy again.
 
+use super::control::{ControlOutcome, ControlRequest};
 use super::runner::{Purpose, Runner, random_seed};
 use super::series::check_has_steps;
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::report::RunSummary;
-use ktcw_drill::runs::{RunObserver, explain};
+use ktcw_drill::runs::RunObserver;
 use ktcw_drill::search::trial::Control;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
+use ktcw_fault::model::target::NoTarget;
 
 /// Which drills to run.
 pub struct RunRequest {
@@ -47,22 +49,43 @@ pub async fn run(env: &Env, request: &RunRequest, observer: &mut dyn RunObserver
 async fn run_all(runner: &mut Runner<'_>, request: &RunRequest) -> Result<(), OpError> {
     let mut seed = request.seed.or(request.drills.first().and_then(|drill| drill.seed)).unwrap_or_else(random_seed);
     for drill in &request.drills {
-        let start = runner.set_up(drill).await?;
-        let mut control = (!drill.watches_application()).then(Control::default);
-        let mut runs_left = request.repeat;
-        while runs_left > 0 {
-            let purpose = control.as_ref().map_or(Purpose::Control, Purpose::Fault);
-            match (runner.run(drill, start.as_ref(), seed, purpose).await?, &control) {
-                (Ok(_), Some(_)) => (seed, runs_left) = (seed.wrapping_add(1), runs_left - 1),
-                (Ok(report), None) if report.is_passing_control() => control = Control::of(&report),
-                (Ok(_), None) => break,
-                (Err(why), _) if request.drills.len() > 1 => {
-                    runner.runs.push(RunSummary::Skipped { drill: drill.name.clone(), reason: why.to_string() });
-                    break;
-                }
-                (Err(why), _) => return Err(explain(&runner.cluster.session.plan, why.into())),
-            }
+        match run_repeatedly(runner, drill, request, &mut seed).await? {
+            Some(why) if request.drills.len() == 1 => return Err(runner.no_target(why)),
+            Some(why) => runner.runs.push(RunSummary::Skipped { drill: drill.name.clone(), reason: why.to_string() }),
+            None => {}
         }
     }
     Ok(())
+}
+
+/// Returns what the cluster lacks for the drill, if anything.
+async fn run_repeatedly(
+    runner: &mut Runner<'_>,
+    drill: &Drill,
+    request: &RunRequest,
+    seed: &mut u64,
+) -> Result<Option<NoTarget>, OpError> {
+    let (snapshot, mut control) = (runner.set_up(drill).await?, None);
+    let mut start = snapshot.as_ref();
+    if drill.watches_application() {
+        let wanted = ControlRequest { drill: drill.clone(), start: snapshot.clone(), seed: *seed, is_shared: false };
+        let passed = match runner.control(wanted).await? {
+            ControlOutcome::Passed(passed) => control.insert(passed),
+            ControlOutcome::NotPassed(_) => return Ok(None),
+            ControlOutcome::NoTarget(why) => return Ok(Some(why)),
+        };
+        // A control run does no damage. But a seed asks for the repetition of a run, and most runs start from the snapshot.
+        start = start.filter(|_| passed.is_reused || drill.after_restore.is_some() || request.seed.or(drill.seed).is_some());
+    }
+    for _ in 0..request.repeat {
+        let ended = match &mut control {
+            Some(control) => runner.run_against(control, drill, start, *seed).await?,
+            None => runner.run(drill, start, *seed, Purpose::Fault(&Control::default())).await?,
+        };
+        match ended {
+            Ok(report) if !report.record.is_control => (start, *seed) = (snapshot.as_ref(), seed.wrapping_add(1)),
+            other => return Ok(other.err()),
+        }
+    }
+    Ok(None)
 }

@@ -36,6 +36,8 @@ pub(super) struct Runner<'a> {
     /// The last run may have left the cluster in the middle of its recovery.
     must_settle: bool,
     pub snapshots: Snapshots,
+    /// What the last control run has written, until a restore or another run follows. That run must still find these values.
+    pub control_writes: Vec<u64>,
 }
 
 /// What a runner knows about the cluster's snapshots.
@@ -55,9 +57,8 @@ pub(super) struct Snapshots {
 
 /// What a run is for.
 pub(super) enum Purpose<'a> {
-    Control,
-    /// One control run for all faults of a sweep or a search.
-    SharedControl,
+    /// `is_shared`: it serves all faults of a sweep or a search.
+    Control { is_shared: bool },
     /// With what the control run has seen. Empty for a drill that needs none.
     Fault(&'a Control),
 }
@@ -87,6 +88,7 @@ impl<'a> Runner<'a> {
             last_trial: None,
             must_settle: false,
             snapshots,
+            control_writes: Vec::new(),
         };
         let context = runner.context()?;
         context.repair_active_fault().await?;
@@ -115,6 +117,17 @@ impl<'a> Runner<'a> {
         seed: u64,
         purpose: Purpose<'_>,
     ) -> Result<Result<Report, NoTarget>, OpError> {
+        Ok(self.run_quietly(drill, start, seed, purpose).await?.inspect(|report| self.publish(report)))
+    }
+
+    /// Like `run`, but the caller must [`publish`](Self::publish) a report that it gets.
+    pub async fn run_quietly(
+        &mut self,
+        drill: &Drill,
+        start: Option<&Name>,
+        seed: u64,
+        purpose: Purpose<'_>,
+    ) -> Result<Result<Report, NoTarget>, OpError> {
         self.last_trial = None;
         if let Some(start) = start {
             self.restore(start).await?;
@@ -124,42 +137,42 @@ impl<'a> Runner<'a> {
             self.interruptible(context.settle()).await?;
         }
         self.snapshots.current = None;
+        let earlier_writes = std::mem::take(&mut self.control_writes);
         let connection =
             drill.watches_application().then(|| Connection::open(&self.cluster.session, &context, drill)).transpose()?;
         let mut options = options(&context, drill, seed, &self.cancel);
         if let Some(connection) = &connection {
             options.application = Some(Arc::new(self.interruptible(connection.access()).await?));
         }
-        options.is_shared = matches!(purpose, Purpose::SharedControl);
+        // Each snapshot was checked before it was saved, and only a control run follows it without a restore.
+        options.may_have_leftovers = start.is_none() && drill.setup.is_none();
         match purpose {
-            Purpose::Control | Purpose::SharedControl => {
-                (options.run, options.is_control) = (format!("{}-control", options.run), true)
+            Purpose::Control { is_shared } => {
+                (options.run, options.is_control, options.is_shared) = (format!("{}-control", options.run), true, is_shared)
             }
-            Purpose::Fault(control) => (options.control, options.healthy) = (control.tallies.clone(), control.healthy.clone()),
+            Purpose::Fault(control) => {
+                (options.control, options.healthy) = (control.tallies.clone(), control.healthy.clone());
+                options.earlier_writes = earlier_writes;
+            }
         }
         let ended = Box::pin(self.run_watched(&context, drill, options)).await;
         // Report the result before returning an error of the cleanup.
         let forgotten = context.forget_snapshot_unless_needed();
         let result = match ended {
-            Ok(record) => Ok(self.judge(&context, record)),
+            Ok(record) => Ok(Report::new(record)),
             Err(RunError::NoTarget(why)) => Err(why),
             Err(mut error) => {
                 if let RunError::NotRepaired { record, .. } | RunError::NotCleared { record, .. } = &mut error
                     && let Some(record) = record.take()
                 {
-                    self.judge(&context, *record);
+                    self.publish(&Report::new(*record));
                 } else {
                     forgotten?;
                 }
                 return Err(explain(&context.plan, error));
             }
         };
-        forgotten.map(|()| result)
-    }
-
-    /// Like `run`, where a missing target is an error like any other.
-    pub async fn run_one(&mut self, drill: &Drill, start: &Name, seed: u64, purpose: Purpose<'_>) -> Result<Report, OpError> {
-        self.run(drill, Some(start), seed, purpose).await?.map_err(|why| explain(&self.cluster.session.plan, why.into()))
+        forgotten.inspect_err(|_| result.iter().for_each(|report| self.publish(report))).map(|()| result)
     }
 
     async fn run_watched(&self, context: &DrillContext, drill: &Drill, mut options: Options) -> Result<Record, RunError> {
@@ -185,12 +198,11 @@ impl<'a> Runner<'a> {
         ended
     }
 
-    fn judge(&mut self, context: &DrillContext, record: Record) -> Report {
-        let report = Report::new(record);
-        let summary = judged(self.env, self.observer, &context.dir, &report);
+    /// Shows, saves and counts a report.
+    pub fn publish(&mut self, report: &Report) {
+        let summary = judged(self.env, self.observer, &self.cluster.session.dir, report);
         self.runs.extend((!report.is_passing_control()).then_some(summary));
-        self.last_trial = Some(Trial::of(&report));
-        report
+        self.last_trial = Some(Trial::of(report));
     }
 }
 

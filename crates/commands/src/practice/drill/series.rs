@@ -1,7 +1,8 @@
 //! What sweeps, searches and shrinking share: the snapshot from which their runs start, and the files that they keep.
 
+use super::control::ControlRun;
 use super::inputs::{digest, named_files};
-use super::runner::{Purpose, Runner};
+use super::runner::Runner;
 use super::setup::snapshot_name;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -9,12 +10,13 @@ use ktcw_clients::kube::{Api, ApiError, retry_read};
 use ktcw_drill::access::pods::owner;
 use ktcw_drill::access::scope::Scope;
 use ktcw_drill::file::drill::Drill;
-use ktcw_drill::search::trial::{Control, Trial};
+use ktcw_drill::search::trial::Trial;
 use ktcw_drill::verdict::DrillOutcome;
 use ktcw_engine::caller::Caller;
 use ktcw_engine::error::{Kind, OpError};
 use ktcw_engine::records::snapshot::Name;
 use ktcw_engine::snapshot::lookup;
+use ktcw_engine::snapshot::save::Checks;
 use ktcw_fault::kube::Kube as _;
 use ktcw_fault::model::view::{ClusterView, MemberView};
 use ktcw_model::input_file;
@@ -44,7 +46,7 @@ impl Runner<'_> {
     /// Saves what is installed now, for drills without a setup. `verb`: the command, such as `sweep`.
     pub(super) async fn save_installation(&mut self, verb: &str) -> Result<Name, OpError> {
         let name = snapshot_name(&format!("before-{verb}-{}", Timestamp::now().strftime("%y%m%d-%H%M%S")))?;
-        self.save(&name, &format!("your installation before a {verb}")).await?;
+        self.save(&name, &format!("your installation before a {verb}"), Checks::MustPass).await?;
         Ok(name)
     }
 
@@ -92,10 +94,10 @@ impl Runner<'_> {
     ///
     /// # Errors
     /// Ctrl-C, or the cluster cannot be brought back to `start`.
-    pub(super) async fn trial(&mut self, drill: &Drill, start: &Name, control: &Control) -> Result<Trial, OpError> {
+    pub(super) async fn trial(&mut self, drill: &Drill, start: &Name, control: &mut ControlRun) -> Result<Trial, OpError> {
         self.context()?.repair_active_fault().await?;
         self.restore(start).await?;
-        let ended = self.run(drill, Some(start), drill.seed.unwrap_or_default(), Purpose::Fault(control)).await;
+        let ended = self.run_against(control, drill, Some(start), drill.seed.unwrap_or_default()).await;
         self.runs.clear();
         match (ended, self.last_trial.take()) {
             (Ok(Ok(report)), _) => Ok(Trial::of(&report)),

@@ -31,7 +31,7 @@ use ktcw_engine::records::snapshot::{Name, Record};
 use ktcw_engine::snapshot;
 use ktcw_engine::snapshot::lookup;
 use ktcw_engine::snapshot::restore::{may_restore, restore_record};
-use ktcw_engine::snapshot::save::{SaveRequest, save_opened};
+use ktcw_engine::snapshot::save::{Checks, SaveRequest, save_opened};
 use ktcw_fault::model::injector::{Injector as _, Scope};
 use ktcw_fault::model::time_bounds::Timing;
 use std::collections::BTreeMap;
@@ -95,10 +95,7 @@ impl Runner<'_> {
         let files = file_digests(setup, drill.directory())?;
         let images: Vec<LoadedArchive> =
             setup.images.iter().map(|image| self.read_image(drill, image, loaded)).collect::<Result<_, _>>()?;
-        let base = snapshot_name(BASE)?;
-        if !self.has_snapshot(&base)? {
-            self.save(&base, "the setups of drills start here").await?;
-        }
+        let base = self.ensure_base(loaded).await?;
         let base_taken = may_restore(&self.cluster, &base).await?.taken;
         let archives: Vec<&String> = images.iter().chain(loaded).map(|archive| &archive.file).collect();
         let command = command_digest(setup, drill.directory(), tools::var)?;
@@ -123,10 +120,26 @@ impl Runner<'_> {
             let note = format!("drill {} starts here", drill.name);
             self.delete(&name).await?;
             self.delete_outdated(&note).await?;
-            self.save(&name, &note).await?;
+            // The base has passed all checks, and the application has just been seen to work.
+            self.interruptible(self.context()?.settle()).await?;
+            self.save(&name, &note, Checks::Skip).await?;
         }
         self.snapshots.in_use.push(name.clone());
         Ok(name)
+    }
+
+    /// Saves the base again if the user has loaded images since. Otherwise each of its restores would load them.
+    async fn ensure_base(&mut self, loaded: &[LoadedArchive]) -> Result<Name, OpError> {
+        let base = snapshot_name(BASE)?;
+        if self.has_snapshot(&base)? {
+            let taken = lookup::named(&self.cluster.session.dir, &base)?.taken;
+            if loaded.iter().all(|archive| archive.loaded <= taken) {
+                return Ok(base);
+            }
+            self.restore(&base).await?;
+            self.delete(&base).await?;
+        }
+        self.save(&base, "the setups of drills start here", Checks::MustPass).await.map(|()| base)
     }
 
     /// Whether the snapshot exists, and has what the setup would install now. Restores it to find out, as the first run would anyway.
@@ -227,7 +240,7 @@ impl Runner<'_> {
         Ok(())
     }
 
-    pub(super) async fn save(&mut self, name: &Name, note: &str) -> Result<(), OpError> {
+    pub(super) async fn save(&mut self, name: &Name, note: &str, checks: Checks) -> Result<(), OpError> {
         let session = &self.cluster.session;
         // A snapshot of a broken cluster would spoil every run.
         let context = self.context()?;
@@ -244,8 +257,7 @@ impl Runner<'_> {
         .await?;
 
         self.env.status(&format!("saving snapshot {name}: {note}"));
-        Box::pin(save_opened(&self.cluster, &SaveRequest { name: name.clone(), note: Some(note.to_owned()), force: false }))
-            .await?;
+        Box::pin(save_opened(&self.cluster, &SaveRequest { name: name.clone(), note: Some(note.to_owned()), checks })).await?;
         self.snapshots.saved.push(name.clone());
         self.snapshots.current = Some(name.clone());
         Ok(())
@@ -275,6 +287,7 @@ impl Runner<'_> {
             self.snapshots.may_discard = true;
         }
         self.env.status(&format!("restoring snapshot {name}"));
+        self.control_writes.clear();
         let restored = Box::pin(restore_record(&self.cluster, record, false)).await?;
         if !restored.is_healthy() {
             return Err(OpError::failed(restored.lines().join("\n")).hint(format!("ktcw-vm verify -c {cluster}")));

@@ -1,12 +1,12 @@
 //! Runs the attempts of a shrinker, each from the snapshot, and writes the smallest drill so far after each.
 
-use super::runner::{Purpose, Runner, random_seed};
+use super::control::{ControlOutcome, ControlRequest};
+use super::runner::{Runner, random_seed};
 use super::series::{check_has_steps, check_watches_application, write_drill};
 use ktcw_drill::file::drill::Drill;
 use ktcw_drill::runs::RunObserver;
 use ktcw_drill::search::shrink::Shrinker;
 use ktcw_drill::search::summary::describe;
-use ktcw_drill::search::trial::Control;
 use ktcw_engine::env::Env;
 use ktcw_engine::error::OpError;
 use ktcw_engine::records::snapshot::Name;
@@ -55,14 +55,18 @@ async fn shrink_from(
     time_left: impl Fn() -> Duration,
 ) -> Result<bool, OpError> {
     // No attempt is longer than the original.
-    let control = runner.run_one(&shrinker.best.drill, start, 0, Purpose::Control).await?;
-    let Some(control) = Control::of(&control) else {
-        return Err(OpError::failed(format!("the control run did not pass: {}", control.judgement.reasons.join("; "))));
+    let request = ControlRequest { drill: shrinker.best.drill.clone(), start: Some(start.clone()), seed: 0, is_shared: false };
+    let mut control = match runner.control(request).await? {
+        ControlOutcome::Passed(control) => control,
+        ControlOutcome::NotPassed(report) => {
+            return Err(OpError::failed(format!("the control run did not pass: {}", report.judgement.reasons.join("; "))));
+        }
+        ControlOutcome::NoTarget(why) => return Err(runner.no_target(why)),
     };
     while let Some(drill) = shrinker.next().map_err(OpError::failed)?.cloned() {
         let steps: String = drill.schedule().iter().map(|step| format!("\n  {}", describe(step))).collect();
         runner.env.status(&format!("\n{} left; trying:{steps}", human(time_left())));
-        if shrinker.record(&runner.trial(&drill, start, &control).await?) {
+        if shrinker.record(&runner.trial(&drill, start, &mut control).await?) {
             runner.env.status("that is the smallest failure so far");
         }
         shrinker.result().map_or(Ok(()), |result| write_drill(file, &result))?;

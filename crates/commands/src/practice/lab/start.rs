@@ -22,7 +22,7 @@ use ktcw_engine::records::snapshot::{Record, State};
 use ktcw_engine::snapshot::lookup::context;
 use ktcw_engine::snapshot::remove_incomplete;
 use ktcw_engine::snapshot::restore::{may_restore, restore_record};
-use ktcw_engine::snapshot::save::{SaveRequest, Saved, save_opened};
+use ktcw_engine::snapshot::save::{Checks, SaveRequest, Saved, save_opened};
 use ktcw_fault::choose::choose;
 use ktcw_fault::etcd::{statuses, views};
 use ktcw_fault::kinds::fill_quota::ensure_fill_fits;
@@ -112,7 +112,7 @@ async fn saved(env: &Env, opened: &LockedCluster, lab_records: &mut LabRecords, 
         opened.session.dir.save_labs(&opened.lock, lab_records)?;
     }
     let note = Some(format!("before lab {}", lab.name));
-    let args = SaveRequest { name: snapshot_of(lab)?, note, force: false };
+    let args = SaveRequest { name: snapshot_of(lab)?, note, checks: Checks::MustPass };
     save_opened(opened, &args).await
 }
 

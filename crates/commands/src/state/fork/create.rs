@@ -147,9 +147,7 @@ async fn start(mut fork: LockedCluster, options: Options, from_memory: bool) -> 
     identity::renew(&mut fork, &*guests).await?;
 
     let guests = fork.session.guests()?;
-    for line in reload(&fork.session.dir, &plan, &*guests, &fork.session.keyring).await? {
-        env.status(&line);
-    }
+    reload(&fork.session.dir, &plan, &*guests, &fork.session.keyring, &|line| env.status(line)).await?;
     let mut report = None;
     if options.verify {
         env.status(&format!("{}: verifying", plan.cluster));

@@ -25,7 +25,10 @@ impl World {
 
     /// Marks the time between the control run and the next one.
     pub fn restore(&self) {
-        self.state().restored = self.clock.now();
+        let mut state = self.state();
+        state.restored = self.clock.now();
+        state.values.pop_if(|_| self.has(Trait::ForgetsBetweenRuns));
+        state.values.retain(|_| !self.has(Trait::ClientClearsItsData));
     }
 
     fn operator_runs(&self, state: &State) -> bool {
@@ -37,6 +40,11 @@ impl World {
 
     pub(super) fn with_owners(&self, mut pods: Vec<PodState>) -> Frame {
         let state = &*self.state();
+        let interim_pod_after = |seconds| self.suffers_after(state, Trait::InterimPodDropsARequest, seconds);
+        if interim_pod_after(0) && !interim_pod_after(17) {
+            let (name, active) = ("interim".to_owned(), !interim_pod_after(1));
+            pods.push(PodState { uid: name.clone(), name, active, ready: active, ..pods[0].clone() });
+        }
         let scaled_in_by = self.scaled_in_by(state).or(self.suffers(state, Trait::OperatorScalesDown).then_some("operator"));
         let (replicas, manager) = match scaled_in_by {
             Some(manager) => (1, manager),

@@ -13,14 +13,16 @@ use std::time::Duration;
 
 /// The factor that a control plane node needs if it has a reference core to itself. `up` would succeed with less; drills need the rest.
 const FACTOR_PER_NODE: f64 = 3.8;
+/// The same if it is the only controller. It has no elections to lose, and drills of applications put little load on it.
+const FACTOR_OF_LONE_CONTROLLER: f64 = 1.8;
 /// The CPU time that such a node needs until the cluster is verified.
 const START_PER_NODE: Duration = Duration::from_secs(210);
 /// The load of a worker, or of a controller with only etcd, relative to that of a control plane node.
 const SMALL_NODE: f64 = 0.5;
 /// The cluster time in which `up` only waits for timers, such as elections and readiness probes.
 const WAITING: Duration = Duration::from_secs(10);
-/// The cluster time from the power-on of a node until it is verified, with a suitable factor.
-const NODE_START: Duration = Duration::from_secs(40);
+/// The real time from the power-on of a node until it is verified, if it has a reference core to itself.
+const NODE_START: Duration = Duration::from_secs(150);
 /// By how much a growing cluster may exceed its factor without a warning. Its own VMs make the host seem slower than it is.
 const GROWTH_TOLERANCE: f64 = 1.5;
 
@@ -30,13 +32,15 @@ struct LoadedHost {
     cpus: Cpus,
     /// In control plane nodes.
     load: f64,
+    factor_per_node: f64,
 }
 
 impl LoadedHost {
     fn new(spec: &ClusterSpec, host: Option<&HostName>, cpus: Cpus) -> LoadedHost {
         let nodes = nodes_on(spec, host).into_iter();
         let control_planes = spec.control_plane_nodes();
-        LoadedHost { cpus, load: nodes.map(|node| if control_planes.contains(&node) { 1.0 } else { SMALL_NODE }).sum() }
+        let load = nodes.map(|node| if control_planes.contains(&node) { 1.0 } else { SMALL_NODE }).sum();
+        LoadedHost { cpus, load, factor_per_node: factor_per_node(spec) }
     }
 
     /// How many times slower a node runs than on a reference core of its own. Spare cores do not make a node faster.
@@ -45,8 +49,12 @@ impl LoadedHost {
     }
 
     fn needed_factor(self) -> f64 {
-        FACTOR_PER_NODE * self.slowdown()
+        self.factor_per_node * self.slowdown()
     }
+}
+
+fn factor_per_node(spec: &ClusterSpec) -> f64 {
+    if spec.etcd == 1 { FACTOR_OF_LONE_CONTROLLER } else { FACTOR_PER_NODE }
 }
 
 /// `host`: `None` if one computer runs all nodes.
@@ -81,9 +89,10 @@ pub fn choose(spec: &ClusterSpec, accel: &Accel, facts: &HostFacts, events: &Eve
 }
 
 /// Tells the user how long it takes to start nodes of an existing cluster. Does nothing without dilation.
-pub fn estimate_start(dilation: Dilation, events: &Events) {
+pub fn estimate_start(plan: &Plan, events: &Events) {
+    let dilation = plan.resolved.dilation;
     if !dilation.is_none() {
-        events.send(Event::Estimate { remaining: dilation.to_host(NODE_START) });
+        events.send(Event::Estimate { remaining: dilation.to_host(NODE_START).div_f64(factor_per_node(&plan.spec)) });
     }
 }
 
@@ -95,7 +104,7 @@ pub fn review_growth(plan: &Plan, facts: &HostFacts, events: &Events) -> Result<
     {
         events.note(text);
     }
-    estimate_start(dilation, events);
+    estimate_start(plan, events);
     Ok(())
 }
 
@@ -166,7 +175,9 @@ mod tests {
             (3, 2, 4, 1.0, 4),
             (3, 2, 64, 1.0, 4),
             (3, 2, 64, 2.0, 2),
-            (1, 0, 2, 1.0, 4),
+            (1, 0, 2, 1.0, 2),
+            (1, 2, 2, 0.6, 3),
+            (1, 3, 2, 0.6, 4),
             (7, 50, 2, 1.0, 32),
         ] {
             let spec = spec(etcd, workers);

@@ -4,6 +4,7 @@
 
 use crate::error::OpError;
 use crate::images::progress;
+use crate::images::progress::build_options;
 use crate::preflight::{Refusal, Subject, judge_accel};
 use ipnet::Ipv4Net;
 use ktcw_clients::hosts::subnet::{HostRoute, SubnetError, choose_subnet, host_routes};
@@ -42,7 +43,7 @@ pub fn ensure_image(events: &Events) -> Result<Image, OpError> {
         let status = progress::line(&event);
         progress::report(events, &status);
     };
-    Ok(ktcw_image::build(&ktcw_image::BuildOptions::new(cache), &mut on_progress)?)
+    Ok(ktcw_image::build(&build_options(cache), &mut on_progress)?)
 }
 
 /// The image that an existing cluster was created from. `None`: it is not on this host, and not needed because libvirt has its

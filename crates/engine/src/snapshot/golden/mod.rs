@@ -279,9 +279,7 @@ pub async fn restore_golden(
     let after: PostResumeState = or_interrupted(&stop, &left, setting).await.map_err(late)?;
     let left = format!("Cluster {cluster} is restored from its golden snapshot, but not verified.");
     over(Stage::Etcd, "clocks and etcd members", began);
-    for text in or_interrupted(&stop, &left, reload(dir, &plan, &*guests, &keyring)).await?? {
-        events.note(text);
-    }
+    or_interrupted(&stop, &left, reload(dir, &plan, &*guests, &keyring, &|text| events.note(text))).await??;
     let report = match verify {
         false => None,
         true => {

@@ -1,0 +1,118 @@
+//! Does the control run of a drill, or reuses an earlier one.
+//!
+//! Reuse must not cause a wrong verdict. Only a control run without a failed attempt is kept for other commands, so it excuses nothing.
+//! And a FAIL that a control run could excuse is reported only after a new one.
+
+use super::inputs::{digest, variables_of};
+use super::runner::{Purpose, Runner};
+use ktcw_drill::file::drill::Drill;
+use ktcw_drill::report::Report;
+use ktcw_drill::runs::explain;
+use ktcw_drill::search::trial::Control;
+use ktcw_engine::cluster::tools;
+use ktcw_engine::error::OpError;
+use ktcw_engine::records::snapshot::Name;
+use ktcw_fault::model::target::NoTarget;
+
+/// A control run that has passed, with all that is needed to repeat it.
+pub(super) struct ControlRun {
+    pub request: ControlRequest,
+    pub seen: Control,
+    /// An earlier command has done it.
+    pub is_reused: bool,
+}
+
+#[derive(Clone)]
+pub(super) struct ControlRequest {
+    pub drill: Drill,
+    /// `None`: the current state.
+    pub start: Option<Name>,
+    pub seed: u64,
+    /// It serves all faults of a sweep or a search.
+    pub is_shared: bool,
+}
+
+pub(super) enum ControlOutcome {
+    Passed(Box<ControlRun>),
+    NotPassed(Box<Report>),
+    /// The cluster lacks the targets, so nothing was done.
+    NoTarget(NoTarget),
+}
+
+impl Runner<'_> {
+    pub(super) async fn control(&mut self, request: ControlRequest) -> Result<ControlOutcome, OpError> {
+        let path = self.control_file(&request).await?.map(|file| self.cluster.session.dir.reports().join(file));
+        match path.and_then(|path| serde_json::from_slice(&std::fs::read(path).ok()?).ok()) {
+            Some(seen) => Ok(ControlOutcome::Passed(Box::new(self.reuse(request, seen)))),
+            None => self.run_control(request).await,
+        }
+    }
+
+    pub(super) fn reuse(&self, request: ControlRequest, seen: Control) -> ControlRun {
+        self.env.status(&format!("reusing the control run {}, because the drill and its application are unchanged", seen.run));
+        ControlRun { request, seen, is_reused: true }
+    }
+
+    /// For callers to which a missing target is an error like any other.
+    pub(super) fn no_target(&self, why: NoTarget) -> OpError {
+        explain(&self.cluster.session.plan, why.into())
+    }
+
+    /// A run with faults, like [`Runner::run`]. Returns the report of a repeated control run instead, if that one does not pass.
+    pub(super) async fn run_against(
+        &mut self,
+        control: &mut ControlRun,
+        drill: &Drill,
+        start: Option<&Name>,
+        seed: u64,
+    ) -> Result<Result<Report, NoTarget>, OpError> {
+        let mut report = match self.run_quietly(drill, start, seed, Purpose::Fault(&control.seen)).await? {
+            Ok(report) => report,
+            Err(why) => return Ok(Err(why)),
+        };
+        if control.is_reused && report.failure_rests_on_control() {
+            self.env.status("the run has failed; repeating the control run, to see whether the fault is the cause");
+            match self.run_control(control.request.clone()).await {
+                Ok(ControlOutcome::Passed(new)) => {
+                    (report, *control) = (report.with_repeated_control(new.seen.tallies.clone()), *new)
+                }
+                Ok(ControlOutcome::NotPassed(report)) => return Ok(Ok(*report)),
+                Ok(ControlOutcome::NoTarget(why)) => return Ok(Err(why)),
+                Err(error) => {
+                    // The evidence of a rare failure must not get lost.
+                    self.publish(&report.without_control(&error.message));
+                    return Err(error);
+                }
+            }
+        }
+        self.publish(&report);
+        Ok(Ok(report))
+    }
+
+    async fn run_control(&mut self, request: ControlRequest) -> Result<ControlOutcome, OpError> {
+        let (file, ControlRequest { drill, start, seed, is_shared }) = (self.control_file(&request).await?, &request);
+        let report = match self.run(drill, start.as_ref(), *seed, Purpose::Control { is_shared: *is_shared }).await? {
+            Ok(report) => report,
+            Err(why) => return Ok(ControlOutcome::NoTarget(why)),
+        };
+        let seen = Control::of(&report);
+        if let Some(file) = file {
+            // `null` replaces an earlier result.
+            let reusable = serde_json::to_vec(&seen.as_ref().filter(|seen| seen.is_flawless())).map_err(OpError::failed)?;
+            self.cluster.session.dir.save_report(&file, &reusable)?;
+        }
+        let Some(seen) = seen else { return Ok(ControlOutcome::NotPassed(Box::new(report))) };
+        // That command may delete data on purpose.
+        if drill.after_restore.is_none() {
+            self.control_writes = report.acknowledged_writes();
+        }
+        Ok(ControlOutcome::Passed(Box::new(ControlRun { request, seen, is_reused: false })))
+    }
+
+    /// Its name among the reports. The snapshot implies the time dilation. `None`: without a setup, the application may have changed.
+    async fn control_file(&mut self, ControlRequest { drill, start, .. }: &ControlRequest) -> Result<Option<String>, OpError> {
+        let Some(start) = start.as_ref().filter(|_| drill.setup.is_some()) else { return Ok(None) };
+        let files = self.digest_of(&Drill { seed: None, ..drill.clone() }, start).await?;
+        Ok(Some(format!("{}.control", digest(&(files, variables_of(drill, tools::var), env!("CARGO_PKG_VERSION")))?)))
+    }
+}
