@@ -96,6 +96,11 @@ pub fn mode() -> String {
 /// Options of `up` for tests that mostly wait in cluster time. This size gets the smallest time dilation.
 pub const TWO_VMS: [&str; 4] = ["--etcd", "1", "--workers", "1"];
 
+/// Adds a time dilation to the options of a cluster with one controller, so that it can be forked or get more controllers.
+pub fn with_room_to_grow<'a>(flags: &[&'a str]) -> Vec<&'a str> {
+    [flags, if mode() == "tcg" { &["--time-dilation", "8"] } else { &[] }].concat()
+}
+
 /// Whether the running suite has this name: `e2e`, `full`, `bench` …
 pub fn suite_is(name: &str) -> bool {
     std::env::var("KTCW_E2E").is_ok_and(|suite| suite == name)

@@ -144,6 +144,34 @@ fn every_fault_of_a_sweep_is_proven_and_repaired() {
     });
 }
 
+#[test]
+fn a_reused_control_run_is_repeated_before_a_failure() {
+    const DRILL: &str = "name = 'web'\nsetup.manifests = ['web.yaml']\nrecovery.observe = '4 s'
+        probe = [{ command = 'test ! -e broken', recover = '2 s' }]
+        then = [{ at = '0 s', command = 'test ! -e defect || touch broken' }]
+        check.command = 'rm -f broken; test ! -e lasting'";
+    on_a_new_cluster(1, |rig, directory| {
+        let write = |name: &str, text: &str| std::fs::write(directory.join(name), text).expect("written");
+        let file = directory.join("web.toml").display().to_string();
+        // Whether it has reused a control run, and whether it has done one.
+        let run = |flags: &[&str], code| {
+            let ran = rig.run(&[&["drill", "run", &file, "--yes"], flags].concat()).exits(code);
+            ["reusing the control run", "control run: "].map(|text| ran.err.contains(text))
+        };
+        write("web.yaml", WEB);
+        write("web.toml", DRILL);
+        assert_eq!(run(&[], 0), [false, true]);
+        assert_eq!(run(&[], 0), [true, false]);
+        assert_eq!(run(&["--fresh-setup"], 0), [false, true]);
+        write("defect", "");
+        assert_eq!(run(&[], 3), [true, true]);
+        step("it now fails without the command too");
+        write("lasting", "");
+        assert_eq!(run(&[], 4), [true, true]);
+        assert_eq!(run(&[], 4), [false, true]);
+    });
+}
+
 const WEB: &str = r#"
 apiVersion: v1
 kind: Pod

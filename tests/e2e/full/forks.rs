@@ -4,7 +4,7 @@ use crate::evidence::Remove;
 use crate::identities::{all_differ, lease_holders, of_vms};
 use crate::kernel_crashes::healthy;
 use crate::random::{drawn_since_restore, have_nothing_in_common, start_drawing};
-use crate::rig::{Rig, command, eventually, libvirt_names, program, step, virsh};
+use crate::rig::{Rig, command, eventually, libvirt_names, program, step, virsh, with_room_to_grow};
 use crate::running_drill::CONTROLLERS;
 use crate::writer::{get, put};
 use ktcw_engine::Reason;
@@ -69,7 +69,7 @@ fn doctor_examines_the_right_cluster(rig: &Rig, fork: &Rig) {
 fn two_forks_draw_different_random_numbers() {
     let clusters = ["dice", "dice-1", "dice-2"].map(Rig::native);
     let (_guards, [original, forks @ ..]) = (clusters.each_ref().map(Remove), &clusters);
-    original.up(&["--etcd", "1", "--workers", "0"]).exits(0);
+    original.up(&with_room_to_grow(&["--etcd", "1", "--workers", "0"])).exits(0);
     start_drawing(original, &["controller-0"]);
     original.run(&["snapshot", "save", "one"]).exits(0);
     let [first, second] = forks.each_ref().map(|fork| {
@@ -85,7 +85,7 @@ fn up_installs_certificates_that_were_renewed_after_the_snapshot() {
     let (_guards, [original, fork]) = (clusters.each_ref().map(Remove), &clusters);
     let served =
         |rig: &Rig| rig.on("controller-0", "openssl s_client -connect 127.0.0.1:6443 </dev/null | openssl x509 -noout -serial");
-    original.up_with_golden(&["--etcd", "1", "--workers", "0"]).exits(0);
+    original.up_with_golden(&with_room_to_grow(&["--etcd", "1", "--workers", "0"])).exits(0);
     let old = served(original);
     original.run(&["certs", "renew"]).exits(0);
     let new = served(original);
@@ -102,7 +102,7 @@ fn up_installs_certificates_that_were_renewed_after_the_snapshot() {
 fn many_forks_are_independent_and_leave_nothing() {
     let clusters = ["class", "student-1", "student-2", "booted"].map(Rig::native);
     let (_guards, [class, first, second, booted]) = (clusters.each_ref().map(Remove), &clusters);
-    class.up_with_golden(&["--etcd", "1", "--workers", "0"]).exits(0);
+    class.up_with_golden(&with_room_to_grow(&["--etcd", "1", "--workers", "0"])).exits(0);
     let before = libvirt_names();
 
     step("two runs at once, and one that is killed");

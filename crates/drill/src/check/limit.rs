@@ -15,6 +15,8 @@ pub const TOO_SLOW: &str = "this host is too slow to judge the cluster";
 pub const STALLED: &str = "ktcw-vm itself was paused";
 /// Is in the message of every check that is `unknown` because the host had too few processors.
 pub const OVERLOADED: &str = "the host was overloaded";
+/// Is in the message of every check that is `unknown` because a node needed longer than with KVM.
+pub(super) const SLOW_BOOT: &str = "an emulated node booted slowly";
 /// Is in the message of every check that is `unknown` because probes and the client could not get into the cluster.
 pub const DISCONNECTED: &str = "ktcw-vm's own connection to the cluster was down";
 
@@ -76,7 +78,7 @@ impl<'a> Limit<'a> {
         } else if unexplained > self.uncapped {
             None
         } else if booting > delay.max(disconnected) {
-            Some(format!("an emulated node booted slowly, which explains up to {} of it: {TOO_SLOW}", human(booting)))
+            Some(format!("{SLOW_BOOT}, which explains up to {} of it: {TOO_SLOW}", human(booting)))
         } else if disconnected > delay {
             Some(format!("{DISCONNECTED} for {} of it", human(disconnected)))
         } else if stalled * 2 > delay {

@@ -1,7 +1,7 @@
 //! Whether each owner of pods has its replicas again, and keeps them. One replica may answer all probes while another is broken.
 
 use crate::check::host::starved;
-use crate::check::limit::{OVERLOADED, TOO_SLOW};
+use crate::check::limit::{OVERLOADED, SLOW_BOOT, TOO_SLOW};
 use crate::check::result::Check;
 use crate::history::application::{ApplicationHistory, Wait};
 use crate::history::attempts::STEADY;
@@ -23,6 +23,10 @@ pub fn check(record: &Record, application: &ApplicationHistory) -> Option<Check>
     let period = Gap { from: if record.is_control { record.marks.baseline } else { observation.from }, to: At(u64::MAX) };
     let (mut problems, restarted) = (pods.problems(period), pods.restarted(period));
     problems.extend(restarted.iter().map(|pod| format!("{} has restarted during the observation", pod.name)));
+    if problems.is_empty() && application.pods_wait == Wait::RecoveredLate {
+        let seen = format!("they needed more than {}, but {SLOW_BOOT}: {TOO_SLOW}", record.drill.recovery.pods);
+        return Some(check(Verdict::Unknown, seen));
+    }
     if problems.is_empty() {
         let all = pods.replicas(period.to).into_iter().map(|one| format!("{} of {} of {}", one.ready, one.wanted, one.owner));
         let ignored = pods.ignored().into_iter().map(|owner| format!("not counting {owner}, which had none before"));
@@ -46,7 +50,7 @@ pub fn check(record: &Record, application: &ApplicationHistory) -> Option<Check>
         }
         Wait::Starved => Some(format!("{OVERLOADED} for most of the wait: {TOO_SLOW}")),
         // Kubernetes' own probes time out on a starved host.
-        Wait::Skipped | Wait::Recovered => starved(record, troubled).or_else(|| {
+        Wait::Skipped | Wait::Recovered | Wait::RecoveredLate => starved(record, troubled).or_else(|| {
             // Kubernetes may notice a silent node only after the repair.
             let mut not_ready =
                 application.frames.iter().filter(|frame| frame.at >= period.from).flat_map(|frame| &frame.not_ready_nodes);

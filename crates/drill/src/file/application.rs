@@ -350,6 +350,11 @@ impl Drill {
         self.probes.iter().enumerate().map(of_probe).chain(clients.map(of_client)).collect()
     }
 
+    /// Whether a command that runs between the final reads of one run and the first read of the next may delete data on purpose.
+    pub fn may_reset_data(&self) -> bool {
+        self.after_restore.is_some() || self.check.is_some()
+    }
+
     /// The longest `recover` of all probes and the client.
     pub fn recovery_limit(&self, timing: &Timing) -> Duration {
         self.series().iter().map(|limits| limits.recover.of(timing)).max().unwrap_or_default()

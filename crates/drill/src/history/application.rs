@@ -51,6 +51,8 @@ pub enum Wait {
     #[default]
     Skipped,
     Recovered,
+    /// It recovered after the limit, which the slow boot of an emulated node can explain.
+    RecoveredLate,
     /// The whole limit has passed, not counting the time that the host or our connection took.
     TimedOut,
     /// The host or our connection took so much time that the run gave up before that.

@@ -98,12 +98,13 @@ pub fn new_exits(frames: &[Frame]) -> Vec<(At, &PodState, &Exit)> {
 }
 
 /// When a node that got its power back at `power_on` had booted, as far as its pods show. `At(u64::MAX)`: it is still booting.
-/// `None`: it had no pod of the application.
+/// `None`: no pod of the application was on it, or waited for a node.
 pub(super) fn boot_end(frames: &[Frame], node: &NodeName, power_on: At) -> Option<At> {
     /// For how long a kubelet may still set up a pod's network and volumes after its first report.
     const POD_START: Duration = Duration::from_secs(20);
     let frames = &frames[frames.partition_point(|frame| frame.at <= power_on).checked_sub(1)?..];
-    let before: Vec<&PodState> = frames[0].pods.iter().filter(|pod| pod.node == node.to_string()).collect();
+    let before: Vec<&PodState> =
+        frames[0].pods.iter().filter(|pod| pod.node == node.to_string() || pod.node.is_empty()).collect();
     let first = |holds: &dyn Fn(&Frame) -> bool| frames.iter().find(|frame| holds(frame)).map(|frame| frame.at);
     let is_old = |id: &String| before.iter().any(|old| old.containers.contains(id));
     let has_started = |pod: &PodState| pod.node == node.to_string() && !pod.containers.iter().all(is_old);

@@ -147,7 +147,7 @@ impl Writes {
         let earlier = std::mem::replace(self, Writes::after(read)).existing;
         if !earlier.is_empty() && !earlier.keys().any(|value| self.existing.contains_key(value)) {
             return Err(Failure::user(
-                "its first read has none of the control run's values; if the client or the check deletes them, do that in after_restore",
+                "its first read has none of the control run's values; if the client deletes them, do that in after_restore",
             ));
         }
         self.existing = earlier.into_iter().chain(std::mem::take(&mut self.existing)).collect();
@@ -160,7 +160,7 @@ impl Writes {
     }
 
     /// The values of this run's writes with this outcome, in ascending order.
-    fn added(&self, outcome: Outcome) -> impl Iterator<Item = u64> {
+    pub(crate) fn added(&self, outcome: Outcome) -> impl Iterator<Item = u64> {
         self.adds.iter().zip(self.first_value()..=u64::MAX).filter(move |(add, _)| add.outcome == outcome).map(|(_, value)| value)
     }
 

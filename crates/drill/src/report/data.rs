@@ -4,6 +4,7 @@ use crate::check::result::{Check, Weight};
 use crate::history::application::ApplicationHistory;
 use crate::history::attempts::Tally;
 use crate::history::failure::Failure;
+use crate::history::ops::Outcome;
 use crate::history::record::Record;
 use crate::verdict::{DrillOutcome, Judgement, judge};
 use ktcw_model::event::Verdict;
@@ -63,15 +64,16 @@ impl Report {
         }
     }
 
-    /// The values that the application must keep, in ascending order.
-    pub fn acknowledged_writes(&self) -> Vec<u64> {
-        self.record.application.iter().flat_map(|history| history.writes.acknowledged()).collect()
+    /// The values whose writes were acknowledged in this run, in ascending order.
+    pub fn new_values(&self) -> Vec<u64> {
+        self.record.application.iter().flat_map(|history| history.writes.added(Outcome::Ok)).collect()
     }
 
-    /// Whether it is a FAIL that another control run could excuse. Wrong data is a FAIL even without a fault.
-    pub fn failure_rests_on_control(&self) -> bool {
+    /// Whether it has not passed for a reason that another control run could excuse. Wrong data is a FAIL even without a fault.
+    pub fn rests_on_control(&self) -> bool {
         let is_proof = |check: &Check| check.weight == Weight::Guarantee && check.verdict == Verdict::Fail && !check.waived;
-        self.judgement.result == DrillOutcome::Fail && !self.judgement.checks.iter().any(is_proof)
+        let was_noisier = self.judgement.checks.iter().any(|check| check.id == "baseline" && check.verdict != Verdict::Pass);
+        (self.judgement.result == DrillOutcome::Fail || was_noisier) && !self.judgement.checks.iter().any(is_proof)
     }
 
     /// Judges the run again, with the [`tallies`](Self::tallies) of a later control run.
@@ -82,8 +84,8 @@ impl Report {
         Report::new(self.record)
     }
 
-    /// Judges the run again, because the control run that it needed has ended with an error.
-    pub fn without_control(self, error: &str) -> Report {
-        Report::new(Record { aborted: Some(Failure::ours(error).during("could not repeat the control run")), ..self.record })
+    /// Judges the run again, because the control run that it needed has not passed.
+    pub fn without_control(self, why: Failure) -> Report {
+        Report::new(Record { aborted: Some(why.during("the repeated control run did not pass")), ..self.record })
     }
 }

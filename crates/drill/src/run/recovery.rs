@@ -72,7 +72,7 @@ impl Phases<'_> {
         }
         let pods_wait = self.wait(load, self.clock.now(), pods_limit + STEADY, pods_are_steady).await;
         load.history().pods_wait = pods_wait;
-        if probes_wait == Wait::Recovered && pods_wait == Wait::Recovered {
+        if [probes_wait, pods_wait].iter().all(|wait| matches!(wait, Wait::Recovered | Wait::RecoveredLate)) {
             // An old pod may drop its connections long after its rollout is complete.
             let have_left = |history: &ApplicationHistory| !self.record.pod_history(&history.frames).has_terminating_replica();
             self.wait(load, self.clock.now(), pods_limit, have_left).await;
@@ -83,15 +83,17 @@ impl Phases<'_> {
     }
 
     async fn wait(&self, load: &ApplicationLoad, from: At, limit: Duration, holds: impl Fn(&ApplicationHistory) -> bool) -> Wait {
+        let mut is_late = false;
         loop {
             if holds(&load.history()) {
-                return Wait::Recovered;
+                return if is_late { Wait::RecoveredLate } else { Wait::Recovered };
             }
             let waited = Gap { from, to: self.clock.now() };
             if waited.length() >= limit {
                 let booting = overlap(waited, &self.record.slow_boots(&load.history().frames));
                 let (host, needed) = (self.host.history(), limit + overlap(waited, &load.history().disconnected));
-                if waited.length() >= needed + host.delay(waited).max(booting) {
+                is_late = waited.length() >= needed + host.delay(waited);
+                if is_late && waited.length() >= needed + booting {
                     return Wait::TimedOut;
                 } else if waited.length() >= limit * MAX_WAIT_FACTOR + booting {
                     // The workers' own load has extended the wait, but must not excuse a livelock.

@@ -190,7 +190,7 @@ fn simulate(Scenario(traits, faults, rest, ..): &Scenario, seed: u64) -> Report 
         let mut report = run_dilated(&world, &drill, &Options { is_control: true, ..options() }, dilation).await;
         world.restore();
         if let Some(Control { tallies: control, healthy, .. }) = Control::of(&report) {
-            let options = Options { control, healthy, earlier_writes: report.acknowledged_writes(), ..options() };
+            let options = Options { control, healthy, earlier_writes: report.new_values(), ..options() };
             report = run_dilated(&world, &drill, &options, dilation).await;
         }
         assert!(!world.has_delayed_writeback(), "the setting must end with the run");

@@ -15,7 +15,7 @@ const SEEDS: u64 = ANY.len() as u64;
 
 const NO_FAULT: &[&str] = &[""];
 const DRAIN: &str = "fault.type = 'drain'\ntarget.node-of = 'name=db-1'";
-const REBOOT: &str = "fault.type = 'reboot'\ntarget.node-of = 'name=db-1'";
+pub(super) const REBOOT: &str = "fault.type = 'reboot'\ntarget.node-of = 'name=db-1'";
 const FORCED: &str = "fault = { type = 'delete-pod', force = true }\ntarget.pod = 'db-1'";
 const ONE_WAY: &str = "fault = { type = 'partition', from = 'peers', direction = 'in' }\ntarget.node-of = 'name=db-1'";
 

@@ -122,6 +122,8 @@ pub enum Trait {
     IsEmulated,
     /// A node boots for 40 s.
     BootsSlowly,
+    /// The successor of db-1 is not scheduled while its node is away.
+    WaitsForItsNode,
     /// The last write of the control run is gone when the next run begins.
     ForgetsBetweenRuns,
     /// All of them are.

@@ -52,9 +52,13 @@ pub(super) struct Running {
 
 impl Running {
     pub fn new(name: &'static str, etcd: &str) -> Running {
+        Running::with_flags(name, &["--etcd", etcd, "--workers", "2"])
+    }
+
+    fn with_flags(name: &'static str, flags: &[&str]) -> Running {
         let rig = Rig::native(name);
         let earlier_crashes = Consoles::of(&rig).crashes();
-        if rig.dir().exists() { rig.run(&["resume"]) } else { rig.up(&["--etcd", etcd, "--workers", "2"]) }.exits(0);
+        if rig.dir().exists() { rig.run(&["resume"]) } else { rig.up(flags) }.exits(0);
         Running { rig, earlier_crashes }
     }
 }

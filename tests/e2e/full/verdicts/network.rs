@@ -2,7 +2,7 @@
 
 use super::{Application, Running, reasons, report_of};
 use crate::evidence::Remove;
-use crate::rig::{Finished, Rig, command_with, eventually, step, timeout_flag};
+use crate::rig::{Finished, Rig, command_with, eventually, step, timeout_flag, with_room_to_grow};
 use ktcw_drill::report::html;
 use ktcw_drill::verdict::DrillOutcome::{Fail, Pass};
 use serde_json::{Value, json};
@@ -102,9 +102,13 @@ fn install(rig: &Rig) -> Application<'_> {
     application
 }
 
+fn cluster() -> Running {
+    Running::with_flags("apps", &with_room_to_grow(&["--etcd", "1", "--workers", "2"]))
+}
+
 #[test]
 fn without_root_a_correct_failover_passes_and_a_hidden_broken_replica_fails() {
-    let rig = &Running::new("apps", "1");
+    let rig = &cluster();
     let application = install(rig);
     let try_all =
         |password| application.without_root("try", &format!("{WITH_CLIENT}\nprobe = [{OF_OPERATORS}, {WITH_LOGIN}]"), password);
@@ -147,7 +151,7 @@ fn without_root_a_correct_failover_passes_and_a_hidden_broken_replica_fails() {
 
 #[test]
 fn a_fork_and_its_original_are_drilled_at_once() {
-    let (rig, fork) = (&*Running::new("apps", "1"), &Rig::native("apps-fork"));
+    let (rig, fork) = (&*cluster(), &Rig::native("apps-fork"));
     let (application, _guard) = (Application::new(rig, "forked", 1, "serve"), Remove(fork));
     rig.run(&["snapshot", "save", "network"]).exits(0);
     rig.run(&["fork", "network", "--as", fork.cluster]).exits(0);

@@ -6,9 +6,11 @@
 use super::inputs::{digest, variables_of};
 use super::runner::{Purpose, Runner};
 use ktcw_drill::file::drill::Drill;
+use ktcw_drill::history::failure::Failure;
 use ktcw_drill::report::Report;
 use ktcw_drill::runs::explain;
-use ktcw_drill::search::trial::Control;
+use ktcw_drill::search::trial::{Control, Trial};
+use ktcw_drill::verdict::DrillOutcome;
 use ktcw_engine::cluster::tools;
 use ktcw_engine::error::OpError;
 use ktcw_engine::records::snapshot::Name;
@@ -20,6 +22,8 @@ pub(super) struct ControlRun {
     pub seen: Control,
     /// An earlier command has done it.
     pub is_reused: bool,
+    /// Its repetition, if that has not passed. No further run may follow then.
+    pub failed_repetition: Option<Trial>,
 }
 
 #[derive(Clone)]
@@ -44,13 +48,13 @@ impl Runner<'_> {
         let path = self.control_file(&request).await?.map(|file| self.cluster.session.dir.reports().join(file));
         match path.and_then(|path| serde_json::from_slice(&std::fs::read(path).ok()?).ok()) {
             Some(seen) => Ok(ControlOutcome::Passed(Box::new(self.reuse(request, seen)))),
-            None => self.run_control(request).await,
+            None => self.run_control(request, false).await,
         }
     }
 
     pub(super) fn reuse(&self, request: ControlRequest, seen: Control) -> ControlRun {
         self.env.status(&format!("reusing the control run {}, because the drill and its application are unchanged", seen.run));
-        ControlRun { request, seen, is_reused: true }
+        ControlRun { request, seen, is_reused: true, failed_repetition: None }
     }
 
     /// For callers to which a missing target is an error like any other.
@@ -58,7 +62,7 @@ impl Runner<'_> {
         explain(&self.cluster.session.plan, why.into())
     }
 
-    /// A run with faults, like [`Runner::run`]. Returns the report of a repeated control run instead, if that one does not pass.
+    /// A run with faults, like [`Runner::run`]. It is INVALID if the control run must be repeated, and no longer passes.
     pub(super) async fn run_against(
         &mut self,
         control: &mut ControlRun,
@@ -70,17 +74,20 @@ impl Runner<'_> {
             Ok(report) => report,
             Err(why) => return Ok(Err(why)),
         };
-        if control.is_reused && report.failure_rests_on_control() {
-            self.env.status("the run has failed; repeating the control run, to see whether the fault is the cause");
-            match self.run_control(control.request.clone()).await {
+        if control.is_reused && report.rests_on_control() {
+            self.env.status("the run has not passed; repeating the control run, to see whether the fault is the cause");
+            match self.run_control(control.request.clone(), true).await {
                 Ok(ControlOutcome::Passed(new)) => {
                     (report, *control) = (report.with_repeated_control(new.seen.tallies.clone()), *new)
                 }
-                Ok(ControlOutcome::NotPassed(report)) => return Ok(Ok(*report)),
-                Ok(ControlOutcome::NoTarget(why)) => return Ok(Err(why)),
+                Ok(ControlOutcome::NotPassed(failed)) => {
+                    control.failed_repetition = Some(Trial::of(&failed));
+                    report = report.without_control(Failure::application(failed.judgement.reasons.join("; ")));
+                }
+                Ok(ControlOutcome::NoTarget(why)) => report = report.without_control(Failure::application(why)),
                 Err(error) => {
                     // The evidence of a rare failure must not get lost.
-                    self.publish(&report.without_control(&error.message));
+                    self.publish(&report.without_control(Failure::ours(&error.message)));
                     return Err(error);
                 }
             }
@@ -89,12 +96,16 @@ impl Runner<'_> {
         Ok(Ok(report))
     }
 
-    async fn run_control(&mut self, request: ControlRequest) -> Result<ControlOutcome, OpError> {
+    async fn run_control(&mut self, request: ControlRequest, is_repetition: bool) -> Result<ControlOutcome, OpError> {
         let (file, ControlRequest { drill, start, seed, is_shared }) = (self.control_file(&request).await?, &request);
-        let report = match self.run(drill, start.as_ref(), *seed, Purpose::Control { is_shared: *is_shared }).await? {
+        let report = match self.run_quietly(drill, start.as_ref(), *seed, Purpose::Control { is_shared: *is_shared }).await? {
             Ok(report) => report,
             Err(why) => return Ok(ControlOutcome::NoTarget(why)),
         };
+        // Otherwise the report of the run with the fault gives the same reasons.
+        if !is_repetition || report.judgement.result != DrillOutcome::Invalid {
+            self.publish(&report);
+        }
         let seen = Control::of(&report);
         if let Some(file) = file {
             // `null` replaces an earlier result.
@@ -102,11 +113,10 @@ impl Runner<'_> {
             self.cluster.session.dir.save_report(&file, &reusable)?;
         }
         let Some(seen) = seen else { return Ok(ControlOutcome::NotPassed(Box::new(report))) };
-        // That command may delete data on purpose.
-        if drill.after_restore.is_none() {
-            self.control_writes = report.acknowledged_writes();
+        if !drill.may_reset_data() {
+            self.control_writes = report.new_values();
         }
-        Ok(ControlOutcome::Passed(Box::new(ControlRun { request, seen, is_reused: false })))
+        Ok(ControlOutcome::Passed(Box::new(ControlRun { request, seen, is_reused: false, failed_repetition: None })))
     }
 
     /// Its name among the reports. The snapshot implies the time dilation. `None`: without a setup, the application may have changed.

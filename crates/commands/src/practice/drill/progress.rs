@@ -98,6 +98,11 @@ impl Progress {
         let steps: String = schedule.steps.iter().map(|step| format!("\n  {}", describe(step))).collect();
         runner.env.status(&format!("\nschedule {}: {}{steps}", schedule.suffix, schedule.origin));
         let trial = runner.trial(&drill, start, control).await?;
+        if control.failed_repetition.is_some() {
+            // The next call begins with a new control run, and then tries this schedule again.
+            (search.control, self.failed_control) = (None, control.failed_repetition.take());
+            return self.save();
+        }
         search.control = Some(control.seen.clone());
         let recorded = search.record(schedule, trial);
         if let Some(repetition) = search.tried.last().and_then(|tried| search.repetition(&self.drill, tried)) {

@@ -75,17 +75,17 @@ async fn run_repeatedly(
             ControlOutcome::NoTarget(why) => return Ok(Some(why)),
         };
         // A control run does no damage. But a seed asks for the repetition of a run, and most runs start from the snapshot.
-        start = start.filter(|_| passed.is_reused || drill.after_restore.is_some() || request.seed.or(drill.seed).is_some());
+        start = start.filter(|_| passed.is_reused || drill.may_reset_data() || request.seed.or(drill.seed).is_some());
     }
     for _ in 0..request.repeat {
         let ended = match &mut control {
             Some(control) => runner.run_against(control, drill, start, *seed).await?,
             None => runner.run(drill, start, *seed, Purpose::Fault(&Control::default())).await?,
         };
-        match ended {
-            Ok(report) if !report.record.is_control => (start, *seed) = (snapshot.as_ref(), seed.wrapping_add(1)),
-            other => return Ok(other.err()),
+        if ended.is_err() || control.as_ref().is_some_and(|control| control.failed_repetition.is_some()) {
+            return Ok(ended.err());
         }
+        (start, *seed) = (snapshot.as_ref(), seed.wrapping_add(1));
     }
     Ok(None)
 }

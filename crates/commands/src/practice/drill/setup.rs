@@ -95,7 +95,10 @@ impl Runner<'_> {
         let files = file_digests(setup, drill.directory())?;
         let images: Vec<LoadedArchive> =
             setup.images.iter().map(|image| self.read_image(drill, image, loaded)).collect::<Result<_, _>>()?;
-        let base = self.ensure_base(loaded).await?;
+        let base = snapshot_name(BASE)?;
+        if !self.has_snapshot(&base)? {
+            self.save(&base, "the setups of drills start here", Checks::MustPass).await?;
+        }
         let base_taken = may_restore(&self.cluster, &base).await?.taken;
         let archives: Vec<&String> = images.iter().chain(loaded).map(|archive| &archive.file).collect();
         let command = command_digest(setup, drill.directory(), tools::var)?;
@@ -105,6 +108,7 @@ impl Runner<'_> {
         ))?;
         let archives: Vec<&LoadedArchive> = images.iter().chain(loaded).collect();
         if !Box::pin(self.can_reuse(&name, setup, &archives)).await? {
+            let base = Box::pin(self.with_loaded_images(base, base_taken, loaded)).await?;
             self.restore(&base).await?;
             self.snapshots.current = None;
             self.interruptible(self.install(drill, setup, &images)).await?;
@@ -128,18 +132,20 @@ impl Runner<'_> {
         Ok(name)
     }
 
-    /// Saves the base again if the user has loaded images since. Otherwise each of its restores would load them.
-    async fn ensure_base(&mut self, loaded: &[LoadedArchive]) -> Result<Name, OpError> {
-        let base = snapshot_name(BASE)?;
-        if self.has_snapshot(&base)? {
-            let taken = lookup::named(&self.cluster.session.dir, &base)?.taken;
-            if loaded.iter().all(|archive| archive.loaded <= taken) {
-                return Ok(base);
-            }
-            self.restore(&base).await?;
-            self.delete(&base).await?;
+    /// The base, or a child of it with the images that the user has loaded since. Otherwise each setup would load them again.
+    async fn with_loaded_images(&mut self, base: Name, taken: Timestamp, loaded: &[LoadedArchive]) -> Result<Name, OpError> {
+        if loaded.iter().all(|archive| archive.loaded <= taken) {
+            return Ok(base);
         }
-        self.save(&base, "the setups of drills start here", Checks::MustPass).await.map(|()| base)
+        let images: Vec<_> = loaded.iter().map(|archive| (&archive.file, &archive.images)).collect();
+        let (name, note) =
+            (snapshot_name(&format!("drill-{}", digest(&(taken, images))?))?, format!("{BASE} with your loaded images"));
+        if !self.has_snapshot(&name)? {
+            self.restore(&base).await?;
+            self.delete_outdated(&note).await?;
+            self.save(&name, &note, Checks::Skip).await?;
+        }
+        Ok(name)
     }
 
     /// Whether the snapshot exists, and has what the setup would install now. Restores it to find out, as the first run would anyway.

@@ -54,13 +54,12 @@ async fn shrink_from(
     file: &Path,
     time_left: impl Fn() -> Duration,
 ) -> Result<bool, OpError> {
+    let not_passed = |reasons: &[String]| OpError::failed(format!("the control run did not pass: {}", reasons.join("; ")));
     // No attempt is longer than the original.
     let request = ControlRequest { drill: shrinker.best.drill.clone(), start: Some(start.clone()), seed: 0, is_shared: false };
     let mut control = match runner.control(request).await? {
         ControlOutcome::Passed(control) => control,
-        ControlOutcome::NotPassed(report) => {
-            return Err(OpError::failed(format!("the control run did not pass: {}", report.judgement.reasons.join("; "))));
-        }
+        ControlOutcome::NotPassed(report) => return Err(not_passed(&report.judgement.reasons)),
         ControlOutcome::NoTarget(why) => return Err(runner.no_target(why)),
     };
     while let Some(drill) = shrinker.next().map_err(OpError::failed)?.cloned() {
@@ -70,6 +69,9 @@ async fn shrink_from(
             runner.env.status("that is the smallest failure so far");
         }
         shrinker.result().map_or(Ok(()), |result| write_drill(file, &result))?;
+        if let Some(failed) = &control.failed_repetition {
+            return Err(not_passed(&failed.reasons));
+        }
         if time_left().is_zero() {
             break;
         }

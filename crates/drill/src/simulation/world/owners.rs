@@ -40,6 +40,11 @@ impl World {
 
     pub(super) fn with_owners(&self, mut pods: Vec<PodState>) -> Frame {
         let state = &*self.state();
+        let is_away = self.suffers(state, Trait::WaitsForItsNode) && self.clock.now() < state.unreported.to;
+        for pod in pods.iter_mut().filter(|pod| is_away && pod.name == "db-1") {
+            (pod.node, pod.ready, pod.containers) = Default::default();
+        }
+        let not_ready_nodes = Vec::from_iter(is_away.then(|| self.node_of_replica()));
         let interim_pod_after = |seconds| self.suffers_after(state, Trait::InterimPodDropsARequest, seconds);
         if interim_pod_after(0) && !interim_pod_after(17) {
             let (name, active) = ("interim".to_owned(), !interim_pod_after(1));
@@ -58,7 +63,7 @@ impl World {
                 Workload { replicas, is_managed: false, is_autoscaled: manager == "kube-controller-manager" },
             )]
             .into();
-            return Frame { pods, workloads, ..Frame::default() };
+            return Frame { pods, workloads, not_ready_nodes, ..Frame::default() };
         }
         let briefly = |it| self.suffers(state, it) && !self.suffers_after(state, it, 12);
         let fields = json!([{ "manager": manager, "fieldsV1": { "f:spec": { "f:replicas": {} } } }]);
