@@ -16,6 +16,7 @@ use ktcw_model::sanitize::one_line;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
+use tokio_util::either::Either;
 
 const MAX_REDIRECTS: usize = 5;
 
@@ -127,13 +128,14 @@ fn groups(names: &Names, address: &Address, server: SocketAddr) -> Groups {
 }
 
 async fn get(
-    mut connection: Box<dyn Stream>,
+    connection: Box<dyn Stream>,
     address: &Address,
     headers: HeaderMap,
 ) -> Result<Page, Box<dyn std::error::Error + Send + Sync>> {
-    if address.is_tls {
-        connection = Box::new(connect_unverified(&address.host, connection).await.map_err(|error| format!("TLS: {error}"))?);
-    }
+    let connection = match address.is_tls {
+        true => Either::Left(connect_unverified(&address.host, connection).await.map_err(|error| format!("TLS: {error}"))?),
+        false => Either::Right(connection),
+    };
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(connection)).await?;
     let exchange = async move {
         let host = match (address.is_tls, address.port) {

@@ -192,15 +192,15 @@ impl Relay {
 
     async fn forward_connection(&self, flow: Flow, syn: &TcpHeader) -> Option<()> {
         let closing = self.router.closing(flow.to);
-        let Some(Ok(mut server)) = closing.run_until_cancelled(self.router.connect(flow.to)).await else {
+        let Some(Ok(server)) = closing.run_until_cancelled(self.router.connect(flow.to)).await else {
             return self.send_syn(flow, syn, Mark::Refused);
         };
         let (sender, accepted) = oneshot::channel();
         lock(&self.handshakes).push((flow, sender));
         self.send_syn(flow, syn, Mark::Accepted)?;
-        let mut client = host_time::timeout(HANDSHAKE_TIMEOUT, accepted).await.ok()?.ok()?;
+        let client = host_time::timeout(HANDSHAKE_TIMEOUT, accepted).await.ok()?.ok()?;
         client.set_nodelay(true).ok()?;
-        closing.run_until_cancelled(tokio::io::copy_bidirectional(&mut client, &mut server)).await.map(drop)
+        closing.run_until_cancelled(server.splice(client)).await
     }
 
     /// Gives an accepted connection to the task that has its other half.

@@ -7,6 +7,8 @@ use super::names::{Key, Names, key};
 use super::resolver_files::HostResolver;
 use crate::history::failure::Failure;
 use crate::workload::lock;
+use futures::future::BoxFuture;
+use ktcw_clients::ssh::Tunnel;
 use ktcw_model::plan::NetworkPlan;
 use std::collections::BTreeSet;
 use std::io;
@@ -22,8 +24,20 @@ use tokio_util::sync::CancellationToken;
 /// After this long, a connection without an answer is refused. Most programs give up sooner.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {
+    /// Copies in both directions until the connection ends.
+    fn splice(mut self: Box<Self>, mut socket: TcpStream) -> BoxFuture<'static, ()> {
+        Box::pin(async move { drop(tokio::io::copy_bidirectional(&mut self, &mut socket).await) })
+    }
+}
+
+impl Stream for TcpStream {}
+impl Stream for DuplexStream {}
+impl Stream for Tunnel {
+    fn splice(self: Box<Self>, socket: TcpStream) -> BoxFuture<'static, ()> {
+        Box::pin(Tunnel::splice(*self, socket))
+    }
+}
 
 pub struct Router {
     pub names: watch::Receiver<Names>,

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, ReadBuf};
+use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 /// How long data written to a tunnel is still sent after the tunnel was dropped.
@@ -191,11 +192,20 @@ async fn send_stdin(write: &ChannelWriteHalf<Msg>, stdin: impl AsyncRead + Send)
 
 /// A byte stream to a TCP port, a Unix socket or a command on a node. Supports half-closing. After it was dropped, data that was
 /// already written is still sent, for a few seconds at most.
-#[derive(Debug)]
 pub struct Tunnel {
     io: DuplexStream,
-    /// Tells `run_tunnel` that the tunnel was dropped and not only half-closed.
+    /// Starts with the first read or write, so that `splice` can do without it.
+    pump: Option<Box<Pump>>,
+    /// Tells the pump that the tunnel was dropped and not only half-closed.
     _dropped: oneshot::Sender<()>,
+}
+
+/// Copies between a channel and the other end of a tunnel's `io`.
+struct Pump {
+    open: Open,
+    read: ChannelReadHalf,
+    local: DuplexStream,
+    dropped: oneshot::Receiver<()>,
 }
 
 /// Wraps a connected channel in a `Tunnel`.
@@ -203,18 +213,38 @@ pub(super) fn tunnel_over(channel: Channel<Msg>, link: Arc<Link>, permit: Option
     let (open, read) = Open::new(channel, link, permit);
     let (ours, theirs) = tokio::io::duplex(64 << 10);
     let (on_drop, dropped) = oneshot::channel();
-    tokio::spawn(run_tunnel(open, read, theirs, dropped));
-    Tunnel { io: ours, _dropped: on_drop }
+    Tunnel { io: ours, pump: Some(Box::new(Pump { open, read, local: theirs, dropped })), _dropped: on_drop }
 }
 
 impl Tunnel {
     /// A tunnel to a local stream, for fake nodes.
     pub fn of(io: DuplexStream) -> Tunnel {
-        Tunnel { io, _dropped: oneshot::channel().0 }
+        Tunnel { io, pump: None, _dropped: oneshot::channel().0 }
+    }
+
+    /// Copies in both directions until the connection ends, for whatever reason. For an unused tunnel, this needs one task and one
+    /// buffer less than `copy_bidirectional`, which counts when each message is small.
+    pub async fn splice(mut self, mut socket: TcpStream) {
+        let Some(mut pump) = self.pump.take() else { return drop(tokio::io::copy_bidirectional(&mut self, &mut socket).await) };
+        let ((reader, writer), (_, no_resize)) = (socket.split(), mpsc::channel(1));
+        let _ = copy_streams(&mut pump.open, &mut pump.read, reader, writer, tokio::io::sink(), no_resize).await;
+    }
+
+    fn started(&mut self) -> Pin<&mut DuplexStream> {
+        if let Some(pump) = self.pump.take() {
+            tokio::spawn(run_pump(*pump));
+        }
+        Pin::new(&mut self.io)
     }
 }
 
-async fn run_tunnel(mut open: Open, mut read: ChannelReadHalf, local: DuplexStream, dropped: oneshot::Receiver<()>) {
+impl std::fmt::Debug for Tunnel {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Tunnel").finish_non_exhaustive()
+    }
+}
+
+async fn run_pump(Pump { mut open, mut read, local, dropped }: Pump) {
     let (reader, writer) = tokio::io::split(local);
     let (_, no_resize) = mpsc::channel(1);
     let copying = copy_streams(&mut open, &mut read, reader, writer, tokio::io::sink(), no_resize).fuse();
@@ -228,18 +258,18 @@ async fn run_tunnel(mut open: Open, mut read: ChannelReadHalf, local: DuplexStre
 
 impl AsyncRead for Tunnel {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<std::io::Result<()>> {
-        Pin::new(&mut self.io).poll_read(cx, buf)
+        self.started().poll_read(cx, buf)
     }
 }
 
 impl AsyncWrite for Tunnel {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<std::io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write(cx, buf)
+        self.started().poll_write(cx, buf)
     }
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
-        Pin::new(&mut self.io).poll_flush(cx)
+        self.started().poll_flush(cx)
     }
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
-        Pin::new(&mut self.io).poll_shutdown(cx)
+        self.started().poll_shutdown(cx)
     }
 }

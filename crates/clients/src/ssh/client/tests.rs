@@ -390,3 +390,19 @@ async fn keepalives_detect_an_unresponsive_node_and_the_client_reconnects() {
     assert!(guests.run(&node(), cmd("echo back")).await.expect("ran").ok());
     assert_eq!(server.commands(), ["sleep 1500", "hang", "echo back"]);
 }
+
+#[tokio::test]
+async fn a_spliced_tunnel_carries_both_directions_and_a_half_close() {
+    let (server, listener) = (Server::start().await, TcpListener::bind("127.0.0.1:0").await.expect("loopback"));
+    let (address, accept) = (listener.local_addr().expect("bound"), async || listener.accept().await.expect("accepted").0);
+    let tunnel = server.guests().direct_tcpip(&node(), "127.0.0.1", address.port()).await.expect("open");
+    let (mut remote, mut local) = (accept().await, tokio::net::TcpStream::connect(address).await.expect("connected"));
+    tokio::spawn(tunnel.splice(accept().await));
+    for _ in 0..2 {
+        let (sent, mut received) = (vec![7; 1 << 20], Vec::new());
+        let sending = async { local.write_all(&sent).await.and(local.shutdown().await) };
+        tokio::try_join!(sending, remote.read_to_end(&mut received)).expect("copied");
+        assert!(received == sent);
+        std::mem::swap(&mut local, &mut remote);
+    }
+}
