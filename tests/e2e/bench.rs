@@ -227,8 +227,8 @@ pub fn median(values: &[f64]) -> f64 {
     sorted.get(sorted.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
-/// Options of `up` that give older programs the same time dilation as today's.
+/// Options of `up` that give older programs the same CPUs and time dilation as today's.
 fn two_vms() -> Vec<&'static str> {
     let dilation: &[&str] = if crate::rig::mode() == "tcg" { &["--time-dilation", "4"] } else { &[] };
-    [&crate::rig::TWO_VMS, dilation].concat()
+    [&crate::rig::TWO_VMS[..], &["--cpus", "1"], dilation].concat()
 }

@@ -1,5 +1,6 @@
 //! The protocol, against scripted clients on virtual time.
 
+use crate::history::writes::Writes;
 use super::*;
 use crate::file::catalogue::parse;
 use crate::history::application::ApplicationHistory;
