@@ -14,7 +14,7 @@
 #   KTCW_E2E_ARTEFACTS  a directory that is kept if a test fails; results to keep in any case go to `bench` next to it
 #   KTCW_HELM           the program helm; this and the next two lines only if tests/e2e/needs.txt asks for them
 #   KTCW_CONFORMANCE, KTCW_PROMETHEUS, KTCW_SHOP   the directories of setup/test-images.sh
-#   KTCW_OLD_PROGRAM, KTCW_UNDILATED_PROGRAM, KTCW_SWEEPING_PROGRAM, KTCW_LOCAL_PORTS_PROGRAM   programs of setup/baseline.sh
+#   KTCW_…_PROGRAM      the programs of setup/baseline.sh, which `build_need` names
 #   XDG_STATE_HOME      an empty directory
 #
 # Variables for the caller: KTCW_E2E_MODE (default: detected), KTCW_TEST_KERNEL (default: ../shared/kernel/vmlinux.zst, if it exists),
@@ -73,6 +73,7 @@ build_need() {
     helm) export_output KTCW_HELM setup/tool.sh helm ;;
     conformance | prometheus | shop) export_output "KTCW_${1^^}" setup/test-images.sh "$1" ;;
     old-program) export_output KTCW_OLD_PROGRAM setup/baseline.sh e3c7842 ;;
+    one-factor-program) export_output KTCW_ONE_FACTOR_PROGRAM setup/baseline.sh 10ca78c5 ;;
     ports-program) export_output KTCW_LOCAL_PORTS_PROGRAM setup/baseline.sh 1c95c2fe ;;
     sweeping-program) export_output KTCW_SWEEPING_PROGRAM setup/baseline.sh 5dbc908a ;;
     undilated-program) export_output KTCW_UNDILATED_PROGRAM setup/baseline.sh b74a4dd ;;

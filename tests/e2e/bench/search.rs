@@ -1,9 +1,11 @@
-//! A search and the boot of a worker, compared with the last commit that had only sweeps. Both figures come from the same runs.
+//! The speed of drills and searches, compared with two older commits: the last one that had only sweeps, and one that gave a single
+//! controller no smaller time dilation.
 
 use super::{judged, median, portable_redis_client, two_vms};
 use crate::evidence::Remove;
-use crate::examples::{copy_example, search};
-use crate::rig::{Rig, command, step};
+use crate::examples::{copy_example, example, search};
+use crate::image_archives::save_image_of;
+use crate::rig::{Finished, Rig, command, step};
 use ktcw_fault::model::time_bounds::{Bound, Timing};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -29,11 +31,25 @@ struct Series {
     outages_s: Vec<f64>,
 }
 
+/// What a user without KVM waits for, in real time.
+#[derive(Debug, Serialize)]
+struct Waits {
+    time_dilation: u64,
+    first_verdict_s: f64,
+    schedules_s: f64,
+    power_cut_s: f64,
+    image_load_s: f64,
+}
+
 impl Contestant<'_> {
     #[track_caller]
-    fn run(&self, words: &[&str]) {
+    fn run(&self, words: &[&str]) -> Finished {
+        self.try_run(words).exits(0)
+    }
+
+    fn try_run(&self, words: &[&str]) -> Finished {
         let (verb, rest) = words.split_first().expect("a verb");
-        command(self.program, &[&[*verb, "-c", self.rig.cluster, "--yes"], rest].concat()).exits(0);
+        command(self.program, &[&[*verb, "-c", self.rig.cluster, "--yes"], rest].concat())
     }
 
     fn path(&self, name: &str) -> String {
@@ -93,6 +109,30 @@ impl Contestant<'_> {
         self.run(&["down"]);
         all
     }
+
+    /// On a cluster with the program's own defaults. `redis`: the directory of its own example. `image`: an archive.
+    fn measure_waits(&self, redis: &Path, image: &str) -> Waits {
+        let file = |name| redis.join(name).display().to_string();
+        self.run(&["up", "--no-golden", "--accel", "tcg", "--etcd", "1", "--workers", "2"]);
+        // Without a disk stall, the old program may miss the loss.
+        let first = self.try_run(&["drill", "run", &file("everysec.toml")]);
+        assert!([0, 3].contains(&first.code), "{}{}", first.out, first.err);
+        // The two programs draw different schedules for a search, but the same ones for a sweep. The partition lasts for 60 s.
+        let (faults, out) = ("kill-pod,power-off,partition-api", self.path("sweep"));
+        self.run(&["drill", "sweep", &file("always.toml"), "--faults", faults, "--runs", "1", "--out", &out, "--budget", "24h"]);
+        std::fs::remove_dir_all(out).expect("removed");
+        let (series, time_dilation) = (self.last_series(), self.rig.dilation());
+        let waits = Waits {
+            time_dilation,
+            first_verdict_s: first.took.as_secs_f64(),
+            schedules_s: series.seconds,
+            power_cut_s: series.outages_s.into_iter().fold(f64::NAN, f64::max) * time_dilation as f64,
+            image_load_s: self.run(&["image", "load", image]).took.as_secs_f64(),
+        };
+        step(&format!("{}: {waits:.0?}", self.program));
+        self.run(&["down"]);
+        waits
+    }
 }
 
 /// The longest gap of the first probe. The formats of the two programs have only its text in common, such as `1 min 02 s`.
@@ -118,6 +158,30 @@ fn a_search_judges_more_runs_than_the_old_sweep_and_workers_boot_faster() {
         &[
             ("a run of a search / of the old sweep", per_run, 1.0 / 1.5, ""),
             ("outage after a power cut / the old one", median(&cuts.outages_s) / median(&old_cuts.outages_s), 0.7, ""),
+        ],
+    );
+}
+
+#[test]
+fn an_emulated_cluster_with_one_controller_waits_less() {
+    let old_program = std::env::var("KTCW_ONE_FACTOR_PROGRAM").expect("started by setup/e2e.sh");
+    let (rig, directory) = (&Rig::emulated("bench"), tempfile::tempdir().expect("a directory"));
+    let (_guard, directory) = (Remove(rig), directory.path());
+    let prepare = r#"cd "$1"; git -C "$0" archive 10ca78c5:examples/redis | tar --extract
+        ln -s "$0/examples/redis/image.tar" .; head -c 300M /dev/urandom >data"#;
+    command("sh", &["-ec", prepare, env!("CARGO_MANIFEST_DIR"), &directory.to_string_lossy()]).exits(0);
+    let image = &save_image_of(&directory.join("data"), directory, "large:1", "amd64").display().to_string();
+    let redis = Path::new(&example("redis/always")).with_file_name("");
+    let old = Contestant { program: &old_program, rig, directory }.measure_waits(directory, image);
+    let new = Contestant { program: "ktcw-vm", rig, directory }.measure_waits(&redis, image);
+    judged(
+        "waits",
+        json!({ "old": old, "new": new }),
+        &[
+            ("time to the first verdict / the old one", new.first_verdict_s / old.first_verdict_s, 0.6, ""),
+            ("time for the same schedules / the old one", new.schedules_s / old.schedules_s, 1.0 / 1.6, ""),
+            ("outage after a power cut / the old one", new.power_cut_s / old.power_cut_s, 0.85, ""),
+            ("image load / the old one", new.image_load_s / old.image_load_s, 0.8, ""),
         ],
     );
 }

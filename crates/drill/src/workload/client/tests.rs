@@ -1,11 +1,11 @@
 //! The protocol, against scripted clients on virtual time.
 
-use crate::history::writes::Writes;
 use super::*;
 use crate::file::catalogue::parse;
 use crate::history::application::ApplicationHistory;
 use crate::history::failure::Blame;
 use crate::history::writes::Findings;
+use crate::history::writes::Writes;
 use crate::simulation::world::World;
 use ktcw_fault::model::clock::Clock;
 use ktcw_fault::model::time_bounds::Timing;
