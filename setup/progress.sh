@@ -25,9 +25,9 @@ for step in 3 2 1 0; do
 done
 
 # When the builds began, and the estimate for those that have been started. Packages depend on the network, and on a password.
-state=$cache/up-progress began=$EPOCHSECONDS expected=0
+state=$target/up-progress began=$EPOCHSECONDS expected=0
 if [ "$step" -gt 1 ] && [ -s "$state" ]; then read -r began expected <"$state"; fi
-{ mkdir -p "$cache" && echo "$began $((expected + seconds[step]))" >"$state"; } 2>/dev/null || true
+{ mkdir -p "$target" && echo "$began $((expected + seconds[step]))" >"$state"; } 2>/dev/null || true
 
 # The time that this host needs, in percent of the reference's. speed.rs explains the test, and has the same reference.
 percent=$(LC_ALL=C bash "$root/crates/clients/src/hosts/speed.sh" "$cores" | awk 'NR > 1 { sum += $1 } END { print int(260000 * (NR - 1) / (sum + 1)) }')
