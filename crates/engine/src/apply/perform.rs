@@ -99,7 +99,7 @@ async fn on_node(
         // A worker that was off could not be asked before. Its disk may have the images.
         Action::LoadImages => {
             let (images, dir) = (&world.images, &world.image_dir);
-            let loaded = load_missing(&*world.guest, &node.name, images, dir, timers.probe_deadline()).await;
+            let loaded = load_missing(&*world.guest, &node.name, images, dir, timers.probe_deadline(), |_| ()).await;
             loaded.map_err(|error| match addons::unbuilt(plan) {
                 Some(addon) => StepError::AddonNotBuilt { error, addon },
                 None => error.into(),

@@ -50,7 +50,7 @@ pub async fn import_on_all(guests: &dyn Guest, plan: &Plan, dir: &ClusterDir, ar
 }
 
 /// Imports an archive on one worker.
-pub(super) async fn import(guests: &dyn Guest, node: &NodeName, path: &Path, images: &[ArchivedImage]) -> Result<(), GuestError> {
+async fn import(guests: &dyn Guest, node: &NodeName, path: &Path, images: &[ArchivedImage]) -> Result<(), GuestError> {
     let file = path.file_name().unwrap_or_default().to_string_lossy();
     let line = import_command(images, &file);
     let output = guests.send_file(node, &line, path, IMPORT_TIMEOUT).await?;
@@ -106,15 +106,18 @@ pub(crate) async fn missing_on(
 }
 
 /// Loads the images that a worker does not have. Returns whether there were any. `dir`: directory of the archives.
+/// `announce` is called before each import.
 pub(crate) async fn load_missing(
     guests: &dyn Guest,
     node: &NodeName,
     archives: &[LoadedArchive],
     dir: &Path,
     timeout: Duration,
+    announce: impl Fn(&LoadedArchive),
 ) -> Result<bool, GuestError> {
     let missing = missing_on(guests, node, archives, timeout).await;
     for archive in archives.iter().filter(|archive| missing.contains(&archive.file)) {
+        announce(archive);
         import(guests, node, &dir.join(&archive.file), &archive.images).await?;
     }
     Ok(!missing.is_empty())

@@ -1,11 +1,11 @@
 //! Gives a restored snapshot the images that were loaded after it was saved.
 
-use super::containers::{LoadedArchive, import, missing_on};
+use super::containers::{LoadedArchive, load_missing};
 use super::pull_policy;
 use crate::error::OpError;
 use futures::future::join_all;
 use ktcw_clients::kube::ImageSet;
-use ktcw_clients::ssh::{Guest, GuestError};
+use ktcw_clients::ssh::Guest;
 use ktcw_model::plan::Plan;
 use ktcw_model::plural::examples;
 use ktcw_model::spec::NodeName;
@@ -23,16 +23,14 @@ pub async fn reload(
     let archives: Vec<LoadedArchive> = dir.load_images()?.unwrap_or_default();
     let (images, timeout) = (dir.images(), plan.timers.probe_deadline());
     let reload_on = async |node: &NodeName| {
-        let missing = missing_on(guests, node, &archives, timeout).await;
-        for archive in archives.iter().filter(|archive| missing.contains(&archive.file)) {
+        let announce = |archive: &LoadedArchive| {
             let names: Vec<String> = archive.images.iter().map(|image| image.name.clone()).collect();
             let (names, mib) = (examples(&names), archive.bytes >> 20);
             show(&format!(
                 "{node}: loading {names} ({mib} MiB) again, because the snapshot is older; a new snapshot would keep it"
             ));
-            import(guests, node, &images.join(&archive.file), &archive.images).await?;
-        }
-        Ok::<_, GuestError>(!missing.is_empty())
+        };
+        load_missing(guests, node, &archives, &images, timeout, announce).await
     };
     let reloads = join_all(plan.kubelets().map(|node| reload_on(&node.name))).await;
     let mut problems: Vec<String> = reloads
